@@ -8,7 +8,7 @@ from typing import get_args
 import kvoperator
 import pytest
 from kvoperator.cluster.plan.steps import evidence
-from kvoperator.model.actions import Action, needs_second_look
+from kvoperator.model.actions import Action, needs_recheck
 
 
 def test_every_default_case_is_unreachable() -> None:
@@ -18,7 +18,7 @@ def test_every_default_case_is_unreachable() -> None:
                 assert ast.unparse(node.body[0]).startswith("assert_never("), f"{path}:{node.pattern.lineno}"
 
 
-@pytest.mark.parametrize("guard", [needs_second_look, evidence._problem])
+@pytest.mark.parametrize("guard", [needs_recheck, evidence._problem])
 def test_a_guard_names_every_action(guard) -> None:
     patterns = (one for one in ast.walk(ast.parse(inspect.getsource(guard))) if type(one) is ast.MatchClass)
     assert {ast.unparse(one.cls) for one in patterns} == {kind.__name__ for kind in get_args(Action)}

@@ -50,7 +50,7 @@ async def propose(context, kube):
     observed = context.observed
     exists = await kube.get(MAPS, observed.namespace, observed.name) is not None
     action = Greet(observed.annotations.get("greeting", "hello").format())
-    change = Change(action=action, subject="greeting", description="greeting", needs_second_look=True)
+    change = Change(action=action, subject="greeting", description="greeting", needs_recheck=True)
     reason = Reason.WRITTEN if exists else Reason.MISSING
     greeted = condition(Type.GREETED, exists, reason, generation=observed.generation)
     return Proposal(changes=() if exists else (change,), conditions=(greeted,))

@@ -16,7 +16,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 __all__ = [
     "CLIENT",
     "SERVER",
-    "Facts",
+    "CertificateInfo",
     "KeyPair",
     "facts_of",
     "is_foreign_authority",
@@ -33,7 +33,7 @@ _BACKDATED_S: Final = 300
 """A certificate is valid from this long before it is issued, because the nodes' clocks may be behind."""
 _DELIVERY_S: Final = 180
 """The kubelet may take two minutes to update a mounted Secret."""
-_REMEMBERED: Final = 2048
+_CACHE_SIZE: Final = 2048
 """Every pass over a cluster asks about the same certificates, at most five."""
 
 
@@ -44,7 +44,7 @@ class KeyPair:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
+class CertificateInfo:
     """What a planner needs to know about a certificate from this module."""
 
     common_name: str
@@ -70,17 +70,17 @@ def make_authority(common_name: str, *, now_s: float, lifetime_s: float) -> KeyP
     return _pair(builder.sign(key, hashes.SHA256()), key)
 
 
-@lru_cache(maxsize=_REMEMBERED)
+@lru_cache(maxsize=_CACHE_SIZE)
 def is_foreign_authority(certificate: bytes) -> bool:
     """Whether the certificate is intact, and `make_authority` has not made it."""
     try:
-        found = x509.load_pem_x509_certificate(certificate)
-        key = found.public_key()
+        parsed = x509.load_pem_x509_certificate(certificate)
+        key = parsed.public_key()
     except UnsupportedAlgorithm:
         return True
     except (ValueError, x509.InvalidVersion):
         return False
-    return not isinstance(key, ec.EllipticCurvePublicKey) or _unit(key) not in list(found.subject)
+    return not isinstance(key, ec.EllipticCurvePublicKey) or _unit(key) not in list(parsed.subject)
 
 
 def _unit(key: ec.EllipticCurvePublicKey) -> "x509.NameAttribute[str]":
@@ -118,8 +118,8 @@ def issue(
     return _pair(builder.sign(signer, hashes.SHA256()), key)
 
 
-@lru_cache(maxsize=_REMEMBERED)
-def facts_of(pair: KeyPair) -> Facts | None:
+@lru_cache(maxsize=_CACHE_SIZE)
+def facts_of(pair: KeyPair) -> CertificateInfo | None:
     """None if the certificate or the key is damaged, or if they don't belong together."""
     try:
         certificate, _ = _load(pair)
@@ -127,9 +127,11 @@ def facts_of(pair: KeyPair) -> Facts | None:
         return None
     common_names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     lists = (
-        one.value for one in certificate.extensions if isinstance(one.value, x509.SubjectAlternativeName)
+        extension.value
+        for extension in certificate.extensions
+        if isinstance(extension.value, x509.SubjectAlternativeName)
     )
-    return Facts(
+    return CertificateInfo(
         common_name=str(common_names[-1].value) if common_names else "",
         names=frozenset(str(name.value) for names in lists for name in names),
         issued_s=certificate.not_valid_before_utc.timestamp() + _BACKDATED_S,
@@ -137,7 +139,7 @@ def facts_of(pair: KeyPair) -> Facts | None:
     )
 
 
-@lru_cache(maxsize=_REMEMBERED)
+@lru_cache(maxsize=_CACHE_SIZE)
 def is_issued_by(certificate: bytes, authority: bytes) -> bool:
     try:
         issuer = x509.load_pem_x509_certificate(authority)
@@ -150,7 +152,7 @@ def is_issued_by(certificate: bytes, authority: bytes) -> bool:
 def is_trusted_by(certificate: bytes, bundle: bytes) -> bool:
     """Whether one of the bundle's authorities has issued the certificate."""
     end = b"-----END CERTIFICATE-----"
-    return any(is_issued_by(certificate, one + end) for one in bundle.split(end)[:-1])
+    return any(is_issued_by(certificate, pem + end) for pem in bundle.split(end)[:-1])
 
 
 def _load(pair: KeyPair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:

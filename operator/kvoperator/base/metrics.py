@@ -130,14 +130,16 @@ class Metrics:
         severity = overall_severity(status.conditions)
         for possible in Severity:
             self._severity.labels(namespace, name, possible.value).set(possible is severity)
-        self._show_conditions(namespace, name, {one.type: one.status for one in status.conditions})
+        self._show_conditions(
+            namespace, name, {condition.type: condition.status for condition in status.conditions}
+        )
 
     def _show_conditions(self, namespace: str, name: str, statuses: dict[str, str]) -> None:
-        shown = self._shown_conditions.get((namespace, name), {})
-        for kind in shown.keys() - statuses.keys():
+        exported = self._shown_conditions.get((namespace, name), {})
+        for kind in exported.keys() - statuses.keys():
             self._condition.remove_by_labels({"namespace": namespace, "name": name, "condition": kind})
         self._shown_conditions[namespace, name] = statuses
-        for kind, status in sorted(statuses.items() - shown.items()):
+        for kind, status in sorted(statuses.items() - exported.items()):
             for possible in ConditionStatus:
                 self._condition.labels(namespace, name, kind, possible.value).set(status == possible.value)
 

@@ -1,4 +1,4 @@
-"""Finds the grants and KVUsers of a cluster's tenants.
+"""Finds the grants and KVUsers of a cluster's tenants: the other namespaces in its `spec.grants`.
 
 A namespace that the operator may not read has neither labels nor KVUsers. With `watchNamespaces`, that is how
 a deleted namespace looks, because the operator's Role went with it.

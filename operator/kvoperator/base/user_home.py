@@ -15,7 +15,8 @@ async def visible_cluster(
     kube: KubeReader, user: Manifest, name: str
 ) -> tuple[Manifest | None, Grant | None]:
     """The cluster, and a tenant's grant. To a tenant without one, the cluster doesn't exist."""
-    cluster, tenant = await kube.get(CLUSTERS, cluster_namespace(user), name), tenant_of(user)
+    cluster = await kube.get(CLUSTERS, cluster_namespace(user), name)
+    tenant = tenant_of(user)
     if cluster is None or not tenant:
         return cluster, None
     try:
@@ -26,7 +27,7 @@ async def visible_cluster(
 
 
 async def home_of(kube: KubeReader, user: Manifest, named: str) -> str:
-    """The cluster that the spec has ``named``; after a change, the former one until that can have users."""
+    """The cluster with the account. That is ``named``, or the former one until ``named`` can have users."""
     former: str = (user.get("status") or {}).get("cluster", named)
     if former == named or (await visible_cluster(kube, user, former))[0] is None:
         return named

@@ -102,7 +102,9 @@ class _Accounts:
             if error.text == "etcdserver: role name not found":
                 return None
             raise
-        return {(one.key, one.range_end): _ACCESS[one.permType] for one in answer.perm}
+        return {
+            (permission.key, permission.range_end): _ACCESS[permission.permType] for permission in answer.perm
+        }
 
     async def change(self, change: auth.AuthChange) -> None:
         calls = self._auth
@@ -138,18 +140,20 @@ class _Accounts:
         usages = (await self._quotas.usage(limit=_FULLEST_PREFIXES)).usages if listed else ()
         rules = (
             QuotaRule(
-                as_text(one.prefix),
-                one.owner,
-                one.max_keys,
-                one.max_bytes,
-                one.max_bytes_per_second,
-                one.report_only,
+                as_text(rule.prefix),
+                rule.owner,
+                rule.max_keys,
+                rule.max_bytes,
+                rule.max_bytes_per_second,
+                rule.report_only,
             )
-            for one in listed
+            for rule in listed
         )
-        full = (one.rule for one in usages if one.used_ratio >= _FULL_RATIO and not one.rule.report_only)
+        full = (
+            usage.rule for usage in usages if usage.used_ratio >= _FULL_RATIO and not usage.rule.report_only
+        )
         return StoredQuotas(
-            {one.prefix: one for one in rules}, frozenset(as_text(one.prefix) for one in full)
+            {rule.prefix: rule for rule in rules}, frozenset(as_text(rule.prefix) for rule in full)
         )
 
     async def set_quota(self, prefix: str, rule: QuotaRule | None) -> None:

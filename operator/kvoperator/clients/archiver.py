@@ -1,4 +1,4 @@
-"""Asks a cluster's archiver how it is doing."""
+"""Fetches the status report of the archiver, the pod that writes a cluster's backups."""
 
 import json
 from collections.abc import Awaitable, Callable

@@ -42,7 +42,7 @@ from kvoperator.errors import (
 )
 from kvoperator.model.names import OPERATED_LABELS
 
-__all__ = ["Cache", "SecondLook"]
+__all__ = ["Cache", "LiveReader"]
 
 _WATCHED: Final[Mapping[ResourceType, Labels]] = {
     CLUSTERS: {},
@@ -153,42 +153,45 @@ class Cache:
     async def get(self, resource: ResourceType, namespace: str, name: str) -> Manifest | None:
         if resource in (SECRETS, NAMESPACES):
             return next(iter(await self._recent(resource, namespace, name)), None)
-        feed, key, now_s = self._feed(resource, namespace), (resource, namespace, name), self._clock()
-        found = await feed.get((namespace, name))
-        if found is None and feed.labels and now_s - self._absent_s.get(key, -inf) >= _MAX_ABSENCE_S:
+        feed = self._feed(resource, namespace)
+        key = (resource, namespace, name)
+        now_s = self._clock()
+        cached = await feed.get((namespace, name))
+        if cached is None and feed.labels and now_s - self._absent_s.get(key, -inf) >= _MAX_ABSENCE_S:
             # An object without the operator's labels may have this name.
-            found = await self._kube.get(resource, namespace, name)
+            cached = await self._kube.get(resource, namespace, name)
             self._absent_s.pop(key, None)
-            if found is None:
+            if cached is None:
                 self._absent_s[key] = now_s
                 while now_s - self._absent_s[oldest := next(iter(self._absent_s))] >= _MAX_ABSENCE_S:
                     del self._absent_s[oldest]
-        elif found is not None:
+        elif cached is not None:
             self._absent_s.pop(key, None)
-        return found
+        return cached
 
     async def _recent(self, resource: ResourceType, namespace: str, name: str = "") -> list[Manifest]:
         """The object with this name, or all objects if no name is given. The answer may come from an earlier
         request."""
-        now_s, key = self._clock(), (resource, namespace, name)
+        now_s = self._clock()
+        key = (resource, namespace, name)
         if key in self._answers:
-            read_s, found = self._answers[key]
+            read_s, objects = self._answers[key]
             # An object that did not exist may exist now, so ask again.
-            if now_s - read_s < _MAX_AGE_S[resource] and (found or not name):
-                return found
+            if now_s - read_s < _MAX_AGE_S[resource] and (objects or not name):
+                return objects
         if name:
-            one = await self._kube.get(resource, namespace, name)
-            found = [] if one is None else [one]
+            obj = await self._kube.get(resource, namespace, name)
+            objects = [] if obj is None else [obj]
         else:
-            found = await self._kube.list(resource, namespace)
+            objects = await self._kube.list(resource, namespace)
         # Also forget old answers that nobody asks for again, such as the Secrets of deleted clusters.
         self._answers = {
             known: answer
             for known, answer in self._answers.items()
             if now_s - answer[0] < _MAX_AGE_S[known[0]]
         }
-        self._answers[key] = now_s, found
-        return found
+        self._answers[key] = now_s, objects
+        return objects
 
     def forget_secrets(self, namespace: str) -> None:
         """Forget the namespace's Secrets, because a member rejected the cached credentials."""
@@ -203,10 +206,11 @@ class Cache:
         return await self._feed(resource, namespace).list(namespace, labels or {}, stem)
 
     async def apply(self, manifest: Manifest, *, resource_version: str | None = None) -> Manifest:
-        resource, metadata = resource_of(manifest), manifest["metadata"]
+        resource = resource_of(manifest)
+        metadata = manifest["metadata"]
         namespace, name = metadata["namespace"], metadata["name"]
         if resource_version is None and self._feed(resource, namespace).labels:
-            # Somebody may have created an object of this name since the last look.
+            # Somebody may have created an object of this name since the last read.
             self._absent_s.pop((resource, namespace, name), None)
             if await self._kube.get(resource, namespace, name) is not None:
                 raise KubeConflictError(f"{resource.kind} {name} exists", code=409)
@@ -276,7 +280,7 @@ class Cache:
         return written
 
 
-class SecondLook:
+class LiveReader:
     """Reads the objects that a harmful action depends on from the API server, and others from the cache.
 
     A list of claims includes those without the operator's labels, so none has to be read by name afterwards.
@@ -300,6 +304,6 @@ class SecondLook:
             return await self._cache.list(resource, namespace, labels=labels, stem=stem)
         if resource is not CLAIMS:
             return await self._kube.list(resource, namespace, labels=labels, stem=stem)
-        found = await self._kube.list(CLAIMS, namespace, stem=stem)
-        self._claims = {key_of(claim): claim for claim in found}
-        return [claim for claim in found if has_labels(claim, labels or {})]
+        claims = await self._kube.list(CLAIMS, namespace, stem=stem)
+        self._claims = {key_of(claim): claim for claim in claims}
+        return [claim for claim in claims if has_labels(claim, labels or {})]

@@ -49,7 +49,8 @@ class MemberConnector:
             KubeError: a Secret could not be read.
         """
         self._delete_unused()
-        side, directory = transport_of(spec).client, None
+        side = transport_of(spec).client
+        directory = None
         if spec.has_tls and side.operator_secret is not None:
             directory = await self._files(namespace, side.operator_secret, side.authorities)
         if spec.auth_secret is None:
@@ -105,7 +106,8 @@ class MemberConnector:
         if self._clock() - self._swept_s > _UNUSED_S:
             for key in self._written.keys() - self._used:
                 shutil.rmtree(self._written.pop(key)[1], ignore_errors=True)
-            self._used, self._swept_s = set(), self._clock()
+            self._used = set()
+            self._swept_s = self._clock()
 
     def close(self) -> None:
         if self._directory is not None:

@@ -1,4 +1,7 @@
-"""The copies of one type of objects, and the two ways in which they learn of changes."""
+"""Cached copies of one type of Kubernetes objects, like an informer in client-go.
+
+A `WatchedFeed` runs its own watch. A `HandledFeed` gets its events from kopf.
+"""
 
 import asyncio
 import logging
@@ -32,7 +35,7 @@ __all__ = ["Feed", "HandledFeed", "Key", "WatchedFeed", "key_of"]
 logger = logging.getLogger(__name__)
 
 _PAUSE_S: Final = 0.2
-_LONGEST_PAUSE_S: Final = 30.0
+_MAX_PAUSE_S: Final = 30.0
 """Pause after a watch that ended normally. It doubles with each error, up to the second value."""
 
 _REMEMBERED_DELETIONS: Final = 1000
@@ -118,17 +121,17 @@ class Feed:
 
     async def get(self, key: Key) -> Manifest | None:
         await self._refresh([key])
-        found = self._objects.get(key)
-        if found is not None and "kind" not in found:  # `_trim` has kept only its identity
+        cached = self._objects.get(key)
+        if cached is not None and "kind" not in cached:  # `_trim` has kept only its identity
             return await self._kube.get(self._resource, *key)
-        return found
+        return cached
 
     async def list(self, namespace: str, labels: Labels, stem: str) -> list[Manifest]:
         await self._refresh(
             [key for key in self._stale if key[0] == namespace and (not stem or stem_of(key[1]) == stem)]
         )
-        found = (self._objects[key] for key in self._objects.keys_of(namespace, stem))
-        return [obj for obj in found if has_labels(obj, labels)]
+        objects = (self._objects[key] for key in self._objects.keys_of(namespace, stem))
+        return [obj for obj in objects if has_labels(obj, labels)]
 
     def known(self) -> tuple[Manifest, ...]:
         return tuple(self._objects.values())
@@ -139,7 +142,8 @@ class Feed:
 
     def learn(self, obj: Manifest) -> None:
         """Store an object that the API server returned to a request."""
-        key, version = key_of(obj), _version(obj)
+        key = key_of(obj)
+        version = _version(obj)
         # If the watch has passed this version, it has reported this state, and perhaps the object's deletion.
         if version > max(self._version, _version(self._objects.get(key))) and _uid(obj) not in self._deleted:
             if has_labels(obj, self.labels):
@@ -173,11 +177,13 @@ class Feed:
 
     async def relist(self) -> None:
         """Replace the copies, and report the differences. Raises KubeError."""
-        known, earlier = set(self._deleted), dict(self._objects)
+        known = set(self._deleted)
+        earlier = dict(self._objects)
         try:
             items, version = await self._kube.list_all(self._resource, self._namespace, self.labels, _trim)
         except (KubeRefusedError, KubeNotFoundError) as error:
-            self._refusal, self.is_complete = str(error), False
+            self._refusal = str(error)
+            self.is_complete = False
             self.was_answered.set()
             raise
         # These objects were gone before the list was made, so neither it nor later events show them.
@@ -189,7 +195,9 @@ class Feed:
         listed |= {
             key: obj for key, obj in before.items() if _version(obj) > version and obj is not earlier.get(key)
         }
-        self._objects, self._version, self.is_complete = _Objects(listed), version, True
+        self._objects = _Objects(listed)
+        self._version = version
+        self.is_complete = True
         self._refusal = ""
         self.was_listed.set()
         self.was_answered.set()
@@ -197,7 +205,9 @@ class Feed:
             self._notify(before.get(key), listed.get(key))
 
     def _update(self, obj: Manifest, *, is_deleted: bool) -> None:
-        key, uid, version = key_of(obj), _uid(obj), _version(obj)
+        key = key_of(obj)
+        uid = _uid(obj)
+        version = _version(obj)
         before = self._objects.get(key)
         if is_deleted:
             if version >= _version(before):
@@ -219,7 +229,7 @@ class WatchedFeed(Feed):
 
     async def run(self, on_list: Callable[[], None]) -> None:
         """Keep the copies up to date until cancelled."""
-        backoff = Backoff(_PAUSE_S, _LONGEST_PAUSE_S)
+        backoff = Backoff(_PAUSE_S, _MAX_PAUSE_S)
         while True:
             try:
                 await self.follow(on_list)
@@ -277,7 +287,7 @@ class HandledFeed(Feed):
         before = self._objects.get(key_of(obj))
         super().learn(obj)
         after = self._objects.get(key_of(obj))
-        self._notify(*(one and {**one, "status": {}} for one in (before, after)))
+        self._notify(*(state and {**state, "status": {}} for state in (before, after)))
 
     def handle(self, obj: Manifest, *, is_deleted: bool) -> None:
         self._handled = max(self._handled, _version(obj))
@@ -311,7 +321,10 @@ def _trim(obj: Manifest) -> Manifest:
     if obj["kind"] == CLAIMS.kind and not has_labels(obj, OPERATED_LABELS):
         # Other programs may have tens of thousands of claims. It is enough to know that they exist.
         return {"metadata": {key: obj["metadata"][key] for key in _IDENTITY}}
-    return {**obj, "metadata": {key: one for key, one in obj["metadata"].items() if key != "managedFields"}}
+    return {
+        **obj,
+        "metadata": {key: value for key, value in obj["metadata"].items() if key != "managedFields"},
+    }
 
 
 def _content(obj: Manifest) -> Manifest:

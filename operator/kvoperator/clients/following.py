@@ -1,4 +1,4 @@
-"""Asks the members how following goes, and asks them to switch."""
+"""Asks a standby's members how far they are behind their source, and requests the promotion (switch)."""
 
 import asyncio
 import secrets
@@ -56,26 +56,26 @@ class _Following:
 
     async def report(self) -> FollowReport:
         try:
-            found = await control.status(self._client)
+            status = await control.status(self._client)
         except FollowError:
             return FollowReport(stage=Stage.UNSUPPORTED)
-        state = found.state
+        state = status.state
         return FollowReport(
             stage=Stage[FollowState.Phase.Name(state.phase)],
-            revision=found.header.revision,
+            revision=status.header.revision,
             source_id=state.source_id,
-            source_revision=found.source_revision,
-            lag_s=found.lag_s,
-            is_lag_known=control.is_lag_known(found),
+            source_revision=status.source_revision,
+            lag_s=status.lag_s,
+            is_lag_known=control.is_lag_known(status),
             synced_ms=state.synced_ms,
-            spares_probes=found.spares_probes,
-            has_rival=found.has_rival,
+            spares_probes=status.spares_probes,
+            has_rival=status.has_rival,
             has_verdict=control.has_verdict(state),
             staged_steps=state.staged_steps,
             fence_id=state.fence_id,
-            is_auth_enabled=found.is_auth_enabled,
-            has_follower=found.has_follower,
-            problem=found.problem,
+            is_auth_enabled=status.is_auth_enabled,
+            has_follower=status.has_follower,
+            problem=status.problem,
             is_own_switch=state.switch_id >> 32 == _OPERATOR,
             switch_id=state.switch_id,
             refusal=state.refusal,

@@ -240,7 +240,7 @@ class KubeClient:
             return obj if not stem or stem_of(obj["metadata"]["name"]) == stem else {}
 
         items, _version = await self.list_all(resource, namespace, labels or {}, trim)
-        return [one for one in items if one]
+        return [item for item in items if item]
 
     async def list_all(
         self, resource: ResourceType, namespace: str | None, labels: Labels, trim: Trim = dict
@@ -261,7 +261,9 @@ class KubeClient:
     async def watch(
         self, resource: ResourceType, namespace: str | None, labels: Labels, since: int
     ) -> AsyncIterator[Manifest]:
-        path, duration_s, begun_s = resource.path(namespace), random.randint(*_WATCH_S), time.monotonic()
+        path = resource.path(namespace)
+        duration_s = random.randint(*_WATCH_S)
+        begun_s = time.monotonic()
         params = {
             "watch": "true",
             "allowWatchBookmarks": "true",
@@ -427,9 +429,11 @@ def _selector(labels: Labels) -> str:
 def _error(method: str, path: str, status: int, text: str) -> KubeError:
     try:
         answer = json.loads(text)
-        message, details = str(answer.get("message") or text), answer.get("details") or {}
+        message = str(answer.get("message") or text)
+        details = answer.get("details") or {}
     except (ValueError, AttributeError):
-        message, details = text, {}
+        message = text
+        details = {}
     message = f"{method} {path}: {status} {message[:500]}"
     # A 404 without a name means that the type isn't served, perhaps only for a moment. The object may exist.
     if status == 404 and details.get("name"):

@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 _RENEWAL_S: Final = 60.0
 """How often to check whether a token has expired, or its file has changed."""
 
-_PROBLEMS: Final = (
+_LOGIN_ERRORS: Final = (
     ConfigException,
     aiohttp.ClientError,
     OSError,
@@ -62,7 +62,7 @@ async def log_in() -> Configuration:
             raise LoginError(
                 "no login for Kubernetes: there is no KUBECONFIG, service account or ~/.kube/config"
             )
-    except _PROBLEMS as error:
+    except _LOGIN_ERRORS as error:
         raise LoginError(f"can't log in to Kubernetes with {source}: {error}") from error
     # Otherwise aiohttp looks for a proxy in the environment for every request, in another thread.
     configuration.client_session_kwargs = {"trust_env": False}
@@ -72,7 +72,8 @@ async def log_in() -> Configuration:
 
 def _proxy_for(url: str) -> str | None:
     """The proxy that environment variables set for this URL, as for kubectl."""
-    address, proxies = urlsplit(url), getproxies()
+    address = urlsplit(url)
+    proxies = getproxies()
     host = address.hostname or ""
     # Python's own check knows neither address ranges nor wildcards.
     for exempt in map(str.strip, proxies.get("no", "").lower().split(",")):
@@ -86,16 +87,16 @@ def _proxy_for(url: str) -> str | None:
 
 async def _use_kubeconfig(configuration: Configuration, paths: str) -> None:
     loader = await load_kube_config(paths, client_configuration=configuration, persist_config=False)
-    looked_s = time.monotonic()
+    checked_s = time.monotonic()
 
     async def renew(configuration: Any) -> None:
-        nonlocal looked_s
-        if time.monotonic() - looked_s > _RENEWAL_S:
+        nonlocal checked_s
+        if time.monotonic() - checked_s > _RENEWAL_S:
             # Set this first, so that other requests use the old token and don't start the plugin again.
-            looked_s = time.monotonic()
+            checked_s = time.monotonic()
             try:
                 await loader.load_and_set(configuration)
-            except _PROBLEMS as error:
+            except _LOGIN_ERRORS as error:
                 logger.warning("could not renew the login; using the old one", extra={"error": str(error)})
 
     configuration.refresh_api_key_hook = renew

@@ -45,7 +45,7 @@ logger = logging.getLogger(__name__)
 
 _READ_TIMEOUT_S: Final = 2.0
 _DIAL_TIMEOUT_S: Final = 1.5
-_PROMPT_S: Final = 0.2
+_HTTP_FALLBACK_S: Final = 0.2
 """A member that serves clients normally answers within this time."""
 _WRITE_TIMEOUT_S: Final = 8.0
 """Longer than an election, so that a change requested during one still reaches the new leader."""
@@ -210,19 +210,19 @@ class MemberClient:
         # Use one client for all members, to log in only once.
         async with self._client(list(endpoints.values()), _READ_TIMEOUT_S) as client:
             answers = await asyncio.gather(*(self._ask(client, endpoint) for endpoint in endpoints.values()))
-        silent = [ordinal for ordinal, one in zip(endpoints, answers, strict=True) if one == _Answer()]
+        silent = [ordinal for ordinal, answer in zip(endpoints, answers, strict=True) if answer == _Answer()]
         resolved = await asyncio.gather(*(_resolves(endpoints[ordinal]) for ordinal in silent))
         return MemberReport(
             unresolved=frozenset(
-                ordinal for ordinal, found in zip(silent, resolved, strict=True) if not found
+                ordinal for ordinal, has_address in zip(silent, resolved, strict=True) if not has_address
             ),
-            membership=next((one.membership for one in answers if one.membership is not None), None),
+            membership=next((answer.membership for answer in answers if answer.membership is not None), None),
             statuses={
-                ordinal: one.status
-                for ordinal, one in zip(endpoints, answers, strict=True)
-                if one.status is not None
+                ordinal: answer.status
+                for ordinal, answer in zip(endpoints, answers, strict=True)
+                if answer.status is not None
             },
-            problem=next((one.problem for one in answers if one.problem), ""),
+            problem=next((answer.problem for answer in answers if answer.problem), ""),
         )
 
     async def _ask(self, client: Client, endpoint: str) -> _Answer:
@@ -232,7 +232,7 @@ class MemberClient:
         """
         asking = asyncio.create_task(self._ask_over_grpc(client, endpoint))
         try:
-            await asyncio.wait((asking,), timeout=_PROMPT_S)
+            await asyncio.wait((asking,), timeout=_HTTP_FALLBACK_S)
             if not asking.done():
                 code, status = await self._status_over_http(endpoint)
                 if code == HTTPStatus.SERVICE_UNAVAILABLE or (
@@ -264,7 +264,10 @@ class MemberClient:
         return _Answer(status=status)
 
     async def _status_by_certificate(self, endpoint: str) -> MemberStatus | None:
-        """A login with a password needs a quorum, and over HTTP a certificate names no user."""
+        """Ask over gRPC with the certificate alone.
+
+        A password needs a quorum, and HTTP ignores its user name.
+        """
         if self._tls is None or self._credentials is None:
             return None
         async with MemberClient(self._tls_directory)._client([endpoint], _READ_TIMEOUT_S) as client:
@@ -282,10 +285,10 @@ class MemberClient:
         session = self._http()
         try:
             async with session, session.get(f"{endpoint}/metrics", raise_for_status=True) as response:
-                found = re.search(r"^kvnode_cluster_feature_level (\d+)", await response.text(), re.MULTILINE)
+                match = re.search(r"^kvnode_cluster_feature_level (\d+)", await response.text(), re.MULTILINE)
         except (aiohttp.ClientError, TimeoutError, OSError):
             return None
-        return int(found[1]) if found else 0  # version 0.1.0 has no levels
+        return int(match[1]) if match else 0  # version 0.1.0 has no levels
 
     async def _status_over_http(self, endpoint: str) -> tuple[int, MemberStatus | None]:
         """Ask a member that doesn't serve gRPC yet. Return the HTTP code (0 without an answer) and its

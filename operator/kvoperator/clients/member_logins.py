@@ -44,11 +44,13 @@ class MemberLogins:
     ) -> Client:
         """A client that tries the known token first."""
         self._forget_unused()
-        untried = [self._tokens[one, user][1] for one in endpoints if (one, user) in self._tokens][:1]
+        untried = [
+            self._tokens[endpoint, user][1] for endpoint in endpoints if (endpoint, user) in self._tokens
+        ][:1]
 
         async def authenticate(_: rpc_pb2.AuthenticateRequest) -> rpc_pb2.AuthenticateResponse:
             token = untried.pop() if untried else await self._new_token(make, endpoints, user, timeout_s)
-            self._tokens |= {(one, user): (self._clock(), token) for one in endpoints}
+            self._tokens |= {(endpoint, user): (self._clock(), token) for endpoint in endpoints}
             return rpc_pb2.AuthenticateResponse(token=token)
 
         client = make(timeout_s)
@@ -59,7 +61,7 @@ class MemberLogins:
         self, make: _MakeClient, endpoints: Sequence[str], user: Credentials, timeout_s: float
     ) -> str:
         key = frozenset(endpoints), user
-        if key not in self._logins or _has_failed_by_chance(self._logins[key][1]):
+        if key not in self._logins or _has_transient_failure(self._logins[key][1]):
             self._logins[key] = self._clock(), asyncio.create_task(_log_in(make, user))
         _, login = self._logins[key]
         await asyncio.wait([login], timeout=timeout_s)
@@ -73,8 +75,8 @@ class MemberLogins:
     def _forget_unused(self) -> None:
         if (since_s := self._clock() - _UNUSED_S) > self._swept_s:
             self._swept_s = self._clock()
-            self._tokens = {key: one for key, one in self._tokens.items() if one[0] > since_s}
-            self._logins = {key: one for key, one in self._logins.items() if one[0] > since_s}
+            self._tokens = {key: entry for key, entry in self._tokens.items() if entry[0] > since_s}
+            self._logins = {key: entry for key, entry in self._logins.items() if entry[0] > since_s}
 
 
 async def _log_in(make: _MakeClient, user: Credentials) -> str | KvClientError:
@@ -86,8 +88,8 @@ async def _log_in(make: _MakeClient, user: Credentials) -> str | KvClientError:
         return error
 
 
-def _has_failed_by_chance(login: asyncio.Task[str | KvClientError]) -> bool:
-    """For example, the members had no leader. That says nothing about the present."""
+def _has_transient_failure(login: asyncio.Task[str | KvClientError]) -> bool:
+    """Whether the login has failed for another cause than the password, such as a missing leader."""
     if not login.done():
         return False
     return bool(login.exception()) or not isinstance(login.result(), str | AuthenticationFailedError)

@@ -20,7 +20,7 @@ from kvoperator.model.observed import (
     ObservedWorkload,
 )
 from kvoperator.model.quantity import parse_quantity
-from kvoperator.model.readers import everyone_labels
+from kvoperator.model.readers import all_members_selector
 from kvoperator.model.status import from_timestamp, parse_id
 from kvoperator.model.users import AWAITED_ROLE_VARIABLE
 
@@ -43,12 +43,13 @@ _OWN_INIT_CONTAINERS: Final = (
 def mounts_claim(pod: Mapping[str, Any], name: str) -> bool:
     """Whether the pod uses the volume claim of that name."""
     volumes = pod["spec"].get("volumes") or ()
-    return any((one.get("persistentVolumeClaim") or {}).get("claimName") == name for one in volumes)
+    return any((volume.get("persistentVolumeClaim") or {}).get("claimName") == name for volume in volumes)
 
 
 def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod | None:
     """Convert a pod of this cluster; None for any other pod."""
-    metadata, status = pod["metadata"], pod.get("status") or {}
+    metadata = pod["metadata"]
+    status = pod.get("status") or {}
     ordinal = names.ordinal_of(cluster, metadata["name"])
     if ordinal is None:
         return None
@@ -57,7 +58,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
     cause, message = state.explain()
     created_s = from_timestamp(metadata.get("creationTimestamp"))
     is_overdue = state.is_terminating and now_s - from_timestamp(metadata["deletionTimestamp"]) > _OVERDUE_S
-    owners = {one.get("kind") for one in metadata.get("ownerReferences") or ()}
+    owners = {owner.get("kind") for owner in metadata.get("ownerReferences") or ()}
     return ObservedPod(
         name=metadata["name"],
         uid=metadata["uid"],
@@ -84,22 +85,24 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         # A policy may add a volume of this name to every pod, but hardly one with a claim.
         holds_backup=names.ANNOTATION_BORROWS_IDENTITY in annotations
         or any(
-            one.get("name") == names.BACKUP_VOLUME and "persistentVolumeClaim" in one
-            for one in pod["spec"].get("volumes") or ()
+            volume.get("name") == names.BACKUP_VOLUME and "persistentVolumeClaim" in volume
+            for volume in pod["spec"].get("volumes") or ()
         ),
         forced_member=_forced_in(pod["spec"]),
         detached_member=_detached_in(pod["spec"]),
         is_copied=_is_copied(annotations, metadata.get("namespace")),
         is_tunnelled=annotations.get("ambient.istio.io/redirection") == "enabled",
         has_added_init_containers=any(
-            one["name"] not in _OWN_INIT_CONTAINERS for one in pod["spec"].get("initContainers") or ()
+            container["name"] not in _OWN_INIT_CONTAINERS
+            for container in pod["spec"].get("initContainers") or ()
         ),
         restore=_restore_run(annotations, state),
         init_failure=_init_failure(state),
         restore_inputs=_restore_inputs(pod["spec"]),
         serving=labels.get(LABEL_SERVING),
         role=labels.get(names.LABEL_ROLE),
-        is_selected=(names.selector_labels(cluster) | everyone_labels(cluster)).items() <= labels.items(),
+        is_selected=(names.selector_labels(cluster) | all_members_selector(cluster)).items()
+        <= labels.items(),
         initial_state=annotations.get(names.ANNOTATION_INITIAL_STATE),
         created_s=created_s,
         started_s=state.main.started_s,
@@ -112,7 +115,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
 
 def _restore_run(annotations: Mapping[str, str], state: PodState) -> restore.RestoreRun:
     step = annotations.get(names.ANNOTATION_RESTORE_STEP, "")
-    agent = next((one for one in state.init if one.name == restore.RESTORE_CONTAINER), None)
+    agent = next((container for container in state.init if container.name == restore.RESTORE_CONTAINER), None)
     if agent is None:
         return restore.RestoreRun(step=step)
     result = restore.json_object(agent.last_exit.last_line) if agent.last_exit else {}
@@ -122,12 +125,14 @@ def _restore_run(annotations: Mapping[str, str], state: PodState) -> restore.Res
 
 
 def _init_failure(state: PodState) -> str:
-    results = (restore.json_object(one.failure.last_line) for one in state.init if one.failure)
-    return next((str(one.get("code", "")) for one in results), "")
+    results = (
+        restore.json_object(container.failure.last_line) for container in state.init if container.failure
+    )
+    return next((str(result.get("code", "")) for result in results), "")
 
 
 def _restore_inputs(pod_spec: Mapping[str, Any]) -> Mapping[str, Any] | None:
-    """Not the image: a policy may rewrite it in every pod."""
+    """The settings of the restoring init container, except its image, which a policy may rewrite."""
     for container in pod_spec.get("initContainers") or ():
         if container["name"] == restore.RESTORE_CONTAINER:
             mounted = {mount["name"] for mount in container.get("volumeMounts") or ()}
@@ -138,7 +143,8 @@ def _restore_inputs(pod_spec: Mapping[str, Any]) -> Mapping[str, Any] | None:
 
 def claim_from(cluster: str, claim: Mapping[str, Any]) -> ObservedClaim | None:
     """Convert a volume claim of this cluster; None for any other claim."""
-    metadata, status = claim["metadata"], claim.get("status") or {}
+    metadata = claim["metadata"]
+    status = claim.get("status") or {}
     ordinal = names.ordinal_of(cluster, metadata["name"])
     if ordinal is None or metadata["name"] != names.claim_name(cluster, ordinal):
         return None
@@ -148,8 +154,10 @@ def claim_from(cluster: str, claim: Mapping[str, Any]) -> ObservedClaim | None:
     spec = claim.get("spec") or {}
     requests = (spec.get("resources") or {}).get("requests") or {}
     capacity = status.get("capacity") or {}
-    conditions = (one for one in status.get("conditions") or () if one.get("type") in _RESIZE_ERRORS)
-    warnings = [str(one.get("message") or "") for one in conditions]
+    conditions = (
+        condition for condition in status.get("conditions") or () if condition.get("type") in _RESIZE_ERRORS
+    )
+    warnings = [str(condition.get("message") or "") for condition in conditions]
     growth = (status.get("allocatedResourceStatuses") or {}).get("storage", "")
     return ObservedClaim(
         name=metadata["name"],
@@ -193,7 +201,7 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
         image=_member_image(pod_spec),
         placement=_placement(pod_spec),
         has_init_containers=any(
-            one["name"] in _OWN_INIT_CONTAINERS for one in pod_spec.get("initContainers") or ()
+            container["name"] in _OWN_INIT_CONTAINERS for container in pod_spec.get("initContainers") or ()
         ),
         restore_inputs=_restore_inputs(pod_spec),
         awaited_role=_variable(pod_spec, AWAITED_ROLE_VARIABLE),
@@ -228,7 +236,9 @@ def _placement(pod_spec: Mapping[str, Any]) -> Mapping[str, object]:
 
 def _member_image(pod_spec: Mapping[str, Any]) -> str:
     containers = pod_spec.get("containers") or ()
-    return next((one.get("image", "") for one in containers if one["name"] == names.CONTAINER), "")
+    return next(
+        (container.get("image", "") for container in containers if container["name"] == names.CONTAINER), ""
+    )
 
 
 def _forced_member(stateful_set: Mapping[str, Any]) -> str:
@@ -241,8 +251,10 @@ def _forced_member(stateful_set: Mapping[str, Any]) -> str:
 
 
 def _variable(pod_spec: Mapping[str, Any], name: str) -> str:
-    variables = (variable for one in pod_spec.get("containers", ()) for variable in one.get("env") or ())
-    return next((one.get("value", "") for one in variables if one["name"] == name), "")
+    variables = (
+        variable for container in pod_spec.get("containers", ()) for variable in container.get("env") or ()
+    )
+    return next((variable.get("value", "") for variable in variables if variable["name"] == name), "")
 
 
 def _recovery_started_s(pod_spec: Mapping[str, Any]) -> float | None:
@@ -252,16 +264,24 @@ def _recovery_started_s(pod_spec: Mapping[str, Any]) -> float | None:
 
 def _is_copied(pod_annotations: Mapping[str, str], namespace: str | None) -> bool:
     """Whether the members' addresses are in another namespace."""
-    found = re.search(r"-peers\.([^.]+)\.svc:", pod_annotations.get(names.ANNOTATION_INITIAL_CLUSTER, ""))
-    return found is not None and found[1] != namespace
+    match = re.search(r"-peers\.([^.]+)\.svc:", pod_annotations.get(names.ANNOTATION_INITIAL_CLUSTER, ""))
+    return match is not None and match[1] != namespace
 
 
 def _detached_in(pod_spec: Mapping[str, Any]) -> str:
-    detaching = (one for one in pod_spec.get("initContainers") or () if one["name"] == names.DETACH_CONTAINER)
-    flags = (arg.partition("=") for one in detaching for arg in one.get("args") or ())
+    detaching = (
+        container
+        for container in pod_spec.get("initContainers") or ()
+        if container["name"] == names.DETACH_CONTAINER
+    )
+    flags = (arg.partition("=") for container in detaching for arg in container.get("args") or ())
     return next((value for name, _, value in flags if name == "--member"), "")
 
 
 def _forced_in(pod_spec: Mapping[str, Any]) -> str:
-    flags = (arg.partition("=") for one in pod_spec.get("containers", ()) for arg in one.get("args") or ())
+    flags = (
+        arg.partition("=")
+        for container in pod_spec.get("containers", ())
+        for arg in container.get("args") or ()
+    )
     return next((value for name, _, value in flags if name == "--force-new-cluster-member"), "")

@@ -50,12 +50,12 @@ class PodState:
     def __init__(self, pod: Mapping[str, Any] | None, main: str) -> None:
         pod = pod or {}
         self._status = status = pod.get("status") or {}
-        containers = {one.get("name"): one for one in status.get("containerStatuses") or ()}
+        containers = {container.get("name"): container for container in status.get("containerStatuses") or ()}
         self.main = ContainerState(containers.pop(main, {}))
-        self.sidecars = [ContainerState(one) for one in containers.values()]
-        self.init = [ContainerState(one) for one in status.get("initContainerStatuses") or ()]
+        self.sidecars = [ContainerState(container) for container in containers.values()]
+        self.init = [ContainerState(container) for container in status.get("initContainerStatuses") or ()]
         self.is_terminating = "deletionTimestamp" in pod.get("metadata", ())
-        conditions = {one.get("type"): one for one in status.get("conditions") or ()}
+        conditions = {condition.get("type"): condition for condition in status.get("conditions") or ()}
         ready, scheduled = conditions.get("Ready") or {}, conditions.get("PodScheduled") or {}
         self.is_ready: bool = ready.get("status") == "True"
         self.ready_changed_s = from_timestamp(ready.get("lastTransitionTime"))
@@ -72,7 +72,9 @@ class PodState:
     def waiting_reason(self) -> str | None:
         if self.is_unscheduled:
             return "Unschedulable"
-        if self.main.waiting_reason == "PodInitializing" and all(one.is_waiting for one in self.init):
+        if self.main.waiting_reason == "PodInitializing" and all(
+            container.is_waiting for container in self.init
+        ):
             return "ContainerCreating"  # it may wait for a volume, like a pod without init containers
         return self.main.waiting_reason
 
@@ -89,7 +91,8 @@ class PodState:
 
         The line contains no counters or times, because they would change the status in every pass.
         """
-        main, cause = self.main, self._main_cause()
+        main = self.main
+        cause = self._main_cause()
         if reason := self._status.get("reason"):
             text = f"{reason}: {self._status.get('message') or ''}".strip(": ")[:256]
             return cause or pod_cause_in(text), text
@@ -113,7 +116,12 @@ class PodState:
         if main.is_stuck:
             return cause, main.short_waiting_text[:256]
         return None, next(
-            (f"init container {one.name} is running" for one in self.init if one.is_running), ""
+            (
+                f"init container {container.name} is running"
+                for container in self.init
+                if container.is_running
+            ),
+            "",
         )
 
     def _main_cause(self) -> Reason | None:

@@ -14,7 +14,7 @@ from kvoperator.model.status import from_timestamp
 
 __all__ = ["WarningReader", "latest_warnings"]
 
-_PATIENCE_S: Final = 10.0
+_GRACE_S: Final = 10.0
 """Pods and volumes normally appear within this time, so don't read Events before."""
 _MAX_AGE_S: Final = 1800.0
 """Kubernetes tries again at least every 1000 s, and then repeats its warning. An older one is outdated."""
@@ -31,15 +31,16 @@ class WarningReader:
 
     async def add_to(self, observed: Observed, spec: ClusterSpec) -> Observed:
         """Add the warnings about the StatefulSet, its pods and its volume claims, if one isn't ready."""
-        workload, now_s = observed.workload, self._clock()
+        workload = observed.workload
+        now_s = self._clock()
         if workload is None or not (
             len(observed.pods) < workload.replicas
-            or any(map(_waits_silently, observed.pods))
+            or any(map(_is_pending_without_reason, observed.pods))
             or any(_is_unfinished(claim, spec) for claim in observed.claims)
         ):
             self._complete_s = now_s
             return observed
-        if self._complete_s is not None and now_s - self._complete_s < _PATIENCE_S:
+        if self._complete_s is not None and now_s - self._complete_s < _GRACE_S:
             return observed
         # Earlier warnings had other causes.
         since_s = max(self._complete_s or 0.0, now_s - _MAX_AGE_S)
@@ -68,10 +69,12 @@ def _own_warning(claim: ObservedClaim) -> str:
 
 
 def _with_warning(pod: ObservedPod, warning: str) -> ObservedPod:
-    return replace(pod, cause=pod_cause_in(warning), message=warning) if _waits_silently(pod) else pod
+    return (
+        replace(pod, cause=pod_cause_in(warning), message=warning) if _is_pending_without_reason(pod) else pod
+    )
 
 
-def _waits_silently(pod: ObservedPod) -> bool:
+def _is_pending_without_reason(pod: ObservedPod) -> bool:
     """Whether the pod's status doesn't say why it hasn't started. For example, a Secret may be missing."""
     return pod.phase == "Pending" and not (pod.is_running or pod.message)
 
@@ -80,18 +83,18 @@ async def latest_warnings(kube: KubeReader, namespace: str, since_s: float = 0.0
     """The latest warning about each object, by uid."""
     events = await kube.list(EVENTS, namespace)
     warnings = [
-        one
-        for one in events
-        if one.get("type") == "Warning"
-        # A pod's status says the first too, and no longer than it is true. The second stops nothing: Kyverno
-        # only reports it. The third only says that a driver takes over a volume's growth.
-        and one.get("reason") not in ("FailedScheduling", "PolicyViolation", "ExternalExpanding")
+        event
+        for event in events
+        if event.get("type") == "Warning"
+        # A pod's status has a more current FailedScheduling. Kyverno's PolicyViolation stops nothing.
+        # ExternalExpanding only says that a driver takes over a volume's growth.
+        and event.get("reason") not in ("FailedScheduling", "PolicyViolation", "ExternalExpanding")
         # Most Events have their time in whole seconds, so compare with whole seconds.
-        and _time_s(one) >= int(since_s)
+        and _time_s(event) >= int(since_s)
     ]
     return {
-        one["involvedObject"].get("uid", ""): str(one.get("message") or "").strip()
-        for one in sorted(warnings, key=_time_s)
+        event["involvedObject"].get("uid", ""): str(event.get("message") or "").strip()
+        for event in sorted(warnings, key=_time_s)
     }
 
 

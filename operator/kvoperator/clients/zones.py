@@ -11,7 +11,7 @@ from kvoperator.model.observed import LABEL_ZONE, Observed
 __all__ = ["Zones"]
 
 _NODES: Final = ResourceType("v1", "nodes", "Node")
-_KEEP_S: Final = 600.0
+_CACHE_TTL_S: Final = 600.0
 """A node never moves, but it may get its label late."""
 _RETRY_S: Final = 15.0
 _TIMEOUT_S: Final = 2.0
@@ -27,7 +27,9 @@ class Zones:
         """Fill in the zones that Kubernetes hasn't put on the pods themselves."""
         nodes = sorted({pod.node for pod in observed.pods if pod.node and not pod.zone})
         if due := [node for node in nodes if self._known.get(node, ("", 0.0))[1] <= now_s]:
-            self._known = {node: one for node, one in self._known.items() if now_s < one[1] + _KEEP_S}
+            self._known = {
+                node: entry for node, entry in self._known.items() if now_s < entry[1] + _CACHE_TTL_S
+            }
             await asyncio.gather(*(self._read(node, kube, now_s) for node in due))
         pods = (replace(pod, zone=pod.zone or self._zone_of(pod.node)) for pod in observed.pods)
         return replace(observed, pods=tuple(pods)) if nodes else observed
@@ -38,11 +40,11 @@ class Zones:
     async def _read(self, node: str, kube: KubeReader, now_s: float) -> None:
         try:
             async with asyncio.timeout(_TIMEOUT_S):
-                found = await kube.get(_NODES, "", node)
+                live = await kube.get(_NODES, "", node)
         except KubeRefusedError:
-            found = None  # an operator for some namespaces has no right to nodes
+            live = None  # an operator for some namespaces has no right to nodes
         except (KubeError, TimeoutError):
             self._known[node] = self._zone_of(node), now_s + _RETRY_S
             return
-        labels = (found and found["metadata"].get("labels")) or {}
-        self._known[node] = labels.get(LABEL_ZONE, ""), now_s + _KEEP_S
+        labels = (live and live["metadata"].get("labels")) or {}
+        self._known[node] = labels.get(LABEL_ZONE, ""), now_s + _CACHE_TTL_S

@@ -94,7 +94,8 @@ async def act(action: KubeAction, target: Observed, kube: KubeApi) -> Sequence[E
                 )
             ]
         case DeleteObject():
-            resource, keeps_dependents = resource_of({"kind": action.kind}), action.keeps_dependents
+            resource = resource_of({"kind": action.kind})
+            keeps_dependents = action.keeps_dependents
             await kube.delete(
                 resource, namespace, action.name, uid=action.uid, keeps_dependents=keeps_dependents
             )
@@ -156,7 +157,9 @@ async def _patch_pod(action: PatchPod, target: Observed, kube: KubeApi) -> None:
     if action.is_held is not None and (pod := await kube.get(PODS, target.namespace, action.name)):
         # A patch replaces the whole list of owners, so the pod must not have changed.
         version = pod["metadata"]["resourceVersion"]
-        owners = [one for one in pod["metadata"].get("ownerReferences") or () if one["kind"] != CLUSTERS.kind]
+        owners = [
+            owner for owner in pod["metadata"].get("ownerReferences") or () if owner["kind"] != CLUSTERS.kind
+        ]
         if action.is_held:
             kind = {"apiVersion": CLUSTERS.api_version, "kind": CLUSTERS.kind}
             owners.append({**kind, "name": target.name, "uid": target.uid})

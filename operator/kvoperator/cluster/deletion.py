@@ -8,7 +8,7 @@ from kvoperator.clients.events import Event
 from kvoperator.clients.kube import CLUSTERS, Manifest
 from kvoperator.cluster.act import act
 from kvoperator.cluster.execute import RETRY_CONFLICT_S, RETRY_UNAVAILABLE_S, key_of
-from kvoperator.cluster.memory import Memory
+from kvoperator.cluster.memory import PassHistory
 from kvoperator.cluster.metadata import finalizers_of, patch_metadata
 from kvoperator.cluster.observe import observe_objects
 from kvoperator.cluster.plan.deletion import plan_deletion
@@ -29,7 +29,7 @@ _ORPHAN_FINALIZER: Final = "orphan"
 """Set by `kubectl delete --cascade=orphan`, until Kubernetes has removed the owner from all dependents."""
 
 
-async def continue_deletion(tools: Tools, cluster: Manifest, memory: Memory) -> float | None:
+async def continue_deletion(tools: Tools, cluster: Manifest, memory: PassHistory) -> float | None:
     """Take one step of a deletion. After the last step, remove the finalizer."""
     if FINALIZER not in finalizers_of(cluster):
         return None

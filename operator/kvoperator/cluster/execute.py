@@ -8,7 +8,7 @@ from typing import Any, Final
 from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import Manifest
-from kvoperator.cluster.memory import Memory, Refusal
+from kvoperator.cluster.memory import PassHistory, Refusal
 from kvoperator.cluster.plan.changes import Change
 from kvoperator.cluster.plan.decision import REQUEUE_ACTED_S, Context
 from kvoperator.errors import (
@@ -56,13 +56,15 @@ class Executor:
 
     tools: Tools
     cluster: Manifest
-    memory: Memory
+    memory: PassHistory
     lane: str
 
     async def execute(self, act: _Act, change: Change[Any], context: Context) -> float:
         """Make the change. Return the seconds until the lane can go on."""
-        tools, memory, where = self.tools, self.memory, {"cluster": key_of(self.cluster)}
-        await tools.guard.confirm(is_harmless=change.is_brief and not change.needs_second_look)
+        tools = self.tools
+        memory = self.memory
+        where = {"cluster": key_of(self.cluster)}
+        await tools.guard.confirm(is_harmless=change.is_brief and not change.needs_recheck)
         logger.info("acting", extra={**where, "action": change.description})
         try:
             events = await act(change.action, context, tools)
@@ -86,7 +88,7 @@ class Executor:
             if isinstance(error, MemberRefusedError):
                 await self.warn_once("MembersRefused", f"{change.description}: {error}")
             return RETRY_UNAVAILABLE_S
-        # Only after success: if the request was lost, repeating it is not futile.
+        # Only after success: if the request was lost, it may be repeated at once.
         memory.attempts[self.lane].note_success(change, tools.clock())
         refusal = memory.refusals.get(self.lane)
         if refusal is not None and refusal.change.action == change.action:
@@ -106,17 +108,19 @@ class Executor:
             await self.tools.events.post(self.cluster, Event(reason=reason, message=message, is_warning=True))
 
     def _note_refusal(self, change: Change[Any], error: KubeError, context: Context) -> float:
-        memory, action, now_s = self.memory, change.action, self.tools.clock()
+        memory = self.memory
+        action = change.action
+        now_s = self.tools.clock()
         if isinstance(action, ResizeClaim) and isinstance(error, KubeRefusedError):
             memory.refused_growth[action.uid] = (context.spec.storage_size, str(error), now_s)
-            memory.attempts[self.lane].put_off(change, now_s + _RETRY_GROWTH_S)
+            memory.attempts[self.lane].back_off(change, now_s + _RETRY_GROWTH_S)
             return RETRY_CONFLICT_S
         memory.refusals[self.lane] = Refusal(change, str(error))
         is_lasting = change.is_optional or isinstance(error, KubeRefusedError)
         retry_s = _RETRY_REFUSED_S if is_lasting else RETRY_UNAVAILABLE_S
         if self.lane == SERIAL and not change.is_optional:
             return retry_s  # the later steps depend on this one
-        memory.attempts[self.lane].put_off(change, now_s + retry_s)
+        memory.attempts[self.lane].back_off(change, now_s + retry_s)
         return REQUEUE_ACTED_S
 
     def _count(self, change: Change[Any], outcome: str) -> None:

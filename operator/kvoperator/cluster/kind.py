@@ -1,4 +1,4 @@
-"""KVCluster's entry in the table of kinds."""
+"""Registers the kind KVCluster with the runtime: its reconciler, and what it watches."""
 
 from typing import Final
 

@@ -15,7 +15,7 @@ from kvoperator.model.consent import ConsentPolicy
 from kvoperator.model.observed import Observed
 from kvoperator.model.spec import ClusterSpec
 
-__all__ = ["Memory", "Refusal"]
+__all__ = ["PassHistory", "Refusal"]
 
 _RESIZE_RETRY_S: Final = 600.0
 """Seconds until the refusal of a growth is forgotten. The storage class may allow it by then."""
@@ -30,7 +30,7 @@ class Refusal:
 
 
 @dataclass(slots=True)
-class Memory:
+class PassHistory:
     uid: str
     warnings: WarningReader
     proposals: Proposals = field(default_factory=Proposals)

@@ -4,8 +4,8 @@ import contextlib
 
 from kvoperator.base.kind import Tools
 from kvoperator.clients.kube import CLUSTERS, Manifest
-from kvoperator.cluster.memory import Memory
-from kvoperator.cluster.plan.changes import PATCH_AGAIN_S
+from kvoperator.cluster.memory import PassHistory
+from kvoperator.cluster.plan.changes import PATCH_RETRY_S
 from kvoperator.cluster.plan.facts.claims import ELSEWHERE
 from kvoperator.cluster.plan.facts.network import network_annotations
 from kvoperator.cluster.plan.facts.origin import is_copy, is_known_only_by_pods
@@ -34,11 +34,11 @@ async def update_metadata(
     spec: ClusterSpec,
     observed: Observed,
     status: ClusterStatus,
-    memory: Memory,
+    memory: PassHistory,
 ) -> bool:
     """Correct the finalizer and the annotations. Return False if there was nothing to do."""
     is_needed = spec.when_deleted is Retention.DELETE
-    is_due = tools.clock() - memory.annotated_s >= PATCH_AGAIN_S
+    is_due = tools.clock() - memory.annotated_s >= PATCH_RETRY_S
     missing = _missing_annotations(cluster, spec, observed, status) if is_due else {}
     if not missing and (FINALIZER in finalizers_of(cluster)) == is_needed:
         return False
@@ -54,7 +54,7 @@ async def patch_metadata(
     """Set annotations and the finalizer. Without an operator, a finalizer blocks the deletion."""
     await tools.guard.confirm(is_harmless=True)
     metadata = cluster["metadata"]
-    finalizers = [one for one in finalizers_of(cluster) if one != FINALIZER]
+    finalizers = [finalizer for finalizer in finalizers_of(cluster) if finalizer != FINALIZER]
     if needs_finalizer:
         finalizers.append(FINALIZER)
     patch: Manifest = {"finalizers": finalizers, "annotations": dict(annotations or {})}

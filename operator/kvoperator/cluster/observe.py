@@ -79,18 +79,18 @@ async def observe_objects(
     replicas = min(workload.replicas, _MAX_PODS) if workload is not None else 0
     # A pod uses the claim with the right name, even if the claim lacks the operator's labels.
     expected_claims = (names.claim_name(name, n) for n in range(max(replicas, names.MAX_MEMBERS)))
-    claims += await _others(kube, CLAIMS, namespace, claims, expected_claims)
-    found_claims = [found for claim in claims if (found := claim_from(name, claim))]
+    claims += await _unlabelled(kube, CLAIMS, namespace, claims, expected_claims)
+    found_claims = [parsed for claim in claims if (parsed := claim_from(name, claim))]
     status = parse_previous_status(name, cluster.get("status") or {})
     # Pods of members, and pods that keep a deleted volume claim from disappearing.
-    expected = {*range(replicas), *(one.ordinal for one in found_claims if one.is_terminating)}
+    expected = {*range(replicas), *(claim.ordinal for claim in found_claims if claim.is_terminating)}
     goal = ConditionType.HIBERNATED if (cluster.get("spec") or {}).get("hibernated") else ConditionType.READY
     if not status.holds(goal):
         # A StatefulSet that is scaled down stops only the pods that have its labels.
-        expected.update(one.ordinal for one in found_claims if one.ordinal < names.MAX_MEMBERS)
+        expected.update(claim.ordinal for claim in found_claims if claim.ordinal < names.MAX_MEMBERS)
     expected_pods = (names.pod_name(name, n) for n in sorted(expected))
     # Member pods that lost their labels block the names of the pods that should replace them.
-    for pod in await _others(kube, PODS, namespace, pods, expected_pods):
+    for pod in await _unlabelled(kube, PODS, namespace, pods, expected_pods):
         ordinal = names.ordinal_of(name, pod["metadata"]["name"])
         if ordinal is not None and mounts_claim(pod, names.claim_name(name, ordinal)):
             pods.append(pod)
@@ -118,7 +118,7 @@ async def observe_objects(
 
 
 async def _children(kube: KubeReader, namespace: str, name: str) -> dict[ChildKind, Manifest]:
-    """One after another: the cache has nearly all answers, and a task for each would cost more."""
+    """Read the cluster's objects in turn. The cache has nearly all, so a task for each would cost more."""
     return {
         kind: child
         for kind, (resource, name_of) in _CHILDREN.items()
@@ -126,13 +126,13 @@ async def _children(kube: KubeReader, namespace: str, name: str) -> dict[ChildKi
     }
 
 
-async def _others(
-    kube: KubeReader, resource: ResourceType, namespace: str, found: list[Manifest], expected: Iterable[str]
+async def _unlabelled(
+    kube: KubeReader, resource: ResourceType, namespace: str, listed: list[Manifest], expected: Iterable[str]
 ) -> list[Manifest]:
     """Find the objects with expected names that are not in the list because they lost their labels."""
-    known = {one["metadata"]["name"] for one in found}
+    known = {obj["metadata"]["name"] for obj in listed}
     others = [await kube.get(resource, namespace, name) for name in expected if name not in known]
-    return [one for one in others if one is not None]
+    return [obj for obj in others if obj is not None]
 
 
 async def observe(

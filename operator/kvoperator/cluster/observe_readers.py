@@ -8,7 +8,13 @@ from kvoperator.clients.objects import pod_from
 from kvoperator.model import names
 from kvoperator.model.names import ANNOTATION_ADDED_AT, ANNOTATION_REFUSAL
 from kvoperator.model.observed import ChildKind, Observed, ObservedReaders
-from kvoperator.model.readers import MAX_READERS, everyone_labels, reader_name, reader_selector, workload_name
+from kvoperator.model.readers import (
+    MAX_READERS,
+    all_members_selector,
+    reader_name,
+    reader_selector,
+    workload_name,
+)
 from kvoperator.model.status import from_timestamp
 
 __all__ = ["observe_readers"]
@@ -21,13 +27,15 @@ async def observe_readers(kube: KubeReader, observed: Observed, wanted: int, now
     service: Any = observed.children.get(ChildKind.HEADLESS_SERVICE)
     if not is_expected and service and service["spec"].get("selector") == names.selector_labels(name):
         return ObservedReaders()
-    stem, selector = workload_name(name), reader_selector(name) | everyone_labels(name)
+    stem = workload_name(name)
+    selector = reader_selector(name) | all_members_selector(name)
     listed = await kube.list(PODS, namespace, labels=selector, stem=stem)
     if not (is_expected or listed):
         return ObservedReaders()
     workload = await kube.get(STATEFUL_SETS, namespace, stem)
-    by_name = {one["metadata"]["name"]: one for one in listed}
-    unlabelled, foreign_pod = set(), ""
+    by_name = {obj["metadata"]["name"]: obj for obj in listed}
+    unlabelled = set()
+    foreign_pod = ""
     for ordinal in range(min(max(wanted, workload["spec"]["replicas"] if workload else 0), MAX_READERS)):
         pod_name = reader_name(name, ordinal)
         # A StatefulSet lets go of a pod that has lost its labels, and can't create another of that name.
@@ -40,12 +48,20 @@ async def observe_readers(kube: KubeReader, observed: Observed, wanted: int, now
         elif pod is not None:
             foreign_pod = pod_name
     # The cache and the API server list in different orders, but both must lead to the same plan.
-    pods = filter(None, (pod_from(stem, by_name[one], now_s) for one in sorted(by_name)))
-    notes = {pod_name: one["metadata"].get("annotations") or {} for pod_name, one in by_name.items()}
+    pods = filter(None, (pod_from(stem, by_name[key], now_s) for key in sorted(by_name)))
+    pod_annotations = {
+        pod_name: obj["metadata"].get("annotations") or {} for pod_name, obj in by_name.items()
+    }
     return ObservedReaders(
         workload=workload,
         foreign_pod=foreign_pod,
-        pods={one.ordinal: replace(one, is_selected=one.name not in unlabelled) for one in pods},
-        refusals={pod_name: one.get(ANNOTATION_REFUSAL, "") for pod_name, one in notes.items()},
-        added_s={pod_name: from_timestamp(one.get(ANNOTATION_ADDED_AT)) for pod_name, one in notes.items()},
+        pods={reader.ordinal: replace(reader, is_selected=reader.name not in unlabelled) for reader in pods},
+        refusals={
+            pod_name: annotations.get(ANNOTATION_REFUSAL, "")
+            for pod_name, annotations in pod_annotations.items()
+        },
+        added_s={
+            pod_name: from_timestamp(annotations.get(ANNOTATION_ADDED_AT))
+            for pod_name, annotations in pod_annotations.items()
+        },
     )

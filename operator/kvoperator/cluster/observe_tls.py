@@ -21,10 +21,12 @@ async def observe_tls(kube: KubeReader, spec: ClusterSpec, observed: Observed) -
     transports = [wanted_transport(spec, observed.name), *present_transports(observed)]
     used = {
         name
-        for one in transports
-        for name in (one.client.secret, one.client.operator_secret, one.peer.secret)
+        for transport in transports
+        for name in (transport.client.secret, transport.client.operator_secret, transport.peer.secret)
     }
-    authorities, missing, managed = {}, set(), set()
+    authorities = {}
+    missing = set()
+    managed = set()
     labels = names.common_labels(observed.name, "certificate")
     for name in sorted(filter(None, used)):
         try:

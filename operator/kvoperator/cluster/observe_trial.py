@@ -1,4 +1,4 @@
-"""Reads the Job that tries a new volume, and why it doesn't pass."""
+"""Reads the state of the trial Job, which tests a new kind of volume before members depend on it."""
 
 import contextlib
 from collections.abc import Mapping
@@ -22,7 +22,8 @@ __all__ = ["with_trial"]
 
 
 async def with_trial(kube: KubeReader, observed: Observed) -> Observed:
-    namespace, labels = observed.namespace, trial_labels(observed.name)
+    namespace = observed.namespace
+    labels = trial_labels(observed.name)
     jobs = await kube.list(JOBS, namespace, labels=labels)
     if not jobs:
         return observed

@@ -16,7 +16,8 @@ __all__ = ["with_upgrade_facts"]
 async def with_upgrade_facts(
     kube: KubeReader, connect: ConnectMembers, spec: ClusterSpec, observed: Observed
 ) -> Observed:
-    upgrade, facts = observed.status.upgrade, UpgradeFacts()
+    upgrade = observed.status.upgrade
+    facts = UpgradeFacts()
     if upgrade is None:
         return observed
     if upgrade.phase is UpgradePhase.SNAPSHOTTING:

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import Context
 
-__all__ = ["Answer", "Proposals"]
+__all__ = ["LaneResult", "Proposals"]
 
 _MAX_AGE_S: Final = 60.0
 """Far longer than the deadlines of a lane's requests."""
@@ -19,7 +19,7 @@ _MAX_AGE_S: Final = 60.0
 _Propose = Callable[[str, Context], Coroutine[Any, Any, Proposal[Any]]]
 
 
-class Answer(NamedTuple):
+class LaneResult(NamedTuple):
     proposal: Proposal[Any]
     context: Context
     """What the proposal was made from."""
@@ -29,17 +29,20 @@ class Proposals:
     def __init__(self) -> None:
         self._running: dict[str, tuple[asyncio.Task[Proposal[Any]], Context]] = {}
         self._idle: dict[str, object] = {}
-        """For lanes whose last proposal had no work: the `_basis` of that proposal."""
+        """For lanes whose last proposal had no work: the `_validity_key` of that proposal."""
 
     async def gather(
         self, lanes: Iterable[str], propose: _Propose, context: Context, wait_s: float | None
-    ) -> dict[str, Answer]:
+    ) -> dict[str, LaneResult]:
         """Start the lanes that don't run yet. Return the answers of those that have finished."""
         started = []
         for lane in lanes:
             if lane in self._running:
                 task, earlier = self._running[lane]
-                if _basis(earlier) == _basis(context) and context.now_s - earlier.now_s < _MAX_AGE_S:
+                if (
+                    _validity_key(earlier) == _validity_key(context)
+                    and context.now_s - earlier.now_s < _MAX_AGE_S
+                ):
                     continue
                 task.cancel()
             started.append(asyncio.create_task(propose(lane, context)))
@@ -54,22 +57,22 @@ class Proposals:
 
     def may_have_work(self, lane: str, context: Context) -> bool:
         """Whether the cluster must not become Ready before this lane has answered."""
-        return not context.observed.was_ready and self._idle.get(lane) != _basis(context)
+        return not context.observed.was_ready and self._idle.get(lane) != _validity_key(context)
 
     def cancel(self) -> None:
         for task, _ in self._running.values():
             task.cancel()
         self._running.clear()
 
-    def _take(self, lane: str) -> Answer:
+    def _take(self, lane: str) -> LaneResult:
         task, context = self._running.pop(lane)
         proposal = task.result()
-        has_work = proposal.waits_for or not all(one.is_routine for one in proposal.changes)
-        self._idle[lane] = None if has_work else _basis(context)
-        return Answer(proposal, context)
+        has_work = proposal.waits_for or not all(change.is_routine for change in proposal.changes)
+        self._idle[lane] = None if has_work else _validity_key(context)
+        return LaneResult(proposal, context)
 
 
-def _basis(context: Context) -> object:
+def _validity_key(context: Context) -> object:
     """A proposal is void once the spec has changed, or a quorum has appeared, gone or got other data."""
     observed = context.observed
     return observed.generation, observed.status.cluster_id, context.view.membership is None

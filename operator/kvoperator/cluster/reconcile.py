@@ -1,6 +1,6 @@
 """One pass over one cluster: observe, plan every lane, write the status, and let each lane act once.
 
-A pass reads the cache. Actions that could do harm need a second look: the operator confirms its Lease, reads
+A pass reads the cache. Actions that could do harm need a recheck: the operator confirms its Lease, reads
 the KVCluster, its StatefulSet, pods and volumes again from the API server, and acts only if the second plan
 has the same action.
 """
@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from kvoperator.base.kind import Tools
-from kvoperator.clients.cache import SecondLook
+from kvoperator.clients.cache import LiveReader
 from kvoperator.clients.kube import CLUSTERS, KubeReader, Manifest
 from kvoperator.clients.warning_events import WarningReader
 from kvoperator.cluster.act import act_on_cluster
@@ -27,7 +27,7 @@ from kvoperator.cluster.execute import (
 from kvoperator.cluster.inspection.read import inspect_certificates
 from kvoperator.cluster.lanes.issuer.withdrawal import end_renewals
 from kvoperator.cluster.lanes.table import Lane, all_lanes
-from kvoperator.cluster.memory import Memory
+from kvoperator.cluster.memory import PassHistory
 from kvoperator.cluster.metadata import is_deleted, update_metadata
 from kvoperator.cluster.observe import observe, observe_objects
 from kvoperator.cluster.observe_trial import with_trial
@@ -57,9 +57,9 @@ __all__ = ["ClusterReconciler"]
 
 logger = logging.getLogger(__name__)
 
-_BRIEF_S: Final = 5.0
+_STATUS_INTERVAL_S: Final = 5.0
 """While short steps follow one another, the status is written at most this often, and not for each step."""
-_SILENCE_S: Final = 30.0
+_LANE_STALE_S: Final = 30.0
 """After this long without a proposal, a lane's conditions no longer claim that all is well."""
 _RETRY_LATE_S: Final = 1.0
 _RETRY_INVALID_S: Final = 60.0
@@ -72,7 +72,7 @@ class ClusterReconciler:
     def __init__(self, tools: Tools) -> None:
         self.tools = tools
         self._lanes = all_lanes()
-        self._memories: dict[tuple[str, str], Memory] = {}
+        self._memories: dict[tuple[str, str], PassHistory] = {}
 
     async def run_pass(self, namespace: str, name: str) -> float | None:
         """Make one pass. Return the seconds until the next, or None if the cluster is gone."""
@@ -86,9 +86,10 @@ class ClusterReconciler:
                 if memory := self._memories.pop((namespace, name), None):
                     memory.proposals.cancel()
                 return None
-            memory, uid = self._memories.get((namespace, name)), cluster["metadata"]["uid"]
+            memory = self._memories.get((namespace, name))
+            uid = cluster["metadata"]["uid"]
             if memory is None or memory.uid != uid:
-                memory = self._memories[namespace, name] = Memory(
+                memory = self._memories[namespace, name] = PassHistory(
                     uid, WarningReader(tools.cache, tools.clock)
                 )
             if memory.checked_consent != tools.consent and await end_renewals(tools, cluster):
@@ -100,7 +101,7 @@ class ClusterReconciler:
 
 class _Pass:
     def __init__(
-        self, tools: Tools, lanes: Mapping[str, Lane[Any]], cluster: Manifest, memory: Memory
+        self, tools: Tools, lanes: Mapping[str, Lane[Any]], cluster: Manifest, memory: PassHistory
     ) -> None:
         self._tools = tools
         self._lanes = lanes
@@ -123,10 +124,13 @@ class _Pass:
         answers = await self._memory.proposals.gather(
             self._lanes, self._propose, context, self._tools.lane_wait_s
         )
-        answered = {name: one.proposal for name, one in answers.items()}
-        proposals = {name: answered.get(name) or self._while_late(name, context) for name in self._lanes}
+        answered = {name: answer.proposal for name, answer in answers.items()}
+        proposals = {
+            name: answered.get(name) or self._placeholder_proposal(name, context) for name in self._lanes
+        }
         current = plan(context, proposals, self._memory.attempts)
-        status, problem = current.status, self._refusal(context, current, answered)
+        status = current.status
+        problem = self._refusal(context, current, answered)
         try:
             if await update_metadata(self._tools, self._cluster, spec, observed, status, self._memory):
                 return RETRY_CONFLICT_S
@@ -145,18 +149,19 @@ class _Pass:
             try:
                 delays_s.append(await self._carry_out(name, change, answers[name].context))
             except Exception as error:
-                delays_s.append(await self._survive(name, error))
+                delays_s.append(await self._handle_lane_error(name, error))
         return min(delays_s)
 
     # -- planning ----------------------------------------------------------------
 
     async def _observe(self, cluster: Manifest, kube: KubeReader) -> tuple[Observed, Context]:
         """Return what was observed, and the planners' input, which omits the errors of a restored status."""
-        tools, now_s = self._tools, self._tools.clock()
+        tools = self._tools
+        now_s = self._tools.clock()
         spec = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"])
         observed = await observe(kube, tools.connect, cluster, spec, tools.default_images, now_s)
         certificates = await inspect_certificates(
-            tools.cache, spec, observed, now_s, is_second_look=kube is not tools.cache
+            tools.cache, spec, observed, now_s, is_recheck=kube is not tools.cache
         )
         tools.metrics.show_expiries(
             self._namespace, self._name, certificates.expiries_s if certificates else {}
@@ -180,22 +185,22 @@ class _Pass:
         try:
             proposal = await lane.proposal(context, self._tools.cache, self._tools)
         except Exception as error:
-            return self._unchanged(name, context, await self._survive(name, error))
+            return self._unchanged(name, context, await self._handle_lane_error(name, error))
         self._memory.silent_since_s.pop(name, None)
         return proposal
 
-    def _while_late(self, name: str, context: Context) -> Proposal[Any]:
+    def _placeholder_proposal(self, name: str, context: Context) -> Proposal[Any]:
         waits_for = f"the check of {name}" if self._memory.proposals.may_have_work(name, context) else ""
         return replace(self._unchanged(name, context, _RETRY_LATE_S), waits_for=waits_for)
 
     def _unchanged(self, name: str, context: Context, retry_s: float) -> Proposal[Any]:
         types = self._lanes[name].conditions
-        kept = tuple(one for one in context.observed.status.conditions if one.type in types)
-        if context.now_s - self._memory.silent_since_s.setdefault(name, context.now_s) >= _SILENCE_S:
+        kept = tuple(condition for condition in context.observed.status.conditions if condition.type in types)
+        if context.now_s - self._memory.silent_since_s.setdefault(name, context.now_s) >= _LANE_STALE_S:
             kept = unchecked(kept, f"the lane {name} fails or hangs; see the operator's log")
         return Proposal(conditions=kept, requeue_after_s=retry_s)
 
-    async def _survive(self, lane: str, error: Exception) -> float:
+    async def _handle_lane_error(self, lane: str, error: Exception) -> float:
         """Report an error of one lane, so that the others can go on. Return the seconds until a retry."""
         if isinstance(error, LeadershipLostError):
             raise error
@@ -225,7 +230,7 @@ class _Pass:
                     current.action == refusal.change.action
                     # Several refused steps are tried again in turn. Until then, nothing has changed.
                     or isinstance(current.action, BriefAction)
-                    or context.attempts.is_futile(refusal.change, context.now_s)
+                    or context.attempts.is_backing_off(refusal.change, context.now_s)
                 )
             if not is_wanted:
                 del refusals[lane]
@@ -233,7 +238,8 @@ class _Pass:
 
     async def _report_invalid(self, message: str) -> float:
         """Report an invalid spec in the conditions, and change nothing else."""
-        tools, now_s = self._tools, self._tools.clock()
+        tools = self._tools
+        now_s = self._tools.clock()
         observed = await observe_objects(tools.cache, self._cluster, tools.default_images, now_s)
         tools.cache.forget_secrets(self._namespace)
         self._memory.refusals.clear()
@@ -244,7 +250,7 @@ class _Pass:
         """Update the metrics and the status. Return False if the KVCluster has changed in the meantime."""
         self._tools.metrics.show(self._namespace, self._name, status, wanted)
         now_s = self._tools.clock()
-        if not is_brief or now_s - self._memory.written_s >= _BRIEF_S:
+        if not is_brief or now_s - self._memory.written_s >= _STATUS_INTERVAL_S:
             try:
                 await write_status(self._tools, self._cluster, status)
             except (KubeConflictError, KubeNotFoundError):
@@ -258,17 +264,17 @@ class _Pass:
         return Executor(self._tools, self._cluster, self._memory, lane)
 
     async def _carry_out(self, lane: str, change: Change[Any], context: Context) -> float:
-        if change.needs_second_look:
-            confirmed = await self._look_again(lane, change)
+        if change.needs_recheck:
+            confirmed = await self._recheck(lane, change)
             if confirmed is None:
                 return RETRY_CONFLICT_S
             context = confirmed
         act = act_on_cluster if lane == SERIAL else self._lanes[lane].act
         return await self._executor(lane).execute(act, change, context)
 
-    async def _look_again(self, lane: str, change: Change[Any]) -> Context | None:
+    async def _recheck(self, lane: str, change: Change[Any]) -> Context | None:
         """Plan the lane again from fresh objects. Return the new context if it asks for the same action."""
-        fresh = SecondLook(self._tools.cache, self._tools.kube)
+        fresh = LiveReader(self._tools.cache, self._tools.kube)
         cluster = await fresh.get(CLUSTERS, self._namespace, self._name)
         if cluster is None or cluster["metadata"]["uid"] != self._memory.uid or is_deleted(cluster):
             return None

@@ -51,14 +51,15 @@ def _condition_events(before: dict[str, Any], status: ClusterStatus) -> Iterator
     """An Event when a problem begins, changes or ends, and when an announced condition changes."""
     old = {last.type: last for last in parse_conditions(before.get("conditions") or ())}
     for condition in status.conditions:
-        last, is_warning = old.get(condition.type), _warns(condition, status)
+        last = old.get(condition.type)
+        is_warning = _warns(condition, status)
         if last is None:
-            is_news = is_warning or (condition.has(Trait.ANNOUNCED) and not condition.is_good)
+            needs_event = is_warning or (condition.has(Trait.ANNOUNCED) and not condition.is_good)
         elif last.status == condition.status:
-            is_news = is_warning and last.reason != condition.reason
+            needs_event = is_warning and last.reason != condition.reason
         else:
-            is_news = is_warning or condition.has(Trait.ANNOUNCED) or _warns(last, status)
-        if is_news:
+            needs_event = is_warning or condition.has(Trait.ANNOUNCED) or _warns(last, status)
+        if needs_event:
             message = f"{condition.type} is {condition.status}: {condition.message}"
             yield Event(reason=condition.reason, message=message, is_warning=is_warning)
 

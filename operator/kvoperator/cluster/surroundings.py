@@ -1,4 +1,4 @@
-"""Reads the objects of other owners to which the members' pods adapt."""
+"""Reads the namespace's LimitRanges and ServiceAccount, to which the members' pods must adapt."""
 
 from typing import Any
 
@@ -13,8 +13,8 @@ async def limited_resources(kube: KubeReader, namespace: str) -> frozenset[str]:
     """The resources for which a LimitRange has bounds or defaults. A request of ours could break them."""
     return frozenset(
         resource
-        for found in await kube.list(LIMIT_RANGES, namespace)
-        for limit in (found.get("spec") or {}).get("limits") or ()
+        for limit_range in await kube.list(LIMIT_RANGES, namespace)
+        for limit in (limit_range.get("spec") or {}).get("limits") or ()
         if limit.get("type") in ("Container", "Pod")
         for bounds in limit.values()
         if isinstance(bounds, dict)

@@ -48,12 +48,17 @@ def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Coll
     if spec.has_new_defaults:
         member = _with_requests(member, limited)
         if "initContainers" in pod:
-            pod["initContainers"] = [_with_requests(one, limited) for one in pod["initContainers"]]
+            pod["initContainers"] = [
+                _with_requests(container, limited) for container in pod["initContainers"]
+            ]
         if spec.anti_affinity is not AntiAffinity.NONE:
             pod.setdefault("topologySpreadConstraints", [_over_zones(cluster)])
     if (extras := spec.pod.extras) is not None:
-        given = {one["name"] for one in extras.env}
-        member["env"] = [*(one for one in member["env"] if one["name"] not in given), *extras.env]
+        given = {variable["name"] for variable in extras.env}
+        member["env"] = [
+            *(variable for variable in member["env"] if variable["name"] not in given),
+            *extras.env,
+        ]
         member["volumeMounts"] = [*member["volumeMounts"], *extras.mounts]
         pod["volumes"] = [*pod["volumes"], *extras.volumes]
         # A pod that restores a snapshot keeps the account with which it reaches the store.
@@ -65,7 +70,7 @@ def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Coll
 
 
 def _history_env(spec: ClusterSpec) -> list[Manifest]:
-    """Not flags, because members of version 0.1.0 would refuse to start."""
+    """The variables for `quotaCompaction`. Members of version 0.1.0 would refuse these as flags."""
     wanted = spec.config.quota_compaction or QuotaCompaction(is_enabled=spec.has_new_defaults)
     if not wanted.is_enabled:
         return []
@@ -76,10 +81,10 @@ def _history_env(spec: ClusterSpec) -> list[Manifest]:
 
 
 def _with_requests(container: Manifest, limited: Collection[str]) -> Manifest:
-    """Request what nobody has decided on. Kubernetes takes a missing request from the limit."""
+    """Add default requests, except where a LimitRange or a limit already gives Kubernetes one."""
     resources = container.get("resources", {})
     decided = {*limited, *resources.get("limits", {})}
-    requests = {name: one for name, one in _REQUESTS.items() if name not in decided}
+    requests = {name: quantity for name, quantity in _REQUESTS.items() if name not in decided}
     requests |= resources.get("requests", {})
     return {**container, "resources": {**resources, "requests": requests}} if requests else container
 

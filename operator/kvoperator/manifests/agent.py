@@ -34,9 +34,9 @@ _CREDENTIALS: Final = {
     "az": ("AZURE_STORAGE_ACCOUNT_KEY",),
 }
 CLIENT_TLS_MOUNT: Final = "/etc/kvcluster/operator-tls"
-_NEEDED: Final = {"cpu": "100m", "memory": "128Mi"}
+_MAX_REQUESTS: Final = {"cpu": "100m", "memory": "128Mi"}
 """What the agent asks a node for, if members ask for more."""
-_ENOUGH: Final = {"cpu": "1", "memory": "1Gi"}
+_MAX_LIMITS: Final = {"cpu": "1", "memory": "1Gi"}
 """The agent's limits, if members have higher ones. A quota may have no room for another member."""
 
 
@@ -79,7 +79,12 @@ def storage_of(file: VolumeFile | S3Object, *, is_read_only: bool) -> AgentStora
 def target_of(job: Manifest) -> str:
     """The location to which a snapshot's Job writes; empty for a Job of another kind."""
     containers = job.get("spec", {}).get("template", {}).get("spec", {}).get("containers") or ()
-    for arg in (arg for one in containers if one.get("name") == "snapshot" for arg in one.get("args") or ()):
+    for arg in (
+        arg
+        for container in containers
+        if container.get("name") == "snapshot"
+        for arg in container.get("args") or ()
+    ):
         if arg.startswith("--target="):
             return str(arg.removeprefix("--target=").replace("$$", "$"))
     return ""
@@ -207,7 +212,9 @@ def single_pod_spec(name: str, replicas: int, selector: Mapping[str, str], templ
 
 def claim_labels(pod: Manifest) -> dict[str, str]:
     """The label of an archiver whose pod mounts the same claim for backups as this PodSpec."""
-    volume = next((one for one in pod["volumes"] if one["name"] == names.BACKUP_VOLUME), None)
+    volume = next(
+        (candidate for candidate in pod["volumes"] if candidate["name"] == names.BACKUP_VOLUME), None
+    )
     # A claim's name may be too long for a label.
     return (
         {names.LABEL_BACKUP_CLAIM: short_hash(volume["persistentVolumeClaim"]["claimName"])} if volume else {}
@@ -221,7 +228,8 @@ def near_archiver(pod: Manifest) -> Manifest:
     """
     if not (labels := claim_labels(pod)):
         return pod
-    affinity, kind = pod.get("affinity") or {}, "preferredDuringSchedulingIgnoredDuringExecution"
+    affinity = pod.get("affinity") or {}
+    kind = "preferredDuringSchedulingIgnoredDuringExecution"
     near = dict(affinity.get("podAffinity") or {})
     term = {"labelSelector": {"matchLabels": labels}, "topologyKey": "kubernetes.io/hostname"}
     near[kind] = [*near.get(kind, ()), {"weight": 100, "podAffinityTerm": term}]
@@ -238,11 +246,11 @@ def agent_resources(
     """
     limits = members.get("limits", {})
     requests = {name: value for name, value in defaults.items() if name not in bounded}
-    requests |= _at_most(_NEEDED, {**limits, **members.get("requests", {})}, bounded)
-    limits = _at_most(_ENOUGH, limits, bounded)
+    requests |= _capped(_MAX_REQUESTS, {**limits, **members.get("requests", {})}, bounded)
+    limits = _capped(_MAX_LIMITS, limits, bounded)
     return {key: dict(value) for key, value in (("requests", requests), ("limits", limits)) if value}
 
 
-def _at_most(most: Mapping[str, str], resources: Mapping[str, str], bounded: Collection[str]) -> Manifest:
-    most = {name: value for name, value in most.items() if name not in bounded}
-    return {name: min(value, most.get(name, value), key=parse_quantity) for name, value in resources.items()}
+def _capped(caps: Mapping[str, str], resources: Mapping[str, str], bounded: Collection[str]) -> Manifest:
+    caps = {name: value for name, value in caps.items() if name not in bounded}
+    return {name: min(value, caps.get(name, value), key=parse_quantity) for name, value in resources.items()}

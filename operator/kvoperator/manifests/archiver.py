@@ -72,14 +72,15 @@ class Archiver:
 
     def secret_keys(self) -> dict[str, list[str]]:
         """The Secrets that the pod reads when it starts, and their keys."""
-        pod, found = self._pod(), dict[str, list[str]]()
-        for one in pod["containers"][0]["env"]:
-            if source := one.get("valueFrom", {}).get("secretKeyRef"):
-                found.setdefault(source["name"], []).append(source["key"])
-        for one in pod["volumes"]:
-            if "secret" in one:
-                found.setdefault(one["secret"]["secretName"], []).extend(("ca.crt", "tls.crt", "tls.key"))
-        return found
+        pod = self._pod()
+        keys = dict[str, list[str]]()
+        for variable in pod["containers"][0]["env"]:
+            if source := variable.get("valueFrom", {}).get("secretKeyRef"):
+                keys.setdefault(source["name"], []).append(source["key"])
+        for volume in pod["volumes"]:
+            if "secret" in volume:
+                keys.setdefault(volume["secret"]["secretName"], []).extend(("ca.crt", "tls.crt", "tls.key"))
+        return keys
 
     def stateful_set(self, *, replicas: int, secrets_hash: str, last_proof: str) -> Manifest:
         """The operator replaces the pod when its hash changes. A new ``last_proof`` doesn't change it."""
@@ -132,7 +133,8 @@ class Archiver:
         return with_common(manifest, self.spec.common_metadata)
 
     def _pod(self) -> Manifest:
-        spec, storage = self.spec, storage_of(self.folder, is_read_only=False)
+        spec = self.spec
+        storage = storage_of(self.folder, is_read_only=False)
         args = [
             f"--endpoint={','.join(self._endpoints())}",
             f"--cluster-id={self.cluster_id:x}",
@@ -179,7 +181,7 @@ class Archiver:
             env=env,
             mounts=mounts,
             pull_policy=spec.image.pull_policy,
-            resources={key: dict(one) for key, one in self.backup.resources.items()}
+            resources={key: dict(quantities) for key, quantities in self.backup.resources.items()}
             or agent_resources(spec.resources, self.limited_resources, cpu="50m", memory="128Mi"),
         )
         # Members that stop together with it take writes for some seconds more.
@@ -195,8 +197,11 @@ class Archiver:
 
     def _endpoints(self) -> list[str]:
         """The archiver picks a follower, to spare the leader. Three members are enough to have one."""
-        has_tls, ordinals = self.spec.has_tls, range(3 if self.spec.replicas >= 3 else 0)
-        members = [names.client_url(self.cluster, self.namespace, one, has_tls=has_tls) for one in ordinals]
+        has_tls = self.spec.has_tls
+        ordinals = range(3 if self.spec.replicas >= 3 else 0)
+        members = [
+            names.client_url(self.cluster, self.namespace, ordinal, has_tls=has_tls) for ordinal in ordinals
+        ]
         return [*members, names.service_url(self.cluster, self.namespace, has_tls=has_tls)]
 
     def _scratch(self) -> Manifest:

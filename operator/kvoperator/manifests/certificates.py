@@ -18,14 +18,14 @@ def peer_names(observed: Observed) -> tuple[str, ...]:
 
 def server_names(spec: ClusterSpec, observed: Observed) -> tuple[str, ...]:
     """The DNS names and IP addresses at which clients reach the members."""
-    found = ["localhost", "127.0.0.1", "::1", *peer_names(observed), *spec.service.extra_names]
+    hosts = ["localhost", "127.0.0.1", "::1", *peer_names(observed), *spec.service.extra_names]
     for service in (observed.name, names.headless_name(observed.name)):
         domain = f"{service}.{observed.namespace}"
-        found += [service, domain, f"{domain}.svc", f"{domain}.svc.cluster.local"]
+        hosts += [service, domain, f"{domain}.svc", f"{domain}.svc.cluster.local"]
     live: Mapping[str, Any] = observed.children.get(ChildKind.CLIENT_SERVICE) or {}
     for ingress in ((live.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ():
-        found += filter(None, (ingress.get("ip"), ingress.get("hostname")))
-    return tuple(sorted({_as_stored(name) for name in found}))
+        hosts += filter(None, (ingress.get("ip"), ingress.get("hostname")))
+    return tuple(sorted({_as_stored(name) for name in hosts}))
 
 
 def _as_stored(name: str) -> str:

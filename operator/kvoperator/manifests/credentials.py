@@ -1,4 +1,4 @@
-"""Secrets with passwords."""
+"""Decodes Secrets, and builds the manifests of those that hold passwords."""
 
 import base64
 from collections.abc import Mapping

@@ -58,7 +58,8 @@ class Follower:
 
     def stateful_set(self, *, replicas: int, secrets_hash: str) -> Manifest:
         """The operator replaces the pod when its hash changes. `follow.promote` doesn't change it."""
-        name, pod = follower_name(self.cluster), self._pod()
+        name = follower_name(self.cluster)
+        pod = self._pod()
         own = agent_labels("follower") | selector_labels(self.cluster)
         labels = {**self.follow.labels, **own}
         annotations = {"kubectl.kubernetes.io/default-container": FOLLOWER_CONTAINER}
@@ -79,7 +80,8 @@ class Follower:
 
     def _pod(self) -> Manifest:
         spec, follow = self.spec, self.follow
-        args, volumes = [f"--from={','.join(follow.endpoints)}", *self._settings()], list[Manifest]()
+        args = [f"--from={','.join(follow.endpoints)}", *self._settings()]
+        volumes = list[Manifest]()
         mounts: list[Manifest] = [{"name": "tmp", "mountPath": "/tmp"}]
 
         def mount(folder: str, **volume: Manifest) -> None:
@@ -123,7 +125,9 @@ class Follower:
 
     def _settings(self) -> list[str]:
         # A copy of this pod in another namespace must not take over from the original.
-        cluster, namespace, has_tls = self.cluster, "$(POD_NAMESPACE)", self.spec.has_tls
+        cluster = self.cluster
+        namespace = "$(POD_NAMESPACE)"
+        has_tls = self.spec.has_tls
         # With managed authentication, the Service comes later. The first member names the others.
         service = names.service_url(cluster, namespace, has_tls=has_tls)
         args = [f"--endpoints={service},{names.client_url(cluster, namespace, 0, has_tls=has_tls)}"]
@@ -145,5 +149,5 @@ class Follower:
         return env
 
     def _resources(self) -> Manifest:
-        own = {key: dict(one) for key, one in self.follow.resources.items()}
+        own = {key: dict(quantities) for key, quantities in self.follow.resources.items()}
         return own or agent_resources(self.spec.resources, self.limited_resources, cpu="100m", memory="128Mi")

@@ -41,8 +41,8 @@ def max_revision(member_image: str, agent_image: str) -> int | None:
 def is_older(member_image: str, version: tuple[int, int], agent_image: str) -> bool:
     """Judge by the tag, for when no member runs. A tag without a version is new if it is the agent's."""
     tag = version_of(member_image)
-    found = re.match(r"v?(\d+)\.(\d+)", tag)
-    return (int(found[1]), int(found[2])) < version if found else tag != version_of(agent_image)
+    match = re.match(r"v?(\d+)\.(\d+)", tag)
+    return (int(match[1]), int(match[2])) < version if match else tag != version_of(agent_image)
 
 
 def with_image(spec: ImageSpec, image: str) -> ImageSpec:

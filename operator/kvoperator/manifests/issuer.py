@@ -24,8 +24,10 @@ def certificates(spec: ClusterSpec, observed: Observed) -> list[Manifest]:
     tls = spec.tls
     if tls is None or tls.managed is None or tls.managed.issuer is None:
         return []
-    issuer, lifetime_s = asdict(tls.managed.issuer), tls.managed.lifetime_s
-    duration_s, labels = max(lifetime_s, _MIN_DURATION_S), names.common_labels(observed.name, "certificate")
+    issuer = asdict(tls.managed.issuer)
+    lifetime_s = tls.managed.lifetime_s
+    duration_s = max(lifetime_s, _MIN_DURATION_S)
+    labels = names.common_labels(observed.name, "certificate")
 
     def certificate(secret: str, hosts: Sequence[str], **more: str) -> Manifest:
         lists = {
@@ -62,5 +64,6 @@ def certificates(spec: ClusterSpec, observed: Observed) -> list[Manifest]:
 
 def _duration(seconds: int) -> str:
     """As Go writes it. cert-manager's webhook stores this form, and another would look like drift."""
-    hours, minutes = seconds // 3600, seconds // 60 % 60
+    hours = seconds // 3600
+    minutes = seconds // 60 % 60
     return f"{hours}h" * bool(hours) + f"{minutes}m" * (seconds >= 60) + f"{seconds % 60}s"

@@ -1,4 +1,4 @@
-"""What ``kubectl exec demo-0 -- kvctl status`` needs in a member's pod: the operator's own way in.
+"""What ``kubectl exec demo-0 -- kvctl status`` needs in a member's pod: the operator's credentials.
 
 None of this is part of the spec's hash, so existing pods get it at their next restart.
 """
@@ -23,7 +23,8 @@ def add_kvctl_access(pod: Manifest, host: str, transport: Transport, login_secre
 
     Both are optional: a member must start without them, and authentication is turned on without a restart.
     """
-    member, client = pod["containers"][0], transport.client
+    member = pod["containers"][0]
+    client = transport.client
     sources = [_source(login_secret, "username", "password")]
     if client.serves_tls:
         sources.append(_source(client.operator_secret or client.secret, "ca.crt", "tls.crt", "tls.key"))

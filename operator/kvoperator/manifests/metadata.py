@@ -29,7 +29,7 @@ Manifest = dict[str, Any]
 
 _CANONICAL: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":"), default=str, check_circular=False)
 
-_WHOLE: Final = frozenset({"selector", "podSelector"})
+_EXACT_FIELDS: Final = frozenset({"selector", "podSelector"})
 """In these fields, an additional label changes the meaning, so they are compared as a whole."""
 
 _QUANTITY_PATH: Final = re.compile(
@@ -71,7 +71,7 @@ def owned(cluster: str, namespace: str, uid: str, **given: object) -> Manifest:
 
 
 def is_owned_by(obj: Mapping[str, Any], uid: str) -> bool:
-    return any(one.get("uid") == uid for one in obj["metadata"].get("ownerReferences") or ())
+    return any(owner.get("uid") == uid for owner in obj["metadata"].get("ownerReferences") or ())
 
 
 def owning_cluster(obj: Mapping[str, Any]) -> str | None:
@@ -111,17 +111,17 @@ def with_common(manifest: Manifest, common: CommonMetadata) -> Manifest:
     """
     if not common:
         return manifest
-    found = deepcopy(manifest)
-    parts = [found]
-    if template := found.get("spec", {}).get("template"):
+    result = deepcopy(manifest)
+    parts = [result]
+    if template := result.get("spec", {}).get("template"):
         volumes = template["spec"]["volumes"]
         parts += [
             template,
-            *(one["ephemeral"]["volumeClaimTemplate"] for one in volumes if "ephemeral" in one),
+            *(volume["ephemeral"]["volumeClaimTemplate"] for volume in volumes if "ephemeral" in volume),
         ]
     for part in parts:
         part["metadata"] = common.added_to(part.get("metadata", {}))
-    return stamped(found) if ANNOTATION_APPLIED_HASH in found["metadata"]["annotations"] else found
+    return stamped(result) if ANNOTATION_APPLIED_HASH in result["metadata"]["annotations"] else result
 
 
 def drift(wanted: object, live: object, path: str = "") -> str | None:
@@ -136,11 +136,11 @@ def drift(wanted: object, live: object, path: str = "") -> str | None:
         if not isinstance(live, Mapping):
             return path
         for key, value in wanted.items():
-            if key in _WHOLE and live.get(key) != value:
+            if key in _EXACT_FIELDS and live.get(key) != value:
                 return f"{path}.{key}"
-            found = drift(value, live.get(key), f"{path}.{key}" if path else str(key))
-            if found is not None:
-                return found
+            difference = drift(value, live.get(key), f"{path}.{key}" if path else str(key))
+            if difference is not None:
+                return difference
         return None
     if isinstance(wanted, list | tuple):
         return _list_drift(list(wanted), live, path)
@@ -151,17 +151,19 @@ def _list_drift(wanted: list[Any], live: object, path: str) -> str | None:
     if not isinstance(live, list):
         return path
     # A volume can be mounted twice, so names don't always tell entries apart.
-    if len({one["name"] for one in wanted if isinstance(one, Mapping) and "name" in one}) == len(wanted):
-        by_name = {one.get("name"): one for one in live if isinstance(one, Mapping)}
-        for one in wanted:
-            found = drift(one, by_name.get(one["name"]), f"{path}[{one['name']}]")
-            if found is not None:
-                return found
+    if len({entry["name"] for entry in wanted if isinstance(entry, Mapping) and "name" in entry}) == len(
+        wanted
+    ):
+        by_name = {entry.get("name"): entry for entry in live if isinstance(entry, Mapping)}
+        for entry in wanted:
+            difference = drift(entry, by_name.get(entry["name"]), f"{path}[{entry['name']}]")
+            if difference is not None:
+                return difference
         return None
     if len(wanted) != len(live):
         return path
-    for index, (one, other) in enumerate(zip(wanted, live, strict=True)):
-        found = drift(one, other, f"{path}[{index}]")
-        if found is not None:
-            return found
+    for index, (entry, other) in enumerate(zip(wanted, live, strict=True)):
+        difference = drift(entry, other, f"{path}[{index}]")
+        if difference is not None:
+            return difference
     return None

@@ -10,7 +10,7 @@ from kvoperator.manifests.metadata import Manifest, owned, stamped
 from kvoperator.model import names
 from kvoperator.model.names import ANNOTATION_RESPECT_POLICIES
 from kvoperator.model.network import AllowList
-from kvoperator.model.readers import everyone_labels
+from kvoperator.model.readers import all_members_selector
 
 __all__ = ["allow_list_policy", "marked", "mesh_rules", "network_policy", "operator_pods"]
 
@@ -79,7 +79,7 @@ def _pods(labels: dict[str, str]) -> Manifest:
 
 
 def _members(cluster: str, has_readers: bool) -> Manifest:
-    return _pods(everyone_labels(cluster) if has_readers else names.selector_labels(cluster))
+    return _pods(all_members_selector(cluster) if has_readers else names.selector_labels(cluster))
 
 
 def _rule(sources: Sequence[object], port: int) -> Manifest:

@@ -22,10 +22,11 @@ def readers_stateful_set(
     voters: Manifest, *, replicas: int, image: str, size: str, spec_hash: str
 ) -> Manifest:
     """``voters`` is the StatefulSet of a founded cluster, outside a recovery."""
-    cluster, found = voters["metadata"]["name"], deepcopy(voters)
-    spec = found["spec"]
+    cluster = voters["metadata"]["name"]
+    manifest = deepcopy(voters)
+    spec = manifest["spec"]
     metadata, pod = spec["template"]["metadata"], spec["template"]["spec"]
-    found["metadata"].update(name=workload_name(cluster), labels=reader_labels(cluster))
+    manifest["metadata"].update(name=workload_name(cluster), labels=reader_labels(cluster))
     spec.update(replicas=replicas, selector={"matchLabels": reader_selector(cluster)})
     metadata["labels"] |= reader_labels(cluster)
     metadata["annotations"][names.ANNOTATION_SPEC_HASH] = spec_hash
@@ -38,7 +39,7 @@ def readers_stateful_set(
     member = pod["containers"][0]
     flags = dict(arg.partition("=")[::2] for arg in member["args"])
     myself = f",$(POD_NAME)={flags['--initial-advertise-peer-urls']}"
-    member["args"] = [one + myself * one.startswith("--initial-cluster=") for one in member["args"]]
+    member["args"] = [arg + myself if arg.startswith("--initial-cluster=") else arg for arg in member["args"]]
     member["image"] = image
     member["lifecycle"] = delayed_stop(_DRAIN_S)
     # The member waits for some seconds itself before it reports a lag.
@@ -54,4 +55,4 @@ def readers_stateful_set(
         "preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "podAffinityTerm": apart}]
     }
     pod["affinity"] = {**pod.get("affinity", {}), "podAntiAffinity": preferred}
-    return stamped(found)
+    return stamped(manifest)

@@ -33,7 +33,8 @@ class Restorer:
 
     def finish(self, template: Manifest) -> Manifest:
         """The template, with the settings that come before the user's."""
-        pod, labels = dict(template["spec"]), template["metadata"]["labels"]
+        pod = dict(template["spec"])
+        labels = template["metadata"]["labels"]
         annotations = dict(template["metadata"]["annotations"])
         if (backup := self.identity) and (backup.service_account or backup.labels or backup.annotations):
             pod["serviceAccountName"] = backup.service_account or pod["serviceAccountName"]
@@ -104,9 +105,9 @@ class Founder:
     def _newest(self, backup: BackupSpec, had_data: bool) -> list[str]:
         return [
             *_flags(newest=True, had_data=had_data),
-            *(f"--ignore={one}" for one in backup.ignored_archives),
-            *(f"--taken-over={source_digest(one.source_id)}" for one in self.takeovers),
-            *(f"--ignore-standby={one}" for one in self.ignored_standbys),
+            *(f"--ignore={archive}" for archive in backup.ignored_archives),
+            *(f"--taken-over={source_digest(takeover.source_id)}" for takeover in self.takeovers),
+            *(f"--ignore-standby={standby}" for standby in self.ignored_standbys),
         ]
 
     def _restore(self, storage: AgentStorage, more: Sequence[str]) -> Manifest:

@@ -4,7 +4,7 @@ from kvoperator.manifests.metadata import Manifest, owned, stamped
 from kvoperator.model import names
 from kvoperator.model.names import LABEL_SERVING
 from kvoperator.model.observed import Role
-from kvoperator.model.readers import everyone_labels
+from kvoperator.model.readers import all_members_selector
 from kvoperator.model.serving import CLOSED, SERVING
 from kvoperator.model.spec import ClusterSpec
 
@@ -21,7 +21,7 @@ def headless_service(
             "clusterIP": "None",
             # A joining member becomes ready only after its peers can resolve its name.
             "publishNotReadyAddresses": True,
-            "selector": everyone_labels(cluster) if has_readers else names.selector_labels(cluster),
+            "selector": all_members_selector(cluster) if has_readers else names.selector_labels(cluster),
             "ports": [
                 _client_port(spec or ClusterSpec()),
                 _port("peer", names.PEER_PORT),
@@ -46,20 +46,20 @@ def client_service(
     No selector can match both of them but not the learners. These stay out because they are never ready.
     """
     voters = {**names.selector_labels(cluster), names.LABEL_ROLE: Role.VOTER.value}
-    selector = everyone_labels(cluster) if has_readers else voters
+    selector = all_members_selector(cluster) if has_readers else voters
     if can_drain or is_closed:
         selector[LABEL_SERVING] = CLOSED if is_closed else SERVING
     spec = spec or ClusterSpec()
-    reach: Manifest = {"type": spec.service.type}
+    exposure: Manifest = {"type": spec.service.type}
     if spec.service.source_ranges:
-        reach["loadBalancerSourceRanges"] = list(spec.service.source_ranges)
+        exposure["loadBalancerSourceRanges"] = list(spec.service.source_ranges)
     if spec.service.type != "ClusterIP" and spec.allow_list is not None:
         # Otherwise the NetworkPolicy would see a node's address in place of the client's.
-        reach["externalTrafficPolicy"] = "Local"
+        exposure["externalTrafficPolicy"] = "Local"
     port = _client_port(spec) | ({"nodePort": spec.service.node_port} if spec.service.node_port else {})
     metadata = owned(cluster, namespace, uid, annotations=dict(spec.service.annotations))
     metadata["labels"] = {**spec.service.labels, **metadata["labels"]}
-    return _service(metadata, {**reach, **spec.service.copied, "selector": selector, "ports": [port]})
+    return _service(metadata, {**exposure, **spec.service.copied, "selector": selector, "ports": [port]})
 
 
 def _client_port(spec: ClusterSpec) -> Manifest:

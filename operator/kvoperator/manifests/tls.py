@@ -7,7 +7,7 @@ from kvoperator.manifests.metadata import Manifest, annotation_ref
 from kvoperator.model import names
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.tls import peer_secret
-from kvoperator.model.transport import Side, Transport
+from kvoperator.model.transport import PortTls, Transport
 
 __all__ = [
     "schemes",
@@ -33,19 +33,19 @@ def wanted_transport(spec: ClusterSpec, cluster: str) -> Transport:
     if tls is None:
         if not spec.has_new_defaults:
             return Transport()
-        peer = Side(secret=peer_secret(cluster), serves_plain=False, checks_certificate=True)
+        peer = PortTls(secret=peer_secret(cluster), serves_plain=False, checks_certificate=True)
         return Transport(peer=peer, has_peer_tls=True)
     # Members always know a managed authority, so that the operator and users can log in with certificates.
     is_managed = tls.managed is not None
     takes_passwords = spec.auth_secret is not None or not tls.requires_client_certificate
-    client = Side(
+    client = PortTls(
         secret=tls.client_secret,
         serves_plain=tls.allows_plaintext,
         checks_certificate=is_managed or tls.requires_client_certificate,
         is_certificate_optional=is_managed and takes_passwords,
         operator_secret=tls.operator_secret,
     )
-    peer = Side(
+    peer = PortTls(
         secret=tls.peer_secret, serves_plain=False, checks_certificate=True, host_name=tls.peer_host_name
     )
     return Transport(client=client, peer=peer, has_client_tls=True, has_peer_tls=True)
@@ -56,17 +56,17 @@ def transport_of(spec: ClusterSpec, cluster: str = "") -> Transport:
     return spec.transport or wanted_transport(spec, cluster)
 
 
-def schemes(side: Side) -> list[str]:
+def schemes(side: PortTls) -> list[str]:
     return [*(["http"] if side.serves_plain else []), *(["https"] if side.serves_tls else [])]
 
 
 def tls_hash_input(transport: Transport) -> list[object] | None:
-    """Later additions count only if they are set, so that existing clusters keep their hash."""
+    """The TLS part of a pod's hash. Newer settings count only if set, so old clusters keep their hash."""
     client, peer = transport.client, transport.peer
     if not client.serves_tls and not peer.serves_tls:
         return None
     later = [client.is_certificate_optional]
-    later += [one for side in (client, peer) for one in (side.serves_both, bool(side.authorities))]
+    later += [flag for side in (client, peer) for flag in (side.serves_both, bool(side.authorities))]
     return [
         client.secret,
         peer.secret,
@@ -76,7 +76,7 @@ def tls_hash_input(transport: Transport) -> list[object] | None:
     ]
 
 
-def _secured(transport: Transport) -> Iterator[tuple[str, Side]]:
+def _secured(transport: Transport) -> Iterator[tuple[str, PortTls]]:
     sides = (("client", transport.client), ("peer", transport.peer))
     return ((port, side) for port, side in sides if side.serves_tls)
 
@@ -86,12 +86,12 @@ def _authorities_annotation(port: str) -> str:
 
 
 def tls_annotations(transport: Transport) -> dict[str, str]:
-    found = {_authorities_annotation(port): one.authorities for port, one in _secured(transport)}
+    annotations = {_authorities_annotation(port): side.authorities for port, side in _secured(transport)}
     client = transport.client
     if client.operator_secret != client.secret:
         # The operator still needs this Secret after the spec has stopped naming it.
-        found[names.ANNOTATION_OPERATOR_SECRET] = client.operator_secret or ""
-    return {name: value for name, value in found.items() if value}
+        annotations[names.ANNOTATION_OPERATOR_SECRET] = client.operator_secret or ""
+    return {name: value for name, value in annotations.items() if value}
 
 
 def tls_volumes(transport: Transport) -> Iterator[Manifest]:
@@ -104,8 +104,8 @@ def tls_volumes(transport: Transport) -> Iterator[Manifest]:
 
 def tls_mounts(transport: Transport) -> list[Manifest]:
     return [
-        {"name": one["name"], "mountPath": f"{_FOLDER}/{one['name']}", "readOnly": True}
-        for one in tls_volumes(transport)
+        {"name": volume["name"], "mountPath": f"{_FOLDER}/{volume['name']}", "readOnly": True}
+        for volume in tls_volumes(transport)
     ]
 
 
@@ -132,19 +132,22 @@ def tls_args(transport: Transport) -> Iterator[str]:
         yield "--client-cert-auth"
 
 
-def _authority_file(port: str, side: Side) -> str:
+def _authority_file(port: str, side: PortTls) -> str:
     return f"{_FOLDER}/{port}-{'authorities' if side.authorities else 'tls'}/ca.crt"
 
 
 def transport_in(pod: Mapping[str, Any]) -> Transport | None:
     """The settings of a pod or a pod template; None if somebody has made them unrecognizable."""
-    spec, annotations = pod.get("spec") or {}, (pod.get("metadata") or {}).get("annotations") or {}
+    spec = pod.get("spec") or {}
+    annotations = (pod.get("metadata") or {}).get("annotations") or {}
     member: Mapping[str, Any] = next(
-        (one for one in spec.get("containers") or () if one.get("name") == names.CONTAINER), {}
+        (container for container in spec.get("containers") or () if container.get("name") == names.CONTAINER),
+        {},
     )
     flags = dict(arg.partition("=")[::2] for arg in member.get("args") or ())
     secrets = {
-        one.get("name"): (one.get("secret") or {}).get("secretName") for one in spec.get("volumes") or ()
+        volume.get("name"): (volume.get("secret") or {}).get("secretName")
+        for volume in spec.get("volumes") or ()
     }
     sides = []
     for port, prefix in (("client", "--"), ("peer", "--peer-")):
@@ -153,17 +156,17 @@ def transport_in(pod: Mapping[str, Any]) -> Transport | None:
         if secret is None and "http://" not in urls:
             return None
         is_client = port == "client"
-        side = Side(
+        side = PortTls(
             secret=secret,
             serves_plain="http://" in urls,
             authorities=annotations.get(_authorities_annotation(port), ""),
             checks_certificate=f"{prefix}client-cert-auth" in flags,
             is_certificate_optional=is_client
-            and any(one["name"] == _OPTIONAL for one in member.get("env") or ()),
+            and any(variable["name"] == _OPTIONAL for variable in member.get("env") or ()),
             host_name=None if is_client else flags.get("--peer-cert-allowed-hostname"),
             operator_secret=annotations.get(names.ANNOTATION_OPERATOR_SECRET, secret) if is_client else None,
         )
-        sides.append(side if secret else Side())
+        sides.append(side if secret else PortTls())
     return Transport(
         client=sides[0],
         peer=sides[1],

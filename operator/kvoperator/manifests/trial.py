@@ -19,7 +19,7 @@ TRIAL: Final = "trial"
 
 
 def trial_labels(cluster: str) -> dict[str, str]:
-    """Not the members' labels, so that their anti-affinity admits the pod, and no Service selects it."""
+    """The Job's labels. With the members' labels, their anti-affinity and Services would select its pod."""
     return {**agent_labels("volume-trial"), names.LABEL_CLUSTER: cluster}
 
 
@@ -43,7 +43,8 @@ def trial_job(cluster: Observed, spec: ClusterSpec, images: Images, size: str) -
     pod |= {"restartPolicy": "OnFailure", "volumes": [volume]}
     if isinstance(spec.pod.affinity, Mapping) and (nodes := spec.pod.affinity.get("nodeAffinity")):
         pod["affinity"] = {"nodeAffinity": nodes}
-    name, labels = f"{cluster.name}-volume-trial", trial_labels(cluster.name)
+    name = f"{cluster.name}-volume-trial"
+    labels = trial_labels(cluster.name)
     # The user's own anti-affinity may select the user's labels.
     inherited = spec.pod.labels if spec.pod.affinity is None else {}
     metadata = {"labels": {**inherited, **labels}, "annotations": dict(spec.pod.annotations)}

@@ -34,7 +34,7 @@ from kvoperator.model.serving import DRAIN_S, SERVING
 from kvoperator.model.spec import AntiAffinity, ClusterSpec
 from kvoperator.model.standbys import Takeover
 from kvoperator.model.status import Images
-from kvoperator.model.transport import Side, Transport
+from kvoperator.model.transport import PortTls, Transport
 from kvoperator.model.users import AWAITED_ROLE_VARIABLE
 
 __all__ = [
@@ -157,7 +157,9 @@ def spec_hash(spec: ClusterSpec, images: Images, restarted_at: str) -> str:
 
 
 def stateful_set(inputs: WorkloadInputs) -> Manifest:
-    cluster, spec, restorer = inputs.cluster, inputs.spec, _restorer(inputs)
+    cluster = inputs.cluster
+    spec = inputs.spec
+    restorer = _restorer(inputs)
     pod = with_additions(_pod_spec(inputs, restorer), cluster, spec, inputs.limited_resources)
     pod_labels = {
         **spec.pod.labels,
@@ -271,7 +273,8 @@ def _preferring(affinity: Manifest, place: Mapping[str, str]) -> Manifest:
         term = {"matchExpressions": [{"key": LABEL_ZONE, "operator": "In", "values": [place["zone"]]}]}
     else:
         term = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [place["node"]]}]}
-    nodes, kind = dict(affinity.get("nodeAffinity") or {}), "preferredDuringSchedulingIgnoredDuringExecution"
+    nodes = dict(affinity.get("nodeAffinity") or {})
+    kind = "preferredDuringSchedulingIgnoredDuringExecution"
     nodes[kind] = [*nodes.get(kind, ()), {"weight": 100, "preference": term}]
     return {**affinity, "nodeAffinity": nodes}
 
@@ -393,7 +396,7 @@ def _member_args(inputs: WorkloadInputs) -> list[str]:
         # On the peer port, [::] accepts IPv4 too.
         f"--listen-peer-urls={_listen_urls((max(inputs.ip_families),), transport.peer, names.PEER_PORT)}",
         f"--initial-advertise-peer-urls={peer_scheme}://{host}:{names.PEER_PORT}",
-        f"--listen-metrics-urls={_listen_urls(inputs.ip_families, Side(), names.METRICS_PORT)}",
+        f"--listen-metrics-urls={_listen_urls(inputs.ip_families, PortTls(), names.METRICS_PORT)}",
         "--initial-cluster=$(INITIAL_CLUSTER)",
         "--initial-cluster-state=$(INITIAL_CLUSTER_STATE)",
         f"--initial-cluster-token={cluster_token(namespace, cluster, inputs.uid)}",
@@ -406,7 +409,7 @@ def _member_args(inputs: WorkloadInputs) -> list[str]:
     return args
 
 
-def _listen_urls(families: tuple[str, ...], side: Side, port: int) -> str:
+def _listen_urls(families: tuple[str, ...], side: PortTls, port: int) -> str:
     """All addresses of the pod. Without IPv6 on the node, a member can't listen on [::]."""
     hosts = {"IPv4": "0.0.0.0", "IPv6": "[::]"}
     return ",".join(
@@ -457,7 +460,7 @@ def _restorer(inputs: WorkloadInputs) -> Restorer:
         return founder.in_place(inputs.in_place)
     if spec.restore is not None and inputs.restore is not None:
         return founder.from_bootstrap(spec.restore, inputs.restore, inputs.restore_sha256)
-    if spec.backup is not None and spec.backup.restores_itself:
+    if spec.backup is not None and spec.backup.has_auto_restore:
         return founder.from_newest(spec.backup, had_data=inputs.had_data)
     return Restorer()
 

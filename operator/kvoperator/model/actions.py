@@ -1,6 +1,6 @@
 """The actions on a cluster. A lane takes at most one in a pass, and each can be repeated after a crash.
 
-`needs_second_look` says which actions could do harm if the plan is out of date. Before such an action, the
+`needs_recheck` says which actions could do harm if the plan is out of date. Before such an action, the
 operator observes and plans a second time, and confirms its Lease. It acts only if both plans agree.
 """
 
@@ -32,7 +32,7 @@ __all__ = [
     "ScaleWorkload",
     "UpdateMember",
     "describe",
-    "needs_second_look",
+    "needs_recheck",
 ]
 
 
@@ -98,7 +98,7 @@ class DeletePod:
     is_forced: bool = False
     """Don't wait for the kubelet. Only for pods on lost nodes, whose members were removed or given up."""
     has_clients: bool = True
-    """Otherwise the pod need not wait for them to leave."""
+    """If False, the pod gets no grace period for its clients to leave."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -204,7 +204,7 @@ KubeAction = (
 Action = KubeAction | MembershipChange
 
 
-def needs_second_look(action: Action) -> bool:
+def needs_recheck(action: Action) -> bool:
     match action:
         case ApplyChild():
             # A new StatefulSet founds a cluster if there are no volumes. The client Service may lead to pods

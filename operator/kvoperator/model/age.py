@@ -28,8 +28,8 @@ def age_annotations(is_new: bool, present: Mapping[str, str] | None = None) -> d
 def has_new_defaults(cluster: _Json, stateful_set: _Json | None, pods_and_claims: Iterable[_Json]) -> bool:
     """Decide from the objects as the API server has them."""
     parts = [*pods_and_claims, *([stateful_set["spec"].get("template", {})] if stateful_set else [])]
-    found = [_annotations(one) for one in parts]
-    if any(one.get(ANNOTATION_DEFAULTS) == _NEW for one in found):
+    of_parts = [_annotations(part) for part in parts]
+    if any(annotations.get(ANNOTATION_DEFAULTS) == _NEW for annotations in of_parts):
         return True
     own = _annotations(cluster)
     namespace, _, cluster_id = own.get(names.ANNOTATION_IDENTITY, "").partition("/")
@@ -38,7 +38,9 @@ def has_new_defaults(cluster: _Json, stateful_set: _Json | None, pods_and_claims
     if not parts and not was_founded:
         return True
     # A manifest that was copied from a new cluster may adopt the volumes of an old one.
-    is_of_data = all(one.get(names.ANNOTATION_CLUSTER_ID, cluster_id) == cluster_id for one in found)
+    is_of_data = all(
+        annotations.get(names.ANNOTATION_CLUSTER_ID, cluster_id) == cluster_id for annotations in of_parts
+    )
     return is_of_data and own.get(ANNOTATION_DEFAULTS) == _NEW
 
 

@@ -21,9 +21,9 @@ class AgentsSpec:
 
 
 def read_agents(reader: Reader) -> AgentsSpec:
-    found = AgentsSpec(
+    agents = AgentsSpec(
         pod={name: text for name in _OF_POD if (text := reader.text(name))},
         container={name: probe for name in _PROBES if (probe := reader.value(name))},
     )
     reader.refuse_others()
-    return found
+    return agents

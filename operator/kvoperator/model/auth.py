@@ -47,10 +47,10 @@ def range_of_prefix(prefix: str) -> tuple[bytes, bytes]:
 
 
 def add_permission(
-    found: dict[tuple[bytes, bytes], Access], keys: tuple[bytes, bytes], access: Access
+    permissions: dict[tuple[bytes, bytes], Access], keys: tuple[bytes, bytes], access: Access
 ) -> None:
     """A role has one access for each range, so two entries for the same range add up."""
-    found[keys] = access if found.get(keys, access) == access else "readwrite"
+    permissions[keys] = access if permissions.get(keys, access) == access else "readwrite"
 
 
 def root_secret_name(cluster: str) -> str:

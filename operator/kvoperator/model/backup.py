@@ -1,4 +1,4 @@
-"""`spec.backup` of a KVCluster, and the names of what carries it out."""
+"""`spec.backup` of a KVCluster, and the names of the archiver, the pod that writes the backups."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -34,7 +34,7 @@ class BackupSpec:
     schedule: str
     time_zone: str = "UTC"
     is_continuous: bool = False
-    restores_itself: bool = False
+    has_auto_restore: bool = False
     ignored_archives: tuple[str, ...] = ()
     keep_count: int | None = None
     keep_days: int | None = None
@@ -69,14 +69,14 @@ def read_backup(
     if reader.boolean("autoRestore", False) and not reader.boolean("continuous", False):
         raise SpecError(reader.path("autoRestore"), True, "set together with continuous")
     ignored = (
-        check_archive_name(reader.path("ignoredArchives"), one) for one in reader.values("ignoredArchives")
+        check_archive_name(reader.path("ignoredArchives"), name) for name in reader.values("ignoredArchives")
     )
     return BackupSpec(
         target=read_folder(reader.section("target")),
         schedule=_schedule(reader) or NICKNAMES["@daily"],
         time_zone=zone,
         is_continuous=reader.boolean("continuous", False),
-        restores_itself=reader.boolean("autoRestore", False),
+        has_auto_restore=reader.boolean("autoRestore", False),
         ignored_archives=tuple(ignored),
         keep_count=_positive(retention, "count"),
         keep_days=_positive(retention, "days"),
@@ -106,7 +106,7 @@ def _schedule(reader: Reader) -> str | None:
 
 
 def _positive(reader: Reader, name: str) -> int | None:
-    found = reader.optional_integer(name)
-    if found is not None and found < 1:
-        raise SpecError(reader.path(name), found, "at least 1")
-    return found
+    number = reader.optional_integer(name)
+    if number is not None and number < 1:
+        raise SpecError(reader.path(name), number, "at least 1")
+    return number

@@ -1,4 +1,4 @@
-"""Why a member doesn't run, and the texts by which Kubernetes says so. Its Events have no codes for this."""
+"""Recognizes why a pod or volume doesn't start from Kubernetes' messages, since its Events have no codes."""
 
 import re
 from typing import Final
@@ -12,7 +12,7 @@ __all__ = [
     "is_about_other_pods",
     "is_about_quota",
     "is_about_timeout",
-    "may_pass",
+    "is_transient",
     "pod_cause_in",
 ]
 
@@ -40,7 +40,7 @@ def is_about_timeout(text: str) -> bool:
     return re.search(r"failed to sync \w+ cache|context deadline exceeded|QPS exceeded", text) is not None
 
 
-def may_pass(warning: str) -> bool:
+def is_transient(warning: str) -> bool:
     """Whether a pod that waits with this warning, or with none, may start without anybody's help.
 
     On a cloud, nodes, volumes and addresses take minutes, and Kubernetes warns about each meanwhile.

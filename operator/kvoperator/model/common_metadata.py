@@ -45,12 +45,14 @@ class CommonMetadata:
 
     def patch_for(self, live: _Json, own: _Json | None = None) -> dict[str, dict[str, str | None]]:
         """The merge patch for an object's metadata; empty if it needs none. It spares the keys in ``own``."""
-        patch, before = {}, recorded_in(live)._parts()
+        patch = {}
+        before = recorded_in(live)._parts()
         for part, given in self._parts().items():
-            has, spared = live.get(part) or {}, (own or {}).get(part, {})
+            has = live.get(part) or {}
+            spared = (own or {}).get(part, {})
             wanted: dict[str, str | None] = {**dict.fromkeys(before[part]), **given}
             if changed := {
-                key: one for key, one in wanted.items() if has.get(key) != one and key not in spared
+                key: value for key, value in wanted.items() if has.get(key) != value and key not in spared
             }:
                 patch[part] = changed
         return patch
@@ -64,13 +66,13 @@ class CommonMetadata:
 
 
 def read_common_metadata(reader: Reader) -> CommonMetadata:
-    found = {part: reader.text_map(part) for part in _RESERVED}
+    parts = {part: reader.text_map(part) for part in _RESERVED}
     reader.refuse_others()
     for part, prefixes in _RESERVED.items():
-        for key in found[part]:
+        for key in parts[part]:
             if key.startswith(prefixes):
                 raise SpecError(reader.path(part), key, f"a key outside {', '.join(prefixes)}")
-    return CommonMetadata(**found)
+    return CommonMetadata(**parts)
 
 
 def recorded_in(metadata: _Json) -> CommonMetadata:

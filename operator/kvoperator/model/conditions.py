@@ -53,7 +53,9 @@ class ConditionType(StrEnum):
 
     def __new__(cls, word: str, traits: Trait = _PLAIN, meaning: str = "") -> Self:
         kind = str.__new__(cls, word)
-        kind._value_, kind.traits, kind.meaning = word, traits, meaning
+        kind._value_ = word
+        kind.traits = traits
+        kind.meaning = meaning
         return kind
 
     READY = "Ready", _QUIET, "The cluster is as specified, and serves. Wait for this one."
@@ -161,10 +163,10 @@ def overall_severity(conditions: Iterable[Condition]) -> Severity:
     Ready names the cause, such as Unschedulable. Degraded says whether the cluster can wait for it.
     """
     counted = (
-        one.severity
-        for one in conditions
-        if one.type == ConditionType.READY
-        or (one.type == ConditionType.DEGRADED and one.status == ConditionStatus.TRUE)
+        current.severity
+        for current in conditions
+        if current.type == ConditionType.READY
+        or (current.type == ConditionType.DEGRADED and current.status == ConditionStatus.TRUE)
     )
     return max(counted, key=list(Severity).index, default=Severity.IN_PROGRESS)
 
@@ -177,12 +179,12 @@ def merge_conditions(
     For Available, only changes from and to True count. While a lost member starts and crashes in turns, the
     status alternates between False and Unknown, and the time still tells how long the quorum has been lost.
     """
-    known = {one.type: one for one in before}
+    known = {previous.type: previous for previous in before}
     merged = []
-    for one in sorted(now, key=lambda one: one.type):
-        old = known.get(one.type)
-        since = old.last_transition if old is not None and _is_same(old, one) else ""
-        merged.append(replace(one, last_transition=since or now_text))
+    for new in sorted(now, key=lambda new: new.type):
+        old = known.get(new.type)
+        since = old.last_transition if old is not None and _is_same(old, new) else ""
+        merged.append(replace(new, last_transition=since or now_text))
     return tuple(merged)
 
 
@@ -193,11 +195,11 @@ def _is_same(old: Condition, new: Condition) -> bool:
 
 
 def parse_conditions(values: Iterable[object]) -> tuple[Condition, ...]:
-    found = []
+    conditions = []
     for value in values:
         if isinstance(value, Mapping):
             generation = value.get("observedGeneration")
-            found.append(
+            conditions.append(
                 Condition(
                     type=str(value.get("type", "")),
                     status=str(value.get("status", "")),
@@ -207,4 +209,4 @@ def parse_conditions(values: Iterable[object]) -> tuple[Condition, ...]:
                     last_transition=str(value.get("lastTransitionTime", "")),
                 )
             )
-    return tuple(found)
+    return tuple(conditions)

@@ -66,10 +66,10 @@ def consent_for_snapshot(cluster: _Json, spec: _Json) -> MissingConsent | None:
     """
     snapshot, own = Reader(spec, "spec"), Reader(cluster["spec"], "spec")
     target = read_folder(snapshot.section("target"))
-    needed = _of_target(target) | _of_pod(snapshot)
+    needed = _target_entries(target) | _pod_entries(snapshot)
     for section, field in ((own.section("backup"), "target"), (own.section("upgrade"), "snapshotTarget")):
         if section.has(field) and read_folder(section.section(field)) == target:
-            needed -= _of_target(target) | _of_pod(section)
+            needed -= _target_entries(target) | _pod_entries(section)
     return _missing(cluster, "KVCluster", ALLOW_SNAPSHOTS, needed, "snapshots with")
 
 
@@ -81,7 +81,8 @@ def _missing(
     entries = tuple(sorted(set(needed).difference(given)))
     if not entries or "*" in given:
         return None
-    name, value = metadata["name"], ",".join([*given, *entries])
+    name = metadata["name"]
+    value = ",".join([*given, *entries])
     message = (
         f"{kind} {name} doesn't allow {use} {', '.join(entries)}. To allow it: kubectl annotate "
         f"{kind.lower()} {name} -n {metadata['namespace']} --overwrite {shlex.quote(f'{annotation}={value}')}"
@@ -89,7 +90,7 @@ def _missing(
     return MissingConsent(entries=entries, value=value, message=message)
 
 
-def _of_target(target: S3Object | VolumeFile) -> set[str]:
+def _target_entries(target: S3Object | VolumeFile) -> set[str]:
     secrets = [target.key_secret]
     if isinstance(target, VolumeFile):
         place = _escaped(f"pvc://{target.claim_name}/{target.path}".rstrip("/"))
@@ -104,17 +105,17 @@ def _of_target(target: S3Object | VolumeFile) -> set[str]:
     return {place, *(_escaped(f"secret/{name}") for name in secrets if name)}
 
 
-def _of_pod(owner: Reader) -> set[str]:
+def _pod_entries(owner: Reader) -> set[str]:
     """Labels and annotations count too: they can give a pod a role in the cloud, or another container."""
     pod = owner.section("podTemplate")
-    found = {
+    entries = {
         f"{kind}/{key}={value}"
         for kind in ("label", "annotation")
         for key, value in pod.section("metadata").text_map(f"{kind}s").items()
     }
     if account := pod.section("spec").text("serviceAccountName"):
-        found.add(f"serviceaccount/{account}")
-    return set(map(_escaped, found))
+        entries.add(f"serviceaccount/{account}")
+    return set(map(_escaped, entries))
 
 
 def _escaped(text: str) -> str:

@@ -1,4 +1,8 @@
-"""`spec.follow` and `status.follow` of a KVCluster, and what its members say about following."""
+"""`spec.follow` and `status.follow` of a standby, and its members' report on following the source.
+
+The follower is the pod that copies the data. The fill is its first, complete copy, and the switch is the
+standby's promotion.
+"""
 
 import re
 from collections.abc import Mapping
@@ -111,12 +115,12 @@ def follower_name(cluster: str) -> str:
 
 
 def is_following(follow: FollowSpec | None, status: PreviousStatus) -> bool:
-    """Whether users and passwords are the source's business. A single user would prevent the fill."""
-    shown = status.sections.get("follow")
-    if shown is None:
+    """Whether the cluster is still a standby. The operator then adds no user, which would block the fill."""
+    section = status.sections.get("follow")
+    if section is None:
         return follow is not None
-    is_on_its_own = any(one.reason == Reason.NOT_EMPTY for one in status.conditions)
-    return shown.get("phase") != Phase.PROMOTED and not is_on_its_own
+    is_on_its_own = any(condition.reason == Reason.NOT_EMPTY for condition in status.conditions)
+    return section.get("phase") != Phase.PROMOTED and not is_on_its_own
 
 
 def awaits_fill(follow: FollowSpec | None, status: PreviousStatus) -> bool:
@@ -124,10 +128,10 @@ def awaits_fill(follow: FollowSpec | None, status: PreviousStatus) -> bool:
     return is_following(follow, status) and "lagSeconds" not in status.sections.get("follow", {})
 
 
-def lag_at(shown: Mapping[str, Any], now_s: float) -> int:
+def lag_at(section: Mapping[str, Any], now_s: float) -> int:
     """The lag according to `status.follow`, which goes on growing between the updates."""
-    since_s = from_timestamp(shown.get("syncTime")) or now_s
-    return max(int(shown.get("lagSeconds", 0)), round(now_s - since_s))
+    since_s = from_timestamp(section.get("syncTime")) or now_s
+    return max(int(section.get("lagSeconds", 0)), round(now_s - since_s))
 
 
 def read_follow(
@@ -138,7 +142,7 @@ def read_follow(
 ) -> FollowSpec:
     """Read `spec.follow` from the whole ``spec``. The other arguments are those for the follower's pod."""
     reader, auth = spec.section("follow"), spec.section("auth")
-    found = FollowSpec(
+    follow = FollowSpec(
         endpoints=_endpoints(reader),
         tls_secret=_secret(reader, "tls"),
         auth_secret=_secret(reader, "auth"),
@@ -151,17 +155,19 @@ def read_follow(
         labels=labels,
         annotations=annotations,
     )
-    if found.max_pause_s is not None and not 1 <= found.max_pause_s <= 600:
-        raise SpecError(reader.path("maxPauseSeconds"), found.max_pause_s, "between 1 and 600")
-    if found.replace_copy_at is not None and found.replace_copy_at < 1:
-        raise SpecError(reader.path("replaceCopyAt"), found.replace_copy_at, "status.follow.revision")
-    if found.tls_secret is not None and found.endpoints[0].startswith("http:"):
-        raise SpecError(reader.path("endpoints"), found.endpoints[0], "an https URL, since follow.tls is set")
-    if found.auth_secret is not None and not (auth.boolean("managed", False) or auth.has("secretName")):
+    if follow.max_pause_s is not None and not 1 <= follow.max_pause_s <= 600:
+        raise SpecError(reader.path("maxPauseSeconds"), follow.max_pause_s, "between 1 and 600")
+    if follow.replace_copy_at is not None and follow.replace_copy_at < 1:
+        raise SpecError(reader.path("replaceCopyAt"), follow.replace_copy_at, "status.follow.revision")
+    if follow.tls_secret is not None and follow.endpoints[0].startswith("http:"):
+        raise SpecError(
+            reader.path("endpoints"), follow.endpoints[0], "an https URL, since follow.tls is set"
+        )
+    if follow.auth_secret is not None and not (auth.boolean("managed", False) or auth.has("secretName")):
         raise SpecError("spec.auth", None, "set, since the cluster gets the source's users (follow.auth)")
     if spec.has("bootstrap"):
         raise SpecError("spec.bootstrap", None, "removed: only a cluster that begins empty can follow")
-    return found
+    return follow
 
 
 def _secret(reader: Reader, name: str) -> str | None:
@@ -169,12 +175,13 @@ def _secret(reader: Reader, name: str) -> str | None:
 
 
 def _endpoints(reader: Reader) -> tuple[str, ...]:
-    endpoints, path = tuple(map(str, reader.values("endpoints"))), reader.path("endpoints")
+    endpoints = tuple(map(str, reader.values("endpoints")))
+    path = reader.path("endpoints")
     if not endpoints:
         raise SpecError(path, None, "set")
-    for one in endpoints:
-        if not (found := _ENDPOINT.fullmatch(one)) or int(found[2]) > 65535:
-            raise SpecError(path, one, "a URL with a port, such as https://etcd.example.com:2379")
-    if len({one.partition(":")[0] for one in endpoints}) > 1:
+    for endpoint in endpoints:
+        if not (match := _ENDPOINT.fullmatch(endpoint)) or int(match[2]) > 65535:
+            raise SpecError(path, endpoint, "a URL with a port, such as https://etcd.example.com:2379")
+    if len({endpoint.partition(":")[0] for endpoint in endpoints}) > 1:
         raise SpecError(path, list(endpoints), "all http or all https")
     return endpoints

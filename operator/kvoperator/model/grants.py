@@ -42,12 +42,12 @@ class Grant:
 
 def find_grant(grants: Sequence[Grant], namespace: str, labels: Mapping[str, str] | None) -> Grant | None:
     """The grant that names the namespace, or else the first that selects its ``labels``, if it has any."""
-    found = [grant for grant in grants if grant.namespace == namespace]
+    matching = [grant for grant in grants if grant.namespace == namespace]
     if labels is not None:
-        found += (grant for grant in grants if grant.namespace is None and selects(grant.selector, labels))
-    if not found:
+        matching += (grant for grant in grants if grant.namespace is None and selects(grant.selector, labels))
+    if not matching:
         return None
-    grant = found[0]
+    grant = matching[0]
     prefix = grant.prefix.replace(_PLACEHOLDER, namespace)
     quota = grant.quota and replace(grant.quota, prefix=prefix, owner=GRANT_OWNER + namespace)
     return replace(grant, namespace=namespace, prefix=prefix, quota=quota)
@@ -66,7 +66,8 @@ def read_grants(spec: Reader) -> tuple[Grant, ...]:
 
 
 def _read_grant(entry: Reader) -> Grant:
-    namespace, selector = entry.text("namespace"), as_stored(entry.value("namespaceSelector"))
+    namespace = entry.text("namespace")
+    selector = as_stored(entry.value("namespaceSelector"))
     if namespace and selector is None:
         selector = {"matchLabels": {"kubernetes.io/metadata.name": namespace}}
     elif namespace or not isinstance(selector, Mapping):

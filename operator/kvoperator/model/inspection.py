@@ -43,4 +43,4 @@ class Inspection:
 
     @property
     def faults(self) -> tuple[Finding, ...]:
-        return tuple(one for one in self.findings if one.is_fatal)
+        return tuple(finding for finding in self.findings if finding.is_fatal)

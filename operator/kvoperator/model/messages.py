@@ -1,4 +1,4 @@
-"""The commands in messages for people, who copy them."""
+"""Shortens and adapts messages without damaging the commands in them, which people copy."""
 
 import re
 from typing import Final
@@ -16,7 +16,10 @@ def shortened(message: str, limit: int) -> str:
     if len(message) <= limit:
         return message
     end = limit - len(_MORE) - 1
-    end = next((one.start() for one in _COMMAND.finditer(message) if one.start() < end < one.end()), end)
+    end = next(
+        (command.start() for command in _COMMAND.finditer(message) if command.start() < end < command.end()),
+        end,
+    )
     return f"{message[:end].rstrip()} {_MORE}"
 
 

@@ -37,7 +37,7 @@ INITIAL_STATE: Final = "INITIAL_CLUSTER_STATE"
 """Environment variable that tells containers whether the cluster is ``new`` or ``existing``."""
 
 BACKUP_VOLUME: Final = "backup"
-"""The volume of a pod that holds snapshots. Version 0.1.0 called it ``snapshots``."""
+"""The volume of a pod that holds snapshots. """
 CONTAINER: Final = "kvnode"
 DETACH_CONTAINER: Final = "detach"
 CLIENT_PORT: Final = 2379

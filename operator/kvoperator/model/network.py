@@ -60,11 +60,11 @@ def as_stored(value: object) -> object:
     """Drop the empty fields that the API server drops, or the live policy would differ for ever."""
     if isinstance(value, Mapping):
         return {
-            key: as_stored(one)
-            for key, one in value.items()
-            if one != [] and (key, one) != ("matchLabels", {})
+            key: as_stored(item)
+            for key, item in value.items()
+            if item != [] and (key, item) != ("matchLabels", {})
         }
-    return [as_stored(one) for one in value] if isinstance(value, list) else value
+    return [as_stored(item) for item in value] if isinstance(value, list) else value
 
 
 def member_labels(cluster: str, replicas: int, added: _Labels) -> list[_Labels]:
@@ -86,9 +86,10 @@ def policies_for(
     cluster: str, pods: Sequence[_Labels], policies: Iterable[_Json]
 ) -> tuple[NamespacePolicy, ...]:
     """The policies that select any of the pods, except the cluster's own."""
-    found = []
+    matching = []
     for policy in policies:
-        name, spec = policy["metadata"]["name"], policy.get("spec") or {}
+        name = policy["metadata"]["name"]
+        spec = policy.get("spec") or {}
         selector = spec.get("podSelector") or {}
         # A namespace may have the policies of a thousand other clusters, so skip those quickly.
         if _cluster_of(selector) not in (None, cluster) or _is_own(policy["metadata"], cluster):
@@ -97,22 +98,24 @@ def policies_for(
         if any(selected):
             types = spec.get("policyTypes") or ["Ingress"]
             rules = spec.get("ingress", ()) if "Ingress" in types else ()
-            found.append(
+            matching.append(
                 NamespacePolicy(
                     name=name,
                     limits_ingress="Ingress" in types,
                     limits_egress="Egress" in types,
                     selects_all=all(selected),
-                    opens_peer_port=any(_has_peer_port(one) and _has_others(one, cluster) for one in rules),
+                    opens_peer_port=any(
+                        _has_peer_port(rule) and _has_others(rule, cluster) for rule in rules
+                    ),
                 )
             )
-    return tuple(sorted(found, key=lambda one: one.name))
+    return tuple(sorted(matching, key=lambda match: match.name))
 
 
 def _is_own(metadata: _Json, cluster: str) -> bool:
     """Whether the operator made the policy. The user may have given one the same name."""
     return metadata["name"] == names.headless_name(cluster) and (
-        any(one.get("kind") == "KVCluster" for one in metadata.get("ownerReferences") or ())
+        any(owner.get("kind") == "KVCluster" for owner in metadata.get("ownerReferences") or ())
         or names.common_labels(cluster, "member").items() <= (metadata.get("labels") or {}).items()
     )
 
@@ -124,7 +127,8 @@ def _cluster_of(selector: _Json) -> str | None:
 
 def selects(selector: _Json, labels: _Labels) -> bool:
     return (selector.get("matchLabels") or {}).items() <= labels.items() and all(
-        _holds(one, labels.get(one["key"])) for one in selector.get("matchExpressions") or ()
+        _holds(expression, labels.get(expression["key"]))
+        for expression in selector.get("matchExpressions") or ()
     )
 
 
@@ -135,16 +139,16 @@ def _holds(expression: _Json, value: str | None) -> bool:
 
 
 def _has_peer_port(rule: _Json) -> bool:
-    for one in rule.get("ports") or [{}]:
-        port = one.get("port", "peer")  # without a port, all ports are allowed
-        is_in_range = isinstance(port, int) and port <= names.PEER_PORT <= one.get("endPort", port)
-        if one.get("protocol", "TCP") == "TCP" and (port == "peer" or is_in_range):
+    for entry in rule.get("ports") or [{}]:
+        port = entry.get("port", "peer")  # without a port, all ports are allowed
+        is_in_range = isinstance(port, int) and port <= names.PEER_PORT <= entry.get("endPort", port)
+        if entry.get("protocol", "TCP") == "TCP" and (port == "peer" or is_in_range):
             return True
     return False
 
 
 def _has_others(rule: _Json, cluster: str) -> bool:
     return any(
-        one.keys() != {"podSelector"} or _cluster_of(one["podSelector"]) != cluster
-        for one in rule.get("from") or [{}]
+        peer.keys() != {"podSelector"} or _cluster_of(peer["podSelector"]) != cluster
+        for peer in rule.get("from") or [{}]
     )

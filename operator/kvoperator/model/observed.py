@@ -169,7 +169,7 @@ class ObservedPod:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ObservedClaim:
-    """`cluster.plan.facts.claims` says what its marks mean."""
+    """A member's PersistentVolumeClaim. `cluster.plan.facts.claims` interprets its labels and annotations."""
 
     name: str
     uid: str
@@ -250,6 +250,8 @@ class ObservedWorkload:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberView:
+    """One entry of the member list."""
+
     id: MemberId
     name: str
     """Empty until the member has started for the first time."""
@@ -375,7 +377,7 @@ class Observed:
     unresolved: frozenset[int] = frozenset()
     """The ordinals of running pods whose DNS names the operator can't resolve."""
     takeovers: tuple[Takeover, ...] = ()
-    """Of any source: a cluster without volumes doesn't know its former ID."""
+    """The promoted standbys of all sources: a cluster without volumes doesn't know its former ID."""
     upgrade_facts: UpgradeFacts = field(default_factory=UpgradeFacts)
     snapshot_source: SnapshotSource | None = None
     tls: ObservedTls = field(default_factory=ObservedTls)
@@ -398,7 +400,7 @@ class Observed:
 
     @property
     def is_fenced(self) -> bool:
-        return any(one.is_fenced for one in self.statuses.values())
+        return any(status.is_fenced for status in self.statuses.values())
 
     @property
     def last_restore(self) -> Progress | None:

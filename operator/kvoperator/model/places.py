@@ -121,7 +121,8 @@ def below(place: S3Object | VolumeFile, path: str) -> S3Object | VolumeFile:
 
 def read_folder(target: Reader) -> S3Object | VolumeFile:
     """The folder that a target names with ``prefix`` or ``path``."""
-    kind, key_secret = kind_of(target), key_secret_of(target)
+    kind = kind_of(target)
+    key_secret = key_secret_of(target)
     place = target.section(kind)
     if kind == "pvc":
         claim = place.required_text("claimName")
@@ -157,7 +158,8 @@ def read_restore(bootstrap: Reader) -> RestoreSpec | None:
 
 
 def _read_archive(restore: Reader) -> ArchiveSource | None:
-    (time, revision), allows_earlier_users = read_point(restore), restore.boolean("allowEarlierUsers", False)
+    time, revision = read_point(restore)
+    allows_earlier_users = restore.boolean("allowEarlierUsers", False)
     if not restore.has("archive"):
         if time is not None or revision is not None:
             raise SpecError(restore.path("archive"), None, "set if time or revision is")
@@ -174,7 +176,8 @@ def _read_archive(restore: Reader) -> ArchiveSource | None:
 
 def read_point(reader: Reader) -> tuple[str | None, int | None]:
     """The fields ``time`` and ``revision``."""
-    time, revision = read_time(reader, "time"), reader.optional_integer("revision")
+    time = read_time(reader, "time")
+    revision = reader.optional_integer("revision")
     if revision is not None and (time is not None or revision < 1):
         raise SpecError(reader.path("revision"), revision, "at least 1, and not set together with time")
     return time, revision
@@ -199,7 +202,8 @@ def _is_time(text: str) -> bool:
 
 
 def _read_file(source: Reader) -> S3Object | VolumeFile:
-    kind, key_secret = kind_of(source), key_secret_of(source)
+    kind = kind_of(source)
+    key_secret = key_secret_of(source)
     place = source.section(kind)
     if kind == "pvc":
         claim = place.required_text("claimName")

@@ -37,26 +37,26 @@ class PodExtras:
 
 def read_pod_extras(reader: Reader) -> PodExtras | None:
     """Read these fields of ``spec.podTemplate.spec``. Return None if none is set."""
-    for one in reader.sections("env"):
-        name = one.required_text("name")
+    for variable in reader.sections("env"):
+        name = variable.required_text("name")
         if name in _OWN_VARIABLES or name.startswith("ETCD_FORCE_NEW_CLUSTER"):
-            raise SpecError(one.path("name"), name, "a variable that isn't reserved for the operator")
+            raise SpecError(variable.path("name"), name, "a variable that isn't reserved for the operator")
     volumes = set()
-    for one in reader.sections("volumes"):
-        name = one.required_text("name")
+    for volume in reader.sections("volumes"):
+        name = volume.required_text("name")
         if name in _OWN_VOLUMES or name.endswith("-tls"):
-            raise SpecError(one.path("name"), name, "none of data, tmp, quota, backup and *-tls")
+            raise SpecError(volume.path("name"), name, "none of data, tmp, quota, backup and *-tls")
         volumes.add(name)
-    for one in reader.sections("volumeMounts"):
-        name, path = one.required_text("name"), one.required_text("mountPath")
+    for mount in reader.sections("volumeMounts"):
+        name, path = mount.required_text("name"), mount.required_text("mountPath")
         if name not in volumes:
-            raise SpecError(one.path("name"), name, f"the name of an entry of {reader.path('volumes')}")
+            raise SpecError(mount.path("name"), name, f"the name of an entry of {reader.path('volumes')}")
         if f"{path}/".startswith(_OWN_PATHS):
-            raise SpecError(one.path("mountPath"), path, "outside /var/lib/kvnode, /etc/kvcluster and /tmp")
+            raise SpecError(mount.path("mountPath"), path, "outside /var/lib/kvnode, /etc/kvcluster and /tmp")
     env, found_volumes, mounts = (
-        tuple(one for one in reader.values(name) if isinstance(one, Mapping))
+        tuple(entry for entry in reader.values(name) if isinstance(entry, Mapping))
         for name in ("env", "volumes", "volumeMounts")
     )
     account = reader.text("serviceAccountName")
-    found = PodExtras(env=env, volumes=found_volumes, mounts=mounts, service_account=account)
-    return None if found == PodExtras() else found
+    extras = PodExtras(env=env, volumes=found_volumes, mounts=mounts, service_account=account)
+    return None if extras == PodExtras() else extras

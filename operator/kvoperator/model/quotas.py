@@ -32,7 +32,7 @@ _MAX_PREFIX_BYTES: Final = 256
 
 @dataclass(frozen=True, slots=True)
 class QuotaRule:
-    """A limit of 0 means none."""
+    """The limits for one prefix. A limit of 0 means none."""
 
     prefix: str
     owner: str = ""
@@ -96,7 +96,7 @@ class StoredQuotas:
 
 @dataclass(slots=True, kw_only=True)
 class QuotaCheck:
-    """The last look at a cluster's rules. A look needs a login, which costs a bcrypt hash."""
+    """The cached listing of a cluster's rules. Listing needs a login, which costs a bcrypt hash."""
 
     basis: object = None
     time_s: float = 0.0
@@ -104,20 +104,20 @@ class QuotaCheck:
     failure: str = ""
     """Why the last change has failed."""
     may_change: bool = True
-    """False from a failure until the next look."""
+    """False from a failure until the next listing."""
 
 
 def read_quotas(spec: Reader, owner: str = CLUSTER_OWNER) -> tuple[QuotaRule, ...]:
     rules: dict[str, QuotaRule] = {}
-    for one in spec.sections("quotas"):
-        prefix = one.text("prefix") or ""
-        if not one.has("prefix") or prefix in rules:
-            raise SpecError(one.path("prefix"), one.value("prefix"), "set, and unlike the other prefixes")
+    for entry in spec.sections("quotas"):
+        prefix = entry.text("prefix") or ""
+        if not entry.has("prefix") or prefix in rules:
+            raise SpecError(entry.path("prefix"), entry.value("prefix"), "set, and unlike the other prefixes")
         if not _PATTERN.fullmatch(prefix) or len(prefix.encode()) > _MAX_PREFIX_BYTES:
             bound = f"at most {_MAX_PREFIX_BYTES} bytes, with wildcards only at its end, as in /apps/*/"
-            raise SpecError(one.path("prefix"), prefix, bound)
-        rules[prefix] = QuotaRule(prefix, owner, *read_limits(one), one.boolean("reportOnly", False))
-        one.refuse_others()
+            raise SpecError(entry.path("prefix"), prefix, bound)
+        rules[prefix] = QuotaRule(prefix, owner, *read_limits(entry), entry.boolean("reportOnly", False))
+        entry.refuse_others()
     return tuple(rules.values())
 
 
@@ -127,20 +127,25 @@ def read_limits(rule: Reader) -> tuple[int, int, int]:
 
 def read_user_quotas(user: Mapping[str, Any], granted: str) -> UserQuotas:
     """An error here must not keep the KVUser's own passes from revoking a permission, so it isn't raised."""
-    metadata, spec = user["metadata"], Reader(user["spec"], "spec")
-    found = UserQuotas(
+    metadata = user["metadata"]
+    spec = Reader(user["spec"], "spec")
+    quotas = UserQuotas(
         name=qualified_name(user),
         uid=metadata["uid"],
         generation=metadata.get("generation", 0),
         granted=granted,
     )
     try:
-        writes = (one for one in spec.sections("permissions") if one.text("access") in ("Write", "ReadWrite"))
+        writes = (
+            permission
+            for permission in spec.sections("permissions")
+            if permission.text("access") in ("Write", "ReadWrite")
+        )
         prefixes = tuple(write.text("prefix") or "" for write in writes if write.has("prefix"))
-        found = replace(found, writable=(granted,) if granted and not spec.has("permissions") else prefixes)
-        return replace(found, rules=read_quotas(spec, found.owner))
+        quotas = replace(quotas, writable=(granted,) if granted and not spec.has("permissions") else prefixes)
+        return replace(quotas, rules=read_quotas(spec, quotas.owner))
     except SpecError as error:
-        return replace(found, error=str(error))
+        return replace(quotas, error=str(error))
 
 
 def _limit(rule: Reader, name: str) -> int:

@@ -13,7 +13,7 @@ from kvoperator.model.reading import Reader, SpecError
 __all__ = [
     "MAX_READERS",
     "ROLE",
-    "everyone_labels",
+    "all_members_selector",
     "read_readers",
     "reader_host",
     "reader_labels",
@@ -59,6 +59,6 @@ def reader_labels(cluster: str) -> dict[str, str]:
     return {**names.common_labels(cluster, "member"), **reader_selector(cluster), names.LABEL_ROLE: ROLE}
 
 
-def everyone_labels(cluster: str) -> dict[str, str]:
+def all_members_selector(cluster: str) -> dict[str, str]:
     """Labels that select all members' pods, with or without a vote."""
     return {"app.kubernetes.io/component": "member", names.LABEL_CLUSTER: cluster}

@@ -9,8 +9,8 @@ class SpecError(ValueError):
     """A field of a spec has an invalid value."""
 
     def __init__(self, field: str, value: object, bound: str) -> None:
-        found = "" if value is None else f" is {value!r}; it"
-        super().__init__(f"{field}{found} must be {bound}")
+        actual = "" if value is None else f" is {value!r}; it"
+        super().__init__(f"{field}{actual} must be {bound}")
         self.field = field
         self.value = value
 
@@ -44,84 +44,84 @@ class Reader:
         return self._values.get(name)
 
     def section(self, name: str) -> "Reader":
-        found = self.value(name)
-        if found is None:
+        value = self.value(name)
+        if value is None:
             return Reader({}, self.path(name))
-        if not isinstance(found, Mapping):
-            raise SpecError(self.path(name), found, "an object")
-        return Reader(found, self.path(name))
+        if not isinstance(value, Mapping):
+            raise SpecError(self.path(name), value, "an object")
+        return Reader(value, self.path(name))
 
     def sections(self, name: str) -> "list[Reader]":
         """The objects of a list."""
-        found = []
+        readers = []
         for index, value in enumerate(self.values(name)):
             if not isinstance(value, Mapping):
                 raise SpecError(f"{self.path(name)}[{index}]", value, "an object")
-            found.append(Reader(value, f"{self.path(name)}[{index}]"))
-        return found
+            readers.append(Reader(value, f"{self.path(name)}[{index}]"))
+        return readers
 
     def text(self, name: str) -> str | None:
-        found = self.value(name)
-        if found is None or found == "":
+        value = self.value(name)
+        if value is None or value == "":
             return None
-        if not isinstance(found, str):
-            raise SpecError(self.path(name), found, "a string")
-        return found
+        if not isinstance(value, str):
+            raise SpecError(self.path(name), value, "a string")
+        return value
 
     def required_text(self, name: str) -> str:
-        found = self.text(name)
-        if found is None:
+        value = self.text(name)
+        if value is None:
             raise SpecError(self.path(name), None, "set")
-        return found
+        return value
 
     def scalar(self, name: str) -> str | None:
         """A string or a number, as text. Quantities may be either."""
-        found = self.value(name)
-        if found is None:
+        value = self.value(name)
+        if value is None:
             return None
-        if isinstance(found, bool) or not isinstance(found, str | int | float):
-            raise SpecError(self.path(name), found, "a string or a number")
-        return str(found)
+        if isinstance(value, bool) or not isinstance(value, str | int | float):
+            raise SpecError(self.path(name), value, "a string or a number")
+        return str(value)
 
     def integer(self, name: str, default: int) -> int:
-        found = self.optional_integer(name)
-        return default if found is None else found
+        value = self.optional_integer(name)
+        return default if value is None else value
 
     def optional_integer(self, name: str) -> int | None:
-        found = self.value(name)
-        if found is None:
+        value = self.value(name)
+        if value is None:
             return None
-        if isinstance(found, bool) or not isinstance(found, int):
-            raise SpecError(self.path(name), found, "a whole number")
-        return found
+        if isinstance(value, bool) or not isinstance(value, int):
+            raise SpecError(self.path(name), value, "a whole number")
+        return value
 
     def boolean(self, name: str, default: bool) -> bool:
-        found = self.value(name)
-        if found is None:
+        value = self.value(name)
+        if value is None:
             return default
-        if not isinstance(found, bool):
-            raise SpecError(self.path(name), found, "true or false")
-        return found
+        if not isinstance(value, bool):
+            raise SpecError(self.path(name), value, "true or false")
+        return value
 
     def choice(self, name: str, allowed: Iterable[str], default: str) -> str:
-        found = self.text(name) or default
+        chosen = self.text(name) or default
         names = [str(value) for value in allowed]
-        if found not in names:
-            raise SpecError(self.path(name), found, " or ".join(names))
-        return found
+        if chosen not in names:
+            raise SpecError(self.path(name), chosen, " or ".join(names))
+        return chosen
 
     def values(self, name: str) -> tuple[object, ...]:
-        found = self.value(name)
-        if found is None:
+        value = self.value(name)
+        if value is None:
             return ()
-        if not isinstance(found, list | tuple):
-            raise SpecError(self.path(name), found, "a list")
-        return tuple(found)
+        if not isinstance(value, list | tuple):
+            raise SpecError(self.path(name), value, "a list")
+        return tuple(value)
 
     def text_map(self, name: str) -> dict[str, str]:
-        found = self.value(name)
-        if found is None:
+        mapping = self.value(name)
+        if mapping is None:
             return {}
-        if not isinstance(found, Mapping):
-            raise SpecError(self.path(name), found, "an object")
-        return {str(key): str(value) for key, value in sorted(found.items())}
+        if not isinstance(mapping, Mapping):
+            raise SpecError(self.path(name), mapping, "an object")
+        return {str(key): str(value) for key, value in sorted(mapping.items())}

@@ -52,7 +52,10 @@ class Reason(StrEnum):
 
     def __new__(cls, word: str, severity: Severity = _FINE, meaning: str = "", remedy: str = "") -> Self:
         reason = str.__new__(cls, word)
-        reason._value_, reason.severity, reason.meaning, reason.remedy = word, severity, meaning, remedy
+        reason._value_ = word
+        reason.severity = severity
+        reason.meaning = meaning
+        reason.remedy = remedy
         return reason
 
     # fmt: off

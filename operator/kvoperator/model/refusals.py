@@ -22,8 +22,8 @@ _FORMAT_OF_0_1: Final = "format version"
 def find_reason(code: ReasonCode, message: str) -> dict[str, float] | None:
     """The numbers that come with this reason; None if the message has another reason."""
     numbers = code.numbers_in(message)
-    if numbers is None and code in _RELEASED_TEXTS and (found := re.search(_RELEASED_TEXTS[code], message)):
-        return {name: float(value) for name, value in found.groupdict().items()}
+    if numbers is None and code in _RELEASED_TEXTS and (match := re.search(_RELEASED_TEXTS[code], message)):
+        return {name: float(value) for name, value in match.groupdict().items()}
     return numbers
 
 
@@ -34,11 +34,11 @@ def is_format_refused(message: str) -> bool:
 
 def advice_before_0_3(message: str) -> Advice:
     """What an operator without `status.advice` suggests in a condition's message."""
-    if found := re.search(rf"{names.ANNOTATION_RECOVER_FROM}=([\w.-]*\d)", message):
+    if match := re.search(rf"{names.ANNOTATION_RECOVER_FROM}=([\w.-]*\d)", message):
         applied = re.findall(r"(\d+) on ([\w.-]*\d)", message.partition("Applied log entries: ")[2])
-        return Advice(recoverFrom=found[1], appliedEntries={name: int(index) for index, name in applied})
-    if found := re.search(rf"{names.ANNOTATION_ADOPT_VOLUMES}=(\S+)", message):
-        return Advice(adoptVolumes=found[1], mayBeCopied=f"{names.ANNOTATION_DETACH_FROM}=" in message)
+        return Advice(recoverFrom=match[1], appliedEntries={name: int(index) for index, name in applied})
+    if match := re.search(rf"{names.ANNOTATION_ADOPT_VOLUMES}=(\S+)", message):
+        return Advice(adoptVolumes=match[1], mayBeCopied=f"{names.ANNOTATION_DETACH_FROM}=" in message)
     return Advice()
 
 

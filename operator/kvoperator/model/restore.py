@@ -80,6 +80,8 @@ class RestoreRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Progress:
+    """The state of a restore in place. An annotation on the first volume claim stores it."""
+
     request: str
     """The annotation's text. It is empty if `backup.autoRestore` has begun the restore."""
     former_id: str
@@ -113,18 +115,19 @@ class RestoreRun:
 def json_object(text: str) -> dict[str, Any]:
     """Empty if the text is not a JSON object."""
     try:
-        found = json.loads(text)
+        value = json.loads(text)
     except (ValueError, RecursionError):
         return {}
-    return found if isinstance(found, dict) else {}
+    return value if isinstance(value, dict) else {}
 
 
 def parse_request(text: str) -> RestoreRequest:
-    """Raises SpecError."""
+    """Parse the annotation that asks for a restore. Raises SpecError."""
     if not (fields := json_object(text)):
         raise SpecError("request", None, "a JSON object with clusterID and expires")
     reader = Reader(fields, "request")
-    (time, revision), archive = read_point(reader), reader.text("archive")
+    time, revision = read_point(reader)
+    archive = reader.text("archive")
     request = RestoreRequest(
         cluster_id=reader.required_text("clusterID"),
         expires=read_time(reader, "expires") or reader.required_text("expires"),

@@ -32,18 +32,19 @@ class Survives(StrEnum):
 
 def unchecked(conditions: Iterable[Condition], why: str) -> tuple[Condition, ...]:
     """Conditions of an earlier pass, with Unknown for the good news that may have ended since."""
-    unknown, reason = ConditionStatus.UNKNOWN.value, Reason.NOT_CHECKED.value
+    unknown = ConditionStatus.UNKNOWN.value
+    reason = Reason.NOT_CHECKED.value
     return tuple(
-        replace(one, status=unknown, reason=reason, message=f"{one.type} is not checked: {why}")
-        if one.has(Trait.EXPIRES) and one.status == ConditionStatus.TRUE
-        else one
-        for one in conditions
+        replace(condition, status=unknown, reason=reason, message=f"{condition.type} is not checked: {why}")
+        if condition.has(Trait.EXPIRES) and condition.status == ConditionStatus.TRUE
+        else condition
+        for condition in conditions
     )
 
 
 def bound_s(age_s: float) -> int:
     """Round an age up, so that it seldom changes."""
-    return next((one for one in _BOUNDS_S if age_s < one), _DAY_S * ceil(age_s / _DAY_S))
+    return next((limit_s for limit_s in _BOUNDS_S if age_s < limit_s), _DAY_S * ceil(age_s / _DAY_S))
 
 
 def bound_text(seconds: int) -> str:

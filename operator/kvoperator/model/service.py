@@ -38,7 +38,7 @@ def read_service(reader: Reader) -> ServiceSpec:
     copied: dict[str, str | bool] = {name: text for name in _COPIED if (text := reader.text(name))}
     if reader.value("allocateLoadBalancerNodePorts") is not None:
         copied["allocateLoadBalancerNodePorts"] = reader.boolean("allocateLoadBalancerNodePorts", True)
-    found = ServiceSpec(
+    service = ServiceSpec(
         type=reader.choice("type", ("ClusterIP", "NodePort", "LoadBalancer"), "ClusterIP"),
         annotations=reader.text_map("annotations"),
         labels=reader.text_map("labels"),
@@ -49,15 +49,15 @@ def read_service(reader: Reader) -> ServiceSpec:
         source_ranges=tuple(map(str, reader.values("loadBalancerSourceRanges"))),
     )
     reader.refuse_others()
-    for key in found.annotations:
+    for key in service.annotations:
         if key.startswith(f"{names.GROUP}/"):
             raise SpecError(reader.path("annotations"), key, "a key outside the operator's own prefix")
-    if found.source_ranges and found.type != "LoadBalancer":
-        raise SpecError(reader.path("type"), found.type, "LoadBalancer if loadBalancerSourceRanges is set")
-    for one in found.source_ranges:
+    if service.source_ranges and service.type != "LoadBalancer":
+        raise SpecError(reader.path("type"), service.type, "LoadBalancer if loadBalancerSourceRanges is set")
+    for cidr in service.source_ranges:
         try:
-            ipaddress.ip_network(one)
+            ipaddress.ip_network(cidr)
         except ValueError:
             path = reader.path("loadBalancerSourceRanges")
-            raise SpecError(path, one, "a range such as 10.0.0.0/8") from None
-    return found
+            raise SpecError(path, cidr, "a range such as 10.0.0.0/8") from None
+    return service

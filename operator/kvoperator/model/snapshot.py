@@ -93,7 +93,8 @@ def file_of_uri(uri: str, target: Mapping[str, object]) -> VolumeFile | S3Object
     reader = Reader(target, "spec.target")
     scheme, _, rest = uri.partition("://")
     place, _, path = rest.partition("/")
-    kind, key_secret = kind_of(reader), key_secret_of(reader)
+    kind = kind_of(reader)
+    key_secret = key_secret_of(reader)
     if scheme == "pvc" and place and path:
         return VolumeFile(claim_name=place, path=path, key_secret=key_secret)
     if scheme == SCHEMES[kind] and place and path:

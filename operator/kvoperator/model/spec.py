@@ -272,18 +272,18 @@ def _lost_node_timeout_s(repair: Reader) -> int | None:
 
 def _image(reader: Reader) -> ImageSpec:
     image = reader.section("image")
-    found = ImageSpec(
+    spec = ImageSpec(
         repository=image.text("repository"),
         version=reader.text("version"),
         pull_policy=image.text("pullPolicy"),
-        pull_secrets=tuple(one.required_text("name") for one in reader.sections("imagePullSecrets")),
+        pull_secrets=tuple(secret.required_text("name") for secret in reader.sections("imagePullSecrets")),
     )
     image.refuse_others()
-    return found
+    return spec
 
 
 def read_resources(reader: Reader) -> Mapping[str, Mapping[str, str]]:
-    found: dict[str, Mapping[str, str]] = {}
+    resources: dict[str, Mapping[str, str]] = {}
     for name in ("requests", "limits"):
         values = reader.text_map(name)
         for key, value in values.items():
@@ -294,8 +294,8 @@ def read_resources(reader: Reader) -> Mapping[str, Mapping[str, str]]:
                     f"{reader.path(name)}.{key}", value, "a quantity such as 500m or 1Gi"
                 ) from None
         if values:
-            found[name] = values
-    return found
+            resources[name] = values
+    return resources
 
 
 def read_pod(reader: Reader) -> PodAdditions:
@@ -304,9 +304,8 @@ def read_pod(reader: Reader) -> PodAdditions:
     labels, annotations = metadata.text_map("labels"), metadata.text_map("annotations")
     for name, values in (("labels", labels), ("annotations", annotations)):
         for key in values:
-            if key.startswith(("kvcluster.dev/", "app.kubernetes.io/")) and (
-                name == "labels" or key.startswith("kvcluster.dev/")
-            ):
+            is_reserved_label = name == "labels" and key.startswith("app.kubernetes.io/")
+            if is_reserved_label or key.startswith("kvcluster.dev/"):
                 raise SpecError(metadata.path(name), key, "a key outside the operator's own prefixes")
     security = spec.value("securityContext")
     if security is not None and not isinstance(security, Mapping):
@@ -340,7 +339,7 @@ def _config(reader: Reader, storage: Reader) -> MemberConfig:
         raise SpecError(
             reader.path("quota"), reader.scalar("quota"), f"above 0 and at most storage.size ({size})"
         )
-    found = MemberConfig(
+    config = MemberConfig(
         quota_bytes=quota_bytes,
         heartbeat_ms=heartbeat_ms,
         election_ms=election_ms,
@@ -351,7 +350,7 @@ def _config(reader: Reader, storage: Reader) -> MemberConfig:
         log_level=reader.text("logLevel"),
     )
     reader.refuse_others()
-    return found
+    return config
 
 
 def _bytes(reader: Reader, name: str) -> int | None:

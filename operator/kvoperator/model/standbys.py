@@ -1,4 +1,4 @@
-"""Standbys that have taken over. A forced switch leaves no fence, so only the standby knows of it."""
+"""Finds the standbys that were promoted. After a forced promotion, the source itself doesn't know of it."""
 
 import hashlib
 from collections.abc import Iterable, Mapping
@@ -22,14 +22,14 @@ def ignored_standbys(annotations: Mapping[str, str]) -> list[str]:
 
 
 def takeovers_among(clusters: Iterable[Mapping[str, Any]], viewer: Mapping[str, Any]) -> tuple[Takeover, ...]:
-    """Those of all KVClusters, except for ``viewer`` and the ones that it ignores."""
+    """The promoted standbys among ``clusters``, except for ``viewer`` and those that it ignores."""
     ignored = {_name(viewer), *ignored_standbys(viewer["metadata"].get("annotations") or {})}
-    found = []
+    takeovers = []
     for cluster in clusters:
         follow = (cluster.get("status") or {}).get("follow") or {}
         if follow.get("phase") == Phase.PROMOTED and (source_id := parse_id(follow.get("sourceClusterID"))):
-            found.append(Takeover(source_id, _name(cluster)))
-    return tuple(sorted(one for one in found if one.standby not in ignored))
+            takeovers.append(Takeover(source_id, _name(cluster)))
+    return tuple(sorted(takeover for takeover in takeovers if takeover.standby not in ignored))
 
 
 def _name(cluster: Mapping[str, Any]) -> str:

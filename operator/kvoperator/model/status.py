@@ -94,14 +94,14 @@ class PreviousStatus:
     sections: Sections = field(default_factory=Sections)
 
     def condition(self, kind: str) -> Condition | None:
-        return next((found for found in self.conditions if found.type == kind), None)
+        return next((condition for condition in self.conditions if condition.type == kind), None)
 
     def holds(self, kind: str) -> bool:
-        return any((one.type, one.status) == (kind, "True") for one in self.conditions)
+        return any((condition.type, condition.status) == (kind, "True") for condition in self.conditions)
 
     def reason(self, kind: str) -> str:
-        found = self.condition(kind)
-        return found.reason if found else ""
+        condition = self.condition(kind)
+        return condition.reason if condition else ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,11 +114,11 @@ class MemberSummary:
     message: str = ""
 
     def to_json(self) -> dict[str, object]:
-        shown: dict[str, object] = {"name": self.name, "health": self.health, "ready": self.is_ready}
+        fields: dict[str, object] = {"name": self.name, "health": self.health, "ready": self.is_ready}
         for key, value in (("id", self.id), ("role", self.role), ("message", self.message)):
             if value:
-                shown[key] = value
-        return shown
+                fields[key] = value
+        return fields
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -176,7 +176,9 @@ class ClusterStatus:
             status["leader"] = {"member": self.leader[0], "term": self.leader[1]}
         if self.operation is not None:
             status["operation"] = _operation_to_json(self.operation, self.operation_target)
-        return status | {name: dict(one) for name, one in self.sections.items() if one is not None}
+        return status | {
+            name: dict(section) for name, section in self.sections.items() if section is not None
+        }
 
 
 def to_timestamp(seconds: float) -> str:
@@ -195,7 +197,7 @@ def from_timestamp(text: str | None) -> float:
 
 
 def _operation_to_json(operation: Operation, target: str) -> dict[str, object]:
-    shown: dict[str, object] = {
+    fields: dict[str, object] = {
         "type": operation.type.value,
         "target": target,
         "step": operation.step.value,
@@ -204,12 +206,12 @@ def _operation_to_json(operation: Operation, target: str) -> dict[str, object]:
         "deadline": to_timestamp(operation.deadline_s),
     }
     if operation.member_id is not None:
-        shown["memberID"] = f"{operation.member_id:x}"
+        fields["memberID"] = f"{operation.member_id:x}"
     if operation.discard_claim_uid is not None:
-        shown["discardClaimUID"] = operation.discard_claim_uid
+        fields["discardClaimUID"] = operation.discard_claim_uid
     if operation.message:
-        shown["message"] = operation.message
-    return shown
+        fields["message"] = operation.message
+    return fields
 
 
 def parse_previous_status(cluster: str, status: Mapping[str, object]) -> PreviousStatus:
@@ -247,7 +249,8 @@ def parse_id(text: str | None) -> int | None:
 def _parse_operation(cluster: str, reader: Reader) -> Operation | None:
     ordinal = ordinal_of(cluster, reader.text("target") or "")
     try:
-        operation_type, step = OperationType(reader.text("type") or ""), Step(reader.text("step") or "")
+        operation_type = OperationType(reader.text("type") or "")
+        step = Step(reader.text("step") or "")
     except ValueError:
         return None
     if ordinal is None:

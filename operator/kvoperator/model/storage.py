@@ -38,6 +38,8 @@ class StorageEdit:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StorageRecord:
+    """The parsed `status.storage`."""
+
     size: str
     storage_class: str | None
     outgrown_bytes: tuple[int, ...] = ()

@@ -116,11 +116,13 @@ def read_tls(reader: Reader, cluster: str) -> TlsSpec | None:
         return None
     host_name = peer.text("hostName")
     if managed is None:
-        for_clients, for_peers = client.required_text("secretName"), peer.required_text("secretName")
+        for_clients = client.required_text("secretName")
+        for_peers = peer.required_text("secretName")
         for_operator = operator.text("secretName") or for_clients
     else:
         suffix = managed.issuer.suffix if managed.issuer is not None else ""
-        for_clients, for_peers = server_secret(cluster) + suffix, peer_secret(cluster) + suffix
+        for_clients = server_secret(cluster) + suffix
+        for_peers = peer_secret(cluster) + suffix
         for_operator = operator_secret(cluster) + suffix
         if managed.issuer is not None:
             # One issuer signs for clients and peers, so only this name keeps clients out of the peer port.
@@ -138,8 +140,9 @@ def read_tls(reader: Reader, cluster: str) -> TlsSpec | None:
 
 
 def _managed(reader: Reader) -> ManagedTls | None:
-    default, issuer = ManagedTls(), _issuer(reader.section("issuerRef")) if reader.has("issuerRef") else None
-    found = ManagedTls(
+    default = ManagedTls()
+    issuer = _issuer(reader.section("issuerRef")) if reader.has("issuerRef") else None
+    managed = ManagedTls(
         issuer=issuer,
         lifetime_s=_seconds(reader, "certificateLifetimeSeconds", default.lifetime_s, _MIN_LIFETIME_S),
         authority_lifetime_s=_seconds(
@@ -148,7 +151,7 @@ def _managed(reader: Reader) -> ManagedTls | None:
         authority_generation=reader.integer("authorityGeneration", 0),
     )
     if reader.boolean("managed", issuer is not None):
-        return found
+        return managed
     if issuer is not None:
         raise SpecError(reader.path("managed"), False, "true, because issuerRef is set")
     return None
@@ -163,8 +166,8 @@ def _issuer(reader: Reader) -> IssuerRef:
     )
 
 
-def _seconds(reader: Reader, name: str, default: int, least: int) -> int:
-    found = reader.integer(name, default)
-    if not least <= found <= _MAX_LIFETIME_S:
-        raise SpecError(reader.path(name), found, f"between {least} and {_MAX_LIFETIME_S}")
-    return found
+def _seconds(reader: Reader, name: str, default: int, minimum: int) -> int:
+    seconds = reader.integer(name, default)
+    if not minimum <= seconds <= _MAX_LIFETIME_S:
+        raise SpecError(reader.path(name), seconds, f"between {minimum} and {_MAX_LIFETIME_S}")
+    return seconds

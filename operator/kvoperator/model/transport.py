@@ -3,11 +3,11 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-__all__ = ["ObservedTls", "Side", "Transport"]
+__all__ = ["ObservedTls", "PortTls", "Transport"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Side:
+class PortTls:
     """The settings of one port. A pod must restart when they change."""
 
     secret: str | None = None
@@ -32,8 +32,8 @@ class Side:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Transport:
-    client: Side = field(default_factory=Side)
-    peer: Side = field(default_factory=Side)
+    client: PortTls = field(default_factory=PortTls)
+    peer: PortTls = field(default_factory=PortTls)
     has_client_tls: bool = False
     """Whether client URLs begin with https."""
     has_peer_tls: bool = False

@@ -43,7 +43,7 @@ class UpgradePhase(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Upgrade:
-    """It is in the status from the change of the spec until all members serve with the new image."""
+    """`status.upgrade`. It exists from the change of the spec until all members serve with the new image."""
 
     old_image: str
     new_image: str
@@ -83,9 +83,9 @@ def read_upgrade_spec(reader: Reader) -> UpgradeSpec:
     target = reader.value("snapshotTarget")
     if target is not None and not isinstance(target, Mapping):
         raise SpecError(reader.path("snapshotTarget"), target, "an object")
-    found = UpgradeSpec(snapshot_target=target, forced_version=reader.text("forceVersion"))
+    spec = UpgradeSpec(snapshot_target=target, forced_version=reader.text("forceVersion"))
     reader.refuse_others()
-    return found
+    return spec
 
 
 def parse_upgrade(reader: Reader) -> Upgrade | None:
@@ -110,7 +110,8 @@ def may_be_downgrade(old_tag: str, new_tag: str) -> bool:
 
 def why_too_old(new_tag: str, feature_level: int) -> str:
     """Why this version can't read the data of a cluster with this level; empty if it can."""
-    new, needed = _minor_version(new_tag), _FIRST_VERSIONS.get(feature_level)
+    new = _minor_version(new_tag)
+    needed = _FIRST_VERSIONS.get(feature_level)
     if new is None or (needed is not None and new >= needed):
         return ""
     if needed is None:
@@ -119,5 +120,5 @@ def why_too_old(new_tag: str, feature_level: int) -> str:
 
 
 def _minor_version(tag: str) -> tuple[int, int] | None:
-    found = re.fullmatch(r"v?(\d+)\.(\d+)\.\d+(-.+)?", tag)
-    return None if found is None else (int(found[1]), int(found[2]))
+    match = re.fullmatch(r"v?(\d+)\.(\d+)\.\d+(-.+)?", tag)
+    return None if match is None else (int(match[1]), int(match[2]))

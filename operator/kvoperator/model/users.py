@@ -67,7 +67,8 @@ def qualified_name(kvuser: Mapping[str, Any]) -> str:
 
 
 def identity_of(kvuser: Mapping[str, Any]) -> Identity:
-    name, reader = kvuser["metadata"]["name"], Reader(kvuser.get("spec") or {}, "spec")
+    name = kvuser["metadata"]["name"]
+    reader = Reader(kvuser.get("spec") or {}, "spec")
     user = reader.text("username") or name
     if user == ROOT or not _USERNAME.fullmatch(user):
         bound = "a name other than root, of at most 64 letters, digits and the characters _.@-"
@@ -81,10 +82,10 @@ def identity_of(kvuser: Mapping[str, Any]) -> Identity:
 
 def identity_of_role(cluster: str, role: str) -> Identity | None:
     """None if the operator can't have made this role."""
-    found = _ROLE.fullmatch(role)
-    if found is None or found[2] == found[3] or (user := found[3] or found[2]) == ROOT:
+    match = _ROLE.fullmatch(role)
+    if match is None or match[2] == match[3] or (user := match[3] or match[2]) == ROOT:
         return None
-    return _identity(cluster, found[1] or "", found[2], user)
+    return _identity(cluster, match[1] or "", match[2], user)
 
 
 def _identity(cluster: str, tenant: str, name: str, username: str) -> Identity:

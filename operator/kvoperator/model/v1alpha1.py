@@ -70,20 +70,22 @@ def with_new_names(spec: Mapping[str, object]) -> dict[str, Any]:
     Raises:
         SpecError: a value can't be converted.
     """
-    found: dict[str, Any] = _copied(spec)
+    converted_spec: dict[str, Any] = _copied(spec)
     for old, (new, convert) in _NEW_NAMES.items():
         section, _, name = old.partition(".")
-        value = found[section].pop(name, None) if isinstance(found.get(section), dict) else None
+        value = (
+            converted_spec[section].pop(name, None) if isinstance(converted_spec.get(section), dict) else None
+        )
         if value is None:
             continue
         try:
             converted = convert(value)
         except ValueError as error:
             raise SpecError(f"spec.{old}", value, str(error)) from None
-        _set_default(found, new.split("."), converted)
-    _rename_image(found)
-    _drop_disabled_tls(found)
-    return found
+        _set_default(converted_spec, new.split("."), converted)
+    _rename_image(converted_spec)
+    _drop_disabled_tls(converted_spec)
+    return converted_spec
 
 
 def _copied(value: Any) -> Any:

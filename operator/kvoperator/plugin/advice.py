@@ -23,7 +23,7 @@ _REMEDIES: Final = {str(reason): reason.remedy for reason in Reason}
 _INVERTED: Final = frozenset(kind for kind in ConditionType if Trait.INVERTED in kind.traits)
 _NEVER_BAD: Final = ("Progressing", "Hibernated")
 _NORMAL: Final = frozenset({"Hibernated", "Hibernating", "Promoted"})
-_NO_NEWS: Final = (Reason.SINGLE_ZONE, Reason.TOO_FEW_VOTERS)
+_REDUNDANT_REASONS: Final = (Reason.SINGLE_ZONE, Reason.TOO_FEW_VOTERS)
 """The screen says what the cluster survives, and other conditions say why voters are missing."""
 
 
@@ -38,37 +38,41 @@ def with_context(message: str) -> str:
     running = click.get_current_context(silent=True)
     chosen = running.meta.get(CHOSEN_KUBERNETES, {}) if running else {}
     options = "".join(f" {name} {shlex.quote(value)}" for name, value in chosen.items())
-    return _BEFORE_OPTIONS.sub(lambda found: found[0] + options, message)
+    return _BEFORE_OPTIONS.sub(lambda match: match[0] + options, message)
 
 
 def problems_of(cluster: Cluster, users: list[Json], snapshots: list[Json]) -> list[Problem]:
-    found = []
+    problems = []
     if not cluster.is_observed:
         advice = "If this lasts, check that the operator runs, and that it watches this namespace."
-        found.append(Problem("NotObserved", "the operator has not seen the present spec yet", advice))
+        problems.append(Problem("NotObserved", "the operator has not seen the present spec yet", advice))
     # Ready comes first, because it has the most exact reason. Others often repeat its message.
-    conditions = sorted(cluster.status("conditions") or (), key=lambda one: one["type"] != "Ready")
-    for one in filter(_is_bad, conditions):
-        reason, message = one.get("reason", ""), for_plugin(one.get("message", ""))
-        if reason == "Bootstrapping" and any(message.endswith(other.message) for other in found):
+    conditions = sorted(
+        cluster.status("conditions") or (), key=lambda condition: condition["type"] != "Ready"
+    )
+    for condition in filter(_is_bad, conditions):
+        reason, message = condition.get("reason", ""), for_plugin(condition.get("message", ""))
+        if reason == "Bootstrapping" and any(message.endswith(other.message) for other in problems):
             continue  # it only adds that the cluster is being created
-        if not any(message in other.message or reason == other.reason for other in found):
-            found.append(Problem(reason, message, "" if has_command(message) else _remedy(cluster, reason)))
-        elif repeated := [other for other in found if reason == other.reason and other.message in message]:
+        if not any(message in other.message or reason == other.reason for other in problems):
+            problems.append(
+                Problem(reason, message, "" if has_command(message) else _remedy(cluster, reason))
+            )
+        elif repeated := [other for other in problems if reason == other.reason and other.message in message]:
             longer = repeated[0]._replace(
                 message=message, advice="" if has_command(message) else repeated[0].advice
             )
-            found[found.index(repeated[0])] = longer
+            problems[problems.index(repeated[0])] = longer
     for user in users:
         ready = condition_of(user, "Ready")
         if ready.get("status") == "False" and cluster.holds("Available"):
-            found.append(
+            problems.append(
                 Problem(ready.get("reason", ""), f"KVUser {user['metadata']['name']}: {ready.get('message')}")
             )
     if snapshots and at(snapshots[-1], "status", "phase") == "Failed":
         message = f"KVSnapshot {snapshots[-1]['metadata']['name']}: {at(snapshots[-1], 'status', 'message')}"
-        found.append(Problem("SnapshotFailed", message))
-    return found
+        problems.append(Problem("SnapshotFailed", message))
+    return problems
 
 
 def _remedy(cluster: Cluster, reason: str) -> str:
@@ -77,8 +81,9 @@ def _remedy(cluster: Cluster, reason: str) -> str:
 
 
 def _is_bad(condition: Json) -> bool:
-    kind, status = condition["type"], condition.get("status")
-    if kind in _NEVER_BAD or condition.get("reason") in (*_NORMAL, *_NO_NEWS):
+    kind = condition["type"]
+    status = condition.get("status")
+    if kind in _NEVER_BAD or condition.get("reason") in (*_NORMAL, *_REDUNDANT_REASONS):
         return False
     if kind == "Ready" and condition.get("reason") in (Reason.BACKUP_PENDING, Reason.NOT_CHECKED):
         return True

@@ -49,7 +49,9 @@ def _with_cluster_options(command: click.Command) -> click.Command:
     made = copy.copy(command)
     made.params = [*command.params, *cluster_options()]
     if isinstance(made, click.Group):
-        made.commands = {name: _with_cluster_options(one) for name, one in made.commands.items()}
+        made.commands = {
+            name: _with_cluster_options(subcommand) for name, subcommand in made.commands.items()
+        }
     return made
 
 
@@ -64,10 +66,10 @@ class _Plugin(LazyGroup):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in OWN_COMMANDS:
             module, _, attribute = OWN_COMMANDS[cmd_name][0].partition(":")
-            found = getattr(import_module(f"{__package__}.{module}"), attribute)
+            command = getattr(import_module(f"{__package__}.{module}"), attribute)
         else:
-            found = super().get_command(ctx, cmd_name)
-        return found and _with_cluster_options(found)
+            command = super().get_command(ctx, cmd_name)
+        return command and _with_cluster_options(command)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         with formatter.section("Commands"):
@@ -77,7 +79,9 @@ class _Plugin(LazyGroup):
                 ", ".join(name for name in self.list_commands(ctx) if name not in OWN_COMMANDS)
             )
         with formatter.section("Options"):
-            formatter.write_dl([record for one in cluster_options() if (record := one.get_help_record(ctx))])
+            formatter.write_dl(
+                [record for option in cluster_options() if (record := option.get_help_record(ctx))]
+            )
         formatter.write_paragraph()
         formatter.write_text(f"kvctl's commands also take its global options; see {NAME} options.")
 

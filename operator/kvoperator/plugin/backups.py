@@ -75,7 +75,7 @@ def _last_settings(cluster: Cluster) -> Json:
 def _await_snapshot(cluster: Cluster, name: str, wait: WaitOptions) -> None:
     status: Json = {}
 
-    def look() -> tuple[bool, str]:
+    def poll() -> tuple[bool, str]:
         live = cluster.kubectl.find(SNAPSHOTS, name)
         if live is None:
             raise CommandFailedError(f"KVSnapshot {name} was deleted")
@@ -86,7 +86,7 @@ def _await_snapshot(cluster: Cluster, name: str, wait: WaitOptions) -> None:
         return status.get("phase") == "Succeeded", state or "waiting for the operator"
 
     if wait.until(
-        look, afterwards=f"To see how far it is: kubectl get kvsnapshot {name} -n {cluster.namespace}"
+        poll, afterwards=f"To see how far it is: kubectl get kvsnapshot {name} -n {cluster.namespace}"
     ):
         file = status.get("artifact") or {}
         click.echo(f"KVSnapshot {name} has revision {file.get('revision')}, in {size(file.get('bytes', 0))}:")

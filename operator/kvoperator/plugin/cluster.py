@@ -16,7 +16,10 @@ __all__ = ["Cluster", "condition_of", "find_cluster", "is_pod_ready"]
 
 def condition_of(live: Json, kind: str) -> Json:
     """Empty if the object doesn't have this condition."""
-    return next((one for one in at(live, "status", "conditions") or () if one.get("type") == kind), {})
+    return next(
+        (condition for condition in at(live, "status", "conditions") or () if condition.get("type") == kind),
+        {},
+    )
 
 
 def is_pod_ready(pod: Json) -> bool:
@@ -47,8 +50,8 @@ class Cluster:
         return at(self.live, "status", *path)
 
     def annotation(self, name: str) -> str | None:
-        found: str | None = at(self.live, "metadata", "annotations", name)
-        return found
+        value: str | None = at(self.live, "metadata", "annotations", name)
+        return value
 
     def condition(self, kind: str) -> Json:
         return condition_of(self.live, kind)
@@ -69,11 +72,11 @@ class Cluster:
 
     @property
     def members(self) -> dict[str, Json]:
-        return {one["name"]: one for one in self.status("members") or ()}
+        return {member["name"]: member for member in self.status("members") or ()}
 
     @property
     def readers(self) -> dict[str, Json]:
-        return {one["name"]: one for one in self.status("readers", "members") or ()}
+        return {reader["name"]: reader for reader in self.status("readers", "members") or ()}
 
     @property
     def is_observed(self) -> bool:
@@ -89,16 +92,18 @@ class Cluster:
         return f"kubectl kv {words} -n {self.namespace}"
 
     def pods(self) -> dict[str, Json]:
-        found = self.kubectl.all("pods", f"--selector={names.selector_text(self.name)}")
-        return {pod["metadata"]["name"]: pod for pod in found}
+        pods = self.kubectl.all("pods", f"--selector={names.selector_text(self.name)}")
+        return {pod["metadata"]["name"]: pod for pod in pods}
 
     def own(self, kind: str) -> list[Json]:
         """The KVSnapshots or KVUsers of this cluster in its own namespace, oldest first."""
-        found = [one for one in self.kubectl.all(kind) if at(one, "spec", "clusterRef", "name") == self.name]
-        found = [
-            live for live in found if at(live, "spec", "clusterRef", "namespace") in (None, self.namespace)
+        objects = [
+            obj for obj in self.kubectl.all(kind) if at(obj, "spec", "clusterRef", "name") == self.name
         ]
-        return sorted(found, key=lambda one: one["metadata"]["creationTimestamp"])
+        objects = [
+            live for live in objects if at(live, "spec", "clusterRef", "namespace") in (None, self.namespace)
+        ]
+        return sorted(objects, key=lambda obj: obj["metadata"]["creationTimestamp"])
 
     def again(self) -> "Cluster":
         live = self.kubectl.find(CLUSTERS, self.name)
@@ -116,13 +121,15 @@ class Cluster:
 def find_cluster(kubectl: Kubectl, name: str | None) -> Cluster:
     """The KVCluster of this name, or the only one in the namespace. Later calls stay in its namespace."""
     kubectl.keep_context()
-    found = kubectl.named(CLUSTERS, name) if name else kubectl.all(CLUSTERS)
-    if len(found) == 1:
-        kubectl.options["namespace"] = (found[0]["metadata"]["namespace"],)
-        return Cluster(kubectl, found[0])
+    clusters = kubectl.named(CLUSTERS, name) if name else kubectl.all(CLUSTERS)
+    if len(clusters) == 1:
+        kubectl.options["namespace"] = (clusters[0]["metadata"]["namespace"],)
+        return Cluster(kubectl, clusters[0])
     place = f"namespace {_namespace(kubectl)}"
-    if found:
-        raise CommandFailedError(f"{place} has several KVClusters: {_names(found)}. Choose one with -c NAME")
+    if clusters:
+        raise CommandFailedError(
+            f"{place} has several KVClusters: {_names(clusters)}. Choose one with -c NAME"
+        )
     try:
         others = kubectl.all(CLUSTERS) if name else []
     except KubectlError:
@@ -132,7 +139,7 @@ def find_cluster(kubectl: Kubectl, name: str | None) -> Cluster:
 
 
 def _names(objects: list[Json]) -> str:
-    return ", ".join(one["metadata"]["name"] for one in objects)
+    return ", ".join(obj["metadata"]["name"] for obj in objects)
 
 
 def _namespace(kubectl: Kubectl) -> str:

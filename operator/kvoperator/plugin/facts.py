@@ -40,7 +40,8 @@ _CLOSED: Final = Problem(
 
 def collect(session: ClusterSession) -> Json:
     """The facts, in the form that ``status -o json`` prints."""
-    cluster, missing = session.cluster, dict[str, str]()
+    cluster = session.cluster
+    missing = dict[str, str]()
 
     def optional(what: str, read: Callable[[], T], instead: T) -> T:
         try:
@@ -74,7 +75,7 @@ def collect(session: ClusterSession) -> Json:
         doubts.append(_CLOSED)
     problems = [*doubts, *problems_of(cluster, users, snapshots)]
     is_overruled = outdated or (doubts and cluster.holds("Ready"))
-    succeeded = [one for one in snapshots if at(one, "status", "phase") == "Succeeded"]
+    succeeded = [snapshot for snapshot in snapshots if at(snapshot, "status", "phase") == "Succeeded"]
     return {
         "name": cluster.name,
         "namespace": cluster.namespace,
@@ -105,7 +106,7 @@ def collect(session: ClusterSession) -> Json:
         "lastSnapshot": _snapshot(succeeded[-1]) if succeeded else None,
         "restore": cluster.status("restore"),
         "follow": cluster.status("follow"),
-        "problems": [one._asdict() for one in problems],
+        "problems": [problem._asdict() for problem in problems],
         "notShown": missing,
     }
 
@@ -113,16 +114,16 @@ def collect(session: ClusterSession) -> Json:
 def _serves(
     cluster: Cluster, pods: dict[str, Json] | None, answers: dict[str, Json], *, trusts_status: bool
 ) -> bool | None:
-    """The members know best, then their pods, and then the status. None if none of them can tell."""
-    if answered := [one for one in answers.values() if "revision" in one]:
-        return any(one["hasLeader"] for one in answered)
+    """Whether the cluster serves, judged by its members, else its pods, else its status; None if unknown."""
+    if answered := [answer for answer in answers.values() if "revision" in answer]:
+        return any(answer["hasLeader"] for answer in answered)
     if pods is not None and sum(map(is_pod_ready, pods.values())) <= (cluster.status("voters") or 0) // 2:
         return False
     return cluster.holds("Available") if trusts_status else None
 
 
 def _is_closed(cluster: Cluster) -> bool:
-    """The plugin reaches the pods directly, but applications need the Service."""
+    """Whether the client Service selects no pod. The plugin bypasses it, but applications can't."""
     awaits_users = cluster.condition(ConditionType.USERS_MATCH).get("reason") in (
         Reason.PENDING,
         Reason.SERVICE_CLOSED,
@@ -178,7 +179,12 @@ def _member(cluster: Cluster, name: str, pod: Json | None, answer: Json, *, is_c
         "health": health,
         "node": at(pod, "spec", "nodeName"),
         "restarts": next(
-            (one.get("restartCount") for one in containers if one["name"] == names.CONTAINER), None
+            (
+                container.get("restartCount")
+                for container in containers
+                if container["name"] == names.CONTAINER
+            ),
+            None,
         ),
         **{key: answer[key] for key in ("revision", "sizeBytes", "quotaBytes", "error") if answer.get(key)},
     }
@@ -188,17 +194,17 @@ async def _ask(session: ClusterSession) -> dict[str, Json]:
     client: Client = session.client()
     async with client:
         answers = await ask_each(
-            client.endpoints, lambda one: client.maintenance.status(one, timeout_s=_ANSWER_S)
+            client.endpoints, lambda url: client.maintenance.status(url, timeout_s=_ANSWER_S)
         )
-    found: dict[str, Json] = {}
+    by_name: dict[str, Json] = {}
     for endpoint, answer in answers:
         name = endpoint.partition("://")[2].partition(".")[0]
         if isinstance(answer, KvClientError):
-            found[name] = {
+            by_name[name] = {
                 "error": answer.failures[0][1] if isinstance(answer, ConnectionFailedError) else answer.text
             }
         else:
-            found[name] = {
+            by_name[name] = {
                 "revision": answer.header.revision,
                 "sizeBytes": answer.dbSize,
                 "quotaBytes": answer.dbSizeQuota,
@@ -206,7 +212,7 @@ async def _ask(session: ClusterSession) -> dict[str, Json]:
                 "isLeader": answer.leader == answer.header.member_id,
                 "error": "; ".join(answer.errors),
             }
-    return found
+    return by_name
 
 
 def _certificates(cluster: Cluster, transport: Transport) -> list[Json]:
@@ -215,25 +221,25 @@ def _certificates(cluster: Cluster, transport: Transport) -> list[Json]:
     if client.operator_secret != client.secret:
         uses["operator"] = client.operator_secret
     secrets = cluster.kubectl.named("secrets", *{name for name in uses.values() if name})
-    contents = {one["metadata"]["name"]: content_of(one) for one in secrets}
+    contents = {secret["metadata"]["name"]: content_of(secret) for secret in secrets}
     return [
         {
             "use": use,
             "secret": name,
-            "expires": min(_ends(contents.get(name, {}).get("tls.crt")), default=None),
+            "expires": min(_expiry_times(contents.get(name, {}).get("tls.crt")), default=None),
             # During a renewal, ca.crt has the old and the new authority.
-            "authorityExpires": max(_ends(contents.get(name, {}).get("ca.crt")), default=None),
+            "authorityExpires": max(_expiry_times(contents.get(name, {}).get("ca.crt")), default=None),
         }
         for use, name in uses.items()
         if name
     ]
 
 
-def _ends(pem: bytes | None) -> list[str]:
+def _expiry_times(pem: bytes | None) -> list[str]:
     try:
         return [
-            to_timestamp(one.not_valid_after_utc.timestamp())
-            for one in x509.load_pem_x509_certificates(pem or b"")
+            to_timestamp(certificate.not_valid_after_utc.timestamp())
+            for certificate in x509.load_pem_x509_certificates(pem or b"")
         ]
     except ValueError:
         return []

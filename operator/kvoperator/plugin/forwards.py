@@ -56,8 +56,9 @@ class _Process:
         with self._process.stdout as lines:
             for raw in lines:
                 line = raw.decode(errors="replace").strip()
-                if found := re.match(rf"Forwarding from {_HOST}:(\d+)", line):
-                    self.port, self.error = int(found[1]), ""
+                if match := re.match(rf"Forwarding from {_HOST}:(\d+)", line):
+                    self.port = int(match[1])
+                    self.error = ""
                     self.started.set()
                 elif self.port and "connection refused" in line:
                     self.error = "its pod runs, but the member doesn't listen"
@@ -73,7 +74,8 @@ class _Forward:
     """The local port of one member."""
 
     def __init__(self, kubectl: Kubectl, pod: str) -> None:
-        self._kubectl, self._pod = kubectl, pod
+        self._kubectl = kubectl
+        self._pod = pod
         self._lock = threading.Lock()
         self._process: _Process | None = None
         self._retry_at_s = 0.0
@@ -124,7 +126,8 @@ class _Forward:
 
     def _relay(self, client: socket.socket, member: socket.socket, process: _Process) -> bool:
         """Copy both ways until one side closes. Return False if the forward seems to lead nowhere."""
-        begun_s, has_left = time.monotonic(), threading.Event()
+        begun_s = time.monotonic()
+        has_left = threading.Event()
 
         def send() -> None:
             _copy(client, member)
@@ -160,7 +163,9 @@ class Forwards:
     """The `Tunnel` to all members of a cluster, including those that join later."""
 
     def __init__(self, kubectl: Kubectl, cluster: str, namespace: str) -> None:
-        self._kubectl, self._cluster, self._namespace = kubectl, cluster, namespace
+        self._kubectl = kubectl
+        self._cluster = cluster
+        self._namespace = namespace
         self._forwards: dict[str, _Forward] = {}
         self._lock = threading.Lock()
 
@@ -169,7 +174,8 @@ class Forwards:
         results = queue.SimpleQueue[tuple[str, object]]()
         for pod in pods:
             _in_background(lambda pod: results.put((pod, self._of_pod(pod).open())), pod)
-        started, deadline_s = set(), time.monotonic() + _START_S + 1
+        started = set()
+        deadline_s = time.monotonic() + _START_S + 1
         with contextlib.suppress(queue.Empty):
             for _ in pods:
                 pod, process = results.get(timeout=max(0, deadline_s - time.monotonic()))

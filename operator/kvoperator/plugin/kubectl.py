@@ -85,14 +85,14 @@ class Kubectl:
     def _wait(self, process: "subprocess.Popen[bytes]", sent: bytes | None) -> tuple[bytes, bytes]:
         if sent is not None or self.is_quiet:
             return process.communicate(sent)
-        shown = 0
+        printed_bytes = 0
         while True:
             try:
                 return process.communicate(timeout=_SILENCE_S)
             except subprocess.TimeoutExpired as waiting:
                 errors = waiting.stderr or b""
-                print(errors[shown:].decode(errors="replace"), end="", file=sys.stderr, flush=True)
-                shown = len(errors)
+                print(errors[printed_bytes:].decode(errors="replace"), end="", file=sys.stderr, flush=True)
+                printed_bytes = len(errors)
 
     def find(self, kind: str, name: str) -> Json | None:
         return next(iter(self.named(kind, name)), None)
@@ -120,10 +120,10 @@ class Kubectl:
         if not text.strip():
             return []
         try:
-            found = json.loads(text)
+            parsed = json.loads(text)
         except ValueError:
             raise KubectlError(f"the output of kubectl {arguments[0]} is not JSON") from None
-        return list(found["items"]) if "items" in found else [found]
+        return list(parsed["items"]) if "items" in parsed else [parsed]
 
 
 def _message(errors: str, code: int) -> str:

@@ -92,7 +92,8 @@ def restart(name: str | None, yes: bool, wait: WaitOptions) -> None:
 @waits
 def retry_upgrade(name: str | None, wait: WaitOptions) -> None:
     """Try an upgrade again that the operator has refused or rolled back."""
-    cluster, token = plugin_session().choose(name), new_token()
+    cluster = plugin_session().choose(name)
+    token = new_token()
     require_operator(cluster)
     if cluster.status("upgrade", "phase") not in _FAILED:
         raise CommandFailedError(f"no upgrade of {cluster} has failed. To begin one, set spec.version")
@@ -127,7 +128,8 @@ def promote(name: str | None, force: bool, yes: bool, wait: WaitOptions) -> None
     if not cluster.spec.get("follow"):
         raise CommandFailedError(f"{cluster} is not a standby: it has no spec.follow")
     require_operator(cluster)
-    asked, wanted = at(cluster.spec, "follow", "promote"), Promotion.FORCE if force else Promotion.SWITCH
+    asked = at(cluster.spec, "follow", "promote")
+    wanted = Promotion.FORCE if force else Promotion.SWITCH
     if asked not in (Promotion.FORCE, wanted) or _refusal(cluster):
         confirm(cluster, _consequence(cluster, force=force), yes=yes)
         if asked == wanted:  # the operator tries once for each change of the spec
@@ -156,13 +158,14 @@ def _age_of(follow: Json) -> str:
 
 def _refusal(cluster: Cluster) -> str:
     """Why the switch that the present spec asks for was refused; empty if it wasn't."""
-    found = cluster.condition(ConditionType.FOLLOWING)
-    is_current = found.get("observedGeneration") == cluster.live["metadata"]["generation"]
-    return str(found["message"]) if is_current and found["reason"] == Reason.SWITCH_REFUSED else ""
+    condition = cluster.condition(ConditionType.FOLLOWING)
+    is_current = condition.get("observedGeneration") == cluster.live["metadata"]["generation"]
+    return str(condition["message"]) if is_current and condition["reason"] == Reason.SWITCH_REFUSED else ""
 
 
 def _consequence(cluster: Cluster, *, force: bool) -> str:
-    follow, source = cluster.status("follow") or {}, ", ".join(cluster.spec["follow"]["endpoints"])
+    follow = cluster.status("follow") or {}
+    source = ", ".join(cluster.spec["follow"]["endpoints"])
     state = follow.get("message", "the operator has not seen it yet")
     if follow.get("phase") == Phase.FILLING or "revision" not in follow:
         raise CommandFailedError(f"{cluster} doesn't have all of its source's data yet: {state}")

@@ -7,7 +7,7 @@ from kvtools.ctl.session import CommandFailedError
 from kvoperator.manifests.credentials import content_of
 from kvoperator.model.auth import ROOT, read_login_secret
 from kvoperator.model.reading import Reader
-from kvoperator.model.transport import Side
+from kvoperator.model.transport import PortTls
 from kvoperator.plugin.cluster import Cluster, condition_of
 from kvoperator.plugin.kubectl import Json, KubectlError, at
 from kvoperator.user.spec import DEFAULT_KEYS
@@ -17,7 +17,7 @@ __all__ = ["Login", "login_of_user", "login_secret", "operators_login"]
 
 @dataclass(frozen=True, kw_only=True, repr=False)
 class Login:
-    """Missing parts are empty."""
+    """Credentials for a cluster. Missing parts are empty."""
 
     user: str = ""
     password: str = ""
@@ -31,35 +31,40 @@ def login_secret(cluster: Cluster) -> str | None:
     return read_login_secret(Reader(cluster.spec.get("auth") or {}, "spec.auth"), cluster.name)
 
 
-def operators_login(cluster: Cluster, side: Side, *, has_own_user: bool) -> Login:
-    """The way in that the operator uses. With ``has_own_user``, only what is needed to connect."""
-    of_password = None if has_own_user else login_secret(cluster)
-    of_tls = side.operator_secret or side.secret
+def operators_login(cluster: Cluster, side: PortTls, *, has_own_user: bool) -> Login:
+    """The operator's credentials. With ``has_own_user``, only those that are needed to connect."""
+    password_secret = None if has_own_user else login_secret(cluster)
+    tls_secret = side.operator_secret or side.secret
     try:
-        found = cluster.kubectl.named("secrets", *{name for name in (of_password, of_tls) if name})
+        objects = cluster.kubectl.named("secrets", *{name for name in (password_secret, tls_secret) if name})
     except KubectlError as error:
         if not error.is_forbidden:
             raise
         raise KubectlError(f"{error}\nIf you may read the Secret of a KVUser, use --kvuser NAME") from None
-    secrets = {one["metadata"]["name"]: content_of(one) for one in found}
-    if of_tls and not secrets.get(of_tls, {}).get("ca.crt"):
+    secrets = {secret["metadata"]["name"]: content_of(secret) for secret in objects}
+    if tls_secret and not secrets.get(tls_secret, {}).get("ca.crt"):
         raise CommandFailedError(
-            f"the Secret {of_tls} in namespace {cluster.namespace} is missing or has no ca.crt"
+            f"the Secret {tls_secret} in namespace {cluster.namespace} is missing or has no ca.crt"
         )
     # A new cluster has no Secret with a password yet, and needs none.
-    login = _login({**secrets.get(of_tls or "", {})}, DEFAULT_KEYS)
-    named = _login(secrets.get(of_password or "", {}), DEFAULT_KEYS)
+    login = _login({**secrets.get(tls_secret or "", {})}, DEFAULT_KEYS)
+    named = _login(secrets.get(password_secret or "", {}), DEFAULT_KEYS)
     login = replace(login, user=named.user or ROOT, password=named.password)
     if side.authorities:
         login = replace(login, authority=login.authority + b"\n" + side.authorities.encode())
     if not side.checks_certificate or (has_own_user and side.is_certificate_optional):
         return replace(login, certificate=b"", key=b"")
     # A certificate works without a quorum and while the password changes; a password doesn't.
-    return replace(login, password="") if login.password and _names(login.certificate, login.user) else login
+    return (
+        replace(login, password="")
+        if login.password and _has_common_name(login.certificate, login.user)
+        else login
+    )
 
 
 def login_of_user(cluster: Cluster, user: Json) -> Login:
-    name, secret_name = user["metadata"]["name"], at(user, "status", "secretName")
+    name = user["metadata"]["name"]
+    secret_name = at(user, "status", "secretName")
     if (other := at(user, "spec", "clusterRef", "name")) != cluster.name:
         raise CommandFailedError(f"KVUser {name} belongs to the cluster {other}, not to {cluster.name}")
     secret = cluster.kubectl.find("secrets", secret_name) if secret_name else None
@@ -80,7 +85,7 @@ def _login(content: dict[str, bytes], keys: dict[str, str]) -> Login:
     )
 
 
-def _names(certificate: bytes, user: str) -> bool:
+def _has_common_name(certificate: bytes, user: str) -> bool:
     """Whether members take the certificate's owner for this user."""
     from cryptography import x509
 
@@ -88,4 +93,6 @@ def _names(certificate: bytes, user: str) -> bool:
         subject = x509.load_pem_x509_certificate(certificate).subject
     except ValueError:
         return False
-    return [one.value for one in subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)][-1:] == [user]
+    return [attribute.value for attribute in subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)][
+        -1:
+    ] == [user]

@@ -21,11 +21,12 @@ __all__ = ["adopt", "detach", "recover", "replace"]
 
 
 def _cluster_of(member: str) -> tuple[Cluster, str]:
-    """A member's name contains the cluster's."""
-    found = re.fullmatch(r"(?:pods?/)?((.+)-(?:0|[1-9][0-9]*))", member)
-    if found is None:
+    """The cluster whose name is part of the member's, and the member's name without ``pod/``."""
+    match = re.fullmatch(r"(?:pods?/)?((.+)-(?:0|[1-9][0-9]*))", member)
+    if match is None:
         raise click.UsageError(f"MEMBER is the name of a pod, such as demo-1, and not {member!r}")
-    session, name = plugin_session(), found[2]
+    session = plugin_session()
+    name = match[2]
     # demo-reader-0 is a reader of demo, unless there is a cluster demo-reader.
     shorter = name.rpartition("-")[0]
     if name == workload_name(shorter) and session.kvcluster != name:
@@ -34,7 +35,7 @@ def _cluster_of(member: str) -> tuple[Cluster, str]:
             name = shorter
     cluster = session.choose(name)
     require_operator(cluster)
-    return cluster, found[1]
+    return cluster, match[1]
 
 
 def _no_member(cluster: Cluster, member: str) -> CommandFailedError:
@@ -43,7 +44,7 @@ def _no_member(cluster: Cluster, member: str) -> CommandFailedError:
 
 
 def _voter_of(member: str) -> tuple[Cluster, str]:
-    """For the requests that continue with the data of one volume."""
+    """Like `_cluster_of`, but refuses a reader, whose volume can't be continued from."""
     cluster, member = _cluster_of(member)
     if reader_ordinal(cluster.name, member) is not None:
         raise CommandFailedError(f"{member} is a reader, whose volume ends with its pod. Name a voter")
@@ -57,7 +58,7 @@ def _is_busy(cluster: Cluster, kind: OperationType, member: str) -> bool:
 
 
 def _ids(cluster: Cluster) -> set[str]:
-    return {one["id"] for one in cluster.members.values() if one.get("id")}
+    return {member["id"] for member in cluster.members.values() if member.get("id")}
 
 
 @click.command("replace")
@@ -156,7 +157,7 @@ def recover(member: str | None, yes: bool, wait: WaitOptions) -> None:
     elif member not in cluster.members and not is_under_way:
         raise _no_member(cluster, member)
     chosen: str = member
-    others = {name: one.get("id") for name, one in cluster.members.items() if name != chosen}
+    others = {name: entry.get("id") for name, entry in cluster.members.items() if name != chosen}
     applied = ", ".join(f"{index} on {name}" for name, index in advice.get("appliedEntries", {}).items())
     confirm(
         cluster,

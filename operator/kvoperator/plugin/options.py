@@ -38,7 +38,7 @@ def _completing(ask: Callable[[ClusterSession], list[str]]) -> Completer:
 
 
 def completing_names(kind: str) -> Completer:
-    return _completing(lambda session: [one["metadata"]["name"] for one in session.kubectl.all(kind)])
+    return _completing(lambda session: [obj["metadata"]["name"] for obj in session.kubectl.all(kind)])
 
 
 def _clusters(session: ClusterSession) -> list[Cluster]:
@@ -83,7 +83,7 @@ def _for_session(ctx: click.Context, param: click.Parameter, value: str | None) 
 
 
 def cluster_options() -> list[click.Option]:
-    """They work before and after a command's name."""
+    """The options that choose the cluster and the login. They work before and after a command's name."""
 
     def option(*names: str, text: str, callback: Any = _for_kubectl, **settings: Any) -> click.Option:
         settings.setdefault("metavar", "NAME")

@@ -51,19 +51,19 @@ def with_place(flag: str, text: str) -> Callable[[Callable[..., None]], Callable
 
 def _place(flag: str, url: str, given: Json) -> Json:
     scheme, _, rest = url.partition("://")
-    kind = next((kind for kind, one in SCHEMES.items() if one == scheme), "")
+    kind = next((kind for kind, known in SCHEMES.items() if known == scheme), "")
     fields = {"pvc": ["claimName", "path"], "azure": ["account", "container", "prefix"]}.get(
         kind, ["bucket", "prefix"]
     )
-    found = {
+    place = {
         field: part
         for field, part in zip(fields, rest.strip("/").split("/", len(fields) - 1), strict=False)
         if part
     }
-    if not kind or not set(fields[:-1]) <= set(found):
+    if not kind or not set(fields[:-1]) <= set(place):
         raise click.UsageError(f"{flag} must be {_FORMS}, and not {url!r}")
     if (kind == "pvc" and given) or (kind != "s3" and "region" in given):
         raise click.UsageError(
             f"{scheme}:// takes no {'options about a store' if kind == 'pvc' else 'region'}"
         )
-    return {kind: found | given}
+    return {kind: place | given}

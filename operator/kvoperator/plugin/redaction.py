@@ -44,9 +44,9 @@ _PATTERNS: Final = (
 class Redactor:
     def __init__(self, clusters_and_users: Iterable[Json]) -> None:
         """The variables and permissions in these objects are also removed wherever a message repeats them."""
-        found = {text for one in clusters_and_users for text in _private_texts(one.get("spec"))}
+        texts = {text for obj in clusters_and_users for text in _private_texts(obj.get("spec"))}
         self._known = sorted(
-            (text for text in found if len(text) >= _MIN_SECRET_LENGTH), key=len, reverse=True
+            (text for text in texts if len(text) >= _MIN_SECRET_LENGTH), key=len, reverse=True
         )
 
     def text(self, text: str) -> str:
@@ -63,18 +63,19 @@ class Redactor:
         if field == "terminated" and "\n" in (at(value, "message") or "").strip():
             value = {**value, "message": self.log(value["message"])}  # the end of the container's log
         if isinstance(value, list):
-            return [self.data(one, field) for one in value]
+            return [self.data(item, field) for item in value]
         if not isinstance(value, dict):
             return value
         return {
-            name: REMOVED if _is_private(field, value, name) else self.data(one, name)
-            for name, one in value.items()
+            name: REMOVED if _is_private(field, value, name) else self.data(item, name)
+            for name, item in value.items()
             if name != "managedFields"
         }
 
     def log(self, text: str, *, about: str = "") -> str:
         """The lines of a log. With ``about``, which is NAMESPACE/NAME, none about other objects."""
-        kept, left_out = [], 0
+        kept = []
+        left_out = 0
         for line in text.splitlines():
             record = _record(line)
             if record is None and _FRAME.match(line):
@@ -95,7 +96,10 @@ class Redactor:
             elif name == "error" and has_trace:
                 yield name, str(value).partition(":")[0]  # an unexpected exception's text may be anything
             elif name == "settings" and isinstance(value, dict):
-                yield name, {flag: one for flag, one in value.items() if isinstance(one, int | float)}
+                yield (
+                    name,
+                    {flag: setting for flag, setting in value.items() if isinstance(setting, int | float)},
+                )
             else:
                 yield (
                     name,
@@ -105,10 +109,10 @@ class Redactor:
 
 def _record(line: str) -> Json | None:
     try:
-        found = json.loads(line)
+        record = json.loads(line)
     except (ValueError, RecursionError):
         return None
-    return found if isinstance(found, dict) and {"level", "msg", "logger"} <= set(found) else None
+    return record if isinstance(record, dict) and {"level", "msg", "logger"} <= set(record) else None
 
 
 def _is_private(field: str, parent: Json, name: str) -> bool:
@@ -123,18 +127,18 @@ def _is_private(field: str, parent: Json, name: str) -> bool:
         case "containers" | "initContainers" | "ephemeralContainers":
             return name in ("command", "args") and parent.get("name") not in OWN_CONTAINERS
         case "containerStatuses" | "initContainerStatuses" | "ephemeralContainerStatuses":
-            # They have the container's last words.
+            # They have the container's termination message.
             return name in ("state", "lastState") and parent.get("name") not in OWN_CONTAINERS
     return name in _FREE_TEXT
 
 
 def _private_texts(value: Any, field: str = "") -> Iterator[str]:
     if isinstance(value, list):
-        for one in value:
-            yield from _private_texts(one, field)
+        for item in value:
+            yield from _private_texts(item, field)
     elif isinstance(value, dict):
-        for name, one in value.items():
-            if isinstance(one, str) and field in ("env", "permissions") and _is_private(field, value, name):
-                yield one
+        for name, item in value.items():
+            if isinstance(item, str) and field in ("env", "permissions") and _is_private(field, value, name):
+                yield item
             else:
-                yield from _private_texts(one, name)
+                yield from _private_texts(item, name)

@@ -66,8 +66,10 @@ def report(name: str | None, file: Path | None, tail: int, operator_namespace: s
             bundle = _Bundle(session, tail, operator_namespace)
             with tarfile.open(fileobj=output, mode="w:gz") as archive:
                 for path, text in bundle.files():
-                    entry, content = tarfile.TarInfo(f"{stem}/{path}"), text.encode(errors="replace")
-                    entry.size, entry.mtime = len(content), int(time.time())
+                    entry = tarfile.TarInfo(f"{stem}/{path}")
+                    content = text.encode(errors="replace")
+                    entry.size = len(content)
+                    entry.mtime = int(time.time())
                     archive.addfile(entry, io.BytesIO(content))
         except BaseException:
             file.unlink()
@@ -79,7 +81,9 @@ def report(name: str | None, file: Path | None, tail: int, operator_namespace: s
 
 class _Bundle:
     def __init__(self, session: ClusterSession, tail: int, operator_namespace: str | None) -> None:
-        self._session, self._cluster, self._tail = session, session.cluster, tail
+        self._session = session
+        self._cluster = session.cluster
+        self._tail = tail
         self._operator_namespace = operator_namespace
         self.missing: list[str] = []
         self._users = self._read("kvusers", partial(self._cluster.own, USERS))
@@ -98,11 +102,11 @@ class _Bundle:
             objects = dict(zip(_KINDS, threads.map(self._own_objects, _KINDS), strict=True))
             objects |= {"kvcluster": [cluster.live], "kvusers": self._users}
             objects["kvsnapshots"] = self._read("kvsnapshots", partial(cluster.own, SNAPSHOTS))
-            objects["events"] = self._events([one for found in objects.values() for one in found])
+            objects["events"] = self._events([obj for of_kind in objects.values() for obj in of_kind])
             objects["operator"] = self._operators()
-            for kind, found in objects.items():
-                if found:
-                    yield f"objects/{kind}.yaml", yaml.safe_dump_all(redactor.data(found), sort_keys=False)
+            for kind, of_kind in objects.items():
+                if of_kind:
+                    yield f"objects/{kind}.yaml", yaml.safe_dump_all(redactor.data(of_kind), sort_keys=False)
             for logs in threads.map(
                 self._logs, [*objects["pods"], *objects["operator"]] if self._tail else ()
             ):
@@ -125,18 +129,18 @@ class _Bundle:
             return ""
 
     def _own_objects(self, kind: str) -> list[Json]:
-        found = self._read(kind, partial(self._cluster.kubectl.all, kind, _OUR_PODS))
-        return [one for one in found if _belongs_to(self._cluster, one)]
+        objects = self._read(kind, partial(self._cluster.kubectl.all, kind, _OUR_PODS))
+        return [obj for obj in objects if _belongs_to(self._cluster, obj)]
 
     def _events(self, objects: list[Json]) -> list[Json]:
         """By name, so that those about a pod's predecessors are there too."""
-        wanted = {(one["kind"], one["metadata"]["name"]) for one in objects}
+        wanted = {(obj["kind"], obj["metadata"]["name"]) for obj in objects}
         wanted |= {("Pod", name) for name in (*self._cluster.members, *self._cluster.readers)}
         events = self._read("events", partial(self._cluster.kubectl.all, "events"))
         return [
-            one
-            for one in events
-            if (at(one, "involvedObject", "kind"), at(one, "involvedObject", "name")) in wanted
+            event
+            for event in events
+            if (at(event, "involvedObject", "kind"), at(event, "involvedObject", "name")) in wanted
         ]
 
     def _operators(self) -> list[Json]:
@@ -150,9 +154,9 @@ class _Bundle:
         kubectl.options.setdefault("request-timeout", ("20s",))  # the pod's node may be lost
         logs = []
         for status in (
-            one
+            entry
             for kind in ("initContainerStatuses", "containerStatuses")
-            for one in at(pod, "status", kind) or ()
+            for entry in at(pod, "status", kind) or ()
         ):
             container = status["name"]
             if container not in OWN_CONTAINERS:

@@ -35,7 +35,7 @@ def request(
     cluster.annotate(annotation, value)
     alive_s = time.monotonic()
 
-    def look(now: Cluster) -> bool:
+    def poll(now: Cluster) -> bool:
         nonlocal alive_s
         pending = now.annotation(annotation)
         if pending not in (None, value):
@@ -56,7 +56,7 @@ def request(
         return False
 
     withdrawal = f"kubectl annotate kvcluster {cluster.name} {annotation}- -n {cluster.namespace}"
-    return wait.for_cluster(cluster, look, f"\nTo withdraw it, unless the operator has begun: {withdrawal}")
+    return wait.for_cluster(cluster, poll, f"\nTo withdraw it, unless the operator has begun: {withdrawal}")
 
 
 def _refusals(cluster: Cluster, annotation: str, value: str) -> dict[str, str]:
@@ -68,10 +68,10 @@ def _refusals(cluster: Cluster, annotation: str, value: str) -> dict[str, str]:
         if not error.is_forbidden:
             raise
         return {}
-    found = {}
-    for one in events:
-        message = one.get("message", "")
-        refused = request_before_0_3(message) | (at(one, "metadata", "annotations") or {})
+    messages = {}
+    for event in events:
+        message = event.get("message", "")
+        refused = request_before_0_3(message) | (at(event, "metadata", "annotations") or {})
         if refused.get(annotation) in (value, ""):  # a request that has timed out has no value any more
-            found[one["metadata"]["uid"]] = message
-    return found
+            messages[event["metadata"]["uid"]] = message
+    return messages

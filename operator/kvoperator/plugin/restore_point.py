@@ -33,7 +33,8 @@ def planned_archive(source: Cluster, point: Json, name: str | None) -> str | Non
 
     It runs in the archiver's pod, which reaches the target. Raises CommandFailedError with its refusal.
     """
-    pod, answer = f"{archiver_name(source.name)}-0", {}
+    pod = f"{archiver_name(source.name)}-0"
+    answer = {}
     chosen = {"time": point.get("time"), "revision": point.get("revision"), "history": name}
     with suppress(KubectlError):
         containers = json_object(source.kubectl.run("get", "pod", pod, "-o", "json"))["spec"]["containers"]
@@ -52,8 +53,9 @@ def planned_archive(source: Cluster, point: Json, name: str | None) -> str | Non
 
 def check_point(source: Cluster, point: Json, generation: int | None) -> None:
     """Say how old the point is. Raises CommandFailedError if the archive can't have it."""
-    shown = source.status("backup") or {}
-    newest, moment_s = shown.get("generation", 1), from_timestamp(point.get("time"))
+    backup = source.status("backup") or {}
+    newest = backup.get("generation", 1)
+    moment_s = from_timestamp(point.get("time"))
     if moment_s:
         note(f"The point to restore is {with_age(point['time'])}.")
     if generation not in (None, newest):
@@ -62,15 +64,15 @@ def check_point(source: Cluster, point: Json, generation: int | None) -> None:
         raise CommandFailedError(
             f"the cluster has had {newest} histories, so its latest state is ambiguous. Choose one with "
             f"--generation; {newest} is the present one. "
-            f"To see all: kubectl kv backup list {shown.get('location')}"
+            f"To see all: kubectl kv backup list {backup.get('location')}"
         )
-    if not moment_s and "latestTime" in shown:
-        end = f"revision {shown.get('latestRevision')} of {with_age(shown['latestTime'])}"
+    if not moment_s and "latestTime" in backup:
+        end = f"revision {backup.get('latestRevision')} of {with_age(backup['latestTime'])}"
         note(f"The archive was last seen to end at {end}.")
     if not point and not source.holds(ConditionType.BACKUP_READY):
         problem = source.condition(ConditionType.BACKUP_READY).get(
             "message", "the operator has not reported on them"
         )
         note(f"Warning: later writes may be missing, because backups are not known to work: {problem}")
-    if problem := in_gap(shown, point.get("time")):
+    if problem := in_gap(backup, point.get("time")):
         raise CommandFailedError(problem)

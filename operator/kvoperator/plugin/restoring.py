@@ -81,13 +81,14 @@ def restore(
     By default, this takes the latest state in that cluster's archive, or else its last KVSnapshot. The old
     cluster stays as it is. With --in-place, CLUSTER exists, and keeps its Service, users and Secrets.
     """
-    if sum(one is not None for one in (snapshot, moment, revision)) > 1 or (snapshot and place):
+    if sum(option is not None for option in (snapshot, moment, revision)) > 1 or (snapshot and place):
         raise click.UsageError(
             "give only one of --snapshot, --time and --revision; --from takes no --snapshot"
         )
     if bool(place) != bool(folder):
         raise click.UsageError("--from and --folder need each other")
-    session, point = plugin_session(), point_of(moment, revision)
+    session = plugin_session()
+    point = point_of(moment, revision)
     users = {"allowEarlierUsers": True} if allow_earlier_users else {}
     if in_place:
         if snapshot or place or bump_revision:
@@ -108,28 +109,33 @@ def restore(
         )
     source: Cluster | None
     if place:
-        source, what = (
-            session.cluster if session.kvcluster else None,
-            {"archive": {**place, "folder": folder}, **point},
-        )
+        source = session.cluster if session.kvcluster else None
+        restore_spec = {"archive": {**place, "folder": folder}, **point}
     elif snapshot:
-        source, what = _of_snapshot(session, snapshot)
+        source, restore_spec = _of_snapshot(session, snapshot)
     else:
-        source, what = session.cluster, _latest(session.cluster, point)
-    if (generation or users) and "archive" not in what:
+        source = session.cluster
+        restore_spec = _latest(session.cluster, point)
+    if (generation or users) and "archive" not in restore_spec:
         raise click.UsageError("--generation and --allow-earlier-users need an archive, not a KVSnapshot")
     if generation:
-        what["archive"]["folder"] += f"/generation-{generation}"
-    if source and "archive" in what and not place:
+        restore_spec["archive"]["folder"] += f"/generation-{generation}"
+    if source and "archive" in restore_spec and not place:
         check_point(source, point, generation)
         if point and not generation:
-            what["archive"]["folder"] = _folder_with(source, point) or what["archive"]["folder"]
+            restore_spec["archive"]["folder"] = (
+                _folder_with(source, point) or restore_spec["archive"]["folder"]
+            )
     if bump_revision:
-        what["bumpRevision"] = bump_revision
+        restore_spec["bumpRevision"] = bump_revision
     else:
         note("Without --bump-revision, restart all clients that remember a revision, or they miss changes.")
     _create(
-        kubectl, new, {**_settings(source), "bootstrap": {"restore": what | users}}, wait, dry_run=dry_run
+        kubectl,
+        new,
+        {**_settings(source), "bootstrap": {"restore": restore_spec | users}},
+        wait,
+        dry_run=dry_run,
     )
 
 
@@ -150,7 +156,7 @@ def _create(kubectl: Kubectl, new: str, spec: Json, wait: WaitOptions, *, dry_ru
         return
     made = Cluster(kubectl, kubectl.create(manifest))
     note(f"Created KVCluster {made}.")
-    if done := wait.for_cluster(made, _Watch().is_restored):
+    if done := wait.for_cluster(made, _RestoreWatcher().is_restored):
         if moment := done.status("restore", "time"):
             note(f"Its data is of {with_age(moment)}.")
         users = " Its clients need KVUsers of their own." if done.spec.get("auth") else ""
@@ -164,36 +170,33 @@ def _of_snapshot(session: ClusterSession, name: str) -> tuple[Cluster | None, Js
     if at(snapshot, "status", "phase") == "Failed":
         raise CommandFailedError(f"KVSnapshot {name} has failed: {at(snapshot, 'status', 'message')}")
     session.kubectl.options["namespace"] = (snapshot["metadata"]["namespace"],)
-    what = _use(snapshot)
+    restore_spec = _snapshot_ref(snapshot)
     if session.kvcluster:
-        return session.cluster, what
+        return session.cluster, restore_spec
     live = session.kubectl.find(CLUSTERS, snapshot["spec"]["clusterRef"]["name"])
-    return Cluster(session.kubectl, live) if live else None, what
+    return Cluster(session.kubectl, live) if live else None, restore_spec
 
 
 def _latest(source: Cluster, point: Json) -> Json:
     if backup := source.spec.get("backup"):
         folder = source.status("backup", "folder") or str(source)
-        archive = {name: one for name, one in backup["target"].items() if name != "compression"}
+        archive = {name: value for name, value in backup["target"].items() if name != "compression"}
         return {"archive": {**archive, "folder": folder}, **point, **_account(backup)}
     if point:
         raise CommandFailedError(f"--time and --revision need an archive, and {source} has no spec.backup")
     for snapshot in reversed(source.own(SNAPSHOTS)):
         # An earlier cluster of this name may have left snapshots.
-        if at(snapshot, "status", "phase") == "Succeeded" and at(
-            snapshot, "status", "artifact", "clusterID"
-        ) in (
-            None,
-            source.status("clusterID"),
-        ):
-            return _use(snapshot)
+        is_own = at(snapshot, "status", "artifact", "clusterID") in (None, source.status("clusterID"))
+        if is_own and at(snapshot, "status", "phase") == "Succeeded":
+            return _snapshot_ref(snapshot)
     raise CommandFailedError(
         f"{source} has no spec.backup and no KVSnapshot that has succeeded. Name one with --snapshot"
     )
 
 
-def _use(snapshot: Json) -> Json:
-    name, taken = snapshot["metadata"]["name"], at(snapshot, "status", "completionTime")
+def _snapshot_ref(snapshot: Json) -> Json:
+    name = snapshot["metadata"]["name"]
+    taken = at(snapshot, "status", "completionTime")
     note(f"Using KVSnapshot {name}{f' of {with_age(taken)}' if taken else ''}.")
     return {"snapshotRef": {"name": name}, **_account(snapshot["spec"])}
 
@@ -222,11 +225,11 @@ def _settings(source: Cluster | None) -> Json:
     return spec
 
 
-class _Watch:
+class _RestoreWatcher:
     """Follows the restore of a new cluster."""
 
     def __init__(self) -> None:
-        self._said: set[str] = set()
+        self._printed_lines: set[str] = set()
         self._has_added_auth = False
 
     def is_restored(self, cluster: Cluster) -> bool:
@@ -252,6 +255,6 @@ class _Watch:
         with suppress(KubectlError):
             log = cluster.kubectl.run("logs", names.pod_name(cluster.name, 0), "-c", RESTORE_CONTAINER)
             for line in log.splitlines():
-                if line not in self._said and not json_object(line):
-                    self._said.add(line)
+                if line not in self._printed_lines and not json_object(line):
+                    self._printed_lines.add(line)
                     note(f"  {line}")

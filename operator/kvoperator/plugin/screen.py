@@ -40,11 +40,11 @@ def lines_of(facts: Json, now_s: float) -> Iterator[str]:
     yield from _wrapped(", ".join(about))
     if facts["members"]:
         columns = ("MEMBER", "ROLE", "HEALTH", "REVISION", "SIZE", "RESTARTS", "NODE")
-        yield from _table(columns, [_member(one) for one in facts["members"]])
+        yield from _table(columns, [_member(member) for member in facts["members"]])
     if facts["certificates"]:
         rows = [
-            (one["use"], one["secret"], _when(one["expires"], now_s), _when(one["authorityExpires"], now_s))
-            for one in facts["certificates"]
+            (row["use"], row["secret"], _when(row["expires"], now_s), _when(row["authorityExpires"], now_s))
+            for row in facts["certificates"]
         ]
         yield from _table(("CERTIFICATE", "SECRET", "EXPIRES", "AUTHORITY EXPIRES"), rows)
     yield ""
@@ -62,11 +62,19 @@ def lines_of(facts: Json, now_s: float) -> Iterator[str]:
         yield from _with_commands(problem["advice"], first="  ")
 
 
-def _member(one: Json) -> Sequence[object]:
-    used = one.get("sizeBytes") and size(one["sizeBytes"])
-    if used and one.get("quotaBytes"):
-        used += f" ({100 * one['sizeBytes'] // one['quotaBytes']}%)"
-    return (one["name"], one["role"], one["health"], one.get("revision"), used, one["restarts"], one["node"])
+def _member(member: Json) -> Sequence[object]:
+    used = member.get("sizeBytes") and size(member["sizeBytes"])
+    if used and member.get("quotaBytes"):
+        used += f" ({100 * member['sizeBytes'] // member['quotaBytes']}%)"
+    return (
+        member["name"],
+        member["role"],
+        member["health"],
+        member.get("revision"),
+        used,
+        member["restarts"],
+        member["node"],
+    )
 
 
 def _risks(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
@@ -84,7 +92,7 @@ def _details(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
     backup, snapshot, follow = facts["backup"], facts["lastSnapshot"], facts["follow"]
     if facts.get("outdated"):
         sections = {"Backups": backup, "Standby": follow, "Readers": facts.get("readers")}
-        yield from ((label, "unknown") for label, one in sections.items() if one is not None)
+        yield from ((label, "unknown") for label, section in sections.items() if section is not None)
         return
     if backup is not None:
         times = (("last", "lastSuccessTime"), ("next", "nextTime"), ("verified", "lastProofTime"))
@@ -110,23 +118,23 @@ def _details(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
         yield "Standby", ", ".join(parts) + (f": {follow['message']}" if follow.get("message") else "")
     if readers := facts.get("readers"):
         yield "Readers", f"{readers.get('summary')} serve"
-        for one in readers.get("members") or ():
-            if not one.get("ready"):
-                yield "", f"{one['name']}: {one.get('message')}"
+        for reader in readers.get("members") or ():
+            if not reader.get("ready"):
+                yield "", f"{reader['name']}: {reader.get('message')}"
 
 
 def _users(facts: Json) -> Iterator[tuple[str, str]]:
     if users := facts.get("users"):
         yield "Users", ", ".join(users)
     for number, (namespace, tenant) in enumerate(facts.get("tenants", {}).items()):
-        shown = ", ".join(tenant["users"]) or "no KVUser"
+        text = ", ".join(tenant["users"]) or "no KVUser"
         if more := tenant["userCount"] - len(tenant["users"]):
-            shown += f" and {more} more"
+            text += f" and {more} more"
         if tenant.get("full"):
-            shown += "; a quota is used up"
+            text += "; a quota is used up"
         if not tenant["watched"]:
-            shown = "add this namespace to the operator's watchNamespaces"
-        yield "" if number else "Tenants", f"{namespace} has {tenant['prefix']}: {shown}"
+            text = "add this namespace to the operator's watchNamespaces"
+        yield "" if number else "Tenants", f"{namespace} has {tenant['prefix']}: {text}"
 
 
 def _changes(facts: Json) -> Iterator[tuple[str, str]]:
@@ -141,7 +149,7 @@ def _closing_lines(facts: Json) -> Iterator[tuple[str, str]]:
     for why in dict.fromkeys(facts["notShown"].values()):
         yield (
             "Not shown",
-            f"{', '.join(what for what, one in facts['notShown'].items() if one == why)}: {why}",
+            f"{', '.join(what for what, cause in facts['notShown'].items() if cause == why)}: {why}",
         )
     if not facts["problems"]:
         yield "Problems", "none"
@@ -152,7 +160,7 @@ def _when(timestamp: str | None, now_s: float) -> str:
         return "unknown"
     seconds = from_timestamp(timestamp) - now_s
     units = ((365 * 86400, "years"), (86400, "days"), (3600, "hours"), (60, "minutes"))
-    length, unit = next((one for one in units if abs(seconds) >= 2 * one[0]), (1, "s"))
+    length, unit = next((entry for entry in units if abs(seconds) >= 2 * entry[0]), (1, "s"))
     span = f"{int(abs(seconds) // length)} {unit}"
     return f"in {span}" if seconds > 0 else f"{span} ago"
 

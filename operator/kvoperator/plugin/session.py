@@ -10,7 +10,7 @@ from kvtools.ctl.session import CommandFailedError, Session
 
 from kvoperator.manifests.tls import transport_in
 from kvoperator.model import names
-from kvoperator.model.transport import Side
+from kvoperator.model.transport import PortTls
 from kvoperator.model.users import tenant_of
 from kvoperator.plugin.cluster import Cluster, find_cluster, is_pod_ready
 from kvoperator.plugin.forwards import Forwards
@@ -27,7 +27,7 @@ __all__ = ["ClusterSession", "plugin_session"]
 
 @dataclass(kw_only=True, repr=False)
 class ClusterSession(Session):
-    """It asks Kubernetes only when a command needs it, so commands that read files work without one."""
+    """A session that asks Kubernetes only when needed, so commands that read files work without it."""
 
     kubectl: Kubectl = field(default_factory=Kubectl)
     kvcluster: str | None = None
@@ -63,15 +63,15 @@ class ClusterSession(Session):
         if not self.kvuser:
             return None
         self.kubectl.keep_context()
-        found = self.kubectl.find(USERS, self.kvuser)
-        if found is None:
+        user = self.kubectl.find(USERS, self.kvuser)
+        if user is None:
             raise CommandFailedError(f"there is no KVUser {self.kvuser}. To see all: kubectl get kvusers -A")
-        if tenant_of(found):
+        if tenant_of(user):
             raise CommandFailedError(
                 f"the cluster of KVUser {self.kvuser} is in another namespace. "
                 "Run kvctl in a pod that mounts its Secret"
             )
-        return found
+        return user
 
     def client(self) -> "Client":
         return self.client_of(*self.endpoint_list)
@@ -100,8 +100,8 @@ class ClusterSession(Session):
         if not running:
             raise CommandFailedError(_why_none_runs(cluster, wanted))
         # The pods tell how they serve. While TLS is being changed, the spec doesn't.
-        sides = {name: one.client for name, pod in pods.items() if (one := transport_in(pod))}
-        usual = next((sides[name] for name in running if name in sides and sides[name].serves_tls), Side())
+        sides = {name: transport.client for name, pod in pods.items() if (transport := transport_in(pod))}
+        usual = next((sides[name] for name in running if name in sides and sides[name].serves_tls), PortTls())
         self._log_in(usual)
         forwards = Forwards(self.kubectl, cluster.name, cluster.namespace)
         self.stack.callback(forwards.close)
@@ -130,7 +130,9 @@ class ClusterSession(Session):
             if names.ordinal_of(cluster.name, name) is not None
         ]
         wanted = []
-        for text in filter(None, (part.strip() for one in self.endpoints for part in one.split(","))):
+        for text in filter(
+            None, (part.strip() for endpoint in self.endpoints for part in endpoint.split(","))
+        ):
             ordinal = names.ordinal_of_url(
                 cluster.name, cluster.namespace, text if "://" in text else f"//{text}"
             )
@@ -141,7 +143,7 @@ class ClusterSession(Session):
             wanted.append(names.pod_name(cluster.name, ordinal))
         return wanted or [name for name in known if name in cluster.members] or known
 
-    def _log_in(self, side: Side) -> None:
+    def _log_in(self, side: PortTls) -> None:
         has_own_user = bool(self.user or self.cert_file)
         if self._user is not None:
             login = login_of_user(self.cluster, self._user)
@@ -167,7 +169,7 @@ def _why_none_runs(cluster: Cluster, wanted: list[str]) -> str:
 
 def plugin_session() -> ClusterSession:
     """The session of the running command."""
-    found = click.get_current_context().find_object(ClusterSession)
-    if found is None:
+    session = click.get_current_context().find_object(ClusterSession)
+    if session is None:
         raise RuntimeError("no command of the plugin runs")
-    return found
+    return session

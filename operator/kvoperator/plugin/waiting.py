@@ -21,7 +21,7 @@ from kvoperator.plugin.kubectl import KubectlError
 __all__ = ["YES", "WaitOptions", "confirm", "note", "require_operator", "waits"]
 
 _FIRST_PAUSE_S: Final = 0.25
-_LONGEST_PAUSE_S: Final = 2.0
+_MAX_PAUSE_S: Final = 2.0
 
 YES: Final = click.option(
     "-y", "--yes", is_flag=True, help="Don't ask. Without a terminal, this is required."
@@ -29,13 +29,13 @@ YES: Final = click.option(
 
 
 def note(text: str) -> None:
-    """Only results go to standard output."""
+    """Print to standard error. Only results go to standard output."""
     click.echo(for_stderr(with_context(for_plugin(text))), err=True)
 
 
 def confirm(cluster: Cluster, consequence: str, *, yes: bool) -> None:
     """The user types the cluster's name, which is harder to do by habit than typing y."""
-    context = "".join(f" in context {one}" for one in cluster.kubectl.options.get("context", ()))
+    context = "".join(f" in context {name}" for name in cluster.kubectl.options.get("context", ()))
     note(f"KVCluster {cluster}{context}: {consequence}")
     if yes:
         return
@@ -69,28 +69,30 @@ class WaitOptions:
     is_on: bool
     timeout_s: float
 
-    def until(self, look: Callable[[], tuple[bool, str]], *, afterwards: str) -> bool:
-        """Repeat ``look``, which returns whether the work is done, and its state. False with --no-wait.
+    def until(self, poll: Callable[[], tuple[bool, str]], *, afterwards: str) -> bool:
+        """Repeat ``poll``, which returns whether the work is done, and its state. False with --no-wait.
 
         ``afterwards`` is for a user who stops waiting.
         """
         if not self.is_on:
             click.echo(f"Requested. {with_context(afterwards)}")
             return False
-        deadline_s, shown = monotonic() + self.timeout_s, ""
-        backoff = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S, factor=1.5)
+        deadline_s = monotonic() + self.timeout_s
+        last_state = ""
+        backoff = Backoff(_FIRST_PAUSE_S, _MAX_PAUSE_S, factor=1.5)
         try:
             while True:
                 try:
-                    is_done, state = look()
+                    is_done, state = poll()
                 except KubectlError as error:
                     if error.is_forbidden:
                         raise KubectlError(f"{error}\nThe request was made. {afterwards}") from None
-                    is_done, state = False, f"can't ask Kubernetes: {error}"
+                    is_done = False
+                    state = f"can't ask Kubernetes: {error}"
                 if is_done:
                     return True
-                if state != shown:
-                    note(f"  {(shown := state)}")
+                if state != last_state:
+                    note(f"  {(last_state := state)}")
                 if monotonic() >= deadline_s:
                     raise CommandFailedError(
                         f"not done after {self.timeout_s:g} s, but the request stands. {afterwards}"
@@ -106,13 +108,13 @@ class WaitOptions:
         """Return the cluster once ``is_done``, which raises CommandFailedError if the work has failed."""
         latest = cluster
 
-        def look() -> tuple[bool, str]:
+        def poll() -> tuple[bool, str]:
             nonlocal latest
             latest = cluster.again()
             return is_done(latest), _state(latest)
 
         afterwards = f"To see how far it is: {cluster.command(f'status {cluster.name}')}{hint}"
-        return latest if self.until(look, afterwards=afterwards) else None
+        return latest if self.until(poll, afterwards=afterwards) else None
 
 
 def _state(cluster: Cluster) -> str:

@@ -77,7 +77,8 @@ class Leadership:
     async def try_acquire(self) -> bool:
         """Try once to get or renew the Lease."""
         asked_s = self._clock()
-        live, self._renewed = self._renewed, None
+        live = self._renewed
+        self._renewed = None
         try:
             live = live or await self._kube.get(LEASES, self._namespace, self._name)
             if live is None:
@@ -170,7 +171,7 @@ class Leadership:
             "spec": {
                 "holderIdentity": self._identity,
                 "leaseDurationSeconds": int(LEASE_DURATION_S),
-                "acquireTime": before.get("acquireTime") or now if is_renewal else now,
+                "acquireTime": (before.get("acquireTime") or now) if is_renewal else now,
                 "renewTime": now,
                 "leaseTransitions": int(before.get("leaseTransitions") or 0) + (0 if is_renewal else 1),
             },

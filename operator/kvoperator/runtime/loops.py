@@ -35,15 +35,15 @@ class _Loops:
         self._wake: dict[Key, asyncio.Event] = {}
         self._tasks: dict[Key, asyncio.Task[None]] = {}
 
-    def nudge(self, key: Key) -> None:
+    def trigger(self, key: Key) -> None:
         """Start a pass, because the object has changed."""
         if key in self._wake:
             self._wake[key].set()
         else:
             self._wake[key] = asyncio.Event()
-            self._tasks[key] = asyncio.create_task(self._keep(key))
+            self._tasks[key] = asyncio.create_task(self._run_loop(key))
 
-    def nudge_all(self, namespace: str) -> None:
+    def trigger_all(self, namespace: str) -> None:
         for key, wake in self._wake.items():
             if key[0] == namespace:
                 wake.set()
@@ -54,7 +54,7 @@ class _Loops:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _keep(self, key: Key) -> None:
+    async def _run_loop(self, key: Key) -> None:
         wake = self._wake[key]
         try:
             await _wait(wake, random.random() * self._spread_s)
@@ -95,9 +95,9 @@ class Runtime:
             for kind in kinds
         }
 
-    def nudge(self, resource: ResourceType, key: Key) -> None:
+    def trigger(self, resource: ResourceType, key: Key) -> None:
         """Start a pass over an object, because something about it has changed."""
-        self._loops[resource].nudge(key)
+        self._loops[resource].trigger(key)
 
     def object_changed(self, resource: ResourceType, obj: Manifest) -> None:
         """Start a pass over the object itself, or over the objects that it belongs to."""
@@ -106,9 +106,9 @@ class Runtime:
         for kind in self._kinds:
             name = metadata["name"] if resource is kind.resource else labels.get(kind.label)
             if name:
-                self.nudge(kind.resource, (metadata["namespace"], name))
+                self.trigger(kind.resource, (metadata["namespace"], name))
             elif resource in kind.shared:
-                self._loops[kind.resource].nudge_all(metadata["namespace"])
+                self._loops[kind.resource].trigger_all(metadata["namespace"])
 
     async def stop(self) -> None:
         """End all loops, in the middle of their passes."""

@@ -75,9 +75,9 @@ def settings_from(environ: Mapping[str, str] | None = None) -> Settings:
 
 def _issuers(text: str) -> frozenset[str]:
     entries = text.replace(",", " ").split()
-    for one in entries:
-        if not re.fullmatch(r"(\*|[a-z0-9-]+)/[^/*]+/[^/*]+", one):
-            raise SettingsError(f"KVOPERATOR_ALLOWED_ISSUERS has {one!r}; it must be NAMESPACE/KIND/NAME")
+    for entry in entries:
+        if not re.fullmatch(r"(\*|[a-z0-9-]+)/[^/*]+/[^/*]+", entry):
+            raise SettingsError(f"KVOPERATOR_ALLOWED_ISSUERS has {entry!r}; it must be NAMESPACE/KIND/NAME")
     return frozenset(entries)
 
 

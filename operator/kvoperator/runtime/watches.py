@@ -66,7 +66,7 @@ class Watches:
             settings=kopf.OperatorSettings(),
             standalone=True,
             clusterwide=None in served,
-            namespaces=[one for one in served if one],
+            namespaces=[namespace for namespace in served if namespace],
             # kopf's default identity contains the user's name, but in a pod the user ID may have none.
             identity=self.identity,  # type: ignore[arg-type]  # a NewType of str that kopf keeps to itself
         )

@@ -1,4 +1,4 @@
-"""KVSnapshot's entry in the table of kinds."""
+"""Registers the kind KVSnapshot and its reconciler with the runtime."""
 
 from typing import Final
 

@@ -71,7 +71,8 @@ def plan_snapshot(spec: SnapshotSpec, observed: ObservedSnapshot, now_s: float) 
     if job is not None and not job.is_owned:
         # If it belongs to a deleted KVSnapshot of the same name, Kubernetes will delete it soon.
         problem = f"Job {job.name} exists and belongs to another KVSnapshot"
-        observed, job = replace(observed, job=None, job_problem=problem), None
+        observed = replace(observed, job=None, job_problem=problem)
+        job = None
     if job is None:
         started = Reader(observed.status, "status").text("job")
         if started is None:
@@ -156,8 +157,8 @@ def _status(
         "observedGeneration": observed.generation,
         "phase": phase.value,
         "conditions": [
-            one.to_json()
-            for one in merge_conditions(
+            merged.to_json()
+            for merged in merge_conditions(
                 parse_conditions(before.values("conditions")), [ready], now_text=to_timestamp(now_s)
             )
         ],

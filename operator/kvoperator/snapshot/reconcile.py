@@ -141,7 +141,7 @@ class SnapshotReconciler:
         ranges: list[Manifest] = []
         with contextlib.suppress(KubeRefusedError):  # The operator's rights may be older than the operator.
             ranges = await self._kube.list(LIMIT_RANGES, namespace)
-        limits = [limit for one in ranges for limit in one["spec"].get("limits") or ()]
+        limits = [limit for limit_range in ranges for limit in limit_range["spec"].get("limits") or ()]
         bounds = (limit.get(bound) or () for limit in limits for bound in ("min", "maxLimitRequestRatio"))
         return frozenset(name for bound in bounds for name in bound)
 
@@ -185,7 +185,9 @@ class SnapshotReconciler:
             spec = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"])
         except SpecError as error:
             return None, f"KVCluster {name}: {error}"
-        available = next((one for one in previous.conditions if one.type == "Available"), None)
+        available = next(
+            (condition for condition in previous.conditions if condition.type == "Available"), None
+        )
         is_available = available is not None and available.status == "True"
         problem = "" if is_available else f"KVCluster {name} is not available"
         return SnapshotCluster(spec=spec, cluster_id=previous.cluster_id, is_available=is_available), problem
@@ -197,16 +199,16 @@ class SnapshotReconciler:
             return None
         # Ask the API server: the cache may show that the Job has ended, but not yet the pod's last message.
         pods = await self._kube.list(PODS, namespace, labels={names.LABEL_SNAPSHOT: snapshot})
-        found = job_from(job, pods, uid)
-        if not (found.is_running or found.agent_message or found.pod_message):
+        observed = job_from(job, pods, uid)
+        if not (observed.is_running or observed.agent_message or observed.pod_message):
             # Only Events say why a pod can't be created, or can't mount a volume.
             with contextlib.suppress(KubeError):
                 known = await latest_warnings(self._cache, namespace)
-                uids = [one["metadata"]["uid"] for one in (job, *pods)]
-                found = replace(
-                    found, pod_message=next((known[one] for one in uids if one in known), "")[:512]
+                uids = [obj["metadata"]["uid"] for obj in (job, *pods)]
+                observed = replace(
+                    observed, pod_message=next((known[key] for key in uids if key in known), "")[:512]
                 )
-        return found
+        return observed
 
     async def _write_status(self, snapshot: Manifest, planned: SnapshotPlan) -> Manifest:
         """Write the status if it has changed. Return the KVSnapshot as it is now."""
@@ -244,7 +246,9 @@ def job_from(job: Manifest, pods: list[Manifest], owner_uid: str) -> ObservedJob
     """Convert the Job for the planner."""
     status: Mapping[str, Any] = job.get("status") or {}
     conditions = {
-        one.get("type"): one for one in status.get("conditions") or () if one.get("status") == "True"
+        condition.get("type"): condition
+        for condition in status.get("conditions") or ()
+        if condition.get("status") == "True"
     }
     failed = conditions.get("Failed") or {}
     own = [pod for pod in pods if is_owned_by(pod, job["metadata"]["uid"])]
@@ -256,9 +260,10 @@ def job_from(job: Manifest, pods: list[Manifest], owner_uid: str) -> ObservedJob
         ended = state.main.last_exit
         if ended is not None and ended.message:
             agent_message = ended.message
-        has_sidecar = not all(one.has_ended for one in state.sidecars)
+        has_sidecar = not all(sidecar.has_ended for sidecar in state.sidecars)
         if ended is not None and has_sidecar and not state.is_terminating:
-            held_pod, held_code = (pod["metadata"]["name"], pod["metadata"]["uid"]), ended.code
+            held_pod = (pod["metadata"]["name"], pod["metadata"]["uid"])
+            held_code = ended.code
         is_running = is_running or state.main.is_running
         if state.is_unscheduled:
             pod_message = f"not scheduled: {state.why_unscheduled}"

@@ -33,7 +33,7 @@ class UserCluster:
     spec: ClusterSpec
     cluster_id: int | None
     ordinals: tuple[int, ...]
-    """The voters that were ready at the last look."""
+    """The voters that are ready according to the status."""
     obstacle: str
     """Why its users can't be changed now; empty if they can."""
     user_quotas: tuple[Manifest, ...] = ()
@@ -54,21 +54,26 @@ class UserCluster:
         of_tls = (tls.client_ca_secret, tls.peer_ca_secret, tls.server_secret, tls.peer_secret)
         used = [spec.root_secret, spec.auth_secret, tls.operator_secret(cluster)]
         used += (name_of(cluster) for name_of in (*of_auth, *of_tls))
-        for one in (transport_of(spec, cluster), wanted_transport(spec, cluster)):
-            used += (one.client.secret, one.client.operator_secret, one.peer.secret)
+        for transport in (transport_of(spec, cluster), wanted_transport(spec, cluster)):
+            used += (transport.client.secret, transport.client.operator_secret, transport.peer.secret)
         return name in used
 
     async def accounts(
         self, tools: Tools, *, logs_in: bool = True
     ) -> AbstractAsyncContextManager[AccountsApi]:
         has_tls = self.spec.has_tls
-        urls = [names.client_url(self.name, self.namespace, one, has_tls=has_tls) for one in self.ordinals]
+        urls = [
+            names.client_url(self.name, self.namespace, ordinal, has_tls=has_tls) for ordinal in self.ordinals
+        ]
         return await open_accounts(tools, self.namespace, self.spec, urls, logs_in=logs_in)
 
 
 async def find_cluster(tools: Tools, user: Manifest, identity: Identity) -> UserCluster:
     """The cluster that has the KVUser's account. Raises BlockedError if there is none."""
-    namespace, name, cluster, grant = cluster_namespace(user), identity.cluster, None, None
+    namespace = cluster_namespace(user)
+    name = identity.cluster
+    cluster = None
+    grant = None
     if tools.cache.watches(namespace):
         name = await home_of(tools.cache, user, name)
         cluster, grant = await visible_cluster(tools.cache, user, name)
@@ -89,7 +94,7 @@ async def find_cluster(tools: Tools, user: Manifest, identity: Identity) -> User
     status = cluster.get("status") or {}
     before = parse_previous_status(name, status)
     cluster_id = before.cluster_id
-    ready = (one["name"] for one in status.get("members") or () if one.get("ready"))
+    ready = (member["name"] for member in status.get("members") or () if member.get("ready"))
     ordinals = tuple(ordinal for pod in ready if (ordinal := names.ordinal_of(name, pod)) is not None)
     obstacle = ""
     if spec.is_paused or spec.is_hibernated:
@@ -112,7 +117,8 @@ async def find_cluster(tools: Tools, user: Manifest, identity: Identity) -> User
 
 async def _present_spec(tools: Tools, cluster: Manifest) -> ClusterSpec:
     """The spec, and how the members serve clients at this step of a change of TLS."""
-    spec, now_s = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"]), tools.clock()
+    spec = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"])
+    now_s = tools.clock()
     observed = await observe_objects(tools.cache, cluster, tools.default_images, now_s)
     spec = replace(spec, has_new_defaults=observed.has_new_defaults)
     observed = replace(observed, tls=await observe_tls(tools.cache, spec, observed))

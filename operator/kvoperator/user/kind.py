@@ -1,4 +1,4 @@
-"""KVUser's entry in the table of kinds."""
+"""Registers the kind KVUser with the runtime: its reconciler, and what it watches."""
 
 from typing import Final
 

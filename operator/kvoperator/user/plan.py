@@ -30,22 +30,25 @@ class Accounts:
     stand_in: Account | None
 
 
-def is_foreign(found: Accounts, *, was_created: bool) -> bool:
+def is_foreign(existing: Accounts, *, was_created: bool) -> bool:
     """Whether somebody else has made a user of this name. ``was_created`` is what the status says."""
-    return found.permissions is None and not was_created and (found.user or found.stand_in) is not None
+    return (
+        existing.permissions is None and not was_created and (existing.user or existing.stand_in) is not None
+    )
 
 
 def plan_accounts(
-    spec: UserSpec, found: Accounts, password: str | None, *, keeps_old_password: bool, is_takeover: bool
+    spec: UserSpec, existing: Accounts, password: str | None, *, keeps_old_password: bool, is_takeover: bool
 ) -> list[auth.AuthChange]:
     """The changes, in the order in which to make them.
 
     With ``is_takeover``, the users are those of an earlier KVUser of this name. They are made anew unless
     they have the right password: no other change takes a password away, or gives a user its first one.
     """
-    identity, present = spec.identity, found.permissions or {}
+    identity = spec.identity
+    present = existing.permissions or {}
     role = identity.role
-    changes: list[auth.AuthChange] = [auth.AddRole(role)] if found.permissions is None else []
+    changes: list[auth.AuthChange] = [auth.AddRole(role)] if existing.permissions is None else []
     # Grant before revoking, so that keys in both the old and the new permissions are never refused.
     changes += (
         auth.GrantPermission(role, keys, access)
@@ -53,9 +56,9 @@ def plan_accounts(
         if present.get(keys) != access
     )
     changes += (auth.RevokePermission(role, keys) for keys in present if keys not in spec.permissions)
-    users = {identity.user: found.user}
-    if keeps_old_password or found.stand_in is not None:
-        users[identity.stand_in] = found.stand_in
+    users = {identity.user: existing.user}
+    if keeps_old_password or existing.stand_in is not None:
+        users[identity.stand_in] = existing.stand_in
     for name, account in users.items():
         is_kept = keeps_old_password and name == identity.user
         if is_takeover and account is not None and not account.has_password:

@@ -1,4 +1,4 @@
-"""Hurries a changed Secret into the pods that mount it."""
+"""Makes kubelets update a changed Secret at once in the pods that mount it."""
 
 from contextlib import suppress
 
@@ -23,6 +23,6 @@ async def refresh_mounts(tools: Tools, secret: Manifest) -> None:
 
 def _has_secret(volume: Manifest, name: str) -> bool:
     projected = (
-        one.get("secret", {}).get("name") for one in volume.get("projected", {}).get("sources") or ()
+        source.get("secret", {}).get("name") for source in volume.get("projected", {}).get("sources") or ()
     )
     return name in (volume.get("secret", {}).get("secretName"), *projected)

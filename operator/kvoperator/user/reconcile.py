@@ -16,7 +16,7 @@ from kvoperator.model.users import cluster_namespace
 from kvoperator.user.cluster import find_cluster
 from kvoperator.user.spec import parse_user_spec, within_grant
 from kvoperator.user.status import BlockedError, write_status
-from kvoperator.user.sync import Sync
+from kvoperator.user.sync import UserSync
 
 __all__ = ["UserReconciler"]
 
@@ -45,7 +45,8 @@ class UserReconciler:
         if user is None:
             self._memories.pop((namespace, name), None)
             return None
-        memory, uid = self._memories.get((namespace, name)), user["metadata"]["uid"]
+        memory = self._memories.get((namespace, name))
+        uid = user["metadata"]["uid"]
         if memory is None or memory.uid != uid:
             memory = self._memories[namespace, name] = _Memory(uid)
         try:
@@ -55,13 +56,14 @@ class UserReconciler:
             return _RETRY_CONFLICT_S
 
     async def _sync(self, user: Manifest, memory: _Memory) -> float:
-        tools, namespace = self._tools, cluster_namespace(user)
+        tools = self._tools
+        namespace = cluster_namespace(user)
         try:
             spec = parse_user_spec(user)
             cluster = await find_cluster(tools, user, spec.identity)
             if cluster.grant is not None:
                 spec = within_grant(user, spec, cluster.grant)
-            sync = Sync(tools, user, spec, cluster, memory.checked)
+            sync = UserSync(tools, user, spec, cluster, memory.checked)
             if cluster.obstacle:
                 if not cluster.spec.is_paused and abs(tools.clock() - memory.renewed_s) >= _POLL_S:
                     memory.renewed_s = tools.clock()
@@ -91,7 +93,7 @@ class UserReconciler:
         """Version 0.2.0 set one. Without an operator, it blocks the deletion of the namespace."""
         metadata = user["metadata"]
         if FINALIZER in (present := metadata.get("finalizers") or []):
-            finalizers = [one for one in present if one != FINALIZER]
+            finalizers = [finalizer for finalizer in present if finalizer != FINALIZER]
             await self._tools.guard.confirm(is_harmless=True)
             await self._tools.cache.patch(
                 USERS,

@@ -15,14 +15,14 @@ from kvoperator.model.common_metadata import CommonMetadata
 from kvoperator.model.names import LABEL_USER
 from kvoperator.user.spec import DEFAULT_KEYS, UserSpec
 
-__all__ = ["Notes", "digest_of", "is_own", "notes_of", "user_secret", "values_of"]
+__all__ = ["SecretNotes", "digest_of", "is_own", "notes_of", "user_secret", "values_of"]
 
 _FILES: Final = {"ETCDCTL_CACERT": "authority", "ETCDCTL_CERT": "certificate", "ETCDCTL_KEY": "privateKey"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Notes:
-    """They are in the Secret and not in the status, because more people may read the status."""
+class SecretNotes:
+    """The operator's state for a KVUser. It is in the Secret, because more people may read the status."""
 
     keys: Mapping[str, str] = field(default_factory=dict)
     """The names of the keys, so that their values survive a renaming."""
@@ -40,24 +40,25 @@ def digest_of(user: Manifest, password: str | None) -> str:
     return hashlib.pbkdf2_hmac("sha256", password.encode(), salt.encode(), 1000).hex()[:24]
 
 
-def notes_of(secret: Manifest | None) -> Notes:
+def notes_of(secret: Manifest | None) -> SecretNotes:
     try:
-        notes = Notes(**json.loads((secret or {})["metadata"]["annotations"][names.ANNOTATION_NOTES]))
+        notes = SecretNotes(**json.loads((secret or {})["metadata"]["annotations"][names.ANNOTATION_NOTES]))
     except (KeyError, TypeError, ValueError):
-        return Notes()
-    return notes if isinstance(notes.keys, dict) and isinstance(notes.pending_until_s, int) else Notes()
+        return SecretNotes()
+    return notes if isinstance(notes.keys, dict) and isinstance(notes.pending_until_s, int) else SecretNotes()
 
 
 def values_of(secret: Manifest | None, spec: UserSpec) -> dict[str, bytes]:
     """The Secret's values, by the fields of `spec.secret.keys`."""
-    content, keys = content_of(secret), notes_of(secret).keys or spec.keys
+    content = content_of(secret)
+    keys = notes_of(secret).keys or spec.keys
     return {name: content[key] for name, key in keys.items() if content.get(key)}
 
 
 def is_own(secret: Manifest, user: Manifest) -> bool:
     """Whether the operator has made it for this KVUser. After a restore from a backup, the uids differ."""
     metadata = secret["metadata"]
-    owners = [one for one in metadata.get("ownerReferences") or () if one.get("controller")]
+    owners = [owner for owner in metadata.get("ownerReferences") or () if owner.get("controller")]
     if owners:
         return (owners[0]["kind"], owners[0]["name"]) == ("KVUser", user["metadata"]["name"])
     # `kubectl replace` drops all metadata except the uid.
@@ -69,7 +70,7 @@ def user_secret(
     user: Manifest,
     spec: UserSpec,
     values: Mapping[str, bytes],
-    notes: Notes,
+    notes: SecretNotes,
     live: Manifest | None,
     common: CommonMetadata,
 ) -> Manifest:

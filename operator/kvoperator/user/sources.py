@@ -1,4 +1,4 @@
-"""Reads the Secrets of others for a KVUser, whose author may have no right to read them."""
+"""Reads the Secrets that a KVUser refers to. Its author may have no right to them, so they need consent."""
 
 from dataclasses import dataclass
 
@@ -12,11 +12,11 @@ from kvoperator.model.users import qualified_name
 from kvoperator.user.cluster import UserCluster
 from kvoperator.user.status import BlockedError
 
-__all__ = ["Sources"]
+__all__ = ["SecretReader"]
 
 
 @dataclass(slots=True)
-class Sources:
+class SecretReader:
     tools: Tools
     cluster: UserCluster
     kvuser: Manifest
@@ -36,8 +36,10 @@ class Sources:
 
     def require_consent(self, secret: Manifest) -> None:
         own = self.kvuser["metadata"]
-        is_beside = secret["metadata"]["namespace"] == own["namespace"]
-        if missing := consent_for_user(secret, own["name"] if is_beside else qualified_name(self.kvuser)):
-            if self.tools.consent.is_enforced or not is_beside:
+        is_same_namespace = secret["metadata"]["namespace"] == own["namespace"]
+        if missing := consent_for_user(
+            secret, own["name"] if is_same_namespace else qualified_name(self.kvuser)
+        ):
+            if self.tools.consent.is_enforced or not is_same_namespace:
                 raise BlockedError(Reason.NOT_ALLOWED, missing.message)
             self.warning = self.tools.consent.explain(missing.message)

@@ -43,9 +43,10 @@ class UserSpec:
 
 def parse_user_spec(user: Mapping[str, Any]) -> UserSpec:
     """Raises SpecError, which names the field."""
-    name, reader = user["metadata"]["name"], Reader(user.get("spec") or {}, "spec")
+    name = user["metadata"]["name"]
+    reader = Reader(user.get("spec") or {}, "spec")
     secret, source = reader.section("secret"), reader.section("passwordSecretRef")
-    found = UserSpec(
+    spec = UserSpec(
         identity=identity_of(user),
         permissions=_permissions(reader),
         has_password=reader.choice("login", ("Password", "Certificate"), "Password") == "Password",
@@ -61,19 +62,19 @@ def parse_user_spec(user: Mapping[str, Any]) -> UserSpec:
         keys=_keys(secret.section("keys")),
         mount_path=(secret.text("mountPath") or "/etc/kvcluster/client").rstrip("/"),
     )
-    if found.password_source is not None and not found.has_password:
+    if spec.password_source is not None and not spec.has_password:
         raise SpecError("spec.passwordSecretRef", None, "removed, because spec.login is Certificate")
-    if found.is_certificate_anonymous and (found.certificate_source or not found.has_password):
+    if spec.is_certificate_anonymous and (spec.certificate_source or not spec.has_password):
         raise SpecError(
             "spec.anonymousCertificate", True, "false with login Certificate or certificateSecretRef"
         )
-    sources = {"passwordSecretRef": source.text("name"), "certificateSecretRef": found.certificate_source}
+    sources = {"passwordSecretRef": source.text("name"), "certificateSecretRef": spec.certificate_source}
     for field, other in sources.items():
-        if other == found.secret_name:
+        if other == spec.secret_name:
             raise SpecError(
                 f"spec.{field}.name", other, "another Secret than the one that the operator writes"
             )
-    return found
+    return spec
 
 
 def within_grant(user: Mapping[str, Any], spec: UserSpec, grant: Grant) -> UserSpec:
@@ -94,13 +95,13 @@ def _keys(reader: Reader) -> dict[str, str]:
 
 
 def _permissions(reader: Reader) -> Permissions:
-    found: dict[tuple[bytes, bytes], Access] = {}
-    for one in reader.sections("permissions"):
-        if one.has("prefix") == bool(one.text("key")):
-            raise SpecError(one.path(""), None, "set to exactly one of prefix and key")
-        if one.has("prefix"):
-            keys = range_of_prefix(one.text("prefix") or "")
+    permissions: dict[tuple[bytes, bytes], Access] = {}
+    for entry in reader.sections("permissions"):
+        if entry.has("prefix") == bool(entry.text("key")):
+            raise SpecError(entry.path(""), None, "set to exactly one of prefix and key")
+        if entry.has("prefix"):
+            keys = range_of_prefix(entry.text("prefix") or "")
         else:
-            keys = (one.required_text("key").encode(), b"")
-        add_permission(found, keys, _ACCESS[one.choice("access", _ACCESS, "")])
-    return found
+            keys = (entry.required_text("key").encode(), b"")
+        add_permission(permissions, keys, _ACCESS[entry.choice("access", _ACCESS, "")])
+    return permissions

@@ -34,11 +34,13 @@ async def write_status(
     tools: Tools, user: Manifest, reason: Reason, message: str, fields: Manifest | None = None
 ) -> Manifest:
     """Write the condition Ready and further fields if they have changed. Return the KVUser as it is now."""
-    metadata, before = user["metadata"], user.get("status") or {}
-    generation, old = metadata.get("generation", 0), parse_conditions(before.get("conditions") or ())
+    metadata = user["metadata"]
+    before = user.get("status") or {}
+    generation = metadata.get("generation", 0)
+    old = parse_conditions(before.get("conditions") or ())
     ready = condition(ConditionType.READY, reason in _READY, reason, message, generation=generation)
     conditions = merge_conditions(old, [ready], now_text=to_timestamp(tools.clock()))
-    status = {"observedGeneration": generation, "conditions": [one.to_json() for one in conditions]}
+    status = {"observedGeneration": generation, "conditions": [new.to_json() for new in conditions]}
     hidden = ("cluster", "clusterID") if reason is Reason.NOT_GRANTED else ()
     kept = {name: value for name, value in before.items() if name not in hidden}
     if patch := merge_patch(before, {**kept, **status, **(fields or {})}):
@@ -51,7 +53,7 @@ async def write_status(
             uid=metadata["uid"],
             subresource="status",
         )
-        if all(one.reason != reason for one in old):
+        if all(previous.reason != reason for previous in old):
             event = Event(
                 reason=reason.value,
                 message=message,

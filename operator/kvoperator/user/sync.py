@@ -17,13 +17,13 @@ from kvoperator.user.cluster import UserCluster, read_accounts
 from kvoperator.user.plan import Account, is_foreign, plan_accounts
 from kvoperator.user.pods import refresh_mounts
 from kvoperator.user.quotas import quota_problem
-from kvoperator.user.secret import Notes, digest_of, is_own, notes_of, user_secret, values_of
-from kvoperator.user.sources import Sources
+from kvoperator.user.secret import SecretNotes, digest_of, is_own, notes_of, user_secret, values_of
+from kvoperator.user.sources import SecretReader
 from kvoperator.user.spec import UserSpec
 from kvoperator.user.status import BlockedError, write_status
 from kvoperator.user.tls import user_tls
 
-__all__ = ["Sync"]
+__all__ = ["UserSync"]
 
 logger = logging.getLogger(__name__)
 
@@ -33,17 +33,19 @@ _SHOW_DRIFT_S: Final = 3600.0
 
 
 @dataclass(slots=True)
-class Sync:
+class UserSync:
+    """One attempt to bring a KVUser's account and Secret up to date."""
+
     tools: Tools
     user: Manifest
     spec: UserSpec
     cluster: UserCluster
     checked: object
     """Stands for the state in which the cluster last needed no change. It saves logins, which are costly."""
-    _sources: Sources = field(init=False)
+    _sources: SecretReader = field(init=False)
 
     def __post_init__(self) -> None:
-        self._sources = Sources(self.tools, self.cluster, self.user)
+        self._sources = SecretReader(self.tools, self.cluster, self.user)
 
     async def run(self) -> None:
         """Raises BlockedError, MemberError and KubeError."""
@@ -56,16 +58,18 @@ class Sync:
             raise BlockedError(error.reason, f"{message}: {error}") from error
 
     async def _sync_permissions(self) -> bool:
-        """A problem with a Secret must not preserve permissions. Return whether the KVUser has an account."""
+        """Update only the permissions, despite a bad Secret. Return whether the KVUser has an account."""
         made_in = (self.user.get("status") or {}).get("clusterID")
         if made_in is None or made_in != hex_id((status := await self._auth_status()).cluster_id):
             return False
         if self.checked != (status, self.spec):
             async with await self.cluster.accounts(self.tools) as accounts:
-                found = await read_accounts(accounts, self.spec.identity)
-                if found.user is None:
+                existing = await read_accounts(accounts, self.spec.identity)
+                if existing.user is None:
                     return False
-                changes = plan_accounts(self.spec, found, None, keeps_old_password=False, is_takeover=False)
+                changes = plan_accounts(
+                    self.spec, existing, None, keeps_old_password=False, is_takeover=False
+                )
                 await self._change(accounts, changes)
             self.checked = status, self.spec
         return True
@@ -122,7 +126,7 @@ class Sync:
             tls = await user_tls(self._sources, self.spec, before)
             await self._write({**before, **tls.values}, replace(notes_of(live), keys=self.spec.keys), live)
 
-    async def _write(self, values: dict[str, bytes], notes: Notes, live: Manifest | None) -> Manifest:
+    async def _write(self, values: dict[str, bytes], notes: SecretNotes, live: Manifest | None) -> Manifest:
         common = CommonMetadata() if self.cluster.grant else self.cluster.spec.common_metadata
         secret = user_secret(self.user, self.spec, values, notes, live, common)
         if secret == live:
@@ -159,7 +163,7 @@ class Sync:
             raise BlockedError(Reason.PASSWORD_INVALID, f"key {key} of Secret {name} {problem}")
         return present.decode()
 
-    def _state(self, status: AuthStatus, password: str | None, notes: Notes) -> object:
+    def _state(self, status: AuthStatus, password: str | None, notes: SecretNotes) -> object:
         return status, self.spec, digest_of(self.user, password), notes
 
     async def _sync_accounts(
@@ -167,16 +171,18 @@ class Sync:
         accounts: AccountsApi,
         status: AuthStatus,
         password: str | None,
-        notes: Notes,
+        notes: SecretNotes,
         *,
         has_certificate: bool,
         knows_login: bool,
-    ) -> Notes:
+    ) -> SecretNotes:
         """Make the changes that the cluster needs. Return the new notes."""
-        identity, digest, now_s = self.spec.identity, digest_of(self.user, password), self.tools.clock()
-        found = await read_accounts(accounts, identity)
+        identity = self.spec.identity
+        digest = digest_of(self.user, password)
+        now_s = self.tools.clock()
+        existing = await read_accounts(accounts, identity)
         was_created = (self.user.get("status") or {}).get("clusterID") == hex_id(status.cluster_id)
-        if is_foreign(found, was_created=was_created):
+        if is_foreign(existing, was_created=was_created):
             message = (
                 f"the cluster has a user {identity.user} that this KVUser has not created. Delete that "
                 "user, or create the KVUser with another spec.username"
@@ -190,12 +196,14 @@ class Sync:
                 return replace(account, has_password=digest == notes.applied)
             return replace(account, has_password=await accounts.accepts(name, password))
 
-        found = replace(
-            found,
-            user=await tried(identity.user, found.user),
-            stand_in=await tried(identity.stand_in, found.stand_in),
+        existing = replace(
+            existing,
+            user=await tried(identity.user, existing.user),
+            stand_in=await tried(identity.stand_in, existing.stand_in),
         )
-        is_refused = status.is_enabled and password is not None and found.user and not found.user.has_password
+        is_refused = (
+            status.is_enabled and password is not None and existing.user and not existing.user.has_password
+        )
         # In another cluster, such as a restored one, no application relies on the old password.
         is_new = bool(is_refused) and was_created and digest != notes.applied
         if is_refused and was_created and not is_new:
@@ -207,7 +215,7 @@ class Sync:
         keeps_old = is_new and not has_certificate and now_s < until_s
         changes = plan_accounts(
             self.spec,
-            found,
+            existing,
             password,
             keeps_old_password=keeps_old,
             is_takeover=not was_created and not knows_login,
@@ -216,7 +224,7 @@ class Sync:
         if keeps_old:
             notes = replace(notes, pending=digest, pending_until_s=until_s)
         else:
-            notes = Notes(keys=notes.keys, applied=digest)
+            notes = SecretNotes(keys=notes.keys, applied=digest)
         self.checked = None if changes else self._state(status, password, notes)
         return notes
 
@@ -234,8 +242,11 @@ class Sync:
             await accounts.change(change)
             self.tools.metrics.actions.labels(type(change).__name__, "done").inc()
 
-    async def _report(self, secret: Manifest, status: AuthStatus, notes: Notes, tls_problem: str) -> None:
-        spec, now_s = self.spec, self.tools.clock()
+    async def _report(
+        self, secret: Manifest, status: AuthStatus, notes: SecretNotes, tls_problem: str
+    ) -> None:
+        spec = self.spec
+        now_s = self.tools.clock()
         user = spec.identity.user
         fields = {
             "username": user,

@@ -10,7 +10,7 @@ from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
 from kvoperator.model.conditions import Reason
 from kvoperator.model.tls import ManagedTls, client_ca_secret
-from kvoperator.user.sources import Sources
+from kvoperator.user.sources import SecretReader
 from kvoperator.user.spec import UserSpec
 from kvoperator.user.status import BlockedError
 
@@ -26,7 +26,7 @@ class UserTls:
     """Why the application needs a certificate and gets none."""
 
 
-async def user_tls(sources: Sources, spec: UserSpec, before: Mapping[str, bytes]) -> UserTls:
+async def user_tls(sources: SecretReader, spec: UserSpec, before: Mapping[str, bytes]) -> UserTls:
     """The values that the Secret should have. A certificate in ``before`` is kept until renewal is due."""
     tools, cluster = sources.tools, sources.cluster
     side = transport_of(cluster.spec).client
@@ -55,10 +55,13 @@ async def user_tls(sources: Sources, spec: UserSpec, before: Mapping[str, bytes]
     signer = await tools.kube.get(SECRETS, cluster.namespace, client_ca_secret(cluster.name))
     content = content_of(signer)
     authority = KeyPair(content.get("tls.crt", b""), content.get("tls.key", b""))
-    issuer, user, now_s = facts_of(authority), spec.identity.user, tools.clock()
+    issuer = facts_of(authority)
+    user = spec.identity.user
+    now_s = tools.clock()
     pair = KeyPair(before.get("certificate", b""), before.get("privateKey", b""))
     kept = {name: before[name] for name in ("certificate", "privateKey") if name in before}
-    facts, is_trusted = facts_of(pair), is_trusted_by(pair.certificate, values["authority"])
+    facts = facts_of(pair)
+    is_trusted = is_trusted_by(pair.certificate, values["authority"])
     if (
         issuer is None
         or now_s >= issuer.expires_s

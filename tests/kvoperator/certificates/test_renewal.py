@@ -1,7 +1,7 @@
 """Managed certificates and authorities are renewed. `TlsWorld` checks that members keep trusting them."""
 
 import pytest
-from kvoperator.base.certificates import Facts, KeyPair, facts_of
+from kvoperator.base.certificates import CertificateInfo, KeyPair, facts_of
 from kvoperator.clients.kube import SECRETS, SERVICES
 from kvtest.operator.mistakes import pod_uids, turns
 from kvtest.operator.tls import TlsWorld, content, own_secrets, trusts
@@ -17,7 +17,7 @@ async def managed(kind: type[World] = TlsWorld, replicas: int = 3, **tls: object
     return world
 
 
-def facts(world: World, secret: str) -> Facts:
+def facts(world: World, secret: str) -> CertificateInfo:
     files = content(world, secret)
     found = facts_of(KeyPair(files["tls.crt"], files["tls.key"]))
     assert found is not None

@@ -29,12 +29,12 @@ def end_s(certificate: x509.Certificate) -> float:
 def decode(content: bytes) -> Chain | None:
     """The certificates of a file. None if one can't be decoded here: members are less strict."""
     try:
-        found = tuple(map(x509.load_der_x509_certificate, certificates_in(content)))
-        for one in found:
-            _ = one.subject, one.extensions  # these are decoded on first use
+        certificates = tuple(map(x509.load_der_x509_certificate, certificates_in(content)))
+        for certificate in certificates:
+            _ = certificate.subject, certificate.extensions  # these are decoded on first use
     except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
         return None
-    return found
+    return certificates
 
 
 @lru_cache(maxsize=1024)
@@ -57,7 +57,9 @@ def chain_to(trusted: Chain, presented: Chain, now_s: float) -> Chain:
     """
 
     def rank(chain: Chain) -> tuple[bool, float]:
-        return all(start_s(one) <= now_s <= end_s(one) for one in chain), min(map(end_s, chain))
+        return all(start_s(certificate) <= now_s <= end_s(certificate) for certificate in chain), min(
+            map(end_s, chain)
+        )
 
     return max(_all_chains(trusted, presented), key=rank, default=())
 
@@ -70,12 +72,12 @@ def _all_chains(trusted: Chain, presented: Chain) -> tuple[Chain, ...]:
         if chain[-1] in trusted:
             yield chain
             return
-        yield from ((*chain, one) for one in trusted if _has_issued(one, chain[-1]))
+        yield from ((*chain, issuer) for issuer in trusted if _has_issued(issuer, chain[-1]))
         # Each is tried once, so that authorities that sign each other can't keep the operator busy.
-        issuers = [one for one in unused if _has_issued(one, chain[-1])]
-        unused[:] = [one for one in unused if one not in issuers]
-        for one in issuers:
-            yield from extend((*chain, one))
+        issuers = [candidate for candidate in unused if _has_issued(candidate, chain[-1])]
+        unused[:] = [candidate for candidate in unused if candidate not in issuers]
+        for intermediate in issuers:
+            yield from extend((*chain, intermediate))
 
     return tuple(extend(presented[:1]))
 

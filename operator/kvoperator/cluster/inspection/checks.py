@@ -15,7 +15,7 @@ from kvoperator.model.conditions import Reason
 from kvoperator.model.inspection import Finding, Inspection
 from kvoperator.model.status import to_timestamp
 
-__all__ = ["Files", "Use", "check"]
+__all__ = ["CertificateUse", "Files", "check"]
 
 Files = Mapping[str, bytes]
 
@@ -31,7 +31,7 @@ _SKEW_S: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Use:
+class CertificateUse:
     """One side of a connection presents the certificate of ``secret``, and the other side checks it."""
 
     secret: str
@@ -46,7 +46,7 @@ class Use:
     """Applications need one of these names; the members and the operator don't."""
 
 
-def check(uses: Sequence[Use], secrets: Mapping[str, Files], now_s: float) -> Inspection:
+def check(uses: Sequence[CertificateUse], secrets: Mapping[str, Files], now_s: float) -> Inspection:
     """Check all that can be checked with ``secrets``, which may lack some."""
     findings: list[Finding] = []
     expiries_s: dict[str, float] = {}
@@ -54,7 +54,8 @@ def check(uses: Sequence[Use], secrets: Mapping[str, Files], now_s: float) -> In
     for use in uses:
         if use.secret not in secrets:
             continue
-        files, name = secrets[use.secret], use.secret
+        files = secrets[use.secret]
+        name = use.secret
         presented = decode(files.get("tls.crt", b""))
         if not presented:
             if presented is None:
@@ -78,7 +79,7 @@ def check(uses: Sequence[Use], secrets: Mapping[str, Files], now_s: float) -> In
         expiries_s[name] = min(*map(end_s, chain), expiries_s.get(name, end_s(chain[0])))
     order = list(Reason)
     return Inspection(
-        findings=tuple(sorted(dict.fromkeys(findings), key=lambda one: order.index(one.reason))),
+        findings=tuple(sorted(dict.fromkeys(findings), key=lambda finding: order.index(finding.reason))),
         expiries_s=expiries_s,
         unreadable=tuple(dict.fromkeys(unreadable)),
     )
@@ -88,7 +89,7 @@ def _invalid(secret: str, what: str, key: str) -> Finding:
     return Finding(Reason.CERTIFICATE_INVALID, f"Secret {secret} has no {what} in {key}")
 
 
-def _wrong_authority(use: Use, presented: Chain) -> Finding:
+def _wrong_authority(use: CertificateUse, presented: Chain) -> Finding:
     message = (
         f"the certificate in Secret {use.secret} is from {presented[0].issuer.rfc4514_string()}, "
         f"but no authority in ca.crt of Secret {use.trusted_by} has signed it"
@@ -106,11 +107,11 @@ def _check_key(secret: str, files: Files, certificate: x509.Certificate) -> Iter
 
 
 @lru_cache(maxsize=1024)
-def _check_purpose(use: Use, certificate: x509.Certificate) -> tuple[Finding, ...]:
+def _check_purpose(use: CertificateUse, certificate: x509.Certificate) -> tuple[Finding, ...]:
     return (*_check_names(use, certificate), *_check_usages(use, certificate))
 
 
-def _check_names(use: Use, certificate: x509.Certificate) -> Iterator[Finding]:
+def _check_names(use: CertificateUse, certificate: x509.Certificate) -> Iterator[Finding]:
     described = describe(certificate.public_bytes(Encoding.PEM))
     has = ", ".join(names_of(described)[:5]) or "no DNS name"
     text = f"the certificate in Secret {use.secret} is valid for {has}, but not for "
@@ -123,7 +124,7 @@ def _check_names(use: Use, certificate: x509.Certificate) -> Iterator[Finding]:
         yield Finding(Reason.SERVICE_NAME_MISSING, text + use.service_names[0])
 
 
-def _check_usages(use: Use, certificate: x509.Certificate) -> Iterator[Finding]:
+def _check_usages(use: CertificateUse, certificate: x509.Certificate) -> Iterator[Finding]:
     try:
         allowed = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     except x509.ExtensionNotFound:
@@ -135,13 +136,14 @@ def _check_usages(use: Use, certificate: x509.Certificate) -> Iterator[Finding]:
 
 
 def _check_times(secret: str, chain: Chain, now_s: float) -> Iterator[Finding]:
-    for one in chain:
+    for certificate in chain:
         what = f"the certificate in Secret {secret}"
         expired, expiring = Reason.CERTIFICATE_EXPIRED, Reason.CERTIFICATE_EXPIRING
-        if one is not chain[0]:
-            what = f"the authority {one.subject.rfc4514_string()} of {what}"
+        if certificate is not chain[0]:
+            what = f"the authority {certificate.subject.rfc4514_string()} of {what}"
             expired, expiring = Reason.AUTHORITY_EXPIRED, Reason.AUTHORITY_EXPIRING
-        first_s, last_s = start_s(one), end_s(one)
+        first_s = start_s(certificate)
+        last_s = end_s(certificate)
         if now_s > last_s:
             yield Finding(expired, f"{what} expired at {to_timestamp(last_s)}")
         elif now_s < first_s - _SKEW_S:

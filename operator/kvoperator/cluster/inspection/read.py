@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from kvoperator.clients.cache import Cache
 from kvoperator.clients.kube import SECRETS
-from kvoperator.cluster.inspection.checks import Files, Use, check
+from kvoperator.cluster.inspection.checks import CertificateUse, Files, check
 from kvoperator.cluster.plan.facts.transport import next_transport
 from kvoperator.errors import KubeRefusedError
 from kvoperator.manifests.credentials import content_of
@@ -19,40 +19,44 @@ __all__ = ["inspect_certificates"]
 
 
 async def inspect_certificates(
-    cache: Cache, spec: ClusterSpec, observed: Observed, now_s: float, *, is_second_look: bool
+    cache: Cache, spec: ClusterSpec, observed: Observed, now_s: float, *, is_recheck: bool
 ) -> Inspection | None:
     """None if neither clients nor peers use TLS."""
     uses = _uses(spec, observed)
     # During a change of TLS, restarted members still show the former certificate for a step or two.
     step = next_transport(replace(spec, has_new_defaults=observed.has_new_defaults), observed, now_s)
-    if (shown := step.peer.secret) is not None and all(use.secret != shown for use in uses):
-        uses.append(Use(secret=shown, trusted_by=shown, usages=()))
+    if (presented := step.peer.secret) is not None and all(use.secret != presented for use in uses):
+        uses.append(CertificateUse(secret=presented, trusted_by=presented, usages=()))
     if not uses:
         return None
     is_managed = spec.tls is None or spec.tls.managed is not None
-    if not is_second_look:
-        found = await _inspect(cache, uses, observed.namespace, now_s, is_managed=is_managed)
-        if not found.findings:
-            return found
+    if not is_recheck:
+        inspection = await _inspect(cache, uses, observed.namespace, now_s, is_managed=is_managed)
+        if not inspection.findings:
+            return inspection
     # The cache keeps Secrets for minutes. They may have been renewed since then, or spoiled.
     cache.forget_secrets(observed.namespace)
     return await _inspect(cache, uses, observed.namespace, now_s, is_managed=is_managed)
 
 
-def _uses(spec: ClusterSpec, observed: Observed) -> list[Use]:
-    tls, cluster, namespace = spec.tls, observed.name, observed.namespace
+def _uses(spec: ClusterSpec, observed: Observed) -> list[CertificateUse]:
+    tls = spec.tls
+    cluster = observed.name
+    namespace = observed.namespace
     if tls is None and not observed.has_new_defaults:
         return []
     domain = f"{names.headless_name(cluster)}.{namespace}.svc"
     hosts = tuple(f"{names.pod_name(cluster, ordinal)}.{domain}" for ordinal in range(spec.replicas))
     of_peers = tls.peer_secret if tls else peer_secret(cluster)
-    peers = Use(secret=of_peers, trusted_by=of_peers, usages=("serverAuth", "clientAuth"), hosts=hosts)
+    peers = CertificateUse(
+        secret=of_peers, trusted_by=of_peers, usages=("serverAuth", "clientAuth"), hosts=hosts
+    )
     if tls is None:
         return [peers]
     service = f"{cluster}.{namespace}.svc"
     uses = [
         replace(peers, peer_name=tls.peer_host_name),
-        Use(
+        CertificateUse(
             secret=tls.client_secret,
             trusted_by=tls.operator_secret,
             usages=("serverAuth",),
@@ -61,12 +65,14 @@ def _uses(spec: ClusterSpec, observed: Observed) -> list[Use]:
         ),
     ]
     if tls.requires_client_certificate or tls.managed is not None:
-        uses.append(Use(secret=tls.operator_secret, trusted_by=tls.client_secret, usages=("clientAuth",)))
+        uses.append(
+            CertificateUse(secret=tls.operator_secret, trusted_by=tls.client_secret, usages=("clientAuth",))
+        )
     return uses
 
 
 async def _inspect(
-    cache: Cache, uses: list[Use], namespace: str, now_s: float, *, is_managed: bool
+    cache: Cache, uses: list[CertificateUse], namespace: str, now_s: float, *, is_managed: bool
 ) -> Inspection:
     secrets: dict[str, Files] = {}
     refused, missing = [], []
@@ -80,9 +86,9 @@ async def _inspect(
             missing.append(name)
         else:
             secrets[name] = content_of(secret)
-    found = check(uses, secrets, now_s)
-    found = replace(found, unreadable=(*refused, *found.unreadable))
+    inspection = check(uses, secrets, now_s)
+    inspection = replace(inspection, unreadable=(*refused, *inspection.unreadable))
     if is_managed:
-        return replace(found, awaited=tuple(missing))
+        return replace(inspection, awaited=tuple(missing))
     absent = (Finding(Reason.SECRET_MISSING, f"Secret {name} does not exist") for name in missing)
-    return replace(found, findings=(*absent, *found.findings))
+    return replace(inspection, findings=(*absent, *inspection.findings))

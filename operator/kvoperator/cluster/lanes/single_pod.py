@@ -1,4 +1,4 @@
-"""Plans for a pod that runs beside the members, in its own StatefulSet."""
+"""Plans changes to a pod with its own StatefulSet, such as the archiver or a standby's follower."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ from kvoperator.model.status import from_timestamp
 
 __all__ = ["Apply", "Delete", "change", "correction", "deletion", "eviction", "is_own", "replacement"]
 
-_REST_S: Final = 2.0
+_COOLDOWN_S: Final = 2.0
 """Seconds between two corrections of an object. Another program may change it back each time."""
 _OVERDUE_S: Final = 30.0
 """If a pod still exists this long after its grace period, its kubelet is gone."""
@@ -35,7 +35,7 @@ class Delete:
 
 
 def is_own(obj: Manifest, cluster_uid: str, wanted: Mapping[str, str]) -> bool:
-    """Judged by the ``wanted`` labels too, because an object from a backup has lost its owner."""
+    """Whether the cluster owns the object. The ``wanted`` labels count too, because a backup drops owners."""
     spec = obj.get("spec") or {}
     selector = spec.get("selector") or spec.get("podSelector") or {}
     labels = obj["metadata"].get("labels") or {}
@@ -77,9 +77,10 @@ def eviction(pod: Manifest, now_s: float, *, is_silent: bool) -> Change[Delete] 
 
 def replacement(pod: Manifest, workload: Manifest, *, is_own_pod: bool) -> Change[Delete] | None:
     """The deletion of a pod that doesn't match its StatefulSet."""
-    metadata, template = pod["metadata"], workload["spec"]["template"]["metadata"]
+    metadata = pod["metadata"]
+    template = workload["spec"]["template"]["metadata"]
     has, wanted = (
-        (one.get("annotations") or {}).get(names.ANNOTATION_SPEC_HASH) for one in (metadata, template)
+        (source.get("annotations") or {}).get(names.ANNOTATION_SPEC_HASH) for source in (metadata, template)
     )
     if is_own_pod:
         why = "its settings have changed" if has != wanted else ""
@@ -91,15 +92,15 @@ def replacement(pod: Manifest, workload: Manifest, *, is_own_pod: bool) -> Chang
 
 
 def change(action: _A, subject: str, description: str, *, is_routine: bool = True) -> Change[_A]:
-    # Each request names the version or uid that was read, so none needs a second look.
+    # Each request names the version or uid that was read, so none needs a recheck.
     is_update = isinstance(action, Apply) and action.version is not None
     return Change(
         action=action,
         subject=subject,
         description=description,
-        needs_second_look=False,
+        needs_recheck=False,
         is_optional=True,
         is_routine=is_routine,
-        repeat_after_s=inf if is_update else _REST_S,
-        rest_s=_REST_S,
+        repeat_after_s=inf if is_update else _COOLDOWN_S,
+        cooldown_s=_COOLDOWN_S,
     )

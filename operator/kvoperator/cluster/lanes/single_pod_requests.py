@@ -18,7 +18,8 @@ async def carry_out(action: Apply | Delete, context: Context, tools: Tools) -> N
     if isinstance(action, Apply):
         await tools.cache.apply(action.manifest, resource_version=action.version)
     else:
-        resource, grace_s = resource_of({"kind": action.kind}), 0 if action.is_forced else None
+        resource = resource_of({"kind": action.kind})
+        grace_s = 0 if action.is_forced else None
         await tools.cache.delete(
             resource, context.observed.namespace, action.name, uid=action.uid, grace_s=grace_s
         )

@@ -1,4 +1,4 @@
-"""The table of the lanes that run beside the serial one."""
+"""Lists the lanes: the areas of work that run beside the serial lane, which changes the members."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,8 +1,8 @@
-"""What a lane wants to change, and what became of its earlier attempts.
+"""The changes that a lane (one area of work on a cluster) proposes, and the backoff for repeating them.
 
-A change can be futile. The API server may store a user's affinity or toleration in a different form, which
-then looks like drift, and a policy may remove or refuse labels. Repeating such a change would keep its lane
-from all other work, so planners skip it for a while.
+A change can stay without effect. The API server may store a user's affinity or toleration in a different
+form, which then looks like drift, and a policy may remove or refuse labels. Repeating such a change would
+keep its lane from all other work, so planners skip it for a while.
 """
 
 from collections.abc import Mapping
@@ -19,17 +19,17 @@ from kvoperator.model.actions import (
     PatchPod,
     ResizeClaim,
     describe,
-    needs_second_look,
+    needs_recheck,
 )
 from kvoperator.model.conditions import Condition
 from kvoperator.model.observed import ChildKind, Observed
 from kvoperator.model.reading import Reader
 
-__all__ = ["PATCH_AGAIN_S", "Attempts", "Change", "Proposal", "change_of"]
+__all__ = ["PATCH_RETRY_S", "Attempts", "Change", "Proposal", "change_of"]
 
-PATCH_AGAIN_S: Final = 30.0
+PATCH_RETRY_S: Final = 30.0
 """Seconds until an object gets the same labels or annotations again, if something has removed them."""
-_CORRECT_AGAIN_S: Final = 10.0
+_CORRECTION_COOLDOWN_S: Final = 10.0
 """Seconds until an object is corrected again. Another program may change it back each time."""
 
 _A_co = TypeVar("_A_co", covariant=True)
@@ -46,8 +46,8 @@ class Change(Generic[_A_co]):
     """What the action changes. A lane remembers one attempt for each subject."""
     description: str
     """One short sentence for logs."""
-    needs_second_look: bool
-    """The action could do harm if the plan is out of date."""
+    needs_recheck: bool
+    """The action could do harm if the plan is out of date, so it is planned again from live objects."""
     message: str = ""
     """What the status says until the change is made, if not the description."""
     is_brief: bool = False
@@ -57,8 +57,8 @@ class Change(Generic[_A_co]):
     is_routine: bool = False
     """The cluster stays Ready while the change is due."""
     repeat_after_s: float = 0.0
-    """After a success, the same action is futile for this long."""
-    rest_s: float = 0.0
+    """After a success, the same action isn't repeated for this long."""
+    cooldown_s: float = 0.0
     """After a success, optional changes to the same subject wait for this long."""
 
 
@@ -82,21 +82,21 @@ class Attempts:
     """What one lane has tried. Planners only read it."""
 
     _tried: dict[str, tuple[object, float]] = field(default_factory=dict)
-    """The last action on each subject, and until when it is futile to repeat it."""
-    _resting_until_s: dict[str, float] = field(default_factory=dict)
+    """The last action on each subject, and when it may be repeated."""
+    _cooldown_until_s: dict[str, float] = field(default_factory=dict)
 
-    def is_futile(self, change: Change[Any], now_s: float) -> bool:
+    def is_backing_off(self, change: Change[Any], now_s: float) -> bool:
         tried, until_s = self._tried.get(change.subject, (None, 0.0))
         if tried == change.action:
             return now_s < until_s
-        return change.is_optional and now_s < self._resting_until_s.get(change.subject, -inf)
+        return change.is_optional and now_s < self._cooldown_until_s.get(change.subject, -inf)
 
     def note_success(self, change: Change[Any], now_s: float) -> None:
         # A change without a delay must not wait even if the clock is set back.
-        self.put_off(change, now_s + change.repeat_after_s if change.repeat_after_s else -inf)
-        self._resting_until_s[change.subject] = now_s + change.rest_s if change.rest_s else -inf
+        self.back_off(change, now_s + change.repeat_after_s if change.repeat_after_s else -inf)
+        self._cooldown_until_s[change.subject] = now_s + change.cooldown_s if change.cooldown_s else -inf
 
-    def put_off(self, change: Change[Any], until_s: float) -> None:
+    def back_off(self, change: Change[Any], until_s: float) -> None:
         self._tried[change.subject] = (change.action, until_s)
 
 
@@ -106,7 +106,7 @@ def change_of(action: _Action, observed: Observed, message: str = "") -> Change[
         action=action,
         subject=type(action).__name__,
         description=describe(action),
-        needs_second_look=needs_second_look(action),
+        needs_recheck=needs_recheck(action),
         message=message,
     )
     if isinstance(action, ResizeClaim):
@@ -117,10 +117,12 @@ def change_of(action: _Action, observed: Observed, message: str = "") -> Change[
     if isinstance(action, PatchPod | PatchClaim):
         # Several rules mark one claim. With one subject, the lane would remember only the last of them.
         marks = sorted(action.annotations) if isinstance(action, PatchClaim) else []
-        return replace(change, subject=" ".join([action.name, *marks]), repeat_after_s=PATCH_AGAIN_S)
+        return replace(change, subject=" ".join([action.name, *marks]), repeat_after_s=PATCH_RETRY_S)
     # An update names the object's version, so the same update can never have another effect.
     repeat_after_s = 0.0 if action.resource_version is None else inf
-    return replace(change, subject=action.kind, repeat_after_s=repeat_after_s, rest_s=_CORRECT_AGAIN_S)
+    return replace(
+        change, subject=action.kind, repeat_after_s=repeat_after_s, cooldown_s=_CORRECTION_COOLDOWN_S
+    )
 
 
 def _works_without(action: BriefAction, observed: Observed) -> bool:
@@ -137,7 +139,7 @@ def _works_without(action: BriefAction, observed: Observed) -> bool:
         return True
     # New pods must start with the right settings.
     live, wanted = (
-        Reader(one, "").section("spec").section("template").section("metadata").value("annotations")
-        for one in (observed.children.get(action.kind, {}), action.manifest)
+        Reader(manifest, "").section("spec").section("template").section("metadata").value("annotations")
+        for manifest in (observed.children.get(action.kind, {}), action.manifest)
     )
     return drift(wanted, live) is None

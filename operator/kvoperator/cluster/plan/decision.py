@@ -14,7 +14,7 @@ from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
 from kvoperator.model.actions import Action
 from kvoperator.model.advice import Advice, Remedy, Verdict, advise
-from kvoperator.model.causes import may_pass
+from kvoperator.model.causes import is_transient
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason, condition
 from kvoperator.model.observed import ClusterId, Observed, ObservedClaim, ObservedPod
 from kvoperator.model.spec import ClusterSpec
@@ -60,6 +60,8 @@ KEEP: Final = _Keep.KEEP
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context:
+    """Everything that the planners know about one cluster in one pass."""
+
     spec: ClusterSpec
     observed: Observed
     view: ClusterView
@@ -76,9 +78,9 @@ class Context:
     upgrade: Upgrade | None = None
     """Unless it is rolling out, ``spec`` has the old image."""
 
-    def is_futile(self, action: Action) -> bool:
+    def is_backing_off(self, action: Action) -> bool:
         """Whether the action was just refused, or had no effect. A rule that can do without it skips it."""
-        return self.attempts.is_futile(change_of(action, self.observed), self.now_s)
+        return self.attempts.is_backing_off(change_of(action, self.observed), self.now_s)
 
     @property
     def operation(self) -> Operation | None:
@@ -87,18 +89,18 @@ class Context:
     @property
     def unavailable_s(self) -> float:
         """Seconds since the condition Available was last True; 0 while it is."""
-        return self.untrue_s(ConditionType.AVAILABLE)
+        return self.unmet_for_s(ConditionType.AVAILABLE)
 
-    def untrue_s(self, kind: str) -> float:
+    def unmet_for_s(self, kind: str) -> float:
         """For how many seconds the condition has been False or Unknown; 0 if it is True or missing."""
         last = self.observed.status.condition(kind)
         if last is None or last.status == ConditionStatus.TRUE:
             return 0.0
         return self.now_s - from_timestamp(last.last_transition)
 
-    def patience_s(self, warning: str) -> float:
+    def start_timeout_s(self, warning: str) -> float:
         """How long a pod may take to start, if Kubernetes says this about it."""
-        return self.spec.progress_deadline_s if may_pass(warning) else START_S
+        return self.spec.progress_deadline_s if is_transient(warning) else START_S
 
     def condition(
         self,
@@ -136,7 +138,8 @@ class Context:
         return names.pod_name(self.observed.name, ordinal)
 
     def peer_url(self, ordinal: int) -> str:
-        transport, pod = transport_of(self.spec), self.observed.pod(ordinal)
+        transport = transport_of(self.spec)
+        pod = self.observed.pod(ordinal)
         member = self.view.by_ordinal.get(ordinal)
         is_joining = member is None or not member.has_started
         if is_joining and pod is not None and pod.transport is not None and pod.transport.peer.serves_both:

@@ -82,23 +82,30 @@ def plan(
 
     ``attempts`` has what each lane has tried. ``refusal`` says why the API server refused a wanted change.
     """
-    proposals, before, decision = proposals or {}, context.observed.status, _decide(context)
+    proposals = proposals or {}
+    before = context.observed.status
+    decision = _decide(context)
     changes, work = _choose_changes(context, proposals if decision.admits_lanes else {}, attempts or {})
     # The cluster is not as specified while another lane has work to do.
-    shown = wait(work[0]) if work and decision.reason is Reason.RECONCILED else decision
+    reported = wait(work[0]) if work and decision.reason is Reason.RECONCILED else decision
     operation = before.operation if decision.operation is KEEP else decision.operation
-    conditions = [one for proposal in proposals.values() for one in proposal.conditions]
-    sections = {name: one for proposal in proposals.values() for name, one in proposal.sections.items()}
+    conditions = [condition for proposal in proposals.values() for condition in proposal.conditions]
+    sections = {
+        name: section for proposal in proposals.values() for name, section in proposal.sections.items()
+    }
     return Plan(
         action=decision.action,
         changes=changes,
         admits_lanes=decision.admits_lanes,
         is_brief=_is_brief(context, decision, changes.values()),
-        status=report(context, shown, operation, conditions, {**before.sections, **sections}, refusal),
-        reason=shown.reason,
-        message=shown.message,
+        status=report(context, reported, operation, conditions, {**before.sections, **sections}, refusal),
+        reason=reported.reason,
+        message=reported.message,
         requeue_after_s=min(
-            [_requeue_after_s(context, decision), *(one.requeue_after_s for one in proposals.values())]
+            [
+                _requeue_after_s(context, decision),
+                *(proposal.requeue_after_s for proposal in proposals.values()),
+            ]
         ),
     )
 
@@ -106,14 +113,15 @@ def plan(
 def _choose_changes(
     context: Context, proposals: Mapping[str, Proposal[Any]], attempts: Mapping[str, Attempts]
 ) -> tuple[dict[str, Change[Any]], list[str]]:
-    """The first change of each lane that isn't futile, and the work that keeps the cluster from Ready."""
-    changes, work = dict[str, Change[Any]](), []
+    """The first change of each lane outside its backoff, and the work that keeps the cluster from Ready."""
+    changes = dict[str, Change[Any]]()
+    work = []
     for lane, proposal in proposals.items():
         for change in proposal.changes:
-            is_futile = lane in attempts and attempts[lane].is_futile(change, context.now_s)
-            if not is_futile:
+            is_backing_off = lane in attempts and attempts[lane].is_backing_off(change, context.now_s)
+            if not is_backing_off:
                 changes.setdefault(lane, change)
-            if not (change.is_routine or (is_futile and change.is_optional)):
+            if not (change.is_routine or (is_backing_off and change.is_optional)):
                 work.append(change.message or change.description)
         if proposal.waits_for:
             work.append(f"waiting for {proposal.waits_for}")
@@ -134,14 +142,14 @@ def _decide(context: Context) -> Decision:
     decision = _stop_when_paused(context) or _first(row.gates, context)
     admits_lanes = decision is None or decision.admits_lanes
     decision = evidence.hold_back(context, decision or _first(row.rules, context) or SETTLED)
-    if decision.action is not None and context.is_futile(decision.action):
+    if decision.action is not None and context.is_backing_off(decision.action):
         # The rule can't do without this step.
         decision = replace(decision, action=None, requeue_after_s=REQUEUE_WAITING_S)
     return replace(decision, admits_lanes=admits_lanes)
 
 
 def _first(rules: tuple[Rule, ...], context: Context) -> Decision | None:
-    return next((found for rule in rules if (found := rule(context)) is not None), None)
+    return next((decision for rule in rules if (decision := rule(context)) is not None), None)
 
 
 def _requeue_after_s(context: Context, decision: Decision) -> float:
@@ -233,7 +241,8 @@ def context_of(
 
 def _starting_again(inputs: WorkloadInputs, observed: Observed) -> WorkloadInputs:
     """What a restore in place or the detaching of a copy changes in the StatefulSet."""
-    workload, images = observed.workload, inputs.images
+    workload = observed.workload
+    images = inputs.images
     if (progress := observed.active_restore) is not None:
         inputs = replace(inputs, replicas=workload.replicas if workload else 0, in_place=progress)
     elif restoring.has_leftover_copy(observed):
@@ -263,7 +272,7 @@ def _restore_source(spec: ClusterSpec, observed: Observed) -> tuple[VolumeFile |
         return spec.restore.archive.place(observed.namespace, observed.name), None
     if spec.restore.source is not None:
         return spec.restore.source, spec.restore.sha256
-    found = observed.snapshot_source
-    if found is None or not found.is_ready:
+    snapshot = observed.snapshot_source
+    if snapshot is None or not snapshot.is_ready:
         return None, None
-    return file_of_uri(found.uri, found.target), found.sha256
+    return file_of_uri(snapshot.uri, snapshot.target), snapshot.sha256

@@ -20,12 +20,14 @@ _COMMANDS: Final = {
 
 
 def by_annotating(observed: Observed, purpose: str, key: str, value: object) -> Remedy:
-    cluster, where = f"kvcluster {observed.name}", f"-n {observed.namespace}"
+    cluster = f"kvcluster {observed.name}"
+    where = f"-n {observed.namespace}"
     return Remedy(purpose, f"kubectl annotate {cluster} {key}={value} {where} --overwrite")
 
 
 def by_request(observed: Observed, purpose: str, annotation: str, ordinal: int) -> Remedy:
-    member, (verb, outcome) = names.pod_name(observed.name, ordinal), _COMMANDS[annotation]
+    member = names.pod_name(observed.name, ordinal)
+    verb, outcome = _COMMANDS[annotation]
     command = by_annotating(observed, purpose, annotation, member).command
     return Remedy(purpose, command, outcome, f"kubectl kv {verb} {member} -n {observed.namespace}")
 
@@ -33,7 +35,8 @@ def by_request(observed: Observed, purpose: str, annotation: str, ordinal: int) 
 def by_patch(
     observed: Observed, purpose: str, spec: Mapping[str, object], outcome: Outcome = Outcome.KEEPS_DATA
 ) -> Remedy:
-    cluster, patch = f"kvcluster {observed.name} -n {observed.namespace}", json.dumps({"spec": spec})
+    cluster = f"kvcluster {observed.name} -n {observed.namespace}"
+    patch = json.dumps({"spec": spec})
     return Remedy(purpose, f"kubectl patch {cluster} --type=merge -p '{patch}'", outcome)
 
 
@@ -55,6 +58,6 @@ def fresh_start(spec: ClusterSpec) -> tuple[str, Outcome]:
         return "To copy the source again", Outcome.COPIES_SOURCE
     if spec.restore is not None:
         return "To begin with the backup in spec.bootstrap", Outcome.RESTORES_BACKUP
-    if spec.backup is not None and spec.backup.restores_itself:
+    if spec.backup is not None and spec.backup.has_auto_restore:
         return "To let backup.autoRestore bring back the newest backup", Outcome.RESTORES_BACKUP
     return "To begin without data", Outcome.EMPTY

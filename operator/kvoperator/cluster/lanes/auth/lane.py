@@ -1,4 +1,4 @@
-"""The entry of this lane in the table: it asks the members which password root has, and changes it."""
+"""Asks the members which password root has, and changes it. The module `plan` decides on the changes."""
 
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
@@ -42,7 +42,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.AuthAction]:
     except MemberError:
         logins = None
     if logins is not None and is_following(spec.follow, observed.status):
-        return plan.plan_following(context, secrets, logins, await _password_of_followed(context, tools))
+        return plan.plan_following(context, secrets, logins, await _source_root_password(context, tools))
     return plan.plan_members(context, secrets, logins)
 
 
@@ -52,7 +52,9 @@ def _endpoints(context: Context) -> list[str]:
     voters = [ordinal for ordinal, status in observed.statuses.items() if status.is_linearizable]
     ordinals = voters or [pod.ordinal for pod in observed.pods if pod.is_ready and not pod.is_terminating]
     has_tls = context.spec.has_tls
-    return [names.client_url(observed.name, observed.namespace, one, has_tls=has_tls) for one in ordinals]
+    return [
+        names.client_url(observed.name, observed.namespace, ordinal, has_tls=has_tls) for ordinal in ordinals
+    ]
 
 
 async def _accounts(
@@ -79,14 +81,14 @@ async def _find_logins(context: Context, tools: Tools, secrets: plan.RootSecrets
             # This pass has logged in already, and each login costs a member a bcrypt hash.
             return plan.Logins(is_enabled=True, password=secrets.applied_password)
         known = [secrets.applied_password, secrets.next_password, secrets.wanted_password]
-        known += [*await _passwords_of_source(context, tools), await _password_of_followed(context, tools)]
+        known += [*await _snapshot_passwords(context, tools), await _source_root_password(context, tools)]
         for password in dict.fromkeys(known):
             if password and await accounts.accepts(ROOT, password):
                 return plan.Logins(is_enabled=True, password=password)
     return plan.Logins(is_enabled=True, has_root_certificate=await _has_root_certificate(context, tools))
 
 
-async def _passwords_of_source(context: Context, tools: Tools) -> list[str]:
+async def _snapshot_passwords(context: Context, tools: Tools) -> list[str]:
     """An agent before version 0.3.0 leaves restored data with the password of the snapshot's cluster."""
     restore, namespace = context.spec.restore, context.observed.namespace
     if restore is None or restore.snapshot_name is None or context.observed.membership is not None:
@@ -95,14 +97,14 @@ async def _passwords_of_source(context: Context, tools: Tools) -> list[str]:
     source = snapshot and (snapshot["spec"].get("clusterRef") or {}).get("name")
     if not source:
         return []
-    found = [
+    secrets = [
         await tools.kube.get(SECRETS, namespace, name)
         for name in (auth.login_secret_name(source), auth.root_secret_name(source))
     ]
-    return [content_of(secret).get("password", b"").decode(errors="replace") for secret in found]
+    return [content_of(secret).get("password", b"").decode(errors="replace") for secret in secrets]
 
 
-async def _password_of_followed(context: Context, tools: Tools) -> str:
+async def _source_root_password(context: Context, tools: Tools) -> str:
     follow = context.spec.follow
     if follow is None or follow.auth_secret is None:
         return ""

@@ -33,6 +33,8 @@ _INSTANCE: Final = "app.kubernetes.io/instance"
 
 @dataclass(frozen=True, slots=True)
 class RootSecrets:
+    """The Secret with the password that root should have, and the one with the password that it has."""
+
     wanted: Manifest | None
     applied: Manifest | None
 
@@ -79,7 +81,7 @@ AuthAction = WriteSecret | SetUpRoot
 
 
 def root_secret(context: Context, password: str, live: Manifest | None) -> Manifest:
-    """It stays if the volumes stay: without the password, nobody could use their data."""
+    """The Secret with root's password. It is kept with the volumes, whose data is useless without it."""
     is_owned = context.spec.when_deleted is Retention.DELETE
     metadata = _metadata(context, context.spec.root_secret or "", is_owned=is_owned)
     content = {**content_of(live), "username": ROOT.encode(), "password": password.encode()}
@@ -89,6 +91,7 @@ def root_secret(context: Context, password: str, live: Manifest | None) -> Manif
 
 
 def login_secret(context: Context, password: str, live: Manifest | None, next_password: str = "") -> Manifest:
+    """The Secret with the password that root has now, and during a change also the next one."""
     content = {"username": ROOT, "password": password, "next-password": next_password}
     metadata = _metadata(context, login_secret_name(context.observed.name), is_owned=True)
     encoded = {key: text.encode() for key, text in content.items() if text}
@@ -112,7 +115,8 @@ def _is_own(context: Context, secret: Manifest) -> bool:
 
 def plan_secrets(context: Context, secrets: RootSecrets) -> Proposal[AuthAction] | None:
     """What the Secrets need; None if they are in order."""
-    name, login_name = context.spec.root_secret, login_secret_name(context.observed.name)
+    name = context.spec.root_secret
+    login_name = login_secret_name(context.observed.name)
     if secrets.applied is not None and not _is_own(context, secrets.applied):
         message = f"the operator needs the name of Secret {login_name}, which it has not created"
         return _problem(context, Reason.NAME_TAKEN, message)
@@ -133,13 +137,13 @@ def plan_secrets(context: Context, secrets: RootSecrets) -> Proposal[AuthAction]
     if _is_own(context, secrets.wanted):
         pairs.append((root_secret(context, secrets.wanted_password, secrets.wanted), secrets.wanted))
     for secret, live in pairs:
-        if live is None or _essence(context, secret) != _essence(context, live):
+        if live is None or _compared_fields(context, secret) != _compared_fields(context, live):
             return _step(context, WriteSecret(secret), f"writing Secret {secret['metadata']['name']}")
     return None
 
 
-def _essence(context: Context, secret: Manifest) -> object:
-    owners = [one["uid"] for one in secret["metadata"].get("ownerReferences") or ()]
+def _compared_fields(context: Context, secret: Manifest) -> object:
+    owners = [owner["uid"] for owner in secret["metadata"].get("ownerReferences") or ()]
     lacking = context.spec.common_metadata.patch_for(secret["metadata"])
     return secret.get("data"), lacking, owners, not owners and _INSTANCE in secret["metadata"]["labels"]
 
@@ -168,7 +172,8 @@ def plan_members(context: Context, secrets: RootSecrets, logins: Logins | None) 
             "password that root has now into this Secret"
         )
         return _problem(context, Reason.PASSWORD_DRIFTED, message)
-    if not logins.password == secrets.wanted_password == secrets.applied_password or secrets.next_password:
+    is_in_sync = logins.password == secrets.wanted_password == secrets.applied_password
+    if not is_in_sync or secrets.next_password:
         return _step(context, SetUpRoot(secrets, logins, is_drift=False), "changing the password of root")
     message = f"authentication is on; the password of root is in Secret {name}"
     return Proposal(conditions=(_condition(context, True, Reason.ENABLED, message),))
@@ -187,7 +192,8 @@ def plan_following(
         return _problem(context, Reason.PASSWORD_DRIFTED, message)
     if password and password != secrets.applied_password:
         # Unless the user has chosen another password, root keeps this one after the promotion.
-        wanted, secret = secrets.wanted, login_secret(context, password, secrets.applied)
+        wanted = secrets.wanted
+        secret = login_secret(context, password, secrets.applied)
         if wanted and _is_own(context, wanted) and secrets.wanted_password == secrets.applied_password:
             secret = root_secret(context, password, wanted)
         return _step(context, WriteSecret(secret), f"writing Secret {secret['metadata']['name']}")
@@ -216,10 +222,10 @@ def _problem(context: Context, reason: Reason, message: str) -> Proposal[AuthAct
 
 
 def _step(
-    context: Context, action: AuthAction, description: str, shown: Condition | None = None
+    context: Context, action: AuthAction, description: str, condition: Condition | None = None
 ) -> Proposal[AuthAction]:
-    # No second look: the lane reads the Secrets from the API server, and each write names their version.
+    # No recheck: the lane reads the Secrets from the API server, and each write names their version.
     change = Change(
-        action=action, subject=type(action).__name__, description=description, needs_second_look=False
+        action=action, subject=type(action).__name__, description=description, needs_recheck=False
     )
-    return Proposal(changes=(change,), conditions=(shown or _unchanged(context, description),))
+    return Proposal(changes=(change,), conditions=(condition or _unchanged(context, description),))

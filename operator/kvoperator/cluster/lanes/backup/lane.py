@@ -1,4 +1,7 @@
-"""The entry of this lane in the table. It makes no request for a cluster without backups."""
+"""Observes the archiver, the pod that writes a cluster's backups, and applies the changes from `plan`.
+
+A cluster without backups causes no request.
+"""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -11,7 +14,15 @@ from kvoperator.clients.events import Event
 from kvoperator.clients.kube import NETWORK_POLICIES, PODS, SECRETS, SERVICES, STATEFUL_SETS
 from kvoperator.clients.pod_state import PodState
 from kvoperator.cluster.lanes.backup.others import archive_conditions, rival_conditions
-from kvoperator.cluster.lanes.backup.plan import Action, Apply, Delete, Found, archiver_of, changes, is_own
+from kvoperator.cluster.lanes.backup.plan import (
+    Action,
+    Apply,
+    Delete,
+    ObservedArchiver,
+    archiver_of,
+    changes,
+    is_own,
+)
 from kvoperator.cluster.lanes.backup.report import report
 from kvoperator.cluster.lanes.single_pod_requests import carry_out, latest_warning
 from kvoperator.cluster.lanes.table import Lane
@@ -26,7 +37,7 @@ from kvoperator.model.names import ANNOTATION_BACKUP_NOW
 
 __all__ = ["LANE"]
 
-_LOOK_AGAIN_S: Final = 2.0
+_POLL_INTERVAL_S: Final = 2.0
 """While the archiver starts or takes a requested snapshot. No watch reports its progress."""
 
 
@@ -37,9 +48,9 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
         return Proposal(conditions=rival_conditions(context, None), sections={"backup": None})
     if old is not None and old.status == ConditionStatus.FALSE:
         tools.cache.forget_secrets(observed.namespace)  # the user may be correcting one
-    found = await _observe(context, tools)
-    wanted = tuple(changes(context, found))
-    rivals = rival_conditions(context, found.report)
+    live = await _observe(context, tools)
+    wanted = tuple(changes(context, live))
+    rivals = rival_conditions(context, live.report)
     if backup is None:
         tools.metrics.backups.show(observed.namespace, observed.name, {})
         # The condition reminds the next pass to look for the archiver's objects.
@@ -49,58 +60,62 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
         return Proposal(
             changes=wanted, conditions=(kept, *rivals) if wanted else rivals, sections={"backup": None}
         )
-    shown = report(context, backup, found)
-    tools.metrics.backups.show(observed.namespace, observed.name, shown.metrics)
-    is_asked = ANNOTATION_BACKUP_NOW in ((found.pod or {}).get("metadata", {}).get("annotations") or {})
-    status = shown.condition.status
+    summary = report(context, backup, live)
+    tools.metrics.backups.show(observed.namespace, observed.name, summary.metrics)
+    is_asked = ANNOTATION_BACKUP_NOW in ((live.pod or {}).get("metadata", {}).get("annotations") or {})
+    status = summary.condition.status
     is_busy = status == ConditionStatus.UNKNOWN or (status == ConditionStatus.TRUE and is_asked)
     return Proposal(
         changes=wanted,
-        conditions=(shown.condition, *rivals, *archive_conditions(context, found.report)),
-        sections={"backup": shown.status or None},
-        requeue_after_s=_LOOK_AGAIN_S if is_busy or wanted else inf,
+        conditions=(summary.condition, *rivals, *archive_conditions(context, live.report)),
+        sections={"backup": summary.status or None},
+        requeue_after_s=_POLL_INTERVAL_S if is_busy or wanted else inf,
     )
 
 
 async def _has_archiver(context: Context, tools: Tools) -> bool:
-    """A status that was lost or restored doesn't tell. Unlike `get`, this never asks the API server."""
+    """Look for the archiver in the cache alone, because a lost or restored status may not mention it."""
     observed = context.observed
     return bool(
         await tools.cache.list(STATEFUL_SETS, observed.namespace, labels=selector_labels(observed.name))
     )
 
 
-async def _observe(context: Context, tools: Tools) -> Found:
-    cache, namespace, name = tools.cache, context.observed.namespace, archiver_name(context.observed.name)
+async def _observe(context: Context, tools: Tools) -> ObservedArchiver:
+    cache = tools.cache
+    namespace = context.observed.namespace
+    name = archiver_name(context.observed.name)
     workload = await cache.get(STATEFUL_SETS, namespace, name)
-    found = Found(workload=workload, policy=await cache.get(NETWORK_POLICIES, namespace, name))
+    live = ObservedArchiver(workload=workload, policy=await cache.get(NETWORK_POLICIES, namespace, name))
     services = await cache.list(SERVICES, namespace, labels=selector_labels(context.observed.name))
-    found = replace(found, service=next((one for one in services if one["metadata"]["name"] == name), None))
+    live = replace(
+        live, service=next((service for service in services if service["metadata"]["name"] == name), None)
+    )
     archiver = archiver_of(context)
     if archiver is None:
-        return found
-    found = replace(found, secrets_hash=await _secrets_hash(archiver, tools))
+        return live
+    live = replace(live, secrets_hash=await _secrets_hash(archiver, tools))
     if workload is None or not is_own(context, workload):
-        return found
+        return live
     is_wanted = workload["spec"]["replicas"] > 0
     # Only `get` finds a pod that has lost its labels, but it asks the API server if there is none.
     listed = await cache.list(PODS, namespace, stem=name)
-    pod = next((one for one in listed if one["metadata"]["name"] == f"{name}-0"), None)
+    pod = next((candidate for candidate in listed if candidate["metadata"]["name"] == f"{name}-0"), None)
     if pod is None and is_wanted:
         pod = await cache.get(PODS, namespace, f"{name}-0")
     address = ((pod or {}).get("status") or {}).get("podIP")
     state = PodState(pod, ARCHIVER_CONTAINER)
-    found = replace(found, pod=pod, is_node_lost=state.has_silent_node)
+    live = replace(live, pod=pod, is_node_lost=state.has_silent_node)
     if address and state.main.is_running:
         if state.is_terminating:
-            return found
+            return live
         try:
-            return replace(found, report=await tools.ask_archiver(address))
+            return replace(live, report=await tools.ask_archiver(address))
         except OperatorError as error:
-            return replace(found, problem=str(error))
+            return replace(live, problem=str(error))
     if is_wanted:
-        return replace(found, problem=await latest_warning(pod or workload, context, tools))
-    return found
+        return replace(live, problem=await latest_warning(pod or workload, context, tools))
+    return live
 
 
 async def _secrets_hash(archiver: Archiver, tools: Tools) -> str:

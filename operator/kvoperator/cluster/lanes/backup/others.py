@@ -1,4 +1,8 @@
-"""The warnings about other clusters: archives that this one doesn't continue, and rivals in its place."""
+"""Warns about other clusters, as the backup target and the standbys reveal them.
+
+ArchiveContinued is False if another archive has data that this cluster may lack. SoleWriter is False if there
+is a rival: a promoted standby or a restored cluster that takes writes in this one's place.
+"""
 
 from collections.abc import Iterable
 
@@ -15,11 +19,11 @@ __all__ = ["archive_conditions", "rival_conditions"]
 
 
 def archive_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
-    """The warning stays until an archiver says otherwise, or a restore begins."""
+    """ArchiveContinued. Its warning stays until an archiver says otherwise, or a restore begins."""
     observed = context.observed
     if report is None or not report.location:
         before = () if observed.active_restore else observed.status.conditions
-        return tuple(one for one in before if one.type == ConditionType.ARCHIVE_CONTINUED)
+        return tuple(condition for condition in before if condition.type == ConditionType.ARCHIVE_CONTINUED)
     if not (others := report.other_archives):
         return ()
     restore = f"kubectl kv restore {observed.name} --in-place --archive {next(iter(others))}"
@@ -39,13 +43,14 @@ def _ignoring(context: Context, purpose: str, archives: Iterable[str]) -> Remedy
 
 
 def rival_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
-    """Only a warning: a person must choose which side's writes count."""
-    observed, kind = context.observed, ConditionType.SOLE_WRITER
-    has_alarm = any(one.has_corrupt_alarm for one in observed.statuses.values())
+    """SoleWriter. It only warns, because a person must choose which cluster's writes count."""
+    observed = context.observed
+    kind = ConditionType.SOLE_WRITER
+    has_alarm = any(status.has_corrupt_alarm for status in observed.statuses.values())
     if context.mode is Mode.HIBERNATED or observed.is_fenced or has_alarm:  # it takes no writes
         return ()
     report = report or ArchiverReport()
-    before = tuple(one for one in observed.status.conditions if one.type == kind)
+    before = tuple(condition for condition in observed.status.conditions if condition.type == kind)
     if rival := _rival(context, report):
         if not observed.statuses:  # only the members know whether they are fenced
             return before
@@ -56,8 +61,9 @@ def rival_conditions(context: Context, report: ArchiverReport | None) -> tuple[C
 
 def _rival(context: Context, report: ArchiverReport) -> Verdict | None:
     observed = context.observed
-    own, ignored = {observed.status.cluster_id, *report.predecessors}, ignored_standbys(observed.annotations)
-    seen = (one.standby for one in observed.takeovers if one.source_id in own)
+    own = {observed.status.cluster_id, *report.predecessors}
+    ignored = ignored_standbys(observed.annotations)
+    seen = (takeover.standby for takeover in observed.takeovers if takeover.source_id in own)
     purpose = "If you keep this one, end the warning"
     if standbys := sorted({*seen, *report.standbys}.difference(ignored)):
         rival = f"the standby {', '.join(standbys)} has taken over"

@@ -1,4 +1,4 @@
-"""Keeps the archiver's StatefulSet, pod and NetworkPolicy as the spec asks."""
+"""Keeps the StatefulSet, pod and NetworkPolicy of the archiver, which writes backups, as the spec asks."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -24,14 +24,14 @@ __all__ = [
     "Action",
     "Apply",
     "Delete",
-    "Found",
+    "ObservedArchiver",
     "PassRequest",
     "archiver_of",
     "changes",
     "is_own",
     "is_suspended",
-    "shown_location",
-    "status_before",
+    "previous_status",
+    "status_location",
 ]
 
 
@@ -48,7 +48,7 @@ Action = Apply | Delete | PassRequest
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Found:
+class ObservedArchiver:
     """The objects that have the archiver's names, and what is known about it."""
 
     workload: Manifest | None = None
@@ -84,7 +84,7 @@ def archiver_of(context: Context) -> Archiver | None:
 
 
 def is_suspended(context: Context) -> bool:
-    """A recovery may take revisions back. The archiver looks for that when it starts."""
+    """Whether the archiver must stop. It notices only at its start if a recovery took revisions back."""
     # Members take writes until they have stopped, so the archiver stops after them.
     if (restore := context.observed.active_restore) and restore.phase is Phase.GATHERING:
         return False
@@ -97,59 +97,61 @@ def is_own(context: Context, obj: Manifest) -> bool:
     return single_pod.is_own(obj, context.observed.uid, selector_labels(context.observed.name))
 
 
-def shown_location(archiver: Archiver, location: str = "") -> str:
+def status_location(archiver: Archiver, location: str = "") -> str:
     """A location that the archiver knows, by default its first one, in the form of the status."""
     folder = archiver.folder
     location = location or storage_of(folder, is_read_only=False).location
     return uri_of(location, folder.claim_name if isinstance(folder, VolumeFile) else None)
 
 
-def status_before(context: Context, archiver: Archiver | None) -> Mapping[str, Any]:
+def previous_status(context: Context, archiver: Archiver | None) -> Mapping[str, Any]:
     """`status.backup`, unless it describes another target."""
     before = context.observed.status.sections.get("backup") or {}
-    if archiver is None or str(before.get("location")).startswith(shown_location(archiver)):
+    if archiver is None or str(before.get("location")).startswith(status_location(archiver)):
         return before
     return {key: value for key, value in before.items() if key == "lastRequest"}
 
 
-def changes(context: Context, found: Found) -> Iterator[Change[Action]]:
-    """The most urgent first."""
+def changes(context: Context, live: ObservedArchiver) -> Iterator[Change[Action]]:
+    """The changes that the archiver's objects need, the most urgent first."""
     if context.spec.backup is None:
-        for obj in (found.workload, found.policy):  # the operator has no right to delete a Service
+        for obj in (live.workload, live.policy):  # the operator has no right to delete a Service
             if obj is not None and is_own(context, obj):
                 yield from deletion(obj, "spec.backup was removed")
         return
     archiver = archiver_of(context)
-    if archiver is None or (found.workload is not None and not is_own(context, found.workload)):
+    if archiver is None or (live.workload is not None and not is_own(context, live.workload)):
         return
-    if found.policy is None or is_own(context, found.policy):
+    if live.policy is None or is_own(context, live.policy):
         if context.spec.closes_peer_port:
-            yield from correction(archiver.network_policy(context.observed.operator_namespace), found.policy)
-        elif found.policy is not None:
-            yield from deletion(found.policy, "spec.networkPolicy.enabled is false")
-    before = status_before(context, archiver)
+            yield from correction(archiver.network_policy(context.observed.operator_namespace), live.policy)
+        elif live.policy is not None:
+            yield from deletion(live.policy, "spec.networkPolicy.enabled is false")
+    before = previous_status(context, archiver)
     wanted = archiver.stateful_set(
         replicas=0 if is_suspended(context) else 1,
-        secrets_hash=found.secrets_hash,
+        secrets_hash=live.secrets_hash,
         last_proof=before.get("lastProofTime", ""),
     )
-    yield from correction(wanted, found.workload)
-    if found.pod is None or found.workload is None:
+    yield from correction(wanted, live.workload)
+    if live.pod is None or live.workload is None:
         return
-    is_silent = found.is_node_lost and found.report is None
-    evicting = single_pod.eviction(found.pod, context.now_s, is_silent=is_silent)
-    if evicting and is_own(context, found.pod):
+    is_silent = live.is_node_lost and live.report is None
+    evicting = single_pod.eviction(live.pod, context.now_s, is_silent=is_silent)
+    if evicting and is_own(context, live.pod):
         yield evicting
-    elif "deletionTimestamp" not in found.pod["metadata"]:
-        yield from _of_pod(context, found.pod, found.workload, before.get("lastRequest", ""))
+    elif "deletionTimestamp" not in live.pod["metadata"]:
+        yield from _pod_changes(context, live.pod, live.workload, before.get("lastRequest", ""))
     # Only Istio's sidecars need the Service, and a quota may have no room for it.
-    if "sidecar.istio.io/status" in (found.pod["metadata"].get("annotations") or {}):
-        yield from correction(archiver.service(), found.service)
+    if "sidecar.istio.io/status" in (live.pod["metadata"].get("annotations") or {}):
+        yield from correction(archiver.service(), live.service)
 
 
-def _of_pod(context: Context, pod: Manifest, workload: Manifest, done: str) -> Iterator[Change[Action]]:
+def _pod_changes(context: Context, pod: Manifest, workload: Manifest, done: str) -> Iterator[Change[Action]]:
     metadata = pod["metadata"]
-    name, uid, annotations = metadata["name"], metadata["uid"], metadata.get("annotations") or {}
+    name = metadata["name"]
+    uid = metadata["uid"]
+    annotations = metadata.get("annotations") or {}
     if replacing := single_pod.replacement(pod, workload, is_own_pod=is_own(context, pod)):
         yield replacing
     elif is_own(context, pod):

@@ -1,4 +1,7 @@
-"""`status.backup`, the condition BackupReady and the metrics, from the archiver's pod and its report."""
+"""Computes `status.backup`, the condition BackupReady and the metrics of backups.
+
+The input is the state of the archiver's pod, and the report that it serves. A proof is a trial restore.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -6,12 +9,12 @@ from typing import Any, Final
 
 from kvoperator.clients.pod_state import PodState, error_in
 from kvoperator.cluster.lanes.backup.plan import (
-    Found,
+    ObservedArchiver,
     archiver_of,
     is_own,
     is_suspended,
-    shown_location,
-    status_before,
+    previous_status,
+    status_location,
 )
 from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.cluster.plan.facts.mode import Mode
@@ -33,17 +36,17 @@ from kvoperator.model.places import VolumeFile
 from kvoperator.model.risk import CONFIRM_S, bound_s
 from kvoperator.model.status import from_timestamp, to_timestamp
 
-__all__ = ["Shown", "report"]
+__all__ = ["BackupSummary", "report"]
 
 _MAX_LAG_S: Final = 60.0
 _MAX_SNAPSHOT_S: Final = 3600.0
 """A snapshot that isn't stored this long after it was due is overdue, even if it has not failed."""
-_CRASH_MEMORY_S: Final = 600.0
+_CRASH_WINDOW_S: Final = 600.0
 """Longer than the kubelet's longest pause between restarts, so a crash loop never looks healthy."""
 _REFRESH_S: Final = 60.0
-_MOVING: Final = frozenset({"latestTime", "latestRevision", "lagSeconds", "atRiskSeconds"})
+_VOLATILE_FIELDS: Final = frozenset({"latestTime", "latestRevision", "lagSeconds", "atRiskSeconds"})
 """These fields change all the time. Each write of the status wakes everybody who watches KVClusters."""
-_SHOWN_GAPS: Final = 10
+_MAX_LISTED_GAPS: Final = 10
 
 
 _STATUS: Final[Mapping[str, ConditionStatus]] = {
@@ -56,60 +59,62 @@ _Verdict = tuple[Reason, str] | Verdict
 
 
 @dataclass(frozen=True, slots=True)
-class Shown:
+class BackupSummary:
     status: Mapping[str, Any]
     condition: Condition
     metrics: Mapping[str, float]
 
 
-def report(context: Context, backup: BackupSpec, found: Found) -> Shown:
-    archiver, now_s = archiver_of(context), context.now_s
-    before = status = status_before(context, archiver)
-    if archiver is not None and found.report is not None and found.report.location:
-        status = _status_of(archiver, found.report, before, now_s)
+def report(context: Context, backup: BackupSpec, live: ObservedArchiver) -> BackupSummary:
+    """Summarize the backups. If only volatile fields have changed, keep the old status for a while."""
+    archiver = archiver_of(context)
+    now_s = context.now_s
+    before = status = previous_status(context, archiver)
+    if archiver is not None and live.report is not None and live.report.location:
+        status = _status_of(archiver, live.report, before, now_s)
     elif "lagSeconds" in before and "latestTime" in before and not is_suspended(context):
-        status = {**before, "lagSeconds": _unheard_lag_s(before, now_s)}
-    is_heard = found.report is not None and bool(found.report.location)
-    status = {key: one for key, one in status.items() if key != "atRiskSeconds"}
-    at_risk_s = _at_risk_s(backup, found, status, now_s)
+        status = {**before, "lagSeconds": _estimated_lag_s(before, now_s)}
+    has_report = live.report is not None and bool(live.report.location)
+    status = {key: value for key, value in status.items() if key != "atRiskSeconds"}
+    at_risk_s = _at_risk_s(backup, live, status, now_s)
     if at_risk_s is not None and not _is_in_namespace(context, backup):
         status["atRiskSeconds"] = bound_s(at_risk_s)
     old = context.observed.status.condition(ConditionType.BACKUP_READY)
-    verdict = Verdict(*_judge(context, backup, found, status, old))
+    verdict = Verdict(*_judge(context, backup, live, status, old))
     reason = verdict.reason
-    is_due = now_s - from_timestamp(before.get("checkTime")) >= (
-        CONFIRM_S if status.get("latestRevision") == before.get("latestRevision") else _REFRESH_S
-    )
+    is_idle = status.get("latestRevision") == before.get("latestRevision")
+    is_due = now_s - from_timestamp(before.get("checkTime")) >= (CONFIRM_S if is_idle else _REFRESH_S)
     changed = {key for key in {*status, *before} - {"checkTime"} if status.get(key) != before.get(key)}
     is_due = is_due or status.get("atRiskSeconds", 0) > before.get("atRiskSeconds", 0)
     is_due |= context.mode is Mode.HIBERNATED  # the members stop once their last writes are archived
-    has_news = (
-        bool(changed if is_due or not is_heard else changed - _MOVING) or status.keys() != before.keys()
-    )
-    shown = context.condition(
+    relevant = changed if is_due or not has_report else changed - _VOLATILE_FIELDS
+    has_changed = bool(relevant) or status.keys() != before.keys()
+    condition = context.condition(
         ConditionType.BACKUP_READY, _STATUS.get(reason, ConditionStatus.FALSE), *verdict
     )
-    is_kept = not has_news and old is not None and old.reason == reason
+    is_kept = not has_changed and old is not None and old.reason == reason
     if is_kept and old is not None and reason == Reason.BACKUP_FAILING:
-        shown = replace(shown, message=old.message)  # errors have request IDs and durations
-    return Shown(before if is_kept else status, shown, _metrics(context, backup, found, status))
+        condition = replace(condition, message=old.message)  # errors have request IDs and durations
+    return BackupSummary(before if is_kept else status, condition, _metrics(context, backup, live, status))
 
 
-def _unheard_lag_s(before: Mapping[str, Any], now_s: float) -> int:
+def _estimated_lag_s(before: Mapping[str, Any], now_s: float) -> int:
     """The age of the archive's last known end. It grows in steps, to spare writes of the status."""
     age_s = now_s - from_timestamp(before["latestTime"])
-    shown_s = before["lagSeconds"]
-    return int(age_s if age_s >= shown_s + min(shown_s, _REFRESH_S) else shown_s)
+    reported_s = before["lagSeconds"]
+    return int(age_s if age_s >= reported_s + min(reported_s, _REFRESH_S) else reported_s)
 
 
-def _at_risk_s(backup: BackupSpec, found: Found, status: Mapping[str, Any], now_s: float) -> float | None:
+def _at_risk_s(
+    backup: BackupSpec, live: ObservedArchiver, status: Mapping[str, Any], now_s: float
+) -> float | None:
     """The age of the latest state that can be restored; None if there may be none."""
-    new = found.report or ArchiverReport()
-    if "latestTime" not in status or "proofError" in status or new.refusal:
+    archive = live.report or ArchiverReport()
+    if "latestTime" not in status or "proofError" in status or archive.refusal:
         return None
-    if backup.is_continuous and new.location:
-        return new.lag_ms / 1000
-    return max(0.0, now_s - from_timestamp(status["latestTime"])) + new.source_lag_ms / 1000
+    if backup.is_continuous and archive.location:
+        return archive.lag_ms / 1000
+    return max(0.0, now_s - from_timestamp(status["latestTime"])) + archive.source_lag_ms / 1000
 
 
 def _is_in_namespace(context: Context, backup: BackupSpec) -> bool:
@@ -119,50 +124,55 @@ def _is_in_namespace(context: Context, backup: BackupSpec) -> bool:
 
 
 def _status_of(
-    archiver: Archiver, new: ArchiverReport, before: Mapping[str, Any], now_s: float
+    archiver: Archiver, archive: ArchiverReport, before: Mapping[str, Any], now_s: float
 ) -> dict[str, Any]:
-    location, backup = shown_location(archiver, new.location), archiver.backup
+    location = status_location(archiver, archive.location)
+    backup = archiver.backup
     status: dict[str, Any] = {
         "location": location,
         "folder": "/".join(location.split("/")[-3:]),
-        "snapshots": new.snapshots,
+        "snapshots": archive.snapshots,
         "checkTime": to_timestamp(now_s),
     }
-    if new.generation > 1:
-        status["generation"] = new.generation
-    if predecessors := len(new.predecessors) or before.get("predecessors"):  # a failed listing shows none
+    if archive.generation > 1:
+        status["generation"] = archive.generation
+    if predecessors := len(archive.predecessors) or before.get("predecessors"):  # a failed listing shows none
         status["predecessors"] = predecessors
-    if new.snapshots:
+    if archive.snapshots:
         status |= {
             # Round inward, so that both ends can be restored as they are shown.
-            "earliestTime": _time(min(new.earliest_ms + 999, new.latest_ms)),
-            "earliestRevision": new.earliest_revision,
-            "latestTime": _time(new.latest_ms),
-            "latestRevision": new.latest_revision,
-            "lastSuccessTime": _time(new.snapshot_ms),
-            "lastSuccessRevision": new.snapshot_revision,
-            "nextTime": _time(new.due_ms),
+            "earliestTime": _time(min(archive.earliest_ms + 999, archive.latest_ms)),
+            "earliestRevision": archive.earliest_revision,
+            "latestTime": _time(archive.latest_ms),
+            "latestRevision": archive.latest_revision,
+            "lastSuccessTime": _time(archive.snapshot_ms),
+            "lastSuccessRevision": archive.snapshot_revision,
+            "nextTime": _time(archive.due_ms),
         }
     if backup.is_continuous:
-        status["lagSeconds"] = new.lag_ms // 1000
-    if new.gaps:
+        status["lagSeconds"] = archive.lag_ms // 1000
+    if archive.gaps:
         status["gaps"] = [
-            {"from": _time(start), "to": _time(end + 999)} for start, end in new.gaps[-_SHOWN_GAPS:]
+            {"from": _time(start), "to": _time(end + 999)} for start, end in archive.gaps[-_MAX_LISTED_GAPS:]
         ]
-    if new.unproven:
+    if archive.unproven:
         fields = ("firstRevision", "lastRevision", "reason")
-        status["unproven"] = [dict(zip(fields, run, strict=True)) for run in new.unproven[-_SHOWN_GAPS:]]
-    if request := new.request or before.get("lastRequest"):
+        status["unproven"] = [
+            dict(zip(fields, run, strict=True)) for run in archive.unproven[-_MAX_LISTED_GAPS:]
+        ]
+    if request := archive.request or before.get("lastRequest"):
         status["lastRequest"] = request
     # A restarted archiver knows less about proofs than the status.
     same = (
-        before if (before.get("location"), before.get("generation", 1)) == (location, new.generation) else {}
+        before
+        if (before.get("location"), before.get("generation", 1)) == (location, archive.generation)
+        else {}
     )
-    last_proof = max(same.get("lastProofTime", ""), _time(new.proven_ms) if new.proven_ms else "")
+    last_proof = max(same.get("lastProofTime", ""), _time(archive.proven_ms) if archive.proven_ms else "")
     if last_proof:
         status["lastProofTime"] = last_proof
     former_error = same.get("proofError") if last_proof == same.get("lastProofTime", "") else None
-    if backup.proves and (error := new.errors.get(PROOF_JOB, former_error)):
+    if backup.proves and (error := archive.errors.get(PROOF_JOB, former_error)):
         status["proofError"] = shortened(error, MAX_MESSAGE_LENGTH)
     return status
 
@@ -172,7 +182,11 @@ def _time(time_ms: int) -> str:
 
 
 def _judge(
-    context: Context, backup: BackupSpec, found: Found, status: Mapping[str, Any], old: Condition | None
+    context: Context,
+    backup: BackupSpec,
+    live: ObservedArchiver,
+    status: Mapping[str, Any],
+    old: Condition | None,
 ) -> _Verdict:
     proof_error = status.get("proofError") if backup.proves else None
     failed_proof = (Reason.PROOF_FAILED, f"the proof has failed: {proof_error}") if proof_error else None
@@ -180,31 +194,37 @@ def _judge(
         return failed_proof or (Reason.SUSPENDED, "backups go on when the members run again")
     if archiver_of(context) is None:
         return Reason.PENDING, "backups begin when the cluster serves clients"
-    if fault := _fault(context, found):
+    if fault := _fault(context, live):
         return Reason.BACKUP_POD_FAILED, fault
-    new = found.report
-    if new is not None and (errors := {job: one for job, one in new.errors.items() if job != PROOF_JOB}):
-        return Reason.BACKUP_FAILING, "; ".join(f"{job} failed: {one}" for job, one in sorted(errors.items()))
-    if new is None or not new.location:
-        return _without_report(context, found, old)
-    if new.refusal:
-        return Reason.BACKUP_FAILING, f"{new.refusal}. Taking a new snapshot"
-    if backup.is_continuous and new.lag_ms > 1000 * _MAX_LAG_S:
+    archive = live.report
+    if archive is not None and (
+        errors := {job: error for job, error in archive.errors.items() if job != PROOF_JOB}
+    ):
+        return Reason.BACKUP_FAILING, "; ".join(
+            f"{job} failed: {error}" for job, error in sorted(errors.items())
+        )
+    if archive is None or not archive.location:
+        return _without_report(context, live, old)
+    if archive.refusal:
+        return Reason.BACKUP_FAILING, f"{archive.refusal}. Taking a new snapshot"
+    if backup.is_continuous and archive.lag_ms > 1000 * _MAX_LAG_S:
         return Reason.BACKUP_LAGGING, f"the archive is more than {_MAX_LAG_S:.0f} s behind the cluster"
-    started_s = PodState(found.pod, ARCHIVER_CONTAINER).main.started_s
-    if context.now_s - max(new.due_ms / 1000, started_s) > _MAX_SNAPSHOT_S:
+    started_s = PodState(live.pod, ARCHIVER_CONTAINER).main.started_s
+    if context.now_s - max(archive.due_ms / 1000, started_s) > _MAX_SNAPSHOT_S:
         return Reason.BACKUP_OVERDUE, "a snapshot has been due for more than an hour"
     if failed_proof:
         return failed_proof
-    if not new.snapshots:
+    if not archive.snapshots:
         return Reason.PENDING, "taking the first snapshot"
-    return _working(context, backup, new, status["location"])
+    return _healthy_verdict(context, backup, archive, status["location"])
 
 
-def _working(context: Context, backup: BackupSpec, new: ArchiverReport, location: str) -> _Verdict:
+def _healthy_verdict(
+    context: Context, backup: BackupSpec, archive: ArchiverReport, location: str
+) -> _Verdict:
     if _is_in_namespace(context, backup):
         return advise(
-            Reason.BACKUP_IN_NAMESPACE if backup.restores_itself else Reason.BACKED_UP,
+            Reason.BACKUP_IN_NAMESPACE if backup.has_auto_restore else Reason.BACKED_UP,
             f"backups are in {location}, and may be lost with the namespace. Use a bucket",
             by_annotating(
                 context.observed,
@@ -213,46 +233,47 @@ def _working(context: Context, backup: BackupSpec, new: ArchiverReport, location
                 "true",
             ),
         )
-    runs = ", ".join(f"{first} to {last}" for first, last, _ in new.unproven[-_SHOWN_GAPS:])
+    runs = ", ".join(f"{first} to {last}" for first, last, _ in archive.unproven[-_MAX_LISTED_GAPS:])
     unproven = runs and f"; revisions {runs} are unproven, see status.backup.unproven"
     return Reason.BACKED_UP, f"backups are in {location}{unproven}"
 
 
-def _fault(context: Context, found: Found) -> str:
+def _fault(context: Context, live: ObservedArchiver) -> str:
     """What is wrong with the archiver's objects, if waiting won't help."""
     name = archiver_name(context.observed.name)
-    if found.workload is not None and not is_own(context, found.workload):
+    if live.workload is not None and not is_own(context, live.workload):
         return f"the operator needs the name of StatefulSet {name}, which it did not make"
-    pod = PodState(found.pod, ARCHIVER_CONTAINER)
-    if pod.has_silent_node and found.report is None:
+    pod = PodState(live.pod, ARCHIVER_CONTAINER)
+    if pod.has_silent_node and live.report is None:
         return f"the node of {name}-0 doesn't report"
     if pod.main.cannot_start:
         return f"{name}-0: {pod.main.waiting_text}"
-    if ended := pod.crash(context.now_s - _CRASH_MEMORY_S):
+    if ended := pod.crash(context.now_s - _CRASH_WINDOW_S):
         advice = ". Raise spec.backup.resources" if ended.is_out_of_memory else ""
         return f"{name}-0 exited with {ended.code}: {error_in(ended.message)}".strip(": ") + advice
     return ""
 
 
-def _waited_s(context: Context, found: Found, old: Condition | None) -> float:
-    created = [one["metadata"].get("creationTimestamp") for one in (found.workload, found.pod) if one]
-    times_s = [from_timestamp(one) for one in created]
-    times_s.append(PodState(found.pod, ARCHIVER_CONTAINER).main.started_s)
+def _waited_s(context: Context, live: ObservedArchiver, old: Condition | None) -> float:
+    created = [obj["metadata"].get("creationTimestamp") for obj in (live.workload, live.pod) if obj]
+    times_s = [from_timestamp(timestamp) for timestamp in created]
+    times_s.append(PodState(live.pod, ARCHIVER_CONTAINER).main.started_s)
     # The condition has been Unknown since the founding began, but the archiver is only made after it.
-    if old is None or old.status == ConditionStatus.TRUE or found.workload is None:
+    if old is None or old.status == ConditionStatus.TRUE or live.workload is None:
         times_s.append(context.now_s)
     elif old.status == ConditionStatus.UNKNOWN:
         times_s.append(from_timestamp(old.last_transition))
     return context.now_s - max(times_s)
 
 
-def _without_report(context: Context, found: Found, old: Condition | None) -> _Verdict:
-    """Be patient while a pod starts. A failure is shown until the archiver itself says otherwise."""
-    name, namespace = f"{archiver_name(context.observed.name)}-0", context.observed.namespace
-    pod = PodState(found.pod, ARCHIVER_CONTAINER)
-    obstacle = pod.why_unscheduled or found.problem
-    is_waiting = found.pod is not None and not (pod.main.is_running or pod.is_terminating)
-    if _waited_s(context, found, old) < (context.patience_s(obstacle) if is_waiting else START_S):
+def _without_report(context: Context, live: ObservedArchiver, old: Condition | None) -> _Verdict:
+    """Give a starting pod time. An earlier failure stays until the archiver itself says otherwise."""
+    name = f"{archiver_name(context.observed.name)}-0"
+    namespace = context.observed.namespace
+    pod = PodState(live.pod, ARCHIVER_CONTAINER)
+    obstacle = pod.why_unscheduled or live.problem
+    is_waiting = live.pod is not None and not (pod.main.is_running or pod.is_terminating)
+    if _waited_s(context, live, old) < (context.start_timeout_s(obstacle) if is_waiting else START_S):
         if old is not None and old.status == ConditionStatus.FALSE and old.reason in set(Reason):
             return Reason(old.reason), old.message
         return Reason.PENDING, f"waiting for pod {name}" + (
@@ -260,17 +281,17 @@ def _without_report(context: Context, found: Found, old: Condition | None) -> _V
         )
     if pod.is_terminating:
         return Reason.BACKUP_POD_FAILED, f"{name} doesn't stop. Check its node and its finalizers"
-    if found.report is not None:
+    if live.report is not None:
         return Reason.BACKUP_FAILING, "neither the members nor the store have answered the archiver yet"
     if pod.main.is_running:
         advice = f"Check its node, and that the operator may connect to its port {ARCHIVER_PORT}"
-        return Reason.BACKUP_UNREACHABLE, f"{name} doesn't answer: {found.problem}. {advice}"
+        return Reason.BACKUP_UNREACHABLE, f"{name} doesn't answer: {live.problem}. {advice}"
     why = obstacle or f"see kubectl describe pod {name} -n {namespace}"
     return Reason.BACKUP_POD_FAILED, f"{name} doesn't start: {why}"
 
 
 def _metrics(
-    context: Context, backup: BackupSpec, found: Found, status: Mapping[str, Any]
+    context: Context, backup: BackupSpec, live: ObservedArchiver, status: Mapping[str, Any]
 ) -> dict[str, float]:
     values = {"last_success_seconds": from_timestamp(status.get("lastSuccessTime"))}
     if backup.proves:
@@ -281,12 +302,12 @@ def _metrics(
         values["gaps"] = len(status.get("gaps", ()))
     if is_suspended(context):
         return values
-    if (at_risk_s := _at_risk_s(backup, found, status, context.now_s)) is not None:
+    if (at_risk_s := _at_risk_s(backup, live, status, context.now_s)) is not None:
         values["at_risk_seconds"] = at_risk_s
     if "nextTime" in status:
         values["next_seconds"] = from_timestamp(status["nextTime"])
-    if backup.is_continuous and found.report is not None and found.report.location:
-        values["lag_seconds"] = found.report.lag_ms / 1000
+    if backup.is_continuous and live.report is not None and live.report.location:
+        values["lag_seconds"] = live.report.lag_ms / 1000
     elif backup.is_continuous and "latestTime" in status:
         values["lag_seconds"] = context.now_s - from_timestamp(status["latestTime"])
     return values

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from kvoperator.base.certificates import Facts
+from kvoperator.base.certificates import CertificateInfo
 from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.transport import present_transports
@@ -17,9 +17,9 @@ from kvoperator.manifests.certificates import peer_names, server_names
 from kvoperator.model import tls
 from kvoperator.model.conditions import ConditionType, Reason
 
-__all__ = ["Group", "Leaf", "Step", "Stored", "Write", "groups_of", "plan_certificates"]
+__all__ = ["CertificateGroup", "Leaf", "SecretState", "Step", "Write", "groups_of", "plan_certificates"]
 
-_KUBELET_S: Final = 120
+_KUBELET_SYNC_S: Final = 120
 """The kubelet may take this long to update a mounted Secret."""
 
 
@@ -46,7 +46,7 @@ class Leaf:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Group:
+class CertificateGroup:
     """An authority's Secret, and the certificates that it issues."""
 
     secret: str
@@ -57,7 +57,7 @@ class Group:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stored:
+class SecretState:
     """What an existing Secret holds."""
 
     version: str
@@ -66,20 +66,20 @@ class Stored:
     """This KVCluster owns it, and not an earlier one of the same name."""
     is_labelled: bool = True
     """It has `spec.commonMetadata`."""
-    facts: Facts | None
+    facts: CertificateInfo | None
     """None if the certificate or its key is damaged."""
     bundle: bytes
     bundle_since_s: float = 0.0
     """When the trusted authorities or the issuing one last changed."""
-    is_current: bool = False
+    has_current_issuer: bool = False
     """The group's present authority has issued the certificate."""
-    is_stray: bool = False
+    is_untrusted: bool = False
     """Its own ca.crt trusts it, but the group's doesn't, as after an old Secret was restored."""
-    is_supplied: bool = False
+    is_user_supplied: bool = False
     """A person has put their own authority into the operator's Secret. It may be the key's last copy."""
     generation: int = 0
     has_next: bool = False
-    is_hurried: bool = False
+    is_replaced_early: bool = False
     """The authority is replaced on request or after a loss, and not because of its age."""
     former_expiries_s: tuple[float, ...] = ()
 
@@ -89,7 +89,7 @@ class Write:
     """Change one Secret, unless it has changed since it was observed."""
 
     step: Step
-    group: Group
+    group: CertificateGroup
     version: str | None
     leaf: Leaf | None = None
     """None for the authority's Secret."""
@@ -99,31 +99,35 @@ class Write:
         return (self.leaf or self.group).secret
 
 
-def groups_of(context: Context) -> list[Group]:
+def groups_of(context: Context) -> list[CertificateGroup]:
     """The authorities that the operator keeps for this cluster."""
     spec, observed, name = context.spec, context.observed, context.observed.name
     managed = spec.tls.managed if spec.tls is not None else None
     if managed is not None and managed.issuer is not None:
         managed = None
-    used = {side.secret for one in present_transports(observed) for side in (one.client, one.peer)}
+    used = {
+        side.secret
+        for transport in present_transports(observed)
+        for side in (transport.client, transport.peer)
+    }
     settings = managed or tls.ManagedTls()
-    peers = Group(
+    peers = CertificateGroup(
         secret=tls.peer_ca_secret(name),
         leaves=(Leaf(secret=tls.peer_secret(name), names=(*peer_names(observed), tls.peer_host_name(name))),),
         settings=settings,
         is_wanted=managed is not None or (spec.tls is None and spec.has_new_defaults),
     )
     server = Leaf(secret=tls.server_secret(name), names=server_names(spec, observed))
-    clients = Group(
+    clients = CertificateGroup(
         secret=tls.client_ca_secret(name),
         leaves=(server, Leaf(secret=tls.operator_secret(name), common_name="root")),
         settings=settings,
         is_wanted=managed is not None,
     )
-    return [one for one in (peers, clients) if one.is_wanted or one.leaves[0].secret in used]
+    return [group for group in (peers, clients) if group.is_wanted or group.leaves[0].secret in used]
 
 
-def plan_certificates(context: Context, stored: Mapping[str, Stored]) -> Proposal[Write]:
+def plan_certificates(context: Context, stored: Mapping[str, SecretState]) -> Proposal[Write]:
     writes: list[Write] = []
     taken: list[str] = []
     is_replacing, problem = False, ""
@@ -134,19 +138,19 @@ def plan_certificates(context: Context, stored: Mapping[str, Stored]) -> Proposa
         if foreign or (authority is None and not group.is_wanted):
             taken += foreign if group.is_wanted else []
             continue
-        if authority is not None and authority.is_supplied:
-            writes += (one for one in _writes(context, group, stored) if one.leaf is not None)
+        if authority is not None and authority.is_user_supplied:
+            writes += (write for write in _writes(context, group, stored) if write.leaf is not None)
             problem = problem or _problem_of_supplied(context, group, authority)
             continue
         writes += _writes(context, group, stored)
-        if authority is not None and authority.is_hurried:
+        if authority is not None and authority.is_replaced_early:
             is_replacing |= authority.has_next or bool(authority.former_expiries_s)
     changes = tuple(
         Change(
             action=write,
             subject=write.secret,
             description=f"{write.step} in Secret {write.secret}",
-            needs_second_look=False,  # the API server refuses it if the Secret has changed
+            needs_recheck=False,  # the API server refuses it if the Secret has changed
             is_brief=True,
         )
         for write in writes
@@ -167,12 +171,12 @@ def plan_certificates(context: Context, stored: Mapping[str, Stored]) -> Proposa
         reason, message = Reason.REPLACING_AUTHORITY, "members trust the old and the new authority"
     else:
         reason, message = Reason.ISSUED, "the operator renews the certificates"
-    is_well = reason in (Reason.ISSUED, Reason.REPLACING_AUTHORITY)
-    found = context.condition(ConditionType.CERTIFICATES_ISSUED, is_well, reason, message)
-    return Proposal(changes=changes, conditions=(found,))
+    is_healthy = reason in (Reason.ISSUED, Reason.REPLACING_AUTHORITY)
+    condition = context.condition(ConditionType.CERTIFICATES_ISSUED, is_healthy, reason, message)
+    return Proposal(changes=changes, conditions=(condition,))
 
 
-def _problem_of_supplied(context: Context, group: Group, authority: Stored) -> str:
+def _problem_of_supplied(context: Context, group: CertificateGroup, authority: SecretState) -> str:
     if authority.facts is None:
         why = "it can sign only with a matching elliptic-curve key"
     elif context.now_s >= authority.facts.expires_s:
@@ -187,8 +191,10 @@ def _problem_of_supplied(context: Context, group: Group, authority: Stored) -> s
     )
 
 
-def _writes(context: Context, group: Group, stored: Mapping[str, Stored]) -> Iterator[Write]:
-    now_s, authority = context.now_s, stored.get(group.secret)
+def _writes(context: Context, group: CertificateGroup, stored: Mapping[str, SecretState]) -> Iterator[Write]:
+    """The writes that a group needs now. A valid CA changes only when its certificates are up to date."""
+    now_s = context.now_s
+    authority = stored.get(group.secret)
     if authority is None or authority.facts is None or now_s >= authority.facts.expires_s:
         step = Step.PROMOTE if authority is not None and authority.has_next else Step.CREATE
         yield Write(step=step, group=group, version=authority.version if authority else None)
@@ -196,38 +202,50 @@ def _writes(context: Context, group: Group, stored: Mapping[str, Stored]) -> Ite
     leaves = [stored[leaf.secret] for leaf in group.leaves if leaf.secret in stored]
     # During a move to other Secrets, pods trust a fixed list, which may lack the next authority.
     is_moving = any(
-        one.client.authorities or one.peer.authorities for one in present_transports(context.observed)
+        transport.client.authorities or transport.peer.authorities
+        for transport in present_transports(context.observed)
     )
     is_trusted = not is_moving and all(
-        one.bundle == authority.bundle and _has_arrived(context, one.bundle_since_s) for one in leaves
+        state.bundle == authority.bundle and _has_propagated(context, state.bundle_since_s)
+        for state in leaves
     )
     has_work = False
     for leaf in group.leaves:
-        one = stored.get(leaf.secret)
-        if found := _leaf_step(context, group, leaf, one, authority, is_trusted=is_trusted):
+        issued = stored.get(leaf.secret)
+        if next_step := _leaf_step(context, group, leaf, issued, authority, is_trusted=is_trusted):
             has_work = True
-            yield Write(step=found, group=group, leaf=leaf, version=one.version if one else None)
-    if not has_work and (found := _authority_step(context, group, authority, leaves, is_trusted=is_trusted)):
-        yield Write(step=found, group=group, version=authority.version)
+            yield Write(step=next_step, group=group, leaf=leaf, version=issued.version if issued else None)
+    if not has_work and (
+        next_step := _authority_step(context, group, authority, leaves, is_trusted=is_trusted)
+    ):
+        yield Write(step=next_step, group=group, version=authority.version)
 
 
-def _has_arrived(context: Context, written_s: float) -> bool:
+def _has_propagated(context: Context, written_s: float) -> bool:
     """Whether all members and clients can be expected to have what was written at that time."""
     pods, spec = context.observed.pods, context.spec
     if not any(pod.is_running for pod in pods):
         return True
-    wait_s = max(_KUBELET_S, spec.tls.overlap_s if spec.tls is not None else tls.DEFAULT_OVERLAP_S)
+    wait_s = max(_KUBELET_SYNC_S, spec.tls.overlap_s if spec.tls is not None else tls.DEFAULT_OVERLAP_S)
     return context.now_s >= written_s + wait_s and not any(pod.is_node_lost for pod in pods)
 
 
 def _leaf_step(
-    context: Context, group: Group, leaf: Leaf, one: Stored | None, authority: Stored, *, is_trusted: bool
+    context: Context,
+    group: CertificateGroup,
+    leaf: Leaf,
+    issued: SecretState | None,
+    authority: SecretState,
+    *,
+    is_trusted: bool,
 ) -> Step | None:
+    """What a certificate's Secret needs. ``is_trusted``: everybody has loaded the current CA bundle."""
     assert authority.facts is not None
-    if one is None or one.facts is None or one.is_stray:
+    if issued is None or issued.facts is None or issued.is_untrusted:
         return Step.ISSUE
-    facts, now_s = one.facts, context.now_s
-    if one.is_current:
+    facts = issued.facts
+    now_s = context.now_s
+    if issued.has_current_issuer:
         is_due = (
             (facts.common_name, facts.names) != (leaf.common_name, frozenset(leaf.names))
             or facts.lifetime_s > group.settings.lifetime_s + 1
@@ -235,29 +253,38 @@ def _leaf_step(
             or (now_s >= facts.renewal_s and facts.expires_s < authority.facts.expires_s)
         )
     else:
-        is_due = is_trusted or now_s >= facts.expires_s - _KUBELET_S
+        is_due = is_trusted or now_s >= facts.expires_s - _KUBELET_SYNC_S
     if is_due:
         return Step.ISSUE
-    if one.bundle != authority.bundle:
+    if issued.bundle != authority.bundle:
         return Step.TRUST
-    return None if one.is_owned and one.is_labelled else Step.ADOPT
+    return None if issued.is_owned and issued.is_labelled else Step.ADOPT
 
 
 def _authority_step(
-    context: Context, group: Group, authority: Stored, leaves: list[Stored], *, is_trusted: bool
+    context: Context,
+    group: CertificateGroup,
+    authority: SecretState,
+    leaves: list[SecretState],
+    *,
+    is_trusted: bool,
 ) -> Step | None:
-    facts, now_s = authority.facts, context.now_s
+    """The next step in the rotation of a CA, if one is due."""
+    facts = authority.facts
+    now_s = context.now_s
     assert facts is not None
     if not (authority.is_owned and authority.is_labelled):
         return Step.ADOPT
     if group.settings.authority_generation > authority.generation:
         return Step.PREPARE
     if authority.has_next:
-        is_due = is_trusted and (authority.is_hurried or now_s >= facts.renewal_s)
-        return Step.PROMOTE if is_due or now_s >= facts.expires_s - 1.5 * _KUBELET_S else None
+        is_due = is_trusted and (authority.is_replaced_early or now_s >= facts.renewal_s)
+        return Step.PROMOTE if is_due or now_s >= facts.expires_s - 1.5 * _KUBELET_SYNC_S else None
     if former := authority.former_expiries_s:
-        is_unused = all(one.is_current and _has_arrived(context, one.bundle_since_s) for one in leaves)
-        if now_s >= max(former) or (authority.is_hurried and is_unused):
+        is_unused = all(
+            leaf.has_current_issuer and _has_propagated(context, leaf.bundle_since_s) for leaf in leaves
+        )
+        if now_s >= max(former) or (authority.is_replaced_early and is_unused):
             return Step.RETIRE
     # Early, so that clients with a copy of ca.crt have a sixth of the lifetime to fetch the next one.
     return Step.PREPARE if now_s >= facts.issued_s + facts.lifetime_s / 2 else None

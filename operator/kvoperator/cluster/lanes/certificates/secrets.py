@@ -10,13 +10,13 @@ from kvnode.pem import plain_certificates
 from kvoperator.base import certificates
 from kvoperator.base.certificates import KeyPair
 from kvoperator.clients.kube import Manifest
-from kvoperator.cluster.lanes.certificates.plan import Step, Stored, Write
+from kvoperator.cluster.lanes.certificates.plan import SecretState, Step, Write
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.manifests.metadata import is_owned_by
 from kvoperator.model import names
 from kvoperator.model.status import from_timestamp, to_timestamp
 
-__all__ = ["changed_content", "stored_in"]
+__all__ = ["changed_content", "state_of"]
 
 
 def _data(secret: Manifest | None, key: str) -> bytes:
@@ -30,13 +30,13 @@ def _pair(secret: Manifest | None, stem: str = "tls") -> KeyPair:
 @lru_cache(maxsize=1024)
 def _expiries_s(bundle: bytes) -> Mapping[bytes, float]:
     """The readable certificates of a bundle, and when they expire."""
-    found = {}
-    for one in plain_certificates(bundle):
+    expiries_s = {}
+    for pem in plain_certificates(bundle):
         try:
-            found[one] = x509.load_pem_x509_certificate(one).not_valid_after_utc.timestamp()
+            expiries_s[pem] = x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp()
         except (ValueError, x509.InvalidVersion):
             continue
-    return found
+    return expiries_s
 
 
 def _bundle(authority: Manifest | None) -> bytes:
@@ -45,32 +45,35 @@ def _bundle(authority: Manifest | None) -> bytes:
     return bundle if own in bundle else own + b"".join(_expiries_s(bundle))
 
 
-def stored_in(secret: Manifest, authority: Manifest | None, context: Context) -> Stored:
+def state_of(secret: Manifest, authority: Manifest | None, context: Context) -> SecretState:
     observed = context.observed
-    metadata, pair, following = secret["metadata"], _pair(secret), _pair(secret, "next")
+    metadata = secret["metadata"]
+    pair = _pair(secret)
+    next_pair = _pair(secret, "next")
     labels, annotations = metadata.get("labels") or {}, metadata.get("annotations") or {}
-    is_authority, generation = secret is authority, annotations.get(names.ANNOTATION_AUTHORITY_GENERATION, "")
+    is_authority = secret is authority
+    generation = annotations.get(names.ANNOTATION_AUTHORITY_GENERATION, "")
     bundle = _bundle(secret) if is_authority else _data(secret, "ca.crt")
     trusted = _expiries_s(bundle) if is_authority else {}
     is_owned = is_owned_by(secret, observed.uid)
-    return Stored(
+    return SecretState(
         version=metadata["resourceVersion"],
         is_ours=is_owned or names.common_labels(observed.name, "certificate").items() <= labels.items(),
         is_owned=is_owned,
         is_labelled=not context.spec.common_metadata.patch_for(metadata),
-        is_supplied=is_authority and certificates.is_foreign_authority(pair.certificate),
+        is_user_supplied=is_authority and certificates.is_foreign_authority(pair.certificate),
         facts=certificates.facts_of(pair),
         bundle=bundle,
         bundle_since_s=from_timestamp(annotations.get(names.ANNOTATION_AUTHORITIES_CHANGED)),
-        is_current=not is_authority
+        has_current_issuer=not is_authority
         and certificates.is_issued_by(pair.certificate, _data(authority, "tls.crt")),
-        is_stray=certificates.is_trusted_by(pair.certificate, bundle)
+        is_untrusted=certificates.is_trusted_by(pair.certificate, bundle)
         and not certificates.is_trusted_by(pair.certificate, _bundle(authority)),
         generation=int(generation) if generation.isdecimal() else 0,
-        has_next=bool(following.key) and certificates.facts_of(following) is not None,
-        is_hurried=annotations.get(names.ANNOTATION_REPLACED_EARLY) == "true",
+        has_next=bool(next_pair.key) and certificates.facts_of(next_pair) is not None,
+        is_replaced_early=annotations.get(names.ANNOTATION_REPLACED_EARLY) == "true",
         former_expiries_s=tuple(
-            at_s for one, at_s in trusted.items() if one not in (pair.certificate, following.certificate)
+            at_s for pem, at_s in trusted.items() if pem not in (pair.certificate, next_pair.certificate)
         ),
     )
 
@@ -87,7 +90,9 @@ def changed_content(
 def _change_leaf(
     write: Write, secrets: Mapping[str, Manifest | None], now_s: float
 ) -> tuple[dict[str, bytes], dict[str, str]]:
-    leaf, authority, old = write.leaf, secrets[write.group.secret], secrets[write.secret]
+    leaf = write.leaf
+    authority = secrets[write.group.secret]
+    old = secrets[write.secret]
     assert leaf is not None
     data = {"ca.crt": _bundle(authority)}
     has_changed = data["ca.crt"] != _data(old, "ca.crt")
@@ -109,7 +114,8 @@ def _change_leaf(
 def _change_authority(
     write: Write, secrets: Mapping[str, Manifest | None], now_s: float
 ) -> tuple[dict[str, bytes], dict[str, str]]:
-    group, old = write.group, secrets[write.secret]
+    group = write.group
+    old = secrets[write.secret]
     if write.step is Step.PROMOTE:
         pair = _pair(old, "next")
         return {"tls.crt": pair.certificate, "tls.key": pair.key, "next.crt": b"", "next.key": b""}, {}
@@ -119,16 +125,17 @@ def _change_authority(
         group.secret, now_s=now_s, lifetime_s=group.settings.authority_lifetime_s
     )
     # If the authority was lost, the members' Secrets tell whom they still trust.
-    known = _expiries_s(b"\n".join(_data(one, "ca.crt") for one in secrets.values()))
-    kept = b"".join(one for one, at_s in known.items() if at_s > now_s)
-    stem, wanted = "tls" if write.step is Step.CREATE else "next", group.settings.authority_generation
+    known = _expiries_s(b"\n".join(_data(secret, "ca.crt") for secret in secrets.values()))
+    kept = b"".join(pem for pem, at_s in known.items() if at_s > now_s)
+    stem = "tls" if write.step is Step.CREATE else "next"
+    wanted = group.settings.authority_generation
     before = ((old or {}).get("metadata", {}).get("annotations") or {}).get(
         names.ANNOTATION_AUTHORITY_GENERATION, ""
     )
     generation = int(before) if before.isdecimal() else 0
-    is_hurried = bool(kept) and (write.step is Step.CREATE or wanted > generation)
+    is_replaced_early = bool(kept) and (write.step is Step.CREATE or wanted > generation)
     data = {f"{stem}.crt": pair.certificate, f"{stem}.key": pair.key, "ca.crt": kept + pair.certificate}
     return data, {
         names.ANNOTATION_AUTHORITY_GENERATION: str(max(wanted, generation)),
-        names.ANNOTATION_REPLACED_EARLY: str(is_hurried).lower(),
+        names.ANNOTATION_REPLACED_EARLY: str(is_replaced_early).lower(),
     }

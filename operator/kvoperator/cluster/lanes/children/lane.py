@@ -1,4 +1,4 @@
-"""The entry of this lane in the table. It needs no reads of its own."""
+"""Applies the ServiceAccount, Services, disruption budget and NetworkPolicy that `plan` asks for."""
 
 from typing import Final
 

@@ -28,7 +28,8 @@ ChildAction = ApplyChild | DeleteObject
 def plan_children(context: Context) -> Proposal[ChildAction]:
     # The deletion comes first: the policy must not keep overriding the namespace's policies.
     changes = list(_delete_network_policy(context))
-    observed, must_close = context.observed, awaits_users(context.observed)
+    observed = context.observed
+    must_close = awaits_users(context.observed)
     for kind, manifest in _wanted(context):
         wanted = with_common(manifest, context.spec.common_metadata)
         if (action := correction(kind, wanted, observed)) is not None:
@@ -42,11 +43,12 @@ def plan_children(context: Context) -> Proposal[ChildAction]:
 def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
     observed = context.observed
     name, namespace, uid = observed.name, observed.namespace, observed.uid
-    is_wide, spec = has_readers(context.spec, observed), _keeping_protocol(context.spec, observed)
+    selects_readers = has_readers(context.spec, observed)
+    spec = _keeping_protocol(context.spec, observed)
     yield ChildKind.SERVICE_ACCOUNT, service_account(name, namespace, uid, observed.account_name)
     yield (
         ChildKind.HEADLESS_SERVICE,
-        headless_service(name, namespace, uid, spec, has_readers=is_wide),
+        headless_service(name, namespace, uid, spec, has_readers=selects_readers),
     )
     # While the number of voters is unknown, keep an existing budget: there may be more voters than the spec
     # now asks for.
@@ -64,7 +66,7 @@ def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
                 namespace,
                 uid,
                 spec,
-                has_readers=is_wide,
+                has_readers=selects_readers,
                 can_drain=can_drain(observed),
                 is_closed=awaits_users(observed),
             ),
@@ -72,7 +74,7 @@ def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
 
 
 def _keeping_protocol(spec: ClusterSpec, observed: Observed) -> ClusterSpec:
-    """A mesh's rules for HTTP end with another protocol, so only new clusters get the default."""
+    """Keep an existing Service's appProtocol. With the default, a mesh would drop its rules for HTTP."""
     live = observed.children.get(ChildKind.CLIENT_SERVICE) or observed.children.get(
         ChildKind.HEADLESS_SERVICE
     )

@@ -1,4 +1,8 @@
-"""The entry of this lane in the table. It makes no request for a cluster that can't have followed."""
+"""Observes a standby, and applies the changes from `plan`.
+
+The follower is the pod that copies the source's data to the standby. It is no Raft follower. A cluster that
+can't have been a standby causes no request.
+"""
 
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, suppress
@@ -12,7 +16,7 @@ from kvoperator.clients.following import FollowingApi
 from kvoperator.clients.kube import PODS, SECRETS, STATEFUL_SETS
 from kvoperator.clients.pod_state import PodState
 from kvoperator.cluster.lanes.follow import plan
-from kvoperator.cluster.lanes.follow.report import show
+from kvoperator.cluster.lanes.follow.report import summarize
 from kvoperator.cluster.lanes.single_pod import Apply, Delete
 from kvoperator.cluster.lanes.single_pod_requests import carry_out, latest_warning
 from kvoperator.cluster.lanes.table import Lane
@@ -30,7 +34,7 @@ from kvoperator.model.follow import FOLLOWER_CONTAINER, FollowReport, FollowSpec
 
 __all__ = ["LANE"]
 
-_LOOK_AGAIN_S: Final[dict[str, float]] = {
+_POLL_INTERVAL_S: Final[dict[str, float]] = {
     Reason.SWITCHING: 0.5,
     Reason.PENDING: 1.0,
     Reason.FILLING: 2.0,
@@ -47,51 +51,60 @@ _LOOK_AGAIN_S: Final[dict[str, float]] = {
 
 async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
     old = context.observed.status.condition(ConditionType.FOLLOWING)
-    if context.spec.follow is None and old is None and not await _is_forgotten(context, tools):
+    if context.spec.follow is None and old is None and not await _has_lost_status(context, tools):
         return Proposal()
     if old is not None and old.reason in (Reason.FOLLOWER_FAILED, Reason.FOLLOW_INTERRUPTED):
         tools.cache.forget_secrets(context.observed.namespace)  # the user may be correcting one
-    found = await _observe(context, tools)
-    shown = show(context, found)
+    live = await _observe(context, tools)
+    summary = summarize(context, live)
     return Proposal(
-        changes=tuple(plan.changes(context, found)),
-        conditions=() if shown.condition is None else (shown.condition,),
-        sections={"follow": shown.status},
-        requeue_after_s=inf if shown.condition is None else _LOOK_AGAIN_S.get(shown.condition.reason, inf),
+        changes=tuple(plan.changes(context, live)),
+        conditions=() if summary.condition is None else (summary.condition,),
+        sections={"follow": summary.status},
+        requeue_after_s=inf
+        if summary.condition is None
+        else _POLL_INTERVAL_S.get(summary.condition.reason, inf),
     )
 
 
-async def _is_forgotten(context: Context, tools: Tools) -> bool:
+async def _has_lost_status(context: Context, tools: Tools) -> bool:
     """Whether the members follow or were promoted, but the status that said so is lost."""
     # A standby of 0.2.0 has no mark. Adopted volumes are older than their StatefulSet.
     began_s = context.observed.workload.created_s if context.observed.workload else 0
     may_follow = any(claim.has_followed or claim.created_s < began_s for claim in context.own_claims)
-    if plan.status_before(context) or not may_follow:
+    if plan.previous_status(context) or not may_follow:
         return False
     report = await _ask_members(context, tools)
     return report is not None and report.stage not in (Stage.NONE, Stage.UNSUPPORTED)
 
 
-async def _observe(context: Context, tools: Tools) -> plan.Found:
-    found, follow = plan.Found(report=await _ask_members(context, tools)), context.spec.follow
-    if plan.is_promoted(context, found.report):
+async def _observe(context: Context, tools: Tools) -> plan.ObservedFollower:
+    live = plan.ObservedFollower(report=await _ask_members(context, tools))
+    follow = context.spec.follow
+    if plan.is_promoted(context, live.report):
         # `get` would keep asking the API server for an object that is gone.
-        name, namespace = follower_name(context.observed.name), context.observed.namespace
+        name = follower_name(context.observed.name)
+        namespace = context.observed.namespace
         listed = await tools.cache.list(STATEFUL_SETS, namespace)
-        own = (one for one in listed if one["metadata"]["name"] == name and plan.is_own(context, one))
-        return replace(found, workload=next(own, None))
-    found = await _with_pod(found, context, tools)
-    return found if follow is None else await _with_secrets(found, follow, context, tools)
+        own = (
+            workload
+            for workload in listed
+            if workload["metadata"]["name"] == name and plan.is_own(context, workload)
+        )
+        return replace(live, workload=next(own, None))
+    live = await _with_pod(live, context, tools)
+    return live if follow is None else await _with_secrets(live, follow, context, tools)
 
 
 async def _following(context: Context, tools: Tools) -> AbstractAsyncContextManager[FollowingApi]:
-    """The leader comes first: a member that has just restarted may not have the follower's stream yet."""
+    """Connect to the leader if possible. A member that has just restarted may lack the follower's stream."""
     observed, view = context.observed, context.view
     voters = [ordinal for ordinal, status in observed.statuses.items() if status.is_linearizable]
     if view.membership is None or observed.status.cluster_id is None or not voters:
         raise MemberError("no quorum of members answers")
     voters.sort(key=lambda ordinal: ordinal != view.ordinal(view.leader_id))
-    members, has_tls = await tools.connect(observed.namespace, context.spec), context.spec.has_tls
+    members = await tools.connect(observed.namespace, context.spec)
+    has_tls = context.spec.has_tls
     return members.following(
         [names.client_url(observed.name, observed.namespace, voters[0], has_tls=has_tls)]
     )
@@ -105,23 +118,29 @@ async def _ask_members(context: Context, tools: Tools) -> FollowReport | None:
     return None
 
 
-async def _with_pod(found: plan.Found, context: Context, tools: Tools) -> plan.Found:
-    cache, namespace, name = tools.cache, context.observed.namespace, follower_name(context.observed.name)
+async def _with_pod(live: plan.ObservedFollower, context: Context, tools: Tools) -> plan.ObservedFollower:
+    cache = tools.cache
+    namespace = context.observed.namespace
+    name = follower_name(context.observed.name)
     workload = await cache.get(STATEFUL_SETS, namespace, name)
     if workload is None or not plan.is_own(context, workload) or not workload["spec"]["replicas"]:
-        return replace(found, workload=workload)
+        return replace(live, workload=workload)
     pod = await cache.get(PODS, namespace, f"{name}-0")
     state = PodState(pod, FOLLOWER_CONTAINER)
-    found = replace(found, workload=workload, pod=pod, is_node_lost=state.has_silent_node)
+    live = replace(live, workload=workload, pod=pod, is_node_lost=state.has_silent_node)
     if not state.main.is_running:
-        return replace(found, warning=await latest_warning(pod or workload, context, tools))
-    return found
+        return replace(live, warning=await latest_warning(pod or workload, context, tools))
+    return live
 
 
-async def _with_secrets(found: plan.Found, follow: FollowSpec, context: Context, tools: Tools) -> plan.Found:
-    """Without the right to read a Secret, assume the best. The pod's state then shows what is wrong."""
-    namespace, problems = context.observed.namespace, list[str]()
-    keys, login = tuple(TLS_OPTIONS), None
+async def _with_secrets(
+    live: plan.ObservedFollower, follow: FollowSpec, context: Context, tools: Tools
+) -> plan.ObservedFollower:
+    """Check the source's Secrets. Unreadable ones count as valid; the pod's state then shows any error."""
+    namespace = context.observed.namespace
+    problems = list[str]()
+    keys = tuple(TLS_OPTIONS)
+    login = None
     if (name := follow.tls_secret) is not None:
         with suppress(KubeRefusedError):
             secret = await tools.cache.get(SECRETS, namespace, name)
@@ -144,7 +163,7 @@ async def _with_secrets(found: plan.Found, follow: FollowSpec, context: Context,
                 # With the uid, nobody who only reads pods can use the hash to guess the password.
                 login = [secret["metadata"]["uid"], user, password]
     return replace(
-        found, source_tls_keys=keys, secrets_hash=short_hash(login), secret_problem="; ".join(problems)
+        live, source_tls_keys=keys, secrets_hash=short_hash(login), secret_problem="; ".join(problems)
     )
 
 

@@ -1,4 +1,8 @@
-"""Keeps the follower's pod as the spec asks, and decides when to ask the members to switch."""
+"""Plans the work on a standby: its follower, and its promotion.
+
+The follower is the pod that copies the source's data, beginning with a snapshot (the fill). A switch promotes
+the standby after stopping the source's writes. A forced switch does without the source.
+"""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -20,7 +24,7 @@ __all__ = [
     "Action",
     "AskSwitch",
     "ForceSwitch",
-    "Found",
+    "ObservedFollower",
     "WithdrawSwitch",
     "changes",
     "is_force_refused",
@@ -28,7 +32,7 @@ __all__ = [
     "is_promoted",
     "is_refused",
     "is_too_early",
-    "status_before",
+    "previous_status",
 ]
 
 MAX_LAG_S: Final = 30.0
@@ -53,7 +57,7 @@ Action = Apply | Delete | AskSwitch | WithdrawSwitch | ForceSwitch
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Found:
+class ObservedFollower:
     report: FollowReport | None = None
     """None if the members don't answer."""
     workload: Manifest | None = None
@@ -70,23 +74,23 @@ def is_own(context: Context, obj: Manifest) -> bool:
     return single_pod.is_own(obj, context.observed.uid, selector_labels(context.observed.name))
 
 
-def status_before(context: Context) -> FollowStatus:
+def previous_status(context: Context) -> FollowStatus:
     return context.observed.status.sections.get("follow") or {}
 
 
 def is_promoted(context: Context, report: FollowReport | None) -> bool:
-    """The members know best: a recovery from one that was behind can take a promotion back."""
+    """Prefer the members' report to the status: a recovery from a lagging member can undo a promotion."""
     if report is None:
-        return status_before(context).get("phase") == Phase.PROMOTED
+        return previous_status(context).get("phase") == Phase.PROMOTED
     return report.stage is Stage.SWITCHED
 
 
-def is_too_early(follow: FollowSpec, found: Found) -> bool:
+def is_too_early(follow: FollowSpec, live: ObservedFollower) -> bool:
     """Whether a new cluster was made from the manifest of one that has taken over already.
 
     It would copy a source that is out of date, or stop one that is in use again.
     """
-    is_new = found.report is not None and found.report.stage is Stage.NONE and found.workload is None
+    is_new = live.report is not None and live.report.stage is Stage.NONE and live.workload is None
     return is_new and follow.promote is not None
 
 
@@ -95,35 +99,38 @@ def is_refused(context: Context, report: FollowReport) -> bool:
 
     Each try reads all data on both sides and may hold writes, so the operator repeats none by itself.
     """
-    before, generation = status_before(context), context.observed.generation
+    before = previous_status(context)
+    generation = context.observed.generation
     if report.switch_id or not report.refusal:
         return False
     return before.get("switchGeneration") == generation
 
 
 def is_force_refused(context: Context, report: FollowReport) -> bool:
-    """Whether this generation of the spec has met a rival, which still runs when the source is gone."""
+    """Whether another standby was seen taking over since the spec last changed. It outlives the source."""
     follow, generation = context.spec.follow, context.observed.generation
     if follow is None or follow.promote is not Promotion.FORCE:
         return False
-    return report.has_rival or status_before(context).get("switchGeneration") == generation
+    return report.has_rival or previous_status(context).get("switchGeneration") == generation
 
 
-def changes(context: Context, found: Found) -> Iterator[Change[Action]]:
-    """The most urgent first."""
-    follow, report, workload = context.spec.follow, found.report, found.workload
+def changes(context: Context, live: ObservedFollower) -> Iterator[Change[Action]]:
+    """The changes that the standby needs, the most urgent first."""
+    follow = context.spec.follow
+    report = live.report
+    workload = live.workload
     if workload is not None and not is_own(context, workload):
         workload = None
-    if why := _why_needless(context, report):
+    if why := _why_no_follower(context, report):
         yield from single_pod.deletion(workload, why) if workload is not None else ()
     elif follow is not None:
-        yield from _of_switch(context, follow, report) if report is not None else ()
-        if workload is not None or (found.workload is None and _may_start(context, follow, found)):
-            yield from _of_follower(context, follow, found)
+        yield from _switch_changes(context, follow, report) if report is not None else ()
+        if workload is not None or (live.workload is None and _may_start(context, follow, live)):
+            yield from _follower_changes(context, follow, live)
 
 
-def _why_needless(context: Context, report: FollowReport | None) -> str:
-    """A follower stays if `spec.follow` is removed too early: clients may write through it."""
+def _why_no_follower(context: Context, report: FollowReport | None) -> str:
+    """Why to delete the follower. It stays if `spec.follow` is removed too early: writes pass through it."""
     if is_promoted(context, report):
         return "the cluster was promoted"
     if report is None:
@@ -133,14 +140,14 @@ def _why_needless(context: Context, report: FollowReport | None) -> str:
     return "spec.follow was removed" if context.spec.follow is None and report.stage is Stage.NONE else ""
 
 
-def _may_start(context: Context, follow: FollowSpec, found: Found) -> bool:
-    if found.report is None or is_too_early(follow, found):
+def _may_start(context: Context, follow: FollowSpec, live: ObservedFollower) -> bool:
+    if live.report is None or is_too_early(follow, live):
         return False
     # Members join an empty cluster at once. During the fill, each would need a copy of the data.
-    return found.report.stage is not Stage.NONE or len(context.view.voter_ids) >= context.spec.replicas
+    return live.report.stage is not Stage.NONE or len(context.view.voter_ids) >= context.spec.replicas
 
 
-def _of_switch(context: Context, follow: FollowSpec, report: FollowReport) -> Iterator[Change[Action]]:
+def _switch_changes(context: Context, follow: FollowSpec, report: FollowReport) -> Iterator[Change[Action]]:
     action: Action
     if not report.has_whole_copy or is_force_refused(context, report):
         return
@@ -161,14 +168,19 @@ def _of_switch(context: Context, follow: FollowSpec, report: FollowReport) -> It
         action, description = AskSwitch(follow.skips_hash), "asking the follower to switch"
     # A promotion can't be undone, so it must not rest on an outdated copy of the spec.
     yield Change(
-        action=action, subject="switch", description=description, needs_second_look=True, is_routine=True
+        action=action, subject="switch", description=description, needs_recheck=True, is_routine=True
     )
 
 
-def _of_follower(context: Context, follow: FollowSpec, found: Found) -> Iterator[Change[Action]]:
-    observed, spec, pod, report = context.observed, context.spec, found.pod, found.report
+def _follower_changes(
+    context: Context, follow: FollowSpec, live: ObservedFollower
+) -> Iterator[Change[Action]]:
+    observed = context.observed
+    spec = context.spec
+    pod = live.pod
+    report = live.report
     must_stop = "follow" in MODES[context.mode].stops
-    if found.secret_problem and not (must_stop and found.workload is not None):
+    if live.secret_problem and not (must_stop and live.workload is not None):
         return  # a follower that runs has what it needs
     follower = Follower(
         cluster=observed.name,
@@ -177,20 +189,20 @@ def _of_follower(context: Context, follow: FollowSpec, found: Found) -> Iterator
         spec=spec,
         follow=follow,
         image=node_image(spec.image, context.images.node),
-        source_tls_keys=found.source_tls_keys,
+        source_tls_keys=live.source_tls_keys,
         limited_resources=observed.limited_resources,
     )
-    wanted = follower.stateful_set(replicas=0 if must_stop else 1, secrets_hash=found.secrets_hash)
-    yield from single_pod.correction(wanted, found.workload)
-    if pod is None or found.workload is None:
+    wanted = follower.stateful_set(replicas=0 if must_stop else 1, secrets_hash=live.secrets_hash)
+    yield from single_pod.correction(wanted, live.workload)
+    if pod is None or live.workload is None:
         return
     is_own_pod = is_own(context, pod)
     has_follower = report is not None and report.has_follower
-    is_silent = found.is_node_lost and not has_follower
+    is_silent = live.is_node_lost and not has_follower
     if is_own_pod and (evicting := single_pod.eviction(pod, context.now_s, is_silent=is_silent)):
         yield evicting
     elif "deletionTimestamp" not in pod["metadata"]:
         # The source may refuse writes until the follower has finished a switch.
         is_busy = report is not None and has_follower and report.switch_id != 0 and not report.problem
-        if not is_busy and (change := single_pod.replacement(pod, found.workload, is_own_pod=is_own_pod)):
+        if not is_busy and (change := single_pod.replacement(pod, live.workload, is_own_pod=is_own_pod)):
             yield change

@@ -1,4 +1,7 @@
-"""`status.follow` and the condition Following, from the members' report and the follower's pod."""
+"""Computes `status.follow` and the condition Following of a standby.
+
+The input is the members' report, and the state of the follower: the pod that copies the source's data.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -9,12 +12,12 @@ from kvnode.status import ReasonCode
 from kvoperator.clients.pod_state import PodState
 from kvoperator.cluster.lanes.follow.plan import (
     MAX_LAG_S,
-    Found,
+    ObservedFollower,
     is_force_refused,
     is_own,
     is_refused,
     is_too_early,
-    status_before,
+    previous_status,
 )
 from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.cluster.plan.facts.mode import Mode
@@ -35,11 +38,11 @@ from kvoperator.model.messages import shortened
 from kvoperator.model.refusals import find_reason
 from kvoperator.model.status import from_timestamp, to_timestamp
 
-__all__ = ["Shown", "show"]
+__all__ = ["FollowSummary", "summarize"]
 
 _CONNECT_S: Final = 15.0
 """A follower that runs normally reaches both sides within this time."""
-_CRASH_MEMORY_S: Final = 600.0
+_CRASH_WINDOW_S: Final = 600.0
 """Longer than the kubelet's longest pause between restarts."""
 _NO_LAG_S: Final = 5.0
 """The follower reports twice a second, so even an idle cluster has a small lag that keeps changing."""
@@ -51,14 +54,14 @@ _REFRESH_S: Final = {
     "lagSeconds": 60.0,
 }
 """How often these fields change at most. Each write of the status wakes everybody who watches KVClusters."""
-_PROBES: Final = (
+_PROBE_WARNING: Final = (
     ". A switch will fail the source's health probes, so first turn off its liveness probe, hooks that "
     "remove members, and automatic restores"
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Shown:
+class FollowSummary:
     status: Mapping[str, Any] | None = None
     condition: Condition | None = None
 
@@ -75,50 +78,61 @@ class _Verdict(NamedTuple):
         )
 
 
-def show(context: Context, found: Found) -> Shown:
-    follow, report, before = context.spec.follow, found.report, status_before(context)
+def summarize(context: Context, live: ObservedFollower) -> FollowSummary:
+    follow = context.spec.follow
+    report = live.report
+    before = previous_status(context)
     old = context.observed.status.condition(ConditionType.FOLLOWING)
     if follow is None and report is not None and report.stage in (Stage.NONE, Stage.UNSUPPORTED):
-        return Shown()
+        return FollowSummary()
     status: dict[str, Any]
     if report is None:
-        verdict, status = _without_report(context, old), {**before}
+        verdict = _without_report(context, old)
+        status = {**before}
         if verdict.phase is Phase.STOPPED and "lagSeconds" in before:
             status |= _lag_since(_synced_before(context), context)
         elif "lagSeconds" in before:  # this also makes checkTime the time of the first failed call
             status["syncTime"] = to_timestamp(_synced_before(context))
-    elif _is_earlier_move(context, found, report, old):
+    elif _is_earlier_move(context, live, report, old):
         message = (
             f"the volumes are from an earlier move, which ended at revision {report.switched_revision}. "
             "Nothing is copied. To move again, use new volumes"
         )
-        verdict, status = _cannot_follow(context, Reason.NOT_EMPTY, message), {}
+        verdict = _cannot_follow(context, Reason.NOT_EMPTY, message)
+        status = {}
     else:
-        verdict, status = _judge(context, found, report), _figures(context, report)
+        verdict = _judge(context, live, report)
+        status = _progress_fields(context, report)
     status |= {"phase": verdict.phase.value, "message": shortened(verdict.message, MAX_MESSAGE_LENGTH)}
     is_same_reason = old is None or old.reason == verdict.reason
     if is_same_reason and not _is_due(before, status, context.now_s):
         status = dict(before)
     else:
         status["checkTime"] = to_timestamp(context.now_s)
-    if follow is None and verdict.phase is Phase.PROMOTED and found.workload is None:
-        return Shown(status)  # without the condition, later passes look for nothing
-    kind, is_well = ConditionType.FOLLOWING, verdict.reason is Reason.FOLLOWING
+    if follow is None and verdict.phase is Phase.PROMOTED and live.workload is None:
+        return FollowSummary(status)  # without the condition, later passes look for nothing
+    kind = ConditionType.FOLLOWING
+    is_healthy = verdict.reason is Reason.FOLLOWING
     # The message may be that of an earlier pass.
-    remedies = tuple(one for one in verdict.remedies if one.command in status["message"])
-    return Shown(status, context.condition(kind, is_well, verdict.reason, status["message"], remedies))
+    remedies = tuple(remedy for remedy in verdict.remedies if remedy.command in status["message"])
+    return FollowSummary(
+        status, context.condition(kind, is_healthy, verdict.reason, status["message"], remedies)
+    )
 
 
-def _is_earlier_move(context: Context, found: Found, report: FollowReport, old: Condition | None) -> bool:
+def _is_earlier_move(
+    context: Context, live: ObservedFollower, report: FollowReport, old: Condition | None
+) -> bool:
     """Whether a new KVCluster has adopted the data of one that had taken over."""
     follow = context.spec.follow
     if follow is None or report.stage is not Stage.SWITCHED:
         return False
-    is_new = follow.promote is None and found.workload is None and "revision" not in status_before(context)
+    is_new = follow.promote is None and live.workload is None and "revision" not in previous_status(context)
     return is_new or (old is not None and old.reason == Reason.NOT_EMPTY)
 
 
 def _is_due(before: Mapping[str, Any], status: Mapping[str, Any], now_s: float) -> bool:
+    """Whether the status has changed enough to be written again."""
     age_s = abs(now_s - from_timestamp(before.get("checkTime")))
     has_lag_doubled = status.get("lagSeconds", 0) > max(2 * before.get("lagSeconds", 0), _NO_LAG_S)
     return has_lag_doubled or any(
@@ -127,8 +141,9 @@ def _is_due(before: Mapping[str, Any], status: Mapping[str, Any], now_s: float) 
     )
 
 
-def _figures(context: Context, report: FollowReport) -> dict[str, Any]:
-    follow, before = context.spec.follow, status_before(context)
+def _progress_fields(context: Context, report: FollowReport) -> dict[str, Any]:
+    follow = context.spec.follow
+    before = previous_status(context)
     if report.stage in (Stage.NONE, Stage.UNSUPPORTED):
         return {}
     # Members forget the source's revision when they restart.
@@ -154,7 +169,8 @@ def _figures(context: Context, report: FollowReport) -> dict[str, Any]:
 
 
 def _lag(context: Context, report: FollowReport) -> dict[str, Any]:
-    synced_s, before_s = context.now_s - report.lag_s, _synced_before(context)
+    synced_s = context.now_s - report.lag_s
+    before_s = _synced_before(context)
     if not report.is_lag_known:  # the member has restarted since
         return _lag_since(min(synced_s, before_s), context)
     if report.lag_s < _NO_LAG_S and not report.problem:
@@ -164,27 +180,28 @@ def _lag(context: Context, report: FollowReport) -> dict[str, Any]:
 
 
 def _lag_since(synced_s: float, context: Context) -> dict[str, Any]:
-    shown = {"syncTime": to_timestamp(synced_s)}
-    return {**shown, "lagSeconds": lag_at(shown, context.now_s)}
+    fields = {"syncTime": to_timestamp(synced_s)}
+    return {**fields, "lagSeconds": lag_at(fields, context.now_s)}
 
 
 def _synced_before(context: Context) -> float:
     """The last time at which the status proves that the cluster was up to date."""
-    before = status_before(context)
+    before = previous_status(context)
     checked_s = from_timestamp(before.get("checkTime")) or context.now_s
     return from_timestamp(before.get("syncTime")) or checked_s - int(before.get("lagSeconds", 0))
 
 
 def _last_sync_time(context: Context, report: FollowReport) -> str:
     """When a promoted cluster last had all of its source's data, if that is known."""
-    before = status_before(context)
+    before = previous_status(context)
     if report.synced_ms:
         return to_timestamp(report.synced_ms / 1000)
     return to_timestamp(_synced_before(context)) if before.keys() & {"syncTime", "lagSeconds"} else ""
 
 
 def _without_report(context: Context, old: Condition | None) -> _Verdict:
-    before, follow = status_before(context), context.spec.follow
+    before = previous_status(context)
+    follow = context.spec.follow
     if before.get("phase") == Phase.PROMOTED:
         return _Verdict(Phase.PROMOTED, Reason.PROMOTED, before.get("message", ""))
     if old is not None and old.reason == Reason.NOT_EMPTY:
@@ -204,10 +221,12 @@ def _without_report(context: Context, old: Condition | None) -> _Verdict:
     return waiting._replace(phase=Phase.SWITCHING) if is_asked else last
 
 
-def _judge(context: Context, found: Found, report: FollowReport) -> _Verdict:
+def _judge(context: Context, live: ObservedFollower, report: FollowReport) -> _Verdict:
     follow = context.spec.follow
     if report.stage is Stage.SWITCHED:
-        return _Verdict(Phase.PROMOTED, Reason.PROMOTED, _promoted(report, _last_sync_time(context, report)))
+        return _Verdict(
+            Phase.PROMOTED, Reason.PROMOTED, _promotion_message(report, _last_sync_time(context, report))
+        )
     if follow is None:
         message = "spec.follow was removed, but the cluster is not promoted. Add it again, and set promote"
         return _Verdict(Phase.STOPPED, Reason.FOLLOW_REMOVED, message)
@@ -217,7 +236,7 @@ def _judge(context: Context, found: Found, report: FollowReport) -> _Verdict:
     if report.has_own_data:
         message = "only a new cluster can follow, but this one has data of its own"
         return _cannot_follow(context, Reason.NOT_EMPTY, message)
-    if is_too_early(follow, found):
+    if is_too_early(follow, live):
         message = (
             "spec.follow.promote is set, but the cluster is new. If an earlier cluster has taken over "
             "already, the source is out of date"
@@ -228,13 +247,15 @@ def _judge(context: Context, found: Found, report: FollowReport) -> _Verdict:
     is_filled = report.has_whole_copy
     if is_filled and follow.promote is Promotion.FORCE:
         return _forcing(context, report)
-    if trouble := _trouble(context, found, report):
+    if interruption := _interruption(context, live, report):
         if report.fence_id:
             stopped = "the source may be stopped, so nobody takes writes until the follower goes on"
-            trouble = _Verdict(Phase.STOPPED, Reason.SWITCH_INTERRUPTED, f"{stopped}: {trouble.message}")
-        is_asked = is_filled and follow.promote is not None and trouble.reason is not Reason.PENDING
+            interruption = _Verdict(
+                Phase.STOPPED, Reason.SWITCH_INTERRUPTED, f"{stopped}: {interruption.message}"
+            )
+        is_asked = is_filled and follow.promote is not None and interruption.reason is not Reason.PENDING
         may_force = is_asked and not report.has_rival
-        return trouble.advising(_force(context)) if may_force else trouble
+        return interruption.advising(_force(context)) if may_force else interruption
     return _healthy(context, follow, report)
 
 
@@ -261,7 +282,7 @@ def _forcing(context: Context, report: FollowReport) -> _Verdict:
     return _Verdict(Phase.STOPPED, Reason.SWITCH_REFUSED, message)
 
 
-def _promoted(report: FollowReport, sync_time: str) -> str:
+def _promotion_message(report: FollowReport, sync_time: str) -> str:
     data = (
         f"at revision {report.switched_revision}, with the source's data of {sync_time or 'an unknown time'}"
     )
@@ -296,23 +317,23 @@ def _healthy(context: Context, follow: FollowSpec, report: FollowReport) -> _Ver
     if follow.promote is not None or report.switch_id:
         return _Verdict(Phase.SWITCHING, Reason.SWITCHING, "comparing both sides, and stopping the source")
     writes = "go to the source" if follow.passes_on and not report.is_auth_enabled else "need the promotion"
-    probes = "" if report.spares_probes else _PROBES
+    probes = "" if report.spares_probes else _PROBE_WARNING
     return _Verdict(Phase.FOLLOWING, Reason.FOLLOWING, f"following {source}; writes {writes}{probes}")
 
 
-def _trouble(context: Context, found: Found, report: FollowReport) -> _Verdict | None:
+def _interruption(context: Context, live: ObservedFollower, report: FollowReport) -> _Verdict | None:
     """Why no changes arrive."""
     failed = _Verdict(Phase.STOPPED, Reason.FOLLOWER_FAILED, "")
-    if found.secret_problem:
-        return failed._replace(message=found.secret_problem)
+    if live.secret_problem:
+        return failed._replace(message=live.secret_problem)
     if report.has_verdict:
         return _Verdict(Phase.STOPPED, Reason.OTHER_HISTORY, report.problem)
     if report.has_follower and not report.problem:
         return None
-    fault = _fault(context, found)
+    fault = _fault(context, live)
     if find_reason(ReasonCode.OTHER_SOURCE, report.problem + fault) is not None:
         return _other_source(context, report)
-    return failed._replace(message=fault) if fault else _without_follower(context, found, report)
+    return failed._replace(message=fault) if fault else _without_follower(context, live, report)
 
 
 def _other_source(context: Context, report: FollowReport) -> _Verdict:
@@ -324,17 +345,20 @@ def _other_source(context: Context, report: FollowReport) -> _Verdict:
     return _Verdict(Phase.STOPPED, Reason.OTHER_HISTORY, problem).advising(again)
 
 
-def _without_follower(context: Context, found: Found, report: FollowReport) -> _Verdict:
-    name, namespace = f"{follower_name(context.observed.name)}-0", context.observed.namespace
-    pod = PodState(found.pod, FOLLOWER_CONTAINER)
+def _without_follower(context: Context, live: ObservedFollower, report: FollowReport) -> _Verdict:
+    name = f"{follower_name(context.observed.name)}-0"
+    namespace = context.observed.namespace
+    pod = PodState(live.pod, FOLLOWER_CONTAINER)
     is_running = pod.main.is_running
-    times = [one["metadata"].get("creationTimestamp") for one in (found.workload, found.pod) if one]
+    times = [obj["metadata"].get("creationTimestamp") for obj in (live.workload, live.pod) if obj]
     age_s = context.now_s - max([pod.main.started_s, *map(from_timestamp, times)])
-    is_replaced = found.pod is None or pod.is_terminating
-    obstacle = pod.why_unscheduled or found.warning
-    patience_s = START_S if is_replaced else context.patience_s(obstacle)
-    is_starting = age_s < (_CONNECT_S if is_running else patience_s) or (is_replaced and not found.warning)
-    if is_starting or found.workload is None:
+    is_replaced = live.pod is None or pod.is_terminating
+    obstacle = pod.why_unscheduled or live.warning
+    start_timeout_s = START_S if is_replaced else context.start_timeout_s(obstacle)
+    is_starting = age_s < (_CONNECT_S if is_running else start_timeout_s) or (
+        is_replaced and not live.warning
+    )
+    if is_starting or live.workload is None:
         phase = Phase.STOPPED if report.stage is Stage.FOLLOWING else Phase.FILLING
         return _Verdict(phase, Reason.PENDING, f"waiting for pod {name}" + (obstacle and f": {obstacle}"))
     if not is_running:
@@ -344,15 +368,15 @@ def _without_follower(context: Context, found: Found, report: FollowReport) -> _
     return _Verdict(Phase.STOPPED, Reason.FOLLOW_INTERRUPTED, report.problem or silent)
 
 
-def _fault(context: Context, found: Found) -> str:
+def _fault(context: Context, live: ObservedFollower) -> str:
     """What is wrong with the follower's objects, if waiting won't help."""
     name = follower_name(context.observed.name)
-    if found.workload is not None and not is_own(context, found.workload):
+    if live.workload is not None and not is_own(context, live.workload):
         return f"the operator needs the name of StatefulSet {name}, which it did not make"
-    pod = PodState(found.pod, FOLLOWER_CONTAINER)
+    pod = PodState(live.pod, FOLLOWER_CONTAINER)
     if pod.main.cannot_start:
         return f"{name}-0: {pod.main.waiting_text}"
-    if (ended := pod.crash(context.now_s - _CRASH_MEMORY_S)) is None:
+    if (ended := pod.crash(context.now_s - _CRASH_WINDOW_S)) is None:
         return ""
     if ended.is_out_of_memory:
         return f"{name}-0 ran out of memory. Raise spec.follow.resources"

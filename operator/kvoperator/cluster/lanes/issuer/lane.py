@@ -1,4 +1,7 @@
-"""The entry of this lane in the table. It makes no request for a cluster that never had an issuer."""
+"""Reads and writes a cluster's cert-manager Certificates. The module `plan` decides on the changes.
+
+A cluster that never had an issuer causes no request.
+"""
 
 from collections.abc import Sequence
 from typing import Final
@@ -7,13 +10,13 @@ from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import SECRETS, KubeReader, ResourceType
 from kvoperator.cluster.lanes.issuer.plan import (
-    Apply,
+    Action,
     Delete,
-    Found,
+    IssuerObjects,
     is_ready,
     plan_issuer,
     refuse_issuer,
-    with_warning,
+    with_consent_warning,
 )
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
@@ -30,32 +33,36 @@ CERTIFICATES: Final = ResourceType(API_VERSION, "certificates", "Certificate")
 _REQUESTS: Final = ResourceType(API_VERSION, "certificaterequests", "CertificateRequest")
 
 
-async def _propose(context: Context, tools: Tools) -> Proposal[Apply | Delete]:
+async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     observed, tls = context.observed, context.spec.tls
     wanted: Sequence[str] = ()
     problem = ""
     if tls is not None and tls.managed is not None and tls.managed.issuer is not None:
         wanted = (tls.peer_secret, tls.client_secret, tls.operator_secret)
         problem = tools.consent.issuer_problem(observed.namespace, tls.managed.issuer)
-    if not wanted and all(one.type != ConditionType.ISSUER_READY for one in observed.status.conditions):
+    if not wanted and all(
+        condition.type != ConditionType.ISSUER_READY for condition in observed.status.conditions
+    ):
         return Proposal()
     try:
-        found = await _read(tools.kube, observed.namespace, observed.name, wanted)
+        existing = await _read(tools.kube, observed.namespace, observed.name, wanted)
     except KubeRefusedError as error:
-        found = Found(refusal=str(error))
+        existing = IssuerObjects(refusal=str(error))
     except KubeError as error:
         if error.code != 404:
             raise
-        found = Found(is_installed=False)
+        existing = IssuerObjects(is_installed=False)
     if problem and tools.consent.is_enforced:
-        return refuse_issuer(context, found, problem)
-    return with_warning(context, plan_issuer(context, found, has_consent=not problem), problem)
+        return refuse_issuer(context, existing, problem)
+    return with_consent_warning(context, plan_issuer(context, existing, has_consent=not problem), problem)
 
 
-async def _read(kube: KubeReader, namespace: str, cluster: str, wanted: Sequence[str]) -> Found:
+async def _read(kube: KubeReader, namespace: str, cluster: str, wanted: Sequence[str]) -> IssuerObjects:
     labels = names.common_labels(cluster, "certificate")
     listed = await kube.list(CERTIFICATES, namespace, labels=labels)
-    own, certificates, secrets = {one["metadata"]["name"]: one for one in listed}, {}, {}
+    own = {obj["metadata"]["name"]: obj for obj in listed}
+    certificates = {}
+    secrets = {}
     for name in wanted:
         if certificate := own.get(name) or await kube.get(CERTIFICATES, namespace, name):
             certificates[name] = certificate
@@ -64,12 +71,12 @@ async def _read(kube: KubeReader, namespace: str, cluster: str, wanted: Sequence
     are_ready = all(map(is_ready, certificates.values()))
     requests = [] if are_ready else await kube.list(_REQUESTS, namespace, labels=labels)
     former = {
-        name: one for name, one in own.items() if name not in wanted and is_managed_secret(name, cluster)
+        name: obj for name, obj in own.items() if name not in wanted and is_managed_secret(name, cluster)
     }
-    return Found(certificates=certificates, secrets=secrets, requests=requests, former=former)
+    return IssuerObjects(certificates=certificates, secrets=secrets, requests=requests, former=former)
 
 
-async def _act(action: Apply | Delete, context: Context, tools: Tools) -> Sequence[Event]:
+async def _act(action: Action, context: Context, tools: Tools) -> Sequence[Event]:
     namespace = context.observed.namespace
     if isinstance(action, Delete):
         await tools.kube.delete(CERTIFICATES, namespace, action.name, uid=action.uid)
@@ -79,6 +86,6 @@ async def _act(action: Apply | Delete, context: Context, tools: Tools) -> Sequen
     return []
 
 
-LANE: Final[Lane[Apply | Delete]] = Lane(
+LANE: Final[Lane[Action]] = Lane(
     propose_live=_propose, act=_act, conditions=(ConditionType.ISSUER_READY, ConditionType.ISSUER_ALLOWED)
 )

@@ -23,16 +23,18 @@ async def end_renewals(tools: Tools, cluster: Manifest) -> bool:
     """Return whether the cluster's Certificates were checked. Their Secrets stay, so members still serve."""
     conditions = (cluster.get("status") or {}).get("conditions") or ()
     if not tools.consent.is_enforced or all(
-        one.get("type") != ConditionType.ISSUER_READY for one in conditions
+        condition.get("type") != ConditionType.ISSUER_READY for condition in conditions
     ):
         return False
     namespace = cluster["metadata"]["namespace"]
     labels = names.common_labels(cluster["metadata"]["name"], "certificate")
     try:
-        for one in await tools.kube.list(CERTIFICATES, namespace, labels=labels):
-            name, uid = one["metadata"]["name"], one["metadata"]["uid"]
-            had_consent = HAD_CONSENT in (one["metadata"].get("annotations") or ())
-            if had_consent and tools.consent.issuer_problem(namespace, IssuerRef(**one["spec"]["issuerRef"])):
+        for certificate in await tools.kube.list(CERTIFICATES, namespace, labels=labels):
+            name, uid = certificate["metadata"]["name"], certificate["metadata"]["uid"]
+            had_consent = HAD_CONSENT in (certificate["metadata"].get("annotations") or ())
+            if had_consent and tools.consent.issuer_problem(
+                namespace, IssuerRef(**certificate["spec"]["issuerRef"])
+            ):
                 await tools.guard.confirm()
                 logger.warning("deleting Certificate %s/%s: its issuer has lost its consent", namespace, name)
                 await tools.kube.delete(CERTIFICATES, namespace, name, uid=uid, keeps_dependents=True)

@@ -36,7 +36,8 @@ async def _propose(context: Context, kube: KubeReader) -> Proposal[Relabel]:
 
 
 async def _act(action: Relabel, context: Context, tools: Tools) -> Sequence[Event]:
-    resource, patch = resource_of({"kind": action.kind}), {"metadata": dict(action.patch)}
+    resource = resource_of({"kind": action.kind})
+    patch = {"metadata": dict(action.patch)}
     await tools.cache.patch(resource, context.observed.namespace, action.name, patch, uid=action.uid)
     return []
 

@@ -1,10 +1,10 @@
-"""Templates reach only new pods and claims, so those that exist are patched."""
+"""Plans patches that give `spec.commonMetadata` to existing pods and claims, which no template reaches."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from kvoperator.cluster.plan.changes import PATCH_AGAIN_S, Change, Proposal
+from kvoperator.cluster.plan.changes import PATCH_RETRY_S, Change, Proposal
 from kvoperator.manifests.metadata import Manifest
 from kvoperator.model.common_metadata import CommonMetadata
 
@@ -33,9 +33,9 @@ def plan_metadata(
                     action=Relabel(kind=obj["kind"], name=metadata["name"], uid=metadata["uid"], patch=patch),
                     subject=subject,
                     description=f"giving {subject} the keys of spec.commonMetadata",
-                    needs_second_look=False,
+                    needs_recheck=False,
                     is_optional=True,
-                    repeat_after_s=PATCH_AGAIN_S,
+                    repeat_after_s=PATCH_RETRY_S,
                 )
             )
     return Proposal(changes=tuple(changes))

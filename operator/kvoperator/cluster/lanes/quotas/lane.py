@@ -1,4 +1,4 @@
-"""The entry of this lane in the table: it lists the rules and the KVUsers, and changes rules."""
+"""Reads the members' quota rules and the KVUsers, and sets or deletes the rules that `plan` asks for."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -21,8 +21,8 @@ from kvoperator.model.quotas import QuotaCheck, UserQuotas, read_user_quotas
 
 __all__ = ["LANE"]
 
-_LOOK_S: Final = 30.0
-_IDLE_LOOK_S: Final = 3600.0
+_POLL_INTERVAL_S: Final = 30.0
+_IDLE_POLL_INTERVAL_S: Final = 3600.0
 """For a cluster that neither has nor wants a rule of the operator."""
 
 
@@ -39,13 +39,17 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.ChangeQuotas
     is_standby = is_following(spec.follow, observed.status)
     basis = spec.quotas, grants, users, observed.status.cluster_id, is_standby
     is_used = spec.quotas or users or is_standby or "quotas" in observed.status.sections
-    if check.basis != basis or abs(context.now_s - check.time_s) >= (_LOOK_S if is_used else _IDLE_LOOK_S):
+    if check.basis != basis or abs(context.now_s - check.time_s) >= (
+        _POLL_INTERVAL_S if is_used else _IDLE_POLL_INTERVAL_S
+    ):
         try:
             async with await cluster_accounts(context, tools) as accounts:
                 check.stored = await accounts.quotas()
         except MemberError as error:
             return plan.plan_unchecked(context, users, str(error))
-        check.basis, check.time_s, check.may_change = basis, context.now_s, True
+        check.basis = basis
+        check.time_s = context.now_s
+        check.may_change = True
     # A grant's rule stays while the grant does, so a tenant can't lift it by deleting its KVUsers.
     limited = {rule.tenant for rule in check.stored.rules.values()} - {"", observed.namespace}
     lasting = await grants_of(tools.cache, spec.grants, asking | limited)
@@ -57,14 +61,14 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.ChangeQuotas
 
 
 async def _users(cache: Cache, namespace: str, cluster: str, grants: Mapping[str, Grant]) -> list[UserQuotas]:
-    found = []
+    users = []
     for user in await users_of(cache, cache, namespace, grants):
         grant = grants.get(user["metadata"]["namespace"])
         if (user.get("spec") or {}).get("quotas") or (grant and grant.quota):
             named = user["spec"]["clusterRef"]["name"]
             if cluster in (named, await home_of(cache, user, named)):
-                found.append(read_user_quotas(user, grant.prefix if grant else ""))
-    return sorted(found, key=lambda one: one.name)
+                users.append(read_user_quotas(user, grant.prefix if grant else ""))
+    return sorted(users, key=lambda quotas: quotas.name)
 
 
 async def _act(action: plan.ChangeQuotas, context: Context, tools: Tools) -> Sequence[Event]:
@@ -77,7 +81,8 @@ async def _act(action: plan.ChangeQuotas, context: Context, tools: Tools) -> Seq
             for prefix, rule in action.steps:
                 await accounts.set_quota(prefix, rule)
     except MemberError as error:
-        check.failure, check.may_change = str(error), False
+        check.failure = str(error)
+        check.may_change = False
         tools.known_quotas[key] = check
         raise
     return [

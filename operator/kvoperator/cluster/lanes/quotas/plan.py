@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kvoperator.cluster.lanes.quotas.precedence import Wanted
+from kvoperator.cluster.lanes.quotas.precedence import EffectiveQuotas
 from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
@@ -18,7 +18,7 @@ __all__ = ["ChangeQuotas", "plan_quotas", "plan_unchecked"]
 
 _RULES_PER_PASS: Final = 50
 """Each is a write, and the cluster's other lanes wait meanwhile."""
-_NAMED_RULES: Final = 3
+_MAX_LISTED_RULES: Final = 3
 
 _Verdict = tuple[Reason, str]
 
@@ -33,39 +33,42 @@ class ChangeQuotas:
 def plan_quotas(
     context: Context, granted: Sequence[QuotaRule], users: Sequence[UserQuotas], check: QuotaCheck
 ) -> Proposal[ChangeQuotas]:
-    stored, own = check.stored.rules, (*context.spec.quotas, *granted)
-    wanted = Wanted(stored, own, users)
+    stored = check.stored.rules
+    own = (*context.spec.quotas, *granted)
+    wanted = EffectiveQuotas(stored, own, users)
     # In this order, a child that has a rule of its own never falls under a wildcard for a moment.
-    new = sorted(set(wanted.rules.values()) - set(stored.values()), key=lambda one: (one.depth, one.prefix))
+    new = sorted(
+        set(wanted.rules.values()) - set(stored.values()), key=lambda rule: (rule.depth, rule.prefix)
+    )
     old = sorted(
-        (one for one in stored.values() if one.prefix not in wanted.rules), key=lambda one: -one.depth
+        (rule for rule in stored.values() if rule.prefix not in wanted.rules), key=lambda rule: -rule.depth
     )
     if is_following(context.spec.follow, context.observed.status):
         message = (
             f"the promotion removes the quotas for {_names(old)}. Add them to this cluster or its KVUsers"
         )
-        return _shown(context, (Reason.QUOTA_NOT_IN_SPEC, message) if old else None)
+        return _status_proposal(context, (Reason.QUOTA_NOT_IN_SPEC, message) if old else None)
     if not (own or users or old):
-        return _shown(context, None)
+        return _status_proposal(context, None)
 
     def verdict(owner: str, granted_prefix: str = "") -> _Verdict:
         # The KVCluster also answers for the rules of grants and of deleted KVUsers.
         due = [rule for rule in new if owner == (CLUSTER_OWNER if rule.tenant else rule.owner)]
         due += (rule for rule in new if rule.tenant and rule.prefix == granted_prefix)
-        due += (one for one in old if owner in (one.owner, CLUSTER_OWNER))
+        due += (rule for rule in old if owner in (rule.owner, CLUSTER_OWNER))
         return _verdict(owner, granted_prefix, due, wanted, check)
 
-    proposal = _shown(
-        context, verdict(CLUSTER_OWNER), [(one, verdict(one.owner, one.granted)) for one in users]
+    proposal = _status_proposal(
+        context, verdict(CLUSTER_OWNER), [(user, verdict(user.owner, user.granted)) for user in users]
     )
     if not (new or old) or not check.may_change:
         return proposal
-    steps = (*((one.prefix, one) for one in new), *((one.prefix, None) for one in old))
+    steps = (*((rule.prefix, rule) for rule in new), *((rule.prefix, None) for rule in old))
     change = Change(
         action=ChangeQuotas(stored, steps[:_RULES_PER_PASS]),
         subject="quotas",
         description=f"changing the quotas for {_names([*new, *old])}",
-        needs_second_look=False,  # the lane itself lists the rules again
+        needs_recheck=False,  # the lane itself lists the rules again
         # After a change of its own spec, the cluster becomes Ready only once the rules are set.
         is_routine=bool(check.failure) or context.observed.was_ready,
     )
@@ -73,15 +76,17 @@ def plan_quotas(
 
 
 def plan_unchecked(context: Context, users: Sequence[UserQuotas], error: str) -> Proposal[ChangeQuotas]:
-    """The KVUsers' entries stay as they are: a failed look changes no rule."""
+    """Report that the rules can't be listed. The KVUsers' entries stay, because no rule has changed."""
     if not (context.spec.quotas or users or "quotas" in context.observed.status.sections):
         return Proposal()
-    shown = _shown(context, (Reason.QUOTA_NOT_SET, f"the operator can't list the quotas: {error}"))
-    return Proposal(conditions=shown.conditions)
+    proposal = _status_proposal(
+        context, (Reason.QUOTA_NOT_SET, f"the operator can't list the quotas: {error}")
+    )
+    return Proposal(conditions=proposal.conditions)
 
 
 def _verdict(
-    owner: str, granted_prefix: str, due: Sequence[QuotaRule], wanted: Wanted, check: QuotaCheck
+    owner: str, granted_prefix: str, due: Sequence[QuotaRule], wanted: EffectiveQuotas, check: QuotaCheck
 ) -> _Verdict:
     if due and check.failure:
         return Reason.QUOTA_NOT_SET, f"the operator can't change the quotas: {check.failure}"
@@ -102,20 +107,26 @@ def _verdict(
     return Reason.QUOTAS_SET, "the members have the rules of spec.quotas"
 
 
-def _shown(
+def _status_proposal(
     context: Context, own: _Verdict | None, users: Iterable[tuple[UserQuotas, _Verdict]] = ()
 ) -> Proposal[ChangeQuotas]:
     if own is None:
         return Proposal(sections={"quotas": None})
     status = ConditionStatus.UNKNOWN if own[0] is Reason.PENDING else own[0] is Reason.QUOTAS_SET
     entries = [
-        {"name": one.name, "uid": one.uid, "generation": one.generation, "reason": why.value, "message": text}
-        for one, (why, text) in users
+        {
+            "name": user.name,
+            "uid": user.uid,
+            "generation": user.generation,
+            "reason": why.value,
+            "message": text,
+        }
+        for user, (why, text) in users
     ]
-    shown = context.condition(ConditionType.QUOTAS_READY, status, *own)
-    return Proposal(conditions=(shown,), sections={"quotas": {"users": entries}})
+    condition = context.condition(ConditionType.QUOTAS_READY, status, *own)
+    return Proposal(conditions=(condition,), sections={"quotas": {"users": entries}})
 
 
 def _names(rules: Sequence[QuotaRule]) -> str:
-    named = ", ".join(f'"{one.prefix}"' for one in rules[:_NAMED_RULES])
-    return named + (f" and {len(rules) - _NAMED_RULES} more" if len(rules) > _NAMED_RULES else "")
+    named = ", ".join(f'"{rule.prefix}"' for rule in rules[:_MAX_LISTED_RULES])
+    return named + (f" and {len(rules) - _MAX_LISTED_RULES} more" if len(rules) > _MAX_LISTED_RULES else "")

@@ -1,4 +1,7 @@
-"""Decides which rule a prefix gets: that of a person, else the KVCluster's, a grant's or a KVUser's."""
+"""Decides which quota rule a prefix gets if several owners ask for one.
+
+A rule that was set by hand wins. Then come the KVCluster, the grants to other namespaces, and the KVUsers.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -6,7 +9,7 @@ from typing import Any, Final
 
 from kvoperator.model.quotas import CLUSTER_OWNER, QuotaRule, UserQuotas
 
-__all__ = ["Wanted"]
+__all__ = ["EffectiveQuotas"]
 
 _MAX_RULES: Final = 3000
 """Members take 4,096. KVUsers must leave room for the administrator's."""
@@ -17,7 +20,7 @@ def _lowest(limit: str, rules: Sequence[QuotaRule]) -> int:
     return min(filter(None, (int(getattr(rule, limit)) for rule in rules)), default=0)
 
 
-class Wanted:
+class EffectiveQuotas:
     """All ``rules`` that the cluster should have, by prefix, and the first of each owner's ``problems``."""
 
     def __init__(
@@ -60,7 +63,9 @@ class Wanted:
         self.rules[asked.prefix] = replace(granted, **limits)
         for name, limit in limits.items():
             if limit < getattr(asked, name):
-                self._note(asked, f"is lowered to {limit}, the limit of the grant or of another KVUser")
+                self._add_problem(
+                    asked, f"is lowered to {limit}, the limit of the grant or of another KVUser"
+                )
         return True
 
     def _permitted(self, user: UserQuotas, stored: Mapping[str, QuotaRule]) -> list[QuotaRule]:
@@ -70,36 +75,39 @@ class Wanted:
             rules = tuple(rule for rule in stored.values() if rule.owner == user.owner)
         for rule in rules:
             if not user.may_limit(rule):
-                self._note(rule, "is not set: it must be within a prefix that the user may write")
+                self._add_problem(rule, "is not set: it must be within a prefix that the user may write")
         return [rule for rule in rules if user.may_limit(rule)]
 
     def _has_room(self, rule: QuotaRule) -> bool:
         if len(self.rules) >= _MAX_RULES:
-            self._note(rule, f"is not set: the cluster has {_MAX_RULES} rules")
+            self._add_problem(rule, f"is not set: the cluster has {_MAX_RULES} rules")
         return len(self.rules) < _MAX_RULES
 
     def _add(self, rule: QuotaRule) -> bool:
         holder = self.rules.setdefault(rule.prefix, rule)
         if holder is not rule and holder.is_managed:
-            self._note(rule, f"is not set: {holder.owner} has a rule for the same prefix")
+            self._add_problem(rule, f"is not set: {holder.owner} has a rule for the same prefix")
         elif holder is not rule:
-            self._note(rule, "is not set: a rule was set by hand. Remove that with kubectl kv quota delete")
+            self._add_problem(
+                rule, "is not set: a rule was set by hand. Remove that with kubectl kv quota delete"
+            )
         return holder is rule
 
     def _keep_within(self, asked: QuotaRule, parent: QuotaRule) -> None:
         """A child's rule replaces its parent's, so it must carry the parent's limits."""
         if asked.report_only:
             self.rules.pop(asked.prefix, None)
-            self._note(asked, f'is not set: with reportOnly, it would lift the rule "{parent.prefix}"')
+            self._add_problem(asked, f'is not set: with reportOnly, it would lift the rule "{parent.prefix}"')
             return
         for name in _LIMITS:
-            rule, bound = self.rules[asked.prefix], getattr(parent, name)
+            rule = self.rules[asked.prefix]
+            bound = getattr(parent, name)
             if bound and not 0 < getattr(rule, name) <= bound:
                 self.rules[rule.prefix] = replace(rule, **{name: bound})
             if 0 < bound < getattr(asked, name):
-                self._note(asked, f'is lowered to {bound}, the limit of the rule "{parent.prefix}"')
+                self._add_problem(asked, f'is lowered to {bound}, the limit of the rule "{parent.prefix}"')
 
-    def _note(self, rule: QuotaRule, problem: str) -> None:
+    def _add_problem(self, rule: QuotaRule, problem: str) -> None:
         self.problems.setdefault(
             CLUSTER_OWNER if rule.tenant else rule.owner, f'the quota for "{rule.prefix}" {problem}'
         )

@@ -1,4 +1,7 @@
-"""The entry of this lane in the table. It makes no request for a cluster without readers."""
+"""Applies the changes that `plan` wants for the readers, which are members that never vote.
+
+A cluster without readers causes no request.
+"""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -9,7 +12,7 @@ from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import CLAIMS, PODS, SECRETS
 from kvoperator.cluster.act import act_on_cluster, healthy_endpoints
-from kvoperator.cluster.inspection.checks import Use, check
+from kvoperator.cluster.inspection.checks import CertificateUse, check
 from kvoperator.cluster.lanes.readers.plan import Action, AddReader, Readers
 from kvoperator.cluster.lanes.readers.refusals import refusal_text
 from kvoperator.cluster.lanes.readers.report import readers_condition, readers_status
@@ -28,37 +31,40 @@ from kvoperator.model.status import to_timestamp
 
 __all__ = ["LANE"]
 
-_LOOK_AGAIN_S: Final = 2.0
-"""While something is amiss. No watch reports the member list, or the end of a delay."""
-_LOOK_AGAIN_IN_WINDOW_S: Final = 15.0
-"""That wait lasts for minutes, and with authentication each pass costs the voters a check of a password."""
+_POLL_INTERVAL_S: Final = 2.0
+"""Used while the readers aren't ready. No watch reports the member list, or the end of a delay."""
+_ROLLBACK_WINDOW_POLL_S: Final = 15.0
+"""Readers wait minutes for an upgrade's rollback window, and each pass may cost a password check."""
 
 
 async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     readers = Readers(context, await _certificate_problem(context, tools))
     if not (context.spec.readers or readers.pods or readers.workload or readers.members):
         return Proposal(sections={"readers": None})
-    changes, warnings = tuple(readers.changes()), await _warnings(readers, tools)
-    shown = readers_condition(readers, warnings, work=changes[0].description if changes else "")
-    is_idle = shown.status == "True" or context.mode is Mode.HIBERNATED or context.spec.is_paused
+    changes = tuple(readers.changes())
+    warnings = await _warnings(readers, tools)
+    condition = readers_condition(readers, warnings, work=changes[0].description if changes else "")
+    is_idle = condition.status == "True" or context.mode is Mode.HIBERNATED or context.spec.is_paused
     pause_s = (
-        _LOOK_AGAIN_IN_WINDOW_S if shown.reason == Reason.READERS_AWAIT_ROLLBACK_WINDOW else _LOOK_AGAIN_S
+        _ROLLBACK_WINDOW_POLL_S
+        if condition.reason == Reason.READERS_AWAIT_ROLLBACK_WINDOW
+        else _POLL_INTERVAL_S
     )
     return Proposal(
         changes=changes,
-        conditions=(shown,),
+        conditions=(condition,),
         sections={"readers": readers_status(readers, warnings)},
         requeue_after_s=inf if is_idle else pause_s,
     )
 
 
 async def _certificate_problem(context: Context, tools: Tools) -> str:
-    """A user's own certificate for peers may list the voters' names one by one."""
+    """Check that the user's own peer certificate covers the readers. It may list only the voters."""
     tls, observed = context.spec.tls, context.observed
     if not context.spec.readers or tls is None or tls.managed is not None:
         return ""
     hosts = tuple(reader_host(observed.name, observed.namespace, n) for n in range(context.spec.readers))
-    use = Use(secret=tls.peer_secret, trusted_by="", usages=(), hosts=hosts)
+    use = CertificateUse(secret=tls.peer_secret, trusted_by="", usages=(), hosts=hosts)
     with suppress(KubeRefusedError):  # the operator needs only its own Secret
         files = content_of(await tools.cache.get(SECRETS, observed.namespace, use.secret))
         for finding in check([use], {use.secret: files}, context.now_s).findings:
@@ -77,7 +83,8 @@ async def _warnings(readers: Readers, tools: Tools) -> dict[int, str]:
 
 async def _subjects(readers: Readers, ordinal: int, tools: Tools) -> list[str]:
     """The uids of the objects whose Events may explain why a reader doesn't start, the likeliest first."""
-    context, pod = readers.context, readers.pods.get(ordinal)
+    context = readers.context
+    pod = readers.pods.get(ordinal)
     if pod is None:
         return [readers.workload["metadata"]["uid"]] if readers.workload is not None else []
     if pod.is_running or context.now_s - pod.created_s < START_S:
@@ -103,7 +110,9 @@ async def _act(action: Action, context: Context, tools: Tools) -> Sequence[Event
 
 async def _add(action: AddReader, context: Context, tools: Tools) -> Sequence[Event]:
     """Add the reader. A refusal goes into an annotation of its pod, from which later passes report it."""
-    observed, refusal, events = context.observed, "", []
+    observed = context.observed
+    refusal = ""
+    events = []
     members = await tools.connect(observed.namespace, context.spec)
     try:
         member_id = await members.add_reader(healthy_endpoints(context), action.peer_url)
@@ -111,12 +120,12 @@ async def _add(action: AddReader, context: Context, tools: Tools) -> Sequence[Ev
     except (MemberRefusedError, MemberTooOldError) as error:
         refusal = refusal_text(error, action, context)
     before = observed.readers.refusals.get(action.pod_name, "")
-    notes = {ANNOTATION_REFUSAL: refusal or None} if refusal != before else {}
-    (pod,) = (one for one in observed.readers.pods.values() if one.name == action.pod_name)
+    annotations = {ANNOTATION_REFUSAL: refusal or None} if refusal != before else {}
+    (pod,) = (reader for reader in observed.readers.pods.values() if reader.name == action.pod_name)
     if not refusal and context.now_s - pod.created_s >= START_S:
-        notes[ANNOTATION_ADDED_AT] = to_timestamp(context.now_s)
-    if notes:
-        patch = {"metadata": {"annotations": notes}}
+        annotations[ANNOTATION_ADDED_AT] = to_timestamp(context.now_s)
+    if annotations:
+        patch = {"metadata": {"annotations": annotations}}
         await tools.cache.patch(PODS, observed.namespace, action.pod_name, patch, uid=action.pod_uid)
     return events
 

@@ -28,13 +28,13 @@ from kvoperator.model.quantity import quantity_text
 from kvoperator.model.readers import ROLE, reader_host, reader_name, reader_selector, workload_name
 from kvoperator.model.status import from_timestamp
 
-__all__ = ["Action", "AddReader", "Hold", "Readers"]
+__all__ = ["Action", "AddReader", "Blocker", "Readers"]
 
-_ADD_AGAIN_S: Final = 5.0
+_ADD_RETRY_S: Final = 5.0
 """Seconds until the operator asks again after the members have refused a reader."""
-_MIN_LIFE_S: Final = 10.0
+_MIN_POD_AGE_S: Final = 10.0
 """A pod whose data is unusable is replaced no earlier, in case each new pod fails in the same way."""
-_JOIN_S: Final = 900.0
+_JOIN_TIMEOUT_S: Final = 900.0
 """A new member waits at most 10 minutes to be added. One that runs for longer has another member's data."""
 
 
@@ -49,7 +49,7 @@ Action = Apply | Delete | AddReader | DeletePod | PatchPod | RemoveMember | Upda
 
 
 @dataclass(frozen=True, slots=True)
-class Hold:
+class Blocker:
     """Why no more readers may start."""
 
     reason: Reason
@@ -76,35 +76,36 @@ class Readers:
         pods_hash = spec_hash(spec, context.images, restarted_at)
         self._hash = short_hash([pods_hash, self._size, spec.volume_quota_bytes])
         must_stop = "readers" in MODES[context.mode].stops
-        self.hold = self._hold(certificate_problem, is_own=is_own, must_stop=must_stop)
+        self.blocker = self._find_blocker(certificate_problem, is_own=is_own, must_stop=must_stop)
         present = self.workload["spec"]["replicas"] if self.workload is not None else 0
-        self.replicas: int = 0 if must_stop else min(spec.readers, present) if self.hold else spec.readers
+        allowed = min(spec.readers, present) if self.blocker else spec.readers
+        self.replicas: int = 0 if must_stop else allowed
 
-    def _hold(self, certificate_problem: str, *, is_own: bool, must_stop: bool) -> Hold | None:
+    def _find_blocker(self, certificate_problem: str, *, is_own: bool, must_stop: bool) -> Blocker | None:
         context, name = self.context, self.context.observed.name
         if not is_own:
             message = f"StatefulSet {workload_name(name)} exists, and this KVCluster doesn't own it"
-            return Hold(Reason.READERS_NAME_TAKEN, message)
+            return Blocker(Reason.READERS_NAME_TAKEN, message)
         # The cluster `NAME-reader` has no StatefulSet for a moment when its volumes grow, and needs it back.
         if self.workload is None and (pod := context.observed.readers.foreign_pod):
-            return Hold(Reason.READERS_NAME_TAKEN, f"pod {pod} exists, and this KVCluster doesn't own it")
+            return Blocker(Reason.READERS_NAME_TAKEN, f"pod {pod} exists, and this KVCluster doesn't own it")
         if is_first_version(self._image):
             message = f"{self._image} has no readers. Set spec.version to 0.2.0 or later"
-            return Hold(Reason.READERS_UNSUPPORTED, message)
+            return Blocker(Reason.READERS_UNSUPPORTED, message)
         if certificate_problem:
-            return Hold(Reason.READERS_NOT_IN_CERTIFICATE, certificate_problem)
+            return Blocker(Reason.READERS_NOT_IN_CERTIFICATE, certificate_problem)
         if must_stop or context.view.membership is None:
-            return Hold(Reason.READERS_WAITING, "readers start when the voters serve")
+            return Blocker(Reason.READERS_WAITING, "readers start when the voters serve")
         # A reader needs its DNS name, and its peer port must never be open.
         for kind, field in (
             (ChildKind.HEADLESS_SERVICE, "selector"),
             (ChildKind.NETWORK_POLICY, "podSelector"),
         ):
             live: Any = context.observed.children.get(kind)
-            selector = live["spec"].get(field) or {} if live is not None else {}
-            is_narrow = selector.get("matchLabels", selector) == names.selector_labels(name)
-            if is_narrow and names.FIELD_MANAGER in (live["metadata"].get("labels") or {}).values():
-                return Hold(Reason.READERS_WAITING, f"waiting for the {kind} to select the readers")
+            selector = (live["spec"].get(field) or {}) if live is not None else {}
+            selects_only_voters = selector.get("matchLabels", selector) == names.selector_labels(name)
+            if selects_only_voters and names.FIELD_MANAGER in (live["metadata"].get("labels") or {}).values():
+                return Blocker(Reason.READERS_WAITING, f"waiting for the {kind} to select the readers")
         return None
 
     def is_serving(self, ordinal: int) -> bool:
@@ -117,8 +118,8 @@ class Readers:
 
     def _template_annotation(self, name: str) -> str | None:
         template = self.workload["spec"]["template"] if self.workload is not None else {}
-        found: str | None = ((template.get("metadata") or {}).get("annotations") or {}).get(name)
-        return found
+        value: str | None = ((template.get("metadata") or {}).get("annotations") or {}).get(name)
+        return value
 
     def changes(self) -> Iterator[Change[Action]]:
         context = self.context
@@ -152,7 +153,8 @@ class Readers:
 
     def _removals(self) -> Iterator[Change[Action]]:
         for ordinal, member in self.members:
-            pod, fault = self.pods.get(ordinal), fault_of(self.pods.get(ordinal))
+            pod = self.pods.get(ordinal)
+            fault = fault_of(self.pods.get(ordinal))
             if pod is None or not _has_run(pod) or (pod.is_terminating and pod.is_node_lost):
                 why = "its pod is gone"
             elif fault is not None:
@@ -186,16 +188,17 @@ class Readers:
     def _why_replaced(self, pod: ObservedPod) -> str:
         if pod.is_terminating or not pod.is_selected or pod.ordinal >= self.replicas:
             return self._why_stray(pod)
-        now_s, member = self.context.now_s, self._member(pod.ordinal)
+        now_s = self.context.now_s
+        member = self._member(pod.ordinal)
         if pod.phase in ("Failed", "Succeeded"):
             return "it has ended"
-        if (fault := fault_of(pod)) is not None and now_s - pod.created_s >= _MIN_LIFE_S:
+        if (fault := fault_of(pod)) is not None and now_s - pod.created_s >= _MIN_POD_AGE_S:
             return fault.why
         if (
             member is not None
             and not member.has_started
             and pod.is_running
-            and now_s - pod.started_s > _JOIN_S
+            and now_s - pod.started_s > _JOIN_TIMEOUT_S
         ):
             return "it doesn't join"
         has_template = self._template_annotation(names.ANNOTATION_SPEC_HASH) == self._hash
@@ -205,7 +208,10 @@ class Readers:
         return "its settings have changed" if is_due else ""
 
     def _may_return(self, pod: ObservedPod) -> bool:
-        """All readers lag while the voters have no leader. Replacing them then would cost each a new copy."""
+        """Whether an unready reader gets time to catch up.
+
+        All lag in an election, and a new copy is costly.
+        """
         since_s = pod.unready_since_s
         return pod.is_running and since_s is not None and self.context.now_s - since_s < START_S
 
@@ -214,17 +220,20 @@ class Readers:
         voters = self.context.observed.pods
         if self.context.view.membership is None:
             return False
-        if any(self.context.is_outdated(one) or not one.is_ready or one.is_terminating for one in voters):
+        if any(
+            self.context.is_outdated(voter) or not voter.is_ready or voter.is_terminating for voter in voters
+        ):
             return False
         waiting = (n for n in range(self.replicas) if self.is_serving(n) and self.is_outdated(self.pods[n]))
         return pod.ordinal == max(waiting) and not any(map(self.is_starting, range(self.replicas)))
 
     def is_starting(self, ordinal: int) -> bool:
         """Whether the reader is down, and the others should still wait for it."""
-        pod, now_s = self.pods.get(ordinal), self.context.now_s
+        pod = self.pods.get(ordinal)
+        now_s = self.context.now_s
         if pod is None:
-            shown = self.context.observed.status.condition(ConditionType.READERS_READY)
-            since_s = from_timestamp(shown.last_transition) if shown and shown.status == "False" else now_s
+            ready = self.context.observed.status.condition(ConditionType.READERS_READY)
+            since_s = from_timestamp(ready.last_transition) if ready and ready.status == "False" else now_s
         elif pod.is_terminating:
             return not pod.is_node_lost
         elif self._may_return(pod):
@@ -266,9 +275,9 @@ class Readers:
                     action=AddReader(pod_name=pod.name, pod_uid=pod.uid, peer_url=url),
                     subject=f"AddReader {pod.name}",
                     description=f"add reader {url}",
-                    needs_second_look=False,
+                    needs_recheck=False,
                     is_routine=True,  # the lane's condition says more, also while the members refuse
-                    repeat_after_s=_ADD_AGAIN_S,
+                    repeat_after_s=_ADD_RETRY_S,
                 )
 
 
@@ -279,9 +288,11 @@ def _has_run(pod: ObservedPod) -> bool:
 def _own_members(context: Context) -> list[tuple[int, MemberView]]:
     """The readers with the address of a pod, and then those with only its name. Others are left alone."""
     observed, membership = context.observed, context.view.membership
-    stem, by_address, by_name = workload_name(observed.name), [], []
+    stem = workload_name(observed.name)
+    by_address = []
+    by_name = []
     for member in membership.readers if membership is not None else ():
-        host = urlsplit(member.peer_urls[0]).hostname or "" if member.peer_urls else ""
+        host = (urlsplit(member.peer_urls[0]).hostname or "") if member.peer_urls else ""
         ordinal = names.ordinal_of(stem, host.partition(".")[0])
         if ordinal is not None and host == reader_host(observed.name, observed.namespace, ordinal):
             by_address.append((ordinal, member))
@@ -291,6 +302,6 @@ def _own_members(context: Context) -> list[tuple[int, MemberView]]:
 
 
 def _volume_size(context: Context) -> str:
-    """What the voters' volumes have. So readers grow after the voters, and not if their growth fails."""
+    """The size of the voters' volumes. So readers grow after the voters, and not if their growth fails."""
     sizes = (min(claim.capacity_bytes, claim.requested_bytes) for claim in context.used_claims)
     return quantity_text(min(filter(None, sizes), default=context.spec.storage_bytes))

@@ -13,24 +13,26 @@ from kvoperator.model.status import to_timestamp
 
 __all__ = ["delay_in", "read_refusal", "refusal_text"]
 
-_SPREAD_S: Final = 20
+_TOLERANCE_S: Final = 20
 """The end of the delay varies by less than this between attempts, which may ask different members."""
 
 
 def delay_in(error: MemberRefusedError) -> tuple[float, int] | None:
     """If the members refuse only for their feature level's delay: its seconds, and how many are left."""
-    found = find_reason(ReasonCode.LEVEL_DELAY, str(error))
-    return (found["delay_s"], int(found["left_s"])) if found else None
+    numbers = find_reason(ReasonCode.LEVEL_DELAY, str(error))
+    return (numbers["delay_s"], int(numbers["left_s"])) if numbers else None
 
 
 def refusal_text(error: MemberRefusedError | MemberTooOldError, action: AddReader, context: Context) -> str:
     if isinstance(error, MemberTooOldError):
         advice = "Set spec.version to 0.2.0 or later"
         return f"{Reason.READERS_UNSUPPORTED}: the members' image has no readers. {advice}"
-    found, observed = delay_in(error), context.observed
-    if found is None:
+    delay = delay_in(error)
+    observed = context.observed
+    if delay is None:
         return f"{Reason.READERS_REFUSED}: {error}"
-    delay_s, end_s = found[0], context.now_s + found[1]
+    delay_s = delay[0]
+    end_s = context.now_s + delay[1]
     length = f"{delay_s / 60:g} minutes" if delay_s > 60 and delay_s % 60 == 0 else f"{delay_s:g} s"
 
     def ending_at(time_s: float) -> str:
@@ -45,7 +47,7 @@ def refusal_text(error: MemberRefusedError | MemberTooOldError, action: AddReade
 
     # Keep the present text while it is right. Otherwise each attempt could change the pod and the status.
     before = observed.readers.refusals.get(action.pod_name, "")
-    is_right = before in (ending_at(end_s - _SPREAD_S), ending_at(end_s + _SPREAD_S))
+    is_right = before in (ending_at(end_s - _TOLERANCE_S), ending_at(end_s + _TOLERANCE_S))
     return before if is_right else ending_at(end_s)
 
 

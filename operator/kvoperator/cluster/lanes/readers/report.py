@@ -16,20 +16,22 @@ __all__ = ["readers_condition", "readers_status"]
 
 
 def readers_status(readers: Readers, warnings: Mapping[int, str]) -> Mapping[str, Any]:
-    context, ids = readers.context, {ordinal: member.id for ordinal, member in reversed(readers.members)}
-    shown = []
+    context = readers.context
+    ids = {ordinal: member.id for ordinal, member in reversed(readers.members)}
+    members = []
     for ordinal in sorted({*readers.pods, *range(readers.replicas)}):
-        name, is_ready = reader_name(context.observed.name, ordinal), readers.is_serving(ordinal)
-        one = {"id": hex_id(ids[ordinal])} if ordinal in ids else {}
-        one |= {} if is_ready else {"message": _state(readers, ordinal, warnings)[1]}
-        shown.append({"name": name, "ready": is_ready, **one})
+        name = reader_name(context.observed.name, ordinal)
+        is_ready = readers.is_serving(ordinal)
+        details = {"id": hex_id(ids[ordinal])} if ordinal in ids else {}
+        details |= {} if is_ready else {"message": _state(readers, ordinal, warnings)[1]}
+        members.append({"name": name, "ready": is_ready, **details})
     ready = sum(map(readers.is_serving, readers.pods))
     counts = {
         "replicas": len(readers.pods),
         "readyReplicas": ready,
         "summary": f"{ready}/{context.spec.readers}",
     }
-    return counts | ({"members": shown} if shown else {})
+    return counts | ({"members": members} if members else {})
 
 
 def readers_condition(readers: Readers, warnings: Mapping[int, str], *, work: str) -> Condition:
@@ -37,13 +39,15 @@ def readers_condition(readers: Readers, warnings: Mapping[int, str], *, work: st
 
     ``work`` describes the lane's next change, if it has one.
     """
-    context, kind, order = readers.context, ConditionType.READERS_READY, list(Reason)
+    context = readers.context
+    kind = ConditionType.READERS_READY
+    order = list(Reason)
     if context.mode is Mode.HIBERNATED:
         return context.condition(kind, False, Reason.HIBERNATED, "spec.hibernated is set")
     problems = list(_problems(readers, warnings))
     count = f"{sum(map(readers.is_serving, readers.pods))} of {context.spec.readers} readers serve"
     if problems:
-        reason, message = max(problems, key=lambda one: order.index(one[0]))
+        reason, message = max(problems, key=lambda problem: order.index(problem[0]))
         return context.condition(kind, False, reason, f"{count}; {message}")
     if work:
         return context.condition(kind, False, Reason.READERS_CHANGING, f"{count}; {work}")
@@ -52,13 +56,14 @@ def readers_condition(readers: Readers, warnings: Mapping[int, str], *, work: st
 
 def _problems(readers: Readers, warnings: Mapping[int, str]) -> Iterator[tuple[Reason, str]]:
     context = readers.context
-    hold, wanted = readers.hold, context.spec.readers
+    blocker = readers.blocker
+    wanted = context.spec.readers
     if (
-        hold is not None
+        blocker is not None
         and wanted
-        and (hold.reason is not Reason.READERS_WAITING or readers.replicas < wanted)
+        and (blocker.reason is not Reason.READERS_WAITING or readers.replicas < wanted)
     ):
-        yield hold.reason, hold.message
+        yield blocker.reason, blocker.message
     for ordinal in sorted({*readers.pods, *range(readers.replicas)}):
         name = reader_name(context.observed.name, ordinal)
         if ordinal >= readers.replicas or not readers.is_serving(ordinal):
@@ -70,7 +75,9 @@ def _problems(readers: Readers, warnings: Mapping[int, str]) -> Iterator[tuple[R
 
 def _state(readers: Readers, ordinal: int, warnings: Mapping[int, str]) -> tuple[Reason, str]:
     """Why a reader doesn't serve."""
-    context, pod, warning = readers.context, readers.pods.get(ordinal), warnings.get(ordinal, "")
+    context = readers.context
+    pod = readers.pods.get(ordinal)
+    warning = warnings.get(ordinal, "")
     changing, unhealthy = Reason.READERS_CHANGING, Reason.READERS_UNHEALTHY
     if pod is None:
         return (unhealthy, warning) if warning else (changing, "waiting for its pod")
@@ -86,8 +93,8 @@ def _state(readers: Readers, ordinal: int, warnings: Mapping[int, str]) -> tuple
     age_s = context.now_s - pod.created_s
     if not pod.is_running:
         obstacle = warning or pod.message
-        patience_s = START_S if pod.has_failed else context.patience_s(obstacle)
-        return changing if age_s < patience_s else unhealthy, obstacle or "starting"
+        start_timeout_s = START_S if pod.has_failed else context.start_timeout_s(obstacle)
+        return changing if age_s < start_timeout_s else unhealthy, obstacle or "starting"
     if not is_member:
         return changing, "waiting to be added"
     # Policies that were written for the voters may not know the readers' labels.

@@ -1,4 +1,7 @@
-"""The entry of this lane in the table: it lists the roles and the KVUsers, and removes or admits accounts."""
+"""Reads a cluster's roles and KVUsers, and removes, restricts or admits accounts as `plan` asks.
+
+A tenant is another namespace that `spec.grants` gives a prefix.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -32,15 +35,17 @@ _TENANTS_POLL_S: Final = 10.0
 
 
 async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
-    spec, observed, cache = context.spec, context.observed, tools.cache
+    spec = context.spec
+    observed = context.observed
+    cache = tools.cache
     grants = await grants_of(cache, spec.grants, namespaces_asking(cache, spec.grants, observed.namespace))
     kvusers = await _kvusers(context, tools, cache, grants)
     key = observed.namespace, observed.name
-    has_kvusers = any(one.cluster == observed.name for one in kvusers)
+    has_kvusers = any(kvuser.cluster == observed.name for kvuser in kvusers)
     if not healthy_endpoints(context) or awaits_fill(spec.follow, observed.status):
         # The members may come back with other data, in which the same revision has other roles.
         tools.known_roles.pop(key, None)
-        return plan.plan_absent(context, has_kvusers=has_kvusers)
+        return plan.plan_without_members(context, has_kvusers=has_kvusers)
     if not (has_kvusers or key in tools.known_roles or spec.auth_secret or spec.has_tls):
         # The members have let the operator in without a login, so accounts mean nothing.
         return replace(plan.plan_users(context, {}, kvusers, grants), sections={"tenants": None})
@@ -64,18 +69,23 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
 async def _kvusers(
     context: Context, tools: Tools, kube: KubeReader, tenants: Iterable[str], *, skips_new: bool = False
 ) -> set[Identity]:
-    """A new KVUser has made no account yet. One with its name has the password of a deleted KVUser."""
-    found = set()
+    """The accounts that KVUsers ask for.
+
+    ``skips_new`` leaves out KVUsers that have made no account yet. An account with such a name still has the
+    password of a deleted KVUser.
+    """
+    identities = set()
     for user in await users_of(tools.cache, kube, context.observed.namespace, tenants):
         is_new = "clusterID" not in (user.get("status") or {})
         if not (is_new and skips_new):
             with suppress(SpecError):  # its user name can't change, so it has never had an account
                 named = identity_of(user)
-                found |= {named, replace(named, cluster=await home_of(kube, user, named.cluster))}
-    return found
+                identities |= {named, replace(named, cluster=await home_of(kube, user, named.cluster))}
+    return identities
 
 
 async def _roles(context: Context, tools: Tools) -> plan.Roles:
+    """The cluster's roles. They are listed again only if its auth revision has changed."""
     key = context.observed.namespace, context.observed.name
     if known := tools.known_roles.get(key):
         with suppress(MemberError):
@@ -94,7 +104,8 @@ async def _roles(context: Context, tools: Tools) -> plan.Roles:
 
 async def _act(action: plan.Action, context: Context, tools: Tools) -> Sequence[Event]:
     tenants = {account.tenant for account in action.accounts} - {"", context.observed.namespace}
-    roles, grants = await _roles(context, tools), await grants_of(tools.kube, context.spec.grants, tenants)
+    roles = await _roles(context, tools)
+    grants = await grants_of(tools.kube, context.spec.grants, tenants)
     if isinstance(action, plan.ConfineRoles):
         return await _confine(roles, grants, context, tools)
     kvusers = await _kvusers(context, tools, tools.kube, grants, skips_new=plan.is_waking(context, roles))
@@ -135,17 +146,17 @@ async def _remove(
     if not orphans:
         raise KubeConflictError("a KVUser has just been created", code=409)
     async with await cluster_accounts(context, tools) as accounts:
-        for one in orphans:
-            users = {name: await accounts.roles_of(name) for name in (one.user, one.stand_in)}
-            for change in plan.plan_removal(one.role, users):
+        for orphan in orphans:
+            users = {name: await accounts.roles_of(name) for name in (orphan.user, orphan.stand_in)}
+            for change in plan.plan_removal(orphan.role, users):
                 await accounts.change(change)
     return [
         Event(
             reason="UserRemoved",
-            message=f"{one.user} has lost the access of {one.role}: it has no KVUser"
-            + (" or no grant" if one.tenant else ""),
+            message=f"{orphan.user} has lost the access of {orphan.role}: it has no KVUser"
+            + (" or no grant" if orphan.tenant else ""),
         )
-        for one in orphans
+        for orphan in orphans
     ]
 
 

@@ -1,7 +1,7 @@
 """Compares the accounts that the operator has made with the KVUsers that exist.
 
 Only the accounts themselves record what the operator has made, so the comparison also holds for data that was
-asleep, restored or copied from another cluster.
+hibernated, restored or copied from another cluster.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -29,17 +29,17 @@ __all__ = [
     "accounts_among",
     "beyond_grants",
     "is_waking",
-    "plan_absent",
     "plan_removal",
     "plan_unchecked",
     "plan_users",
+    "plan_without_members",
 ]
 
 _ALL_MATCH: Final = "each user that the operator has made has its KVUser"
 _RETRY_S: Final = 2.0
 _OPEN_S: Final = 0.1
 """The pass after the check opens the Service."""
-_MOVE_S: Final = 300
+_MOVE_GRACE_S: Final = 300
 """After a switch, clients use the old cluster until their pods see the new Secret."""
 
 
@@ -69,10 +69,13 @@ Roles = Mapping[str, auth.Permissions]
 
 
 def accounts_among(context: Context, roles: Iterable[str]) -> tuple[Identity, ...]:
-    return tuple(found for role in sorted(roles) if (found := identity_of_role(context.observed.name, role)))
+    return tuple(
+        identity for role in sorted(roles) if (identity := identity_of_role(context.observed.name, role))
+    )
 
 
 def beyond_grants(context: Context, roles: Roles, grants: Mapping[str, Grant]) -> tuple[Identity, ...]:
+    """The tenants' accounts that have permissions outside their granted prefix."""
     return tuple(
         account
         for account in accounts_among(context, roles)
@@ -86,8 +89,8 @@ def is_waking(context: Context, roles: Collection[str]) -> bool:
     return ChildKind.CLIENT_SERVICE in observed.children and not awaited_roles(observed).issubset(roles)
 
 
-def plan_absent(context: Context, *, has_kvusers: bool) -> Proposal[Action]:
-    """While no member serves. A cluster that was stopped, or is new, may come up with deleted users."""
+def plan_without_members(context: Context, *, has_kvusers: bool) -> Proposal[Action]:
+    """Close the client Service of a stopped or new cluster, whose data may still have deleted users."""
     spec, observed = context.spec, context.observed
     is_new = observed.status.cluster_id is None and ChildKind.CLIENT_SERVICE not in observed.children
     had_accounts = observed.status.condition(ConditionType.USERS_MATCH) is not None
@@ -103,22 +106,23 @@ def plan_users(
     context: Context, roles: Roles, kvusers: Collection[Identity], grants: Mapping[str, Grant]
 ) -> Proposal[Action]:
     """``kvusers`` are those of the namespace and of this cluster's tenants, for any cluster there."""
-    observed, accounts = context.observed, accounts_among(context, roles)
-    orphans = tuple(one for one in accounts if one not in kvusers)
+    observed = context.observed
+    accounts = accounts_among(context, roles)
+    orphans = tuple(account for account in accounts if account not in kvusers)
     if is_following(context.spec.follow, observed.status):
-        return Proposal(conditions=_of_standby(context, orphans, kvusers) if accounts else ())
+        return Proposal(conditions=_standby_conditions(context, orphans, kvusers) if accounts else ())
     if exceeding := beyond_grants(context, roles, grants):
         return _confine(context, exceeding)
-    moved = {replace(one, cluster=observed.name) for one in kvusers}.intersection(orphans)
+    moved = {replace(kvuser, cluster=observed.name) for kvuser in kvusers}.intersection(orphans)
     left_s = _time_to_move_s(context)
-    if due := tuple(one for one in orphans if one not in moved or left_s <= 0):
+    if due := tuple(orphan for orphan in orphans if orphan not in moved or left_s <= 0):
         return _remove(context, due, has_moved=not moved.isdisjoint(due))
     if orphans:
-        message = f"these users have moved, and keep their access for {_MOVE_S} s: {_names(orphans)}"
+        message = f"these users have moved, and keep their access for {_MOVE_GRACE_S} s: {_names(orphans)}"
         return Proposal(
             conditions=_conditions(context, Reason.USERS_WITHOUT_KVUSER, message), requeue_after_s=left_s
         )
-    has_users = context.spec.auth_secret or any(one.cluster == observed.name for one in kvusers)
+    has_users = context.spec.auth_secret or any(kvuser.cluster == observed.name for kvuser in kvusers)
     return Proposal(
         changes=_admit(context, roles, accounts) if has_users else (),
         conditions=_conditions(context, Reason.USERS_MATCH, _ALL_MATCH) if accounts else (),
@@ -133,14 +137,14 @@ def _admit(
     missing = sorted(awaited.difference(roles))
     if not missing or context.observed.is_fenced:  # a fenced cluster accepts no new role
         return ()
-    former = sorted(one for one in roles if one.startswith(AWAITED_ROLE_PREFIX) and one not in awaited)
+    former = sorted(role for role in roles if role.startswith(AWAITED_ROLE_PREFIX) and role not in awaited)
     action = AdmitUsers(accounts, (*map(auth.DeleteRole, former), *map(auth.AddRole, missing)))
     return (
         Change(
             action=action,
             subject="awaited roles",
             description="letting the users in",
-            needs_second_look=False,
+            needs_recheck=False,
         ),
     )
 
@@ -150,29 +154,29 @@ def _time_to_move_s(context: Context) -> float:
     observed = context.observed
     if awaits_users(observed) or not observed.is_fenced:
         return 0
-    for one in observed.status.conditions:
-        if (one.type, one.status) == (ConditionType.USERS_MATCH, "False"):
-            return from_timestamp(one.last_transition) + _MOVE_S - context.now_s
-    return _MOVE_S
+    for condition in observed.status.conditions:
+        if (condition.type, condition.status) == (ConditionType.USERS_MATCH, "False"):
+            return from_timestamp(condition.last_transition) + _MOVE_GRACE_S - context.now_s
+    return _MOVE_GRACE_S
 
 
-def _of_standby(
+def _standby_conditions(
     context: Context, orphans: Iterable[Identity], kvusers: Collection[Identity]
 ) -> tuple[Condition]:
-    claimed = {one.user for one in kvusers if one.cluster == context.observed.name}
-    if doomed := [account for account in orphans if account.user not in claimed]:
-        grants = " and their namespaces in spec.grants" if any(user.tenant for user in doomed) else ""
+    claimed = {kvuser.user for kvuser in kvusers if kvuser.cluster == context.observed.name}
+    if unclaimed := [account for account in orphans if account.user not in claimed]:
+        grants = " and their namespaces in spec.grants" if any(user.tenant for user in unclaimed) else ""
         message = (
             f"name this cluster in these users' KVUsers{grants}, or they lose access at the promotion: "
-            + _names(doomed)
+            + _names(unclaimed)
         )
         return _conditions(context, Reason.USERS_WITHOUT_KVUSER, message)
     return _conditions(context, Reason.USERS_MATCH, _ALL_MATCH)
 
 
 def plan_unchecked(context: Context, error: str) -> Proposal[Action]:
-    shown = _conditions(context, Reason.USERS_NOT_CHECKED, f"the operator can't list the roles: {error}")
-    return Proposal(conditions=shown, requeue_after_s=_RETRY_S)
+    conditions = _conditions(context, Reason.USERS_NOT_CHECKED, f"the operator can't list the roles: {error}")
+    return Proposal(conditions=conditions, requeue_after_s=_RETRY_S)
 
 
 def plan_removal(role: str, users: Mapping[str, frozenset[str] | None]) -> list[auth.AuthChange]:
@@ -191,7 +195,7 @@ def _remove(context: Context, orphans: tuple[Identity, ...], *, has_moved: bool)
         subject="accounts",
         description=f"removing the users {_names(orphans)}",
         # The lane itself lists the KVUsers again, but the members may have answered just before a fence.
-        needs_second_look=has_moved,
+        needs_recheck=has_moved,
         # A cluster that wakes or is restored becomes Ready only afterwards.
         is_routine=before.holds(ConditionType.READY),
     )
@@ -204,7 +208,7 @@ def _confine(context: Context, accounts: tuple[Identity, ...]) -> Proposal[Actio
         action=ConfineRoles(accounts),
         subject="permissions",
         description=f"confining the users {_names(accounts)} to their grants",
-        needs_second_look=False,
+        needs_recheck=False,
         is_routine=context.observed.status.holds(ConditionType.READY),
     )
     message = f"these users still have more than their grants: {_names(accounts)}"
@@ -214,14 +218,14 @@ def _confine(context: Context, accounts: tuple[Identity, ...]) -> Proposal[Actio
 def _withdraw(context: Context, change: Change[Action], reason: Reason, message: str) -> Proposal[Action]:
     has_matched = context.observed.status.holds(ConditionType.USERS_MATCH)
     # Withdrawing access is ordinary, so warn only if the next pass still finds it. Without a login in the
-    # spec, the condition must stay: it tells `plan_absent` that there are accounts.
+    # spec, the condition must stay: it tells `plan_without_members` that there are accounts.
     if has_matched and change.is_routine and context.spec.auth_secret:
         return Proposal(changes=(change,), requeue_after_s=_RETRY_S)
     return Proposal(changes=(change,), conditions=_conditions(context, reason, message))
 
 
 def _names(accounts: Iterable[Identity]) -> str:
-    return ", ".join(one.user for one in accounts)
+    return ", ".join(account.user for account in accounts)
 
 
 def _conditions(context: Context, reason: Reason, message: str) -> tuple[Condition]:

@@ -41,11 +41,15 @@ def role_to_await(spec: ClusterSpec, observed: Observed) -> str:
         return ""
     if not (is_stopped(observed) or spec.is_hibernated):
         return workload.awaited_role if workload is not None else max(awaited_roles(observed), default="")
-    may_have_data = observed.claims or spec.restore or (spec.backup and spec.backup.restores_itself)
+    may_have_data = observed.claims or spec.restore or (spec.backup and spec.backup.has_auto_restore)
     if not (may_have_data and (spec.auth_secret or spec.has_tls)):
         return ""
     # Hibernation changes the generation. Between other stops, the cluster has become available.
-    since = [one.last_transition for one in status.conditions if one.type == ConditionType.AVAILABLE]
+    since = [
+        condition.last_transition
+        for condition in status.conditions
+        if condition.type == ConditionType.AVAILABLE
+    ]
     return AWAITED_ROLE_PREFIX + short_hash([observed.uid, observed.generation, since])
 
 

@@ -1,7 +1,7 @@
 """Whose a volume is, and what it holds. `classify` answers both from the marks on its claim.
 
 If the marks don't tell, the answer is "unknown". Such a volume may hold the last copy of some data. The
-operator founds no cluster on it, and deletes it only on a person's word.
+operator founds no cluster on it, and deletes it only if a person asks for that.
 """
 
 from collections.abc import Iterable

@@ -20,7 +20,7 @@ __all__ = [
     "pod_of_deleted_claim",
 ]
 
-_SENTENCES = {
+_EXIT_REASONS = {
     ExitCode.DATA_LOST: "its volume is empty",
     ExitCode.FOREIGN_DATA: "its volume holds another member's data",
     ExitCode.REMOVED: "its volume holds a removed member's data",
@@ -48,7 +48,7 @@ def fault_of(pod: ObservedPod | None) -> Fault | None:
         code = ExitCode(pod.last_exit.code)
     except ValueError:
         return None
-    return Fault(ordinal=pod.ordinal, why=_SENTENCES[code], keeps_volume=code is ExitCode.DATA_LOST)
+    return Fault(ordinal=pod.ordinal, why=_EXIT_REASONS[code], keeps_volume=code is ExitCode.DATA_LOST)
 
 
 def is_damaged(pod: ObservedPod | None) -> bool:
@@ -58,7 +58,8 @@ def is_damaged(pod: ObservedPod | None) -> bool:
 
 def holds_deleted_volume(observed: Observed, view: ClusterView, pod: ObservedPod) -> bool:
     """Whether a member would lose its volume with the pod, because the volume claim was deleted."""
-    claim, member = observed.claim(pod.ordinal), view.by_ordinal.get(pod.ordinal)
+    claim = observed.claim(pod.ordinal)
+    member = view.by_ordinal.get(pod.ordinal)
     if claim is None or not claim.is_terminating:
         return False
     if view.membership is None:
@@ -69,7 +70,7 @@ def holds_deleted_volume(observed: Observed, view: ClusterView, pod: ObservedPod
 
 
 def pod_of_deleted_claim(observed: Observed, view: ClusterView) -> ObservedPod | None:
-    """The claim goes with this pod, and may have the last copy of the data. So only the user may stop it."""
+    """A pod whose deleted claim would go with it. That may be the last copy, so only the user may stop it."""
     placed = (pod for pod in observed.pods if pod.node)
     return next((pod for pod in placed if holds_deleted_volume(observed, view, pod)), None)
 

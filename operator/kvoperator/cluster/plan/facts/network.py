@@ -30,7 +30,7 @@ __all__ = [
     "wanted_policy",
 ]
 
-_SHOWN_POLICIES = 2
+_MAX_LISTED_POLICIES = 2
 """A policy's name may have 253 characters, and the advice must still fit into the message."""
 
 
@@ -41,7 +41,7 @@ def has_readers(spec: ClusterSpec, observed: Observed) -> bool:
 
 def is_name_taken(observed: Observed) -> bool:
     """Whether one of the user's policies for the members has the name of the operator's."""
-    return any(one.name == names.headless_name(observed.name) for one in observed.policies)
+    return any(policy.name == names.headless_name(observed.name) for policy in observed.policies)
 
 
 def _keeps_open_policy(spec: ClusterSpec, observed: Observed) -> bool:
@@ -68,24 +68,26 @@ def network_annotations(spec: ClusterSpec, observed: Observed) -> dict[str, str]
 
 def wanted_policy(spec: ClusterSpec, observed: Observed) -> Manifest | None:
     owner = observed.name, observed.namespace, observed.uid
-    is_wide = has_readers(spec, observed)
+    selects_readers = has_readers(spec, observed)
     if spec.allow_list is not None:
-        outside = ({"ipBlock": {"cidr": one}} for one in spec.service.source_ranges)
+        outside = ({"ipBlock": {"cidr": cidr}} for cidr in spec.service.source_ranges)
         tenants = ({"namespaceSelector": grant.selector} for grant in spec.grants)
         allowed = replace(spec.allow_list, clients=(*spec.allow_list.clients, *outside, *tenants))
-        return marked(allow_list_policy(*owner, allowed, observed.operator_namespace, has_readers=is_wide))
+        return marked(
+            allow_list_policy(*owner, allowed, observed.operator_namespace, has_readers=selects_readers)
+        )
     if _keeps_open_policy(spec, observed):
-        return network_policy(*owner, has_readers=is_wide)
-    if not spec.closes_peer_port or any(one.limits_ingress for one in observed.policies):
+        return network_policy(*owner, has_readers=selects_readers)
+    if not spec.closes_peer_port or any(policy.limits_ingress for policy in observed.policies):
         return None
-    return marked(network_policy(*owner, has_readers=is_wide))
+    return marked(network_policy(*owner, has_readers=selects_readers))
 
 
 def peer_port_problem(spec: ClusterSpec, observed: Observed) -> str:
     """Why the network lets others than members connect to the peer port; empty if it doesn't."""
     if any(pod.is_tunnelled for pod in observed.pods):
         return "Istio's ambient mode tunnels past NetworkPolicies for ports. Set spec.tls"
-    opening = _names(one for one in observed.policies if one.opens_peer_port)
+    opening = _names(policy for policy in observed.policies if policy.opens_peer_port)
     if opening:
         return f"port {names.PEER_PORT} is opened to others than members by {opening}"
     if wanted_policy(spec, observed) or any(p.limits_ingress and p.selects_all for p in observed.policies):
@@ -110,7 +112,7 @@ def network_hint(spec: ClusterSpec, observed: Observed) -> str:
 def network_remedies(spec: ClusterSpec, observed: Observed) -> tuple[Remedy, ...]:
     """For members that run, if none answers and the namespace's policies may keep the operator out."""
     has_other_cause = observed.statuses or observed.unresolved or observed.member_problem
-    is_limited = any(one.limits_ingress for one in observed.policies)
+    is_limited = any(policy.limits_ingress for policy in observed.policies)
     if has_other_cause or not is_limited or is_name_taken(observed) or wanted_policy(spec, observed):
         return ()
     patch = {"networkPolicy": {"enabled": True, "allowedClients": []}}
@@ -120,7 +122,7 @@ def network_remedies(spec: ClusterSpec, observed: Observed) -> tuple[Remedy, ...
 def policies_respected(spec: ClusterSpec, observed: Observed) -> Condition:
     """Whether the cluster's policy allows only what the user or the namespace's policies allow."""
     is_open = _keeps_open_policy(spec, observed)
-    limiting = _names(one for one in observed.policies if one.limits_ingress)
+    limiting = _names(policy for policy in observed.policies if policy.limits_ingress)
     ready = observed.status.condition(ConditionType.READY)
     needs_help = ready is None or not ready.is_good
     if is_open:
@@ -136,7 +138,7 @@ def policies_respected(spec: ClusterSpec, observed: Observed) -> Condition:
     if (
         needs_help
         and not is_open
-        and (egress := _names(one for one in observed.policies if one.limits_egress))
+        and (egress := _names(policy for policy in observed.policies if policy.limits_egress))
     ):
         message += (
             f". Outgoing connections are limited by {egress}: allow DNS and port {names.PEER_PORT} for "
@@ -168,6 +170,6 @@ def _what_to_allow(observed: Observed, limiting: str) -> str:
 
 
 def _names(policies: Iterable[NamespacePolicy]) -> str:
-    found = [one.name for one in policies]
-    more = f" and {len(found) - _SHOWN_POLICIES} more" if len(found) > _SHOWN_POLICIES else ""
-    return f"NetworkPolicy {', '.join(found[:_SHOWN_POLICIES])}{more}" if found else ""
+    listed = [policy.name for policy in policies]
+    more = f" and {len(listed) - _MAX_LISTED_POLICIES} more" if len(listed) > _MAX_LISTED_POLICIES else ""
+    return f"NetworkPolicy {', '.join(listed[:_MAX_LISTED_POLICIES])}{more}" if listed else ""

@@ -21,7 +21,7 @@ __all__ = ["is_copy", "is_known_only_by_pods", "without_original"]
 def is_copy(observed: Observed) -> bool:
     """Whether this KVCluster is a copy that has no data of its own yet."""
     workload = observed.workload
-    volumes = _with_true_marks(observed)
+    volumes = _volumes_with_valid_marks(observed)
     # A single copied volume must not stop a cluster that has data of its own.
     if any(volume.home is Home.HERE for volume in volumes):
         return False
@@ -31,8 +31,8 @@ def is_copy(observed: Observed) -> bool:
     return is_marked or (workload is not None and workload.is_copied) or _is_unmarked_copy(observed)
 
 
-def _with_true_marks(observed: Observed) -> list[Volume]:
-    """A tool that restores files into existing volumes leaves their marks as they are."""
+def _volumes_with_valid_marks(observed: Observed) -> list[Volume]:
+    """Leave out volumes into which a tool has restored foreign files: their marks are still the old ones."""
     overwritten = {pod.ordinal for pod in observed.pods if _refuses_copy(pod) and not pod.is_copied}
     return [classify(claim, observed) for claim in observed.claims if claim.ordinal not in overwritten]
 
@@ -43,7 +43,7 @@ def is_known_only_by_pods(observed: Observed) -> bool:
 
 
 def _is_unmarked_copy(observed: Observed) -> bool:
-    """For example, a KVCluster in `test` has the identity `live/1a2b`, and volumes that it didn't make."""
+    """Look for other evidence, such as the identity `live/1a2b` and foreign volumes in namespace `test`."""
     if any(pod.is_copied or _refuses_copy(pod) for pod in observed.pods):
         return True
     namespace, _, cluster_id = observed.annotations.get(names.ANNOTATION_IDENTITY, "").partition("/")

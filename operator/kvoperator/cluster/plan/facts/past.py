@@ -28,7 +28,7 @@ def initial_state(observed: Observed) -> str:
 
 
 def _has_template_said_existing(observed: Observed) -> bool:
-    """`kubectl rollout undo` can bring back the founder's template, but the later pods still show it."""
+    """Check later pods too, because `kubectl rollout undo` can bring back the template with ``new``."""
     if (workload := observed.workload) is None:
         return False
     of_pods = (pod.initial_state for pod in observed.pods if pod.created_s > workload.created_s)
@@ -46,7 +46,7 @@ def _may_have_lost_marks(claim: ObservedClaim, observed: Observed) -> bool:
 
 def starts_together(spec: ClusterSpec, images: Images) -> bool:
     """Whether a new cluster's pods start at once. A restore needs the first pod to be alone."""
-    restores = spec.restore is not None or (spec.backup is not None and spec.backup.restores_itself)
+    restores = spec.restore is not None or (spec.backup is not None and spec.backup.has_auto_restore)
     return not restores and not is_older(node_image(spec.image, images.node), (0, 5), images.agent)
 
 

@@ -1,4 +1,7 @@
-"""When a spare member may help to replace the volumes, and when it gives way."""
+"""Decides whether the cluster can have a spare: an extra member that votes while volumes are replaced.
+
+The spare's ordinal is `spec.replicas`.
+"""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -13,7 +16,7 @@ from kvoperator.model.status import OperationType
 
 __all__ = ["has_spare_failed", "is_changing_nodes", "is_rolling_out", "may_have_spare", "place_of_spare"]
 
-_NODE_PATIENCE_S: Final = 180.0
+_NODE_WAIT_S: Final = 180.0
 """A spare that votes keeps its node this long while a member lacks one. An autoscaler may still add one."""
 
 
@@ -41,7 +44,8 @@ def is_changing_nodes(observed: Observed) -> bool:
 
 def may_have_spare(spec: ClusterSpec, observed: Observed, view: ClusterView, *, awaits_rollout: bool) -> bool:
     """Until it votes, a spare gives way to repairs, to rollouts, and to members that need a node."""
-    voters, ordinals = view.voter_ordinals, range(spec.replicas)
+    voters = view.voter_ordinals
+    ordinals = range(spec.replicas)
     is_harmless = is_changing_nodes(observed) or all(_has_node(observed.pod(n)) for n in ordinals)
     return spec.replicas in voters or (is_harmless and not awaits_rollout and voters.issuperset(ordinals))
 
@@ -54,12 +58,13 @@ def _has_node(pod: ObservedPod | None) -> bool:
 
 def has_spare_failed(spec: ClusterSpec, observed: Observed, view: ClusterView, now_s: float) -> bool:
     """Whether to go on without a spare."""
-    workload, pod = observed.workload, observed.pod(spec.replicas)
+    workload = observed.workload
+    pod = observed.pod(spec.replicas)
     if workload is None or view.membership is None:
         return False
     if spec.replicas in view.voter_ordinals:
         waiting = (other for other in observed.pods if other.lacks_room)
-        return any(now_s - other.created_s >= _NODE_PATIENCE_S for other in waiting)
+        return any(now_s - other.created_s >= _NODE_WAIT_S for other in waiting)
     if pod is not None:
         # Don't wait for room: the pod would take the node of the next member that is evicted.
         member = view.by_ordinal.get(spec.replicas)
@@ -92,6 +97,7 @@ def place_of_spare(spec: ClusterSpec, observed: Observed, view: ClusterView) -> 
 
 
 def _if_emptiest(spare: ObservedPod, staying: Sequence[ObservedPod]) -> dict[str, str] | None:
+    """The spare's zone or node, if it has fewer of the ``staying`` pods than any other."""
     zones = {pod.zone for pod in (*staying, spare)}
     has_zones = len(zones) > 1 and "" not in zones
     unit, place = ("zone", spare.zone) if has_zones else ("node", spare.node)

@@ -112,7 +112,9 @@ def _with_method(
     view: ClusterView,
     now_s: float,
 ) -> StorageGoal:
-    method, trial = edit.method, observed.trial
+    """Choose how to replace volumes: with a spare member, or else in place after a trial Job has passed."""
+    method = edit.method
+    trial = observed.trial
     passed = (trial.storage_class, trial.size_bytes) if trial and trial.has_passed else None
     if spec.replicas == 1:
         method = Method.SPARE  # nobody else has the data
@@ -155,7 +157,7 @@ def _new_size(
 
 
 def _largest_request(spec: ClusterSpec, observed: Observed, claims: Sequence[ObservedClaim]) -> int:
-    """Version 0.5.0 may have ordered far too much for a spare, so that counts only while it is alone."""
+    """The largest fulfilled request. A spare's counts only alone, since 0.5.0 may have made it too large."""
     if of_members := [claim.granted_bytes for claim in claims if claim.ordinal < spec.replicas]:
         return max(of_members)
     of_spare = max((claim.granted_bytes for claim in claims), default=0)
@@ -165,7 +167,7 @@ def _largest_request(spec: ClusterSpec, observed: Observed, claims: Sequence[Obs
 def _has_room(
     spec: ClusterSpec, observed: Observed, view: ClusterView, claims: Sequence[ObservedClaim]
 ) -> bool:
-    """Once a member runs on a smaller volume, the change goes on while the data fits the new quota."""
+    """Whether the data fits the spec's size. Once a member has that size, fitting the quota is enough."""
     sizes = [status.data_bytes for status in observed.statuses.values()]
     started = {ordinal for ordinal, member in view.by_ordinal.items() if member.has_started}
     has_begun = any(

@@ -20,7 +20,7 @@ from kvoperator.manifests.workload import STATE_NEW
 from kvoperator.model.observed import Observed
 from kvoperator.model.spec import ClusterSpec, SpecError
 from kvoperator.model.tls import DEFAULT_OVERLAP_S, peer_host_name
-from kvoperator.model.transport import ObservedTls, Side, Transport
+from kvoperator.model.transport import ObservedTls, PortTls, Transport
 
 __all__ = ["next_transport", "present_transports"]
 
@@ -28,19 +28,21 @@ __all__ = ["next_transport", "present_transports"]
 def present_transports(observed: Observed) -> list[Transport]:
     """The settings of running readers, of all other pods with the newest last, and of the template."""
     pods = [*observed.readers.running, *sorted(observed.pods, key=lambda pod: pod.created_s)]
-    found = [pod.transport for pod in pods if pod.transport is not None and not pod.is_copied]
+    transports = [pod.transport for pod in pods if pod.transport is not None and not pod.is_copied]
     workload = observed.workload
     template = workload.transport if workload is not None and not workload.is_copied else None
     # `kubectl rollout undo` can bring back a template whose pods could talk to no other.
-    if template is not None and not (found and all(_is_apart(template, one) for one in found)):
-        found.append(template)
-    return found
+    if template is not None and not (
+        transports and all(_is_incompatible(template, transport) for transport in transports)
+    ):
+        transports.append(template)
+    return transports
 
 
-def _is_apart(one: Transport, other: Transport) -> bool:
+def _is_incompatible(first: Transport, other: Transport) -> bool:
     return any(
         not (a.serves_plain and b.serves_plain) and not (a.serves_tls and b.serves_tls)
-        for a, b in ((one.client, other.client), (one.peer, other.peer))
+        for a, b in ((first.client, other.client), (first.peer, other.peer))
     )
 
 
@@ -50,11 +52,12 @@ def next_transport(spec: ClusterSpec, observed: Observed, now_s: float) -> Trans
     Raises:
         SpecError: the members' image can't take the step.
     """
-    wanted, present = wanted_transport(spec, observed.name), present_transports(observed)
-    if not present or _is_unborn(observed):
+    wanted = wanted_transport(spec, observed.name)
+    present = present_transports(observed)
+    if not present or _has_never_run(observed):
         return wanted
-    clients = _relevant(present, wanted, lambda one: one.client)
-    peers = _relevant(present, wanted, lambda one: one.peer)
+    clients = _relevant(present, wanted, lambda transport: transport.client)
+    peers = _relevant(present, wanted, lambda transport: transport.peer)
     have_moved = {url.startswith("https") for url in _peer_urls(observed)} == {wanted.has_peer_tls}
     client = _step(wanted.client, clients, observed.tls, keeps_both=False)
     peer = _step(wanted.peer, peers, observed.tls, keeps_both=peers[-1].serves_both and not have_moved)
@@ -67,7 +70,7 @@ def next_transport(spec: ClusterSpec, observed: Observed, now_s: float) -> Trans
         pending = f"changing TLS: serving clients the old and the new way for {overlap_s} s"
     # A pod can't start without its Secrets.
     needed = {wanted.client.secret, wanted.client.operator_secret, wanted.peer.secret}
-    needed -= {name for one in (*clients, *peers) for name in (one.secret, one.operator_secret)}
+    needed -= {name for side in (*clients, *peers) for name in (side.secret, side.operator_secret)}
     if missing := sorted(observed.tls.missing.intersection(needed)):
         client, peer = clients[-1], peers[-1]
         pending = f"changing TLS: waiting for Secret {missing[0]} with tls.crt, tls.key and ca.crt"
@@ -89,19 +92,19 @@ def _peer_urls(observed: Observed) -> list[str]:
     running = {pod.name for pod in observed.readers.running}
     members = (
         *observed.membership.members,
-        *(one for one in observed.membership.readers if one.name in running),
+        *(reader for reader in observed.membership.readers if reader.name in running),
     )
-    return [url for one in members for url in one.peer_urls]
+    return [url for member in members for url in member.peer_urls]
 
 
-def _is_unborn(observed: Observed) -> bool:
+def _has_never_run(observed: Observed) -> bool:
     """Whether no member has ever run, perhaps because a Secret is missing."""
     is_founding = observed.workload is not None and observed.workload.initial_state == STATE_NEW
     has_run = any(pod.is_running or pod.last_exit for pod in observed.pods)
     return is_founding and observed.status.cluster_id is None and not has_run
 
 
-def _needs_upgrade(spec: ClusterSpec, observed: Observed, *sides: Side) -> bool:
+def _needs_upgrade(spec: ClusterSpec, observed: Observed, *sides: PortTls) -> bool:
     if not any(side.serves_both for side in sides):
         return False
     if is_first_version(node_image(spec.image, (observed.status.images or observed.default_images).node)):
@@ -113,82 +116,85 @@ def _needs_upgrade(spec: ClusterSpec, observed: Observed, *sides: Side) -> bool:
 
 
 def _relevant(
-    present: Sequence[Transport], wanted: Transport, port: Callable[[Transport], Side]
-) -> list[Side]:
+    present: Sequence[Transport], wanted: Transport, port: Callable[[Transport], PortTls]
+) -> list[PortTls]:
     """If some pods serve only TLS and others only without it, leave out those that the spec doesn't want."""
-    sides, has_tls = [port(one) for one in present], port(wanted).serves_tls
-    if any(not one.serves_both and one.serves_tls == has_tls for one in sides):
-        return [one for one in sides if one.serves_both or one.serves_tls == has_tls]
+    sides = [port(transport) for transport in present]
+    has_tls = port(wanted).serves_tls
+    if any(not side.serves_both and side.serves_tls == has_tls for side in sides):
+        return [side for side in sides if side.serves_both or side.serves_tls == has_tls]
     return sides
 
 
-def _step(wanted: Side, present: Sequence[Side], tls: ObservedTls, *, keeps_both: bool) -> Side:
-    secured = [one for one in present if one.serves_tls]
+def _step(wanted: PortTls, present: Sequence[PortTls], tls: ObservedTls, *, keeps_both: bool) -> PortTls:
+    """The next settings of one port. With ``keeps_both``, it goes on serving with and without TLS."""
+    secured = [side for side in present if side.serves_tls]
     if not wanted.serves_tls:
-        if keeps_both or not all(one.serves_plain for one in present):
+        if keeps_both or not all(side.serves_plain for side in present):
             return replace(secured[-1], serves_plain=True)
         return wanted
     serves_plain = wanted.serves_plain or keeps_both or len(secured) < len(present)
     return replace(_step_of_trust(wanted, secured, tls), serves_plain=serves_plain)
 
 
-def _step_of_trust(wanted: Side, secured: Sequence[Side], tls: ObservedTls) -> Side:
+def _step_of_trust(wanted: PortTls, secured: Sequence[PortTls], tls: ObservedTls) -> PortTls:
     """From authority A to B: show A and trust both, then show B and trust both, then trust only B."""
 
-    def own(side: Side) -> frozenset[str]:
+    def own(side: PortTls) -> frozenset[str]:
         return _certificates(tls.authorities.get(side.secret or "", ""))
 
-    def trusted(side: Side) -> frozenset[str]:
+    def trusted(side: PortTls) -> frozenset[str]:
         return _certificates(side.authorities) or own(side)
 
     new = own(wanted)
-    others = [one for one in secured if new and own(one) and own(one) != new]
+    others = [other for other in secured if new and own(other) and own(other) != new]
     if not others:
         return wanted
     both = "".join(sorted(new.union(*map(own, others))))
-    distrusting = [one for one in others if not new <= trusted(one)]
+    distrusting = [other for other in others if not new <= trusted(other)]
     return replace(distrusting[-1] if distrusting else wanted, authorities=both)
 
 
 @lru_cache(maxsize=1024)
 def _certificates(bundle: str) -> frozenset[str]:
-    return frozenset(one.decode() for one in plain_certificates(bundle.encode()))
+    return frozenset(pem.decode() for pem in plain_certificates(bundle.encode()))
 
 
-def _shared_host_name(wanted: Side, present: Sequence[Side], observed: Observed) -> str | None:
+def _shared_host_name(wanted: PortTls, present: Sequence[PortTls], observed: Observed) -> str | None:
     """The names to accept while peers show old and new certificates. None if one of them may have none."""
-    sides = [wanted, *(one for one in present if one.serves_tls and one.secret != wanted.secret)]
-    if not any(one.host_name for one in sides):
+    sides = [wanted, *(side for side in present if side.serves_tls and side.secret != wanted.secret)]
+    if not any(side.host_name for side in sides):
         return None
-    found: set[str] = set()
-    for one in sides:
-        if one.secret in observed.tls.managed:
-            found.add(peer_host_name(observed.name))
-        elif one.host_name:
-            found.update(one.host_name.split(","))
+    host_names: set[str] = set()
+    for secured in sides:
+        if secured.secret in observed.tls.managed:
+            host_names.add(peer_host_name(observed.name))
+        elif secured.host_name:
+            host_names.update(secured.host_name.split(","))
         else:
             return None
-    return ",".join(sorted(found))
+    return ",".join(sorted(host_names))
 
 
-def _is_overlapping(present: Sequence[Side], step: Side) -> bool:
+def _is_overlapping(present: Sequence[PortTls], step: PortTls) -> bool:
     """Whether all pods serve clients in two ways, and the step would change that."""
     last = present[-1]
     ends_one = (last.serves_both and not step.serves_both) or (last.authorities and last != step)
-    return bool(ends_one) and all(one == last for one in present)
+    return bool(ends_one) and all(side == last for side in present)
 
 
 def _has_lasted(observed: Observed, since_s: float) -> bool:
     """Whether all pods have existed since that time. If none can start, waiting would help no client."""
-    pods, replicas = observed.pods, observed.workload.replicas if observed.workload is not None else 0
+    pods = observed.pods
+    replicas = observed.workload.replicas if observed.workload is not None else 0
     if pods and all(pod.waiting_reason == "CrashLoopBackOff" for pod in pods):
         return True
     everyone = (*pods, *(pod for pod in observed.readers.running if pod.is_ready))
     return len(pods) >= max(replicas, 1) and all(pod.created_s <= since_s for pod in everyone)
 
 
-def _uses_tls(wanted: Side, present: Sequence[Side]) -> bool:
+def _uses_tls(wanted: PortTls, present: Sequence[PortTls]) -> bool:
     """Use the wanted scheme as soon as all pods serve it."""
     if wanted.serves_tls:
-        return all(one.serves_tls for one in present)
-    return not all(one.serves_plain for one in present)
+        return all(side.serves_tls for side in present)
+    return not all(side.serves_plain for side in present)

@@ -143,7 +143,7 @@ def _own_statuses(
     by_ordinal: Mapping[int, MemberView], membership: Membership, statuses: Mapping[int, MemberStatus]
 ) -> dict[MemberId, MemberStatus]:
     """The statuses that came from the expected member at each address."""
-    found = {}
+    by_id = {}
     for ordinal, status in statuses.items():
         member = by_ordinal.get(ordinal)
         if (
@@ -151,8 +151,8 @@ def _own_statuses(
             and status.member_id == member.id
             and status.cluster_id == membership.cluster_id
         ):
-            found[member.id] = status
-    return found
+            by_id[member.id] = status
+    return by_id
 
 
 def _leader(membership: Membership, statuses: Mapping[MemberId, MemberStatus]) -> tuple[MemberId | None, int]:
@@ -160,7 +160,7 @@ def _leader(membership: Membership, statuses: Mapping[MemberId, MemberStatus]) -
     reported = [(status.term, status.leader_id) for status in statuses.values() if status.leader_id in voters]
     if not reported:
         return None, 0
-    term, leader_id = max(reported, key=lambda one: one[0])
+    term, leader_id = max(reported, key=lambda report: report[0])
     return leader_id, term
 
 

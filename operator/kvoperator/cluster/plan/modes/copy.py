@@ -20,7 +20,7 @@ from kvoperator.cluster.plan.modes import ownership
 from kvoperator.cluster.plan.remedies import by_deleting, by_patch, by_request
 from kvoperator.cluster.plan.steps.marks import home_mark
 from kvoperator.cluster.plan.steps.pods import wait_for_pods
-from kvoperator.cluster.plan.steps.start_again import StartAgain, other_choice, with_data
+from kvoperator.cluster.plan.steps.start_again import SurvivorSteps, other_choice, with_data
 from kvoperator.cluster.plan.steps.workload import apply_workload
 from kvoperator.model import names
 from kvoperator.model.actions import ConsumeAnnotation, DeleteObject, DeletePod, PatchClaim, PatchPod
@@ -33,7 +33,7 @@ from kvoperator.model.restore import Failure
 __all__ = ["chosen_claim", "detach", "keep_copies_out"]
 
 _REASON: Final = Reason.DETACHING
-_STEPS: Final = StartAgain(_REASON, "detaching a copy", forces_lost_pods=True)
+_STEPS: Final = SurvivorSteps(_REASON, "detaching a copy", forces_lost_pods=True)
 _REQUEST: Final = names.ANNOTATION_DETACH_FROM
 _OTHER_REQUESTS: Final = (
     names.ANNOTATION_ADOPT_VOLUMES,
@@ -47,7 +47,7 @@ _INVALID_STATE: Final = "copy"
 def chosen_claim(observed: Observed) -> ObservedClaim | None:
     """The volume of the member that the user has named, if this is a copy."""
     wanted = observed.annotations.get(_REQUEST)
-    named = (one for one in _usable(observed) if names.pod_name(observed.name, one.ordinal) == wanted)
+    named = (claim for claim in _usable(observed) if names.pod_name(observed.name, claim.ordinal) == wanted)
     return next(named, None) if wanted and is_copy(observed) else None
 
 
@@ -60,7 +60,7 @@ def _others(context: Context, kept: ObservedClaim) -> list[ObservedClaim]:
 
 
 def keep_copies_out(context: Context) -> Decision | None:
-    """For all other modes: a backup tool may restore single objects of another cluster."""
+    """In all other modes, reject single objects that a backup tool has restored from another cluster."""
     return (
         _refuse(context, _REQUEST, "this cluster is not a copy")
         or _delete_copied_pods(context)
@@ -89,12 +89,13 @@ def detach(context: Context) -> Decision:
 
 
 def _mark_or_stop(context: Context, stopping: Decision | None) -> Decision | None:
-    """A policy may refuse the marks, so the pods stop first, unless they are the only evidence."""
-    observed, is_needed = context.observed, is_known_only_by_pods(context.observed)
+    """Stop the pods before marking the claims, which a policy may refuse, unless only pods prove the copy."""
+    observed = context.observed
+    is_needed = is_known_only_by_pods(context.observed)
     for claim in observed.claims:
         action = home_mark(claim, ELSEWHERE)
-        is_put_off = (stopping and stopping.action) or context.is_futile(action)
-        if not context.volume(claim).is_copied and (is_needed or not is_put_off):
+        is_deferred = (stopping and stopping.action) or context.is_backing_off(action)
+        if not context.volume(claim).is_copied and (is_needed or not is_deferred):
             return act(action, f"marking volume claim {claim.name}")
     return stopping
 
@@ -133,11 +134,11 @@ def _ask_user(context: Context) -> Decision:
     problem = "this is a copy of a cluster in another namespace or with another name, so no member may start"
     claims = sorted(
         _usable(context.observed),
-        key=lambda one: (
-            context.volume(one).home is not Home.DETACHED,
-            context.volume(one).content is not Content.DATA,
-            bool(one.forced_member),
-            one.phase != "Bound",
+        key=lambda claim: (
+            context.volume(claim).home is not Home.DETACHED,
+            context.volume(claim).content is not Content.DATA,
+            bool(claim.forced_member),
+            claim.phase != "Bound",
         ),
     )
     if not claims:
@@ -192,7 +193,8 @@ def _may_be_restoring(context: Context, pod: ObservedPod) -> bool:
 
 
 def _start(context: Context, claim: ObservedClaim) -> Decision:
-    observed, name = context.observed, context.pod_name(claim.ordinal)
+    observed = context.observed
+    name = context.pod_name(claim.ordinal)
     for pod in observed.pods:
         if _may_be_restoring(context, pod):
             problem = f"waiting for pod {pod.name}, which may be restoring its volume"
@@ -210,7 +212,8 @@ def _start(context: Context, claim: ObservedClaim) -> Decision:
 
 def _continue_alone(context: Context, claim: ObservedClaim) -> Decision:
     name = context.pod_name(claim.ordinal)
-    membership, member = context.view.membership, context.view.by_ordinal.get(claim.ordinal)
+    membership = context.view.membership
+    member = context.view.by_ordinal.get(claim.ordinal)
     if membership is None or member is None or member.peer_urls != (context.peer_url(claim.ordinal),):
         return _wait_for_member(context, claim.ordinal)
     if decision := _STEPS.discard(context, claim.ordinal, with_data(context, _others(context, claim))):
@@ -226,7 +229,8 @@ def _continue_alone(context: Context, claim: ObservedClaim) -> Decision:
 
 
 def _wait_for_member(context: Context, ordinal: int) -> Decision:
-    observed, name = context.observed, context.pod_name(ordinal)
+    observed = context.observed
+    name = context.pod_name(ordinal)
     pod = observed.pod(ordinal)
     if pod is not None and pod.last_exit is not None and is_format_refused(pod.last_exit.message):
         message = f"the image {pod.image} is too old to read the detached data of {name}"

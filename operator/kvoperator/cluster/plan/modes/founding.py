@@ -1,4 +1,4 @@
-"""Founding a cluster. Only the first member can found it, and only once."""
+"""Founding (bootstrapping) a cluster. Only the first member, the founder, can do that, and only once."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
@@ -35,7 +35,7 @@ def last_known_members(context: Context) -> Mapping[int, int | None]:
     If the status was lost, the marks on the volumes name them.
     """
     status, answers = context.observed.status, context.observed.statuses
-    present = {n: one.member_id for n, one in answers.items() if one.cluster_id == status.cluster_id}
+    present = {n: answer.member_id for n, answer in answers.items() if answer.cluster_id == status.cluster_id}
     known = {**status.member_ids, **present}
     marked = {claim.ordinal: claim.member_id for claim in context.own_claims if claim.member_id is not None}
     if status.member_ids or not marked:
@@ -60,13 +60,13 @@ def record_cluster_id(context: Context) -> Decision | None:
             requeue_after_s=REQUEUE_ACTED_S,
         )
     marked = {claim.cluster_id for claim in context.own_claims if claim.cluster_id is not None}
-    found = marked or {one.cluster_id for one in context.observed.statuses.values()}
-    if membership is None and len(found) == 1:
+    cluster_ids = marked or {status.cluster_id for status in context.observed.statuses.values()}
+    if membership is None and len(cluster_ids) == 1:
         # The status was lost. Perhaps the quorum was lost too, and then the members can't list each other.
         return Decision(
             reason=Reason.BOOTSTRAPPING,
             message="the volumes hold the data of a cluster",
-            cluster_id=found.pop(),
+            cluster_id=cluster_ids.pop(),
             requeue_after_s=REQUEUE_ACTED_S,
         )
     return None
@@ -89,7 +89,8 @@ def is_founder_silent(context: Context) -> bool:
 
 
 def _wait_for_founder(context: Context) -> Decision:
-    observed, pod = context.observed, context.observed.pod(0)
+    observed = context.observed
+    pod = context.observed.pod(0)
     default = "not created yet" if pod is None else "starting"
     if is_founder_silent(context):
         default = "it runs, but doesn't answer the operator"
@@ -103,7 +104,8 @@ def _wait_for_founder(context: Context) -> Decision:
 
 
 def _volume_remedies(context: Context) -> Iterator[Remedy]:
-    observed, claim = context.observed, context.observed.claim(0)
+    observed = context.observed
+    claim = context.observed.claim(0)
     if claim is None or context.mode is not Mode.FOUNDING or not observed.obstacle(0):
         return
     _, outcome = fresh_start(context.spec)
@@ -117,7 +119,8 @@ def _volume_remedies(context: Context) -> Iterator[Remedy]:
 
 def discard_unused_claims(context: Context) -> Decision | None:
     """Before a StatefulSet is made, delete claims that never got a volume. They have an earlier spec."""
-    observed, why = context.observed, "it never got a volume, and is made again from the spec"
+    observed = context.observed
+    why = "it never got a volume, and is made again from the spec"
     unused = with_content(Content.NOTHING, observed.claims, observed)
     others = (context.volume(claim) for claim in observed.claims if claim not in unused)
     if observed.workload or former_id(observed) or not all(volume.is_fresh for volume in others):
@@ -130,7 +133,8 @@ def discard_unused_claims(context: Context) -> Decision | None:
 
 def follow_corrections(context: Context) -> Decision | None:
     """Let an edited spec reach a first member that doesn't serve. No client has used it yet."""
-    observed, pod = context.observed, context.observed.pod(0)
+    observed = context.observed
+    pod = context.observed.pod(0)
     # Without their StatefulSet, some volumes would look like those of a founded cluster.
     if context.view.membership is not None or initial_state(replace(observed, workload=None)) != STATE_NEW:
         return None
@@ -143,7 +147,10 @@ def follow_corrections(context: Context) -> Decision | None:
 
 
 def _may_be_edited(context: Context) -> bool:
-    """A policy may change the class in each new StatefulSet. So give its volume time to appear."""
+    """Whether to blame an edit for an outdated template.
+
+    A policy may also change the class in each new StatefulSet, so its volume first gets time to appear.
+    """
     observed, workload = context.observed, context.observed.workload
     if workload is None or observed.generation == 1:
         return False

@@ -18,14 +18,15 @@ from kvoperator.model.status import from_timestamp, to_timestamp
 
 __all__ = ["ASLEEP", "hibernate", "with_new_deadlines"]
 
-_ARCHIVER_PATIENCE_S: Final = 60
+_ARCHIVER_TIMEOUT_S: Final = 60
 ASLEEP: Final = (Reason.HIBERNATING, Reason.HIBERNATED)
 
 
 def hibernate(context: Context) -> Decision:
     """Stop all pods, whether they are healthy or not."""
     observed, workload = context.observed, context.observed.workload
-    why, reason = "spec.hibernated is set", Reason.HIBERNATING
+    why = "spec.hibernated is set"
+    reason = Reason.HIBERNATING
     if workload is not None and workload.replicas > 0 and not workload.is_terminating:
         if _awaits_archiver(context):
             return wait("waiting for the archiver to store the last writes", reason=reason)
@@ -46,8 +47,9 @@ def _awaits_archiver(context: Context) -> bool:
     ready = observed.status.condition(ConditionType.BACKUP_READY)
     if backup is None or not backup.is_continuous or context.view.membership is None:
         return False
-    waited_s, archive = context.untrue_s(ConditionType.HIBERNATED), observed.status.sections.get("backup", {})
-    if ready is None or ready.status == ConditionStatus.FALSE or waited_s >= _ARCHIVER_PATIENCE_S:
+    waited_s = context.unmet_for_s(ConditionType.HIBERNATED)
+    archive = observed.status.sections.get("backup", {})
+    if ready is None or ready.status == ConditionStatus.FALSE or waited_s >= _ARCHIVER_TIMEOUT_S:
         return False
     is_behind = any(
         status.revision > archive.get("latestRevision", 0) for status in observed.statuses.values()
@@ -63,7 +65,9 @@ def with_new_deadlines(spec: ClusterSpec, observed: Observed, now_s: float) -> O
     deadline_s = int(now_s) + spec.progress_deadline_s
     operation = status.operation and replace(status.operation, deadline_s=deadline_s)
     conditions = tuple(
-        replace(one, last_transition=to_timestamp(now_s)) if one.type == ConditionType.AVAILABLE else one
-        for one in status.conditions
+        replace(condition, last_transition=to_timestamp(now_s))
+        if condition.type == ConditionType.AVAILABLE
+        else condition
+        for condition in status.conditions
     )
     return replace(observed, status=replace(status, operation=operation, conditions=conditions))

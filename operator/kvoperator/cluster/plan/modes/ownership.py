@@ -66,7 +66,9 @@ def _adopt_restored_volumes(observed: Observed) -> Decision | None:
         return None
     if observed.workload is None:
         return _adopt_next(observed, identity)
-    late = [one for one in observed.claims if one.cluster_uid and one.cluster_id == parse_id(identity)]
+    late = [
+        claim for claim in observed.claims if claim.cluster_uid and claim.cluster_id == parse_id(identity)
+    ]
     return _adopt_next(replace(observed, claims=tuple(late)), identity)
 
 
@@ -114,7 +116,8 @@ def refuse_foreign_objects(context: Context) -> Decision | None:
         if is_users and wanted_policy(context.spec, observed) is None:
             continue
         if not is_owned_by(live, observed.uid) and not _has_lost_owner(live, observed.name):
-            what, name = "Service" if kind.endswith("Service") else kind, live["metadata"]["name"]
+            what = "Service" if kind.endswith("Service") else kind
+            name = live["metadata"]["name"]
             if (other := owning_cluster(live)) not in (None, observed.name):
                 problem = f"{what} {name} belongs to KVCluster {other}. Give this cluster another name"
                 return wait(problem, reason=Reason.NAME_TAKEN)
@@ -135,7 +138,7 @@ def check_volumes(context: Context) -> Decision | None:
     if foreign := [claim for claim in observed.claims if not context.volume(claim).is_own]:
         return _foreign_volumes(context, foreign)
     is_lost = not observed.claims and observed.status.cluster_id is None and former_id(observed)
-    if not is_lost or (backup and backup.restores_itself):
+    if not is_lost or (backup and backup.has_auto_restore):
         return None
     # Perhaps a backup is still being restored. A new cluster would create empty volumes with the same names.
     purpose, outcome = fresh_start(context.spec)
@@ -147,9 +150,10 @@ def check_volumes(context: Context) -> Decision | None:
 
 
 def _foreign_volumes(context: Context, foreign: Sequence[ObservedClaim]) -> Decision:
-    observed, where = context.observed, f"-n {context.observed.namespace}"
+    observed = context.observed
+    where = f"-n {context.observed.namespace}"
     marked = sorted(foreign, key=lambda claim: claim.cluster_id is None)
-    former = next((one for claim in marked if (one := _former_cluster(claim))), "unknown")
+    former = next((cluster for claim in marked if (cluster := _former_cluster(claim))), "unknown")
     left = [claim for claim in foreign if _is_of(claim, former)]
     claims = " ".join(claim.name for claim in left)
     # An unbound claim may still get data, for example from a backup that is being restored.
@@ -169,13 +173,13 @@ def _foreign_volumes(context: Context, foreign: Sequence[ObservedClaim]) -> Deci
         plugin_command=f"kubectl kv adopt {observed.name} {where}",
     )
     problem = f"an earlier cluster of this name has left {what}{warning if may_be_copied else ''}"
-    decision = wait(problem, adopt, *_ways_without(context, claims), reason=Reason.FOREIGN_VOLUME)
+    decision = wait(problem, adopt, *_fresh_start_remedies(context, claims), reason=Reason.FOREIGN_VOLUME)
     return replace(decision, advice=Advice(adoptVolumes=former, mayBeCopied=may_be_copied))
 
 
-def _ways_without(context: Context, claims: str) -> Iterator[Remedy]:
+def _fresh_start_remedies(context: Context, claims: str) -> Iterator[Remedy]:
     purpose, outcome = fresh_start(context.spec)
     yield (deletion := by_deleting(context.observed, purpose, f"pvc {claims}", outcome))
-    if context.spec.backup and context.spec.backup.restores_itself:
+    if context.spec.backup and context.spec.backup.has_auto_restore:
         patch = by_patch(context.observed, "To begin without data", {"backup": {"autoRestore": False}})
         yield Remedy(patch.purpose, f"{patch.command} && {deletion.command}", Outcome.EMPTY)

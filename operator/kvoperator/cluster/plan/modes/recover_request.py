@@ -1,4 +1,4 @@
-"""Whether a recovery may begin, and which member the operator advises for it."""
+"""Decides whether a cluster without a quorum may recover from one member, and which member to advise."""
 
 from kvoperator.cluster.plan.decision import START_S, Context, Decision, wait
 from kvoperator.cluster.plan.facts.faults import (
@@ -25,7 +25,8 @@ def take_recover_request(context: Context) -> Decision | None:
     request = request_of(context, ANNOTATION_RECOVER_FROM, OperationType.RECOVER)
     if request is None:
         return None
-    ordinal, begun = request.ordinal, under_way(context, request)
+    ordinal = request.ordinal
+    begun = under_way(context, request)
     if (problem := _why_not_now(context, ordinal, begun)) or ordinal is None:
         return refuse(context, request, problem)
     youngest_s = max((max(pod.created_s, pod.started_s) for pod in context.observed.pods), default=0.0)
@@ -50,7 +51,9 @@ def _why_not_now(context: Context, ordinal: int | None, begun: Operation | None)
     if context.view.membership is not None:
         return "the cluster still has a quorum"
     begun_s = begun.started_s if begun else 0  # somebody may have removed an older claim's mark
-    given_up = {one.ordinal for one in context.own_claims if one.forced_member or one.created_s < begun_s}
+    given_up = {
+        claim.ordinal for claim in context.own_claims if claim.forced_member or claim.created_s < begun_s
+    }
     if ordinal is None or ordinal not in {*known, *given_up}:
         members = ", ".join(map(context.pod_name, known)) or "not known"
         return f"no member has this name; the members are {members}"
@@ -64,7 +67,8 @@ def _why_not_now(context: Context, ordinal: int | None, begun: Operation | None)
 
 def _risk_of_choice(context: Context, ordinal: int, *, was_given_up: bool) -> str:
     """Why another member that answers may be the better one to recover from; empty if there is none."""
-    applied, pod = _applied(context), context.observed.pod(ordinal)
+    applied = _applied(context)
+    pod = context.observed.pod(ordinal)
     ahead = [n for n, index in applied.items() if index > applied.get(ordinal, -1)]
     if not ahead:
         return ""
@@ -104,7 +108,7 @@ def _best_survivor(context: Context) -> int | None:
 
 
 def recovery_advice(context: Context) -> Advice | None:
-    """For a cluster without a quorum."""
+    """The member that a cluster without a quorum should recover from; None if none can be advised."""
     # Hibernation would interrupt a recovery as soon as the pods stop.
     if context.spec.is_hibernated or context.mode is Mode.RESTORING:
         return None
@@ -142,7 +146,7 @@ def lost_quorum(context: Context, reason: Reason, problem: str) -> Verdict:
 
 def _leaderless(context: Context) -> set[int]:
     known, answers = context.observed.status.member_ids, context.observed.statuses
-    return {n for n, one in answers.items() if n in known and one.leader_id is None}
+    return {n for n, status in answers.items() if n in known and status.leader_id is None}
 
 
 def _applied(context: Context) -> dict[int, int]:
@@ -183,7 +187,8 @@ def _needs_unknown_voters(context: Context) -> bool:
     A voter that somebody adds by hand counts for the quorum even if it never starts. A one-member cluster
     then loses its quorum at once, and a three-member cluster after one failure.
     """
-    known, leaderless = context.observed.status.member_ids, _leaderless(context)
+    known = context.observed.status.member_ids
+    leaderless = _leaderless(context)
     ready = {pod.ordinal for pod in context.observed.pods if pod.ordinal in known and _is_ready(pod)}
     # If three or more members are known and all answer, the network between them is at fault.
     return bool(leaderless) and ready <= leaderless and len(leaderless) < max(len(known), 3)

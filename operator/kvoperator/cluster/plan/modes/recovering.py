@@ -18,7 +18,7 @@ from kvoperator.cluster.plan.facts.faults import pod_of_deleted_claim
 from kvoperator.cluster.plan.facts.quorum import tolerates_restart
 from kvoperator.cluster.plan.modes.recover_request import has_lost_volume, how_to_keep_volume
 from kvoperator.cluster.plan.remedies import by_deleting
-from kvoperator.cluster.plan.steps.start_again import StartAgain, other_choice, with_data
+from kvoperator.cluster.plan.steps.start_again import SurvivorSteps, other_choice, with_data
 from kvoperator.cluster.plan.steps.volumes import deletion_of
 from kvoperator.model.actions import Action, DeletePod, PatchClaim
 from kvoperator.model.advice import Outcome
@@ -36,7 +36,7 @@ __all__ = [
 ]
 
 _REASON: Final = Reason.RECOVERING
-_STEPS: Final = StartAgain(_REASON, "recovery from one member", forces_lost_pods=True)
+_STEPS: Final = SurvivorSteps(_REASON, "recovery from one member", forces_lost_pods=True)
 #: The scheduler tries a waiting pod again within 10 s. Only after that does it get a free node first.
 _SCHEDULER_BACKOFF_S: Final = 15.0
 
@@ -69,7 +69,7 @@ def without_finished_recovery(observed: Observed) -> Observed:
 
 def _has_finished(observed: Observed, started_s: float) -> bool:
     """Whether a member has run on a volume that was created after a recovery began."""
-    return any(one.member_id is not None and one.created_s > started_s for one in observed.claims)
+    return any(claim.member_id is not None and claim.created_s > started_s for claim in observed.claims)
 
 
 def with_forgotten_recovery(observed: Observed, now_s: float, timeout_s: float) -> Observed:
@@ -82,7 +82,7 @@ def with_forgotten_recovery(observed: Observed, now_s: float, timeout_s: float) 
     chosen = ""
     if workload and workload.is_owned and not _has_finished(observed, workload.recovery_started_s or now_s):
         chosen = workload.forced_member
-    marks = {one.forced_member for one in own_claims(observed)} - {""}
+    marks = {claim.forced_member for claim in own_claims(observed)} - {""}
     if not chosen and len(marks) == 1:
         chosen = marks.pop()
     ordinal = ordinal_of(observed.name, chosen)
@@ -104,7 +104,7 @@ def _has_quorum_of_several(membership: Membership | None) -> bool:
     The quorum has come back, or somebody restored an old status. A learner that somebody adds during the
     recovery can't start, and doesn't count.
     """
-    return membership is not None and sum(one.has_started for one in membership.members) > 1
+    return membership is not None and sum(member.has_started for member in membership.members) > 1
 
 
 def delete_pods_of_other_steps(context: Context) -> Decision | None:
@@ -112,7 +112,8 @@ def delete_pods_of_other_steps(context: Context) -> Decision | None:
 
     Such pods remain if somebody scales the StatefulSet, removes labels, or runs `kubectl rollout undo`.
     """
-    observed, wanted = context.observed, forced_member(context.observed)
+    observed = context.observed
+    wanted = forced_member(context.observed)
     if observed.workload is None or observed.workload.forced_member != wanted:
         return None
     others = (claim for claim in context.own_claims if context.pod_name(claim.ordinal) != wanted)
@@ -128,7 +129,8 @@ def delete_pods_of_other_steps(context: Context) -> Decision | None:
 
 
 def _may_restart(context: Context, pod: ObservedPod) -> bool:
-    view, claim = context.view, context.observed.claim(pod.ordinal)
+    view = context.view
+    claim = context.observed.claim(pod.ordinal)
     if pod.is_terminating or (claim is not None and claim.is_terminating):
         return False
     member = view.by_ordinal.get(pod.ordinal)
@@ -187,7 +189,7 @@ def _stop_all(context: Context, operation: Operation) -> Decision | None:
 
 
 def _start(context: Context, ordinal: int) -> Decision | None:
-    """A StatefulSet also starts all lower pods. Their members refuse to run, or wait to be added."""
+    """Start the pods up to ``ordinal``. The members of lower pods refuse to run, or wait to be added."""
     assert context.observed.workload is not None
     return _STEPS.scale(context, max(context.observed.workload.replicas, ordinal + 1))
 
@@ -199,7 +201,7 @@ def _mark_former(context: Context, chosen: str) -> Decision | None:
         if claim.forced_member != mark:
             annotations = {ANNOTATION_FORCED_MEMBER: mark}
             action = PatchClaim(name=claim.name, uid=claim.uid, labels={}, annotations=annotations)
-            if context.is_futile(action):
+            if context.is_backing_off(action):
                 problem = f"something refuses or undoes the annotation {ANNOTATION_FORCED_MEMBER}"
                 return wait(f"waiting for volume claim {claim.name}: {problem}", reason=_REASON)
             return act(action, f"marking volume claim {claim.name}", reason=_REASON)
@@ -207,7 +209,9 @@ def _mark_former(context: Context, chosen: str) -> Decision | None:
 
 
 def _continue_alone(context: Context, operation: Operation) -> Decision | None:
-    observed, ordinal, view = context.observed, operation.ordinal, context.view
+    observed = context.observed
+    ordinal = operation.ordinal
+    view = context.view
     if started := _start(context, ordinal):
         return started
     if len(view.voter_ids) == 1 and ordinal in view.by_ordinal:
@@ -243,7 +247,8 @@ def _free_node(context: Context, operation: Operation) -> Action | None:
 
 def _eviction(context: Context, step: Step, pod: ObservedPod, why: str) -> Action | None:
     """Delete only the pod until the other volumes are discarded. Later, delete its new volume first."""
-    deletion, claim = DeletePod(name=pod.name, uid=pod.uid, why=why), context.observed.claim(pod.ordinal)
+    deletion = DeletePod(name=pod.name, uid=pod.uid, why=why)
+    claim = context.observed.claim(pod.ordinal)
     if step is not Step.RESTART_POD:
         return deletion if _may_restart(context, pod) else None
     if (

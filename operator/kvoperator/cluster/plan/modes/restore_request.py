@@ -33,7 +33,8 @@ _NEEDED_REVISIONS: Final = 2_000_000_000
 
 def new_request(observed: Observed) -> str:
     """The annotation, unless the operator has answered it."""
-    text, progress = observed.annotations.get(ANNOTATION_RESTORE, ""), observed.last_restore
+    text = observed.annotations.get(ANNOTATION_RESTORE, "")
+    progress = observed.last_restore
     if not text or (progress is not None and progress.request == text):
         return ""
     return "" if observed.status.sections.get("restore", {}).get("request") == short_hash(text) else text
@@ -52,7 +53,9 @@ def _why_not_now(context: Context, request: RestoreRequest) -> str:
     spec, observed, view = context.spec, context.observed, context.view
     left_s = from_timestamp(request.expires) - context.now_s
     everyone = set(range(spec.replicas))
-    serving = {n for n, one in view.by_ordinal.items() if one.id in view.healthy_ids and not one.is_learner}
+    serving = {
+        n for n, member in view.by_ordinal.items() if member.id in view.healthy_ids and not member.is_learner
+    }
     stored = {claim.ordinal for claim in context.own_claims if not claim.is_terminating}
     problems = {
         "it names another cluster ID": request.cluster_id != hex_id(observed.status.cluster_id or 0),
@@ -64,7 +67,7 @@ def _why_not_now(context: Context, request: RestoreRequest) -> str:
         "the cluster is paused or hibernated": spec.is_paused or context.mode is Mode.HIBERNATED,
         "a standby has taken over": observed.is_fenced,
         "members of version 0.1.0 must be upgraded first": any(
-            is_first_version(one.image) for one in observed.pods
+            is_first_version(pod.image) for pod in observed.pods
         ),
         "another change is under way": context.operation is not None
         or (context.upgrade is not None and not context.upgrade.has_failed),
@@ -78,7 +81,7 @@ def _why_not_now(context: Context, request: RestoreRequest) -> str:
 def _why_impossible(context: Context, request: RestoreRequest) -> str:
     """What the restore would refuse after the members have stopped, as far as the status tells."""
     observed, images = context.observed, context.images
-    revision = max((one.revision for one in observed.statuses.values()), default=0)
+    revision = max((status.revision for status in observed.statuses.values()), default=0)
     limit = max_revision(node_image(context.spec.image, images.node), images.agent)
     if limit and revision + _NEEDED_REVISIONS > limit:
         return f"these members serve no revision above {limit}. Set spec.version to 0.4.0 or later"
@@ -94,7 +97,7 @@ def _why_impossible(context: Context, request: RestoreRequest) -> str:
 def has_lost_volumes(context: Context) -> bool:
     """Whether `backup.autoRestore` applies to a founded cluster."""
     spec, observed, last = context.spec, context.observed, context.observed.last_restore
-    if spec.backup is None or not spec.backup.restores_itself:
+    if spec.backup is None or not spec.backup.has_auto_restore:
         return False
     if is_following(spec.follow, observed.status):
         return False  # it would take writes while its source does too
@@ -137,7 +140,7 @@ def _advise_new_start(context: Context, used: Sequence[ObservedClaim]) -> Decisi
         problem += f". No member can start on {others}. The following deletes any data that is left there"
     in_the_way = [claim for claim in observed.claims if claim not in used or claim not in context.own_claims]
     # A cluster without an ID may never have served, so perhaps it has no backup.
-    if spec.backup and observed.status.cluster_id and (in_the_way or not spec.backup.restores_itself):
+    if spec.backup and observed.status.cluster_id and (in_the_way or not spec.backup.has_auto_restore):
         remedy = _by_restoring(context, in_the_way)
     else:
         problem += ". If you have a snapshot, restore it into a new cluster"
@@ -173,7 +176,8 @@ def _advise_standby(context: Context, *, is_proven: bool) -> Decision:
 
 def _is_left_over(context: Context, claim: ObservedClaim) -> bool:
     """Whether the volume is damaged, is a removed member's, or never gets a pod for lack of its label."""
-    pod, workload = context.observed.pod(claim.ordinal), context.observed.workload
+    pod = context.observed.pod(claim.ordinal)
+    workload = context.observed.workload
     if pod is not None:
         return _has_exited(pod, ExitCode.REMOVED, ExitCode.DATA_DAMAGED)
     return claim not in context.own_claims and workload is not None and claim.ordinal >= workload.replicas
@@ -184,7 +188,7 @@ def _has_exited(pod: ObservedPod | None, *codes: ExitCode) -> bool:
 
 
 def _is_empty(context: Context, claim: ObservedClaim) -> bool:
-    """Local disks can come back blank under their claims, whose marks then mean nothing."""
+    """Whether the member found no data. Local disks can come back blank, whatever their claims' marks say."""
     return has_reported_no_data(context.observed.pod(claim.ordinal), context.now_s - context.unavailable_s)
 
 

@@ -23,7 +23,7 @@ from kvoperator.cluster.plan.facts.quorum import quorum_of
 from kvoperator.cluster.plan.modes.founding import last_known_members
 from kvoperator.cluster.plan.modes.restore_request import has_lost_volumes, new_request, refusal
 from kvoperator.cluster.plan.steps import pods
-from kvoperator.cluster.plan.steps.start_again import StartAgain
+from kvoperator.cluster.plan.steps.start_again import SurvivorSteps
 from kvoperator.cluster.plan.steps.workload import apply_workload, scale_to
 from kvoperator.model import names
 from kvoperator.model.actions import DeletePod, PatchClaim
@@ -36,7 +36,7 @@ from kvoperator.model.status import parse_id
 __all__ = ["begin", "delete_leftover_pods", "has_leftover_copy", "restore_in_place", "with_restored_id"]
 
 _WHY: Final = "restore in place"
-_STEPS: Final = StartAgain(Reason.RESTORING, _WHY, forces_lost_pods=False)
+_STEPS: Final = SurvivorSteps(Reason.RESTORING, _WHY, forces_lost_pods=False)
 
 
 def with_restored_id(observed: Observed) -> Observed:
@@ -52,7 +52,9 @@ def with_restored_id(observed: Observed) -> Observed:
 
 def has_leftover_copy(observed: Observed) -> bool:
     """Whether a restore was given up, and the first pod has yet to be replaced by one that cleans up."""
-    last, pod, workload = observed.last_restore, observed.pod(0), observed.workload
+    last = observed.last_restore
+    pod = observed.pod(0)
+    workload = observed.workload
     if last is None or last.phase is not Phase.FAILED or workload is None:
         return False
     return workload.has_init_containers if pod is None else pod.restore.step == Phase.PREPARING
@@ -77,7 +79,8 @@ def begin(context: Context) -> Decision | None:
     if (request := new_request(context.observed)) and not refusal(context, request):
         phase = Phase.GATHERING
     elif has_lost_volumes(context):
-        request, phase = "", Phase.STOPPING
+        request = ""
+        phase = Phase.STOPPING
     else:
         return None
     former_id = hex_id(context.observed.status.cluster_id or 0)
@@ -103,18 +106,18 @@ def _failure(context: Context, progress: Progress) -> Mapping[str, Any] | None:
     """Why the restore is given up. Without volumes there is nothing to go back to, so it is tried again."""
     observed, backup = context.observed, context.spec.backup
     runs = {pod.ordinal: pod.restore for pod in observed.pods if pod.restore.step == progress.phase}
-    if backup is None or not (progress.request or backup.restores_itself):
+    if backup is None or not (progress.request or backup.has_auto_restore):
         return {"error": "spec.backup was changed"}
     if not progress.request:
-        return next((one.result for one in runs.values() if one.result.get("code") == Failure.HAS_DATA), None)
-    if problem := _why_hopeless(context):
+        return next((run.result for run in runs.values() if run.result.get("code") == Failure.HAS_DATA), None)
+    if problem := _why_give_up(context):
         return {"error": problem}
     if (first := runs.get(0)) and (first.result or first.is_running):
         return first.result if "error" in first.result else None
     return {"error": problem} if (problem := _why_late(context, progress)) else None
 
 
-def _why_hopeless(context: Context) -> str:
+def _why_give_up(context: Context) -> str:
     """A pod on a lost node neither serves nor stops. Give up, so that the other members serve again."""
     if any(claim.is_terminating for claim in context.observed.claims):
         return "a volume claim was deleted"
@@ -144,7 +147,8 @@ def _run_pods(context: Context, count: int, step: Phase | None = None) -> Decisi
 
 
 def _gather(context: Context, progress: Progress) -> Decision:
-    first, voters = context.observed.statuses.get(0), context.view.voter_ids
+    first = context.observed.statuses.get(0)
+    voters = context.view.voter_ids
     if not voters or first is None or not first.is_linearizable:
         workload = context.observed.workload
         needed = quorum_of(len(last_known_members(context)) or context.spec.replicas)
@@ -176,7 +180,9 @@ def _prepare(context: Context, progress: Progress) -> Decision:
 
 
 def _swap(context: Context, progress: Progress) -> Decision:
-    observed, view, name = context.observed, context.view, context.pod_name(0)
+    observed = context.observed
+    view = context.view
+    name = context.pod_name(0)
     first, *others = observed.claims
     answers = view.membership is not None and hex_id(view.membership.cluster_id) == progress.new_id
     # A member that answers takes writes. If its claim was deleted, only new members can save those.
@@ -188,7 +194,7 @@ def _swap(context: Context, progress: Progress) -> Decision:
         state = observed.obstacle(0) or observed.member_problem or "starting"
         return wait(f"waiting for {name} to serve the restored data: {state}")
     # Volumes beyond spec.replicas may have been kept on purpose. The usual rules decide about them.
-    former = [one for one in others if one in context.used_claims]
+    former = [claim for claim in others if claim in context.used_claims]
     if decision := _STEPS.discard(context, 0, former):
         return decision
     marks = {names.ANNOTATION_MEMBER_ID: hex_id(member.id), names.ANNOTATION_CLUSTER_ID: progress.new_id}

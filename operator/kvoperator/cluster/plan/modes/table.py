@@ -21,14 +21,14 @@ from kvoperator.cluster.plan.steps import drain, marks, pods, storage
 from kvoperator.cluster.plan.steps.workload import apply_workload
 from kvoperator.model.conditions import Reason
 
-__all__ = ["MODES", "SETTLED", "Row", "Rule"]
+__all__ = ["MODES", "SETTLED", "ModeRules", "Rule"]
 
 
 Rule = Callable[[Context], Decision | None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Row:
+class ModeRules:
     gates: tuple[Rule, ...]
     """While one of these decides, the other lanes make no changes, unless it sets `admits_lanes`."""
     rules: tuple[Rule, ...] = ()
@@ -45,7 +45,7 @@ SETTLED: Final = Decision(
 
 
 def _mark_unless_ready(context: Context) -> Decision | None:
-    """A standby may never settle. One that is Ready gets the mark last, so that it stays Ready."""
+    """Mark a standby's volumes early, since it may never settle. A Ready one waits, so it stays Ready."""
     return None if context.observed.was_ready else marks.mark_standby(context)
 
 
@@ -70,14 +70,14 @@ _KEEP_PODS: Final = (
 )
 
 MODES: Final = {
-    Mode.COPY: Row(gates=(copy.detach,), stops=("readers",)),
-    Mode.RESTORING: Row(
+    Mode.COPY: ModeRules(gates=(copy.detach,), stops=("readers",)),
+    Mode.RESTORING: ModeRules(
         gates=_OWN_NAMES_AND_VOLUMES, rules=(restoring.restore_in_place,), stops=("readers", "backup")
     ),
-    Mode.HIBERNATED: Row(
+    Mode.HIBERNATED: ModeRules(
         gates=_OWN_NAMES_AND_VOLUMES, rules=(hibernated.hibernate,), stops=("readers", "backup", "follow")
     ),
-    Mode.RECOVERING: Row(
+    Mode.RECOVERING: ModeRules(
         gates=_OWN_NAMES_AND_VOLUMES,
         rules=(
             restoring.begin,
@@ -94,7 +94,7 @@ MODES: Final = {
         # Readers and the archive may have entries that the chosen member lacks.
         stops=("readers", "backup"),
     ),
-    Mode.FOUNDING: Row(
+    Mode.FOUNDING: ModeRules(
         gates=(
             *_OWN_NAMES,
             founding.discard_unused_claims,
@@ -109,7 +109,7 @@ MODES: Final = {
         ),
         stops=("readers",),
     ),
-    Mode.SERVING: Row(
+    Mode.SERVING: ModeRules(
         gates=_OWN_NAMES_AND_VOLUMES,
         rules=(
             restoring.begin,

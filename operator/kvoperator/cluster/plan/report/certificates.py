@@ -9,33 +9,33 @@ from kvoperator.model.status import to_timestamp
 __all__ = ["certificate_conditions"]
 
 
-def certificate_conditions(found: Inspection | None, generation: int) -> tuple[Condition, ...]:
-    """A cluster without TLS has none."""
-    if found is None:
+def certificate_conditions(inspection: Inspection | None, generation: int) -> tuple[Condition, ...]:
+    """CertificatesValid and CertificatesFresh. A cluster without TLS has neither."""
+    if inspection is None:
         return ()
 
     def judge(kind: ConditionType, findings: Iterable[Finding], all_well: str) -> Condition:
         if bad := list(findings):
-            message = "; ".join(one.message for one in bad)
+            message = "; ".join(finding.message for finding in bad)
             return condition(kind, False, bad[0].reason, message, generation=generation)
         unknown = ConditionStatus.UNKNOWN
-        if found.awaited:
-            message = f"waiting for Secret {found.awaited[0]}"
+        if inspection.awaited:
+            message = f"waiting for Secret {inspection.awaited[0]}"
             return condition(kind, unknown, Reason.PENDING, message, generation=generation)
-        if found.unreadable:
-            message = f"the operator can't read the certificates in {', '.join(found.unreadable)}"
+        if inspection.unreadable:
+            message = f"the operator can't read the certificates in {', '.join(inspection.unreadable)}"
             return condition(kind, unknown, Reason.UNREADABLE, message, generation=generation)
         return condition(kind, True, Reason.VALID, all_well, generation=generation)
 
     valid = judge(
         ConditionType.CERTIFICATES_VALID,
-        (one for one in found.findings if not one.is_early_warning),
+        (finding for finding in inspection.findings if not finding.is_early_warning),
         "the certificates have the right names, authorities, usages and keys",
     )
-    if not found.expiries_s:
+    if not inspection.expiries_s:
         return (valid,)
     return valid, judge(
         ConditionType.CERTIFICATES_FRESH,
-        (one for one in found.findings if one.is_about_expiry),
-        f"no certificate expires before {to_timestamp(min(found.expiries_s.values()))}",
+        (finding for finding in inspection.findings if finding.is_about_expiry),
+        f"no certificate expires before {to_timestamp(min(inspection.expiries_s.values()))}",
     )

@@ -17,7 +17,7 @@ from kvoperator.cluster.plan.modes.serving.repair import faults
 from kvoperator.cluster.plan.remedies import by_request
 from kvoperator.cluster.plan.report.restore import restore_verdict
 from kvoperator.model.advice import Remedy, Verdict, advise
-from kvoperator.model.causes import may_pass
+from kvoperator.model.causes import is_transient
 from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
 from kvoperator.model.observed import ChildKind, Observed
@@ -25,17 +25,17 @@ from kvoperator.model.reasons import Severity
 from kvoperator.model.spec import RepairMode
 from kvoperator.model.status import Operation, OperationType
 
-__all__ = ["ClusterHealth", "Judged", "health_of"]
+__all__ = ["ClusterHealth", "ConditionState", "health_of"]
 
 
-Judged = tuple[ConditionStatus | bool, Verdict]
+ConditionState = tuple[ConditionStatus | bool, Verdict]
 """The status of a condition, and why."""
 # Leaves room in a message for the advice that follows the causes.
 _MAX_CAUSES_LENGTH = 512
 
 
 class ClusterHealth(NamedTuple):
-    conditions: Mapping[ConditionType, Judged]
+    conditions: Mapping[ConditionType, ConditionState]
     symptom: Verdict | None
     """The first thing that keeps the members from serving as specified."""
     is_explained: bool
@@ -46,13 +46,15 @@ def health_of(
     context: Context, decision: Decision, operation: Operation | None, refusal: str
 ) -> ClusterHealth:
     late = operation if operation is not None and context.now_s >= operation.deadline_s else None
-    available, degraded = _available(context, decision), _degraded(context, decision, late)
+    available = _available(context, decision)
+    degraded = _degraded(context, decision, late)
     progressing = _progressing(context, decision, late)
     if known := _planned_stop(context, decision, is_available=available[0] is True):
         # The members are missing on purpose, so don't report QuorumLost, whose advice is a recovery.
         degraded = known.reason is Reason.RESTORE_FAILED, known
         if context.mode is not Mode.RESTORING:
-            available, progressing = (False, known), (known.reason is not Reason.HIBERNATED, known)
+            available = (False, known)
+            progressing = (known.reason is not Reason.HIBERNATED, known)
         elif context.view.membership is None:
             available = False, known
     if refusal:
@@ -74,10 +76,11 @@ def health_of(
     return ClusterHealth(conditions, symptom, is_explained=known is not None)
 
 
-def _symptom(context: Context, decision: Decision, available: Judged, degraded: Judged) -> Verdict | None:
-    if decision.reason.severity is Severity.NEEDS_PERSON or (
-        context.mode is Mode.RECOVERING and decision.remedies
-    ):
+def _symptom(
+    context: Context, decision: Decision, available: ConditionState, degraded: ConditionState
+) -> Verdict | None:
+    is_recovery_stuck = context.mode is Mode.RECOVERING and decision.remedies
+    if decision.reason.severity is Severity.NEEDS_PERSON or is_recovery_stuck:
         return decision.verdict  # only this message says what to do
     if available[0] is not True:
         return available[1]
@@ -116,7 +119,7 @@ def _planned_start(context: Context, decision: Decision) -> Verdict | None:
     return None
 
 
-def _requested(context: Context, decision: Decision) -> Iterator[tuple[ConditionType, Judged]]:
+def _requested(context: Context, decision: Decision) -> Iterator[tuple[ConditionType, ConditionState]]:
     paused = True, Verdict(Reason.REQUESTED, "spec.paused is set: the operator changes nothing")
     yield (
         ConditionType.PAUSED,
@@ -130,7 +133,7 @@ def _requested(context: Context, decision: Decision) -> Iterator[tuple[Condition
         yield ConditionType.HIBERNATED, (False, Verdict(Reason.HIBERNATING, why or decision.message))
 
 
-def _available(context: Context, decision: Decision) -> Judged:
+def _available(context: Context, decision: Decision) -> ConditionState:
     """Whether the cluster can accept writes; Unknown if the operator can't tell."""
     observed, view = context.observed, context.view
     if view.foreign_cluster_id is not None:
@@ -157,17 +160,16 @@ def _available(context: Context, decision: Decision) -> Judged:
     return _without_quorum(context)
 
 
-def _without_quorum(context: Context) -> Judged:
+def _without_quorum(context: Context) -> ConditionState:
     observed, known = context.observed, context.observed.status.member_ids
     running = sum(pod.is_running and not pod.is_node_lost for pod in observed.pods if pod.ordinal in known)
-    count, needed, causes = (
-        f"{running} of {len(known)} members run",
-        quorum_of(len(known)),
-        _why_stopped(context),
-    )
+    count = f"{running} of {len(known)} members run"
+    needed = quorum_of(len(known))
+    causes = _why_stopped(context)
     if known and running < needed:
         return False, lost_quorum(context, Reason.QUORUM_LOST, f"{count}; {needed} are needed{causes}")
-    problem, hint = f"{count}, but no quorum of them answers{causes}", network_hint(context.spec, observed)
+    problem = f"{count}, but no quorum of them answers{causes}"
+    hint = network_hint(context.spec, observed)
     if (opening := network_remedies(context.spec, observed)) or observed.member_problem:
         problem += observed.member_problem and f": {observed.member_problem}"
         return ConditionStatus.UNKNOWN, advise(Reason.UNREACHABLE, problem + hint, *opening)
@@ -176,9 +178,12 @@ def _without_quorum(context: Context) -> Judged:
 
 def _why_stopped(context: Context) -> str:
     """What keeps members from running. Lost nodes come first, because a long text is cut."""
-    observed, lost, others = context.observed, [], []
+    observed = context.observed
+    lost = []
+    others = []
     for ordinal in observed.status.member_ids:
-        pod, name = observed.pod(ordinal), context.pod_name(ordinal)
+        pod = observed.pod(ordinal)
+        name = context.pod_name(ordinal)
         if pod is not None and pod.is_node_lost:
             lost.append(f"; the node of {name} is unreachable")
         elif (pod is None or not pod.is_running) and (obstacle := observed.obstacle(ordinal)):
@@ -186,7 +191,7 @@ def _why_stopped(context: Context) -> str:
     return textwrap.shorten("".join(lost + others), _MAX_CAUSES_LENGTH, placeholder=" ...")
 
 
-def _progressing(context: Context, decision: Decision, late: Operation | None) -> Judged:
+def _progressing(context: Context, decision: Decision, late: Operation | None) -> ConditionState:
     if decision.reason in (Reason.RECONCILED, Reason.PAUSED):
         return False, decision.verdict
     if late is not None:
@@ -195,17 +200,17 @@ def _progressing(context: Context, decision: Decision, late: Operation | None) -
     return not decision.reason.severity.is_problem, decision.verdict
 
 
-def _degraded(context: Context, decision: Decision, late: Operation | None) -> Judged:
+def _degraded(context: Context, decision: Decision, late: Operation | None) -> ConditionState:
     if decision.reason.severity is Severity.NEEDS_PERSON:
         return True, decision.verdict
     overdue = late and decision.verdict._replace(reason=Reason.DEADLINE_EXCEEDED)
     if (
-        found := _refused_writes(context.observed)
+        verdict := _refused_writes(context.observed)
         or _lost_data(context)
         or overdue
         or _failed_voters(context)
     ):
-        return True, found
+        return True, verdict
     if context.view.membership is None and context.observed.status.cluster_id is not None:
         return ConditionStatus.UNKNOWN, Verdict(Reason.UNREACHABLE, "no quorum of members answers")
     if _was_waking(context) and not context.view.healthy_ids.issuperset(context.view.voter_ids):
@@ -244,7 +249,10 @@ def _lost_data(context: Context) -> Verdict | None:
 
 
 def _failed_voters(context: Context) -> Verdict | None:
-    observed, view, problems, remedies = context.observed, context.view, [], []
+    observed = context.observed
+    view = context.view
+    problems = []
+    remedies = []
     for ordinal, member in view.by_ordinal.items():
         if member.is_learner or member.id in view.healthy_ids or _is_starting(context, ordinal):
             continue
@@ -264,8 +272,10 @@ def _was_waking(context: Context) -> bool:
 
 def _is_starting(context: Context, ordinal: int) -> bool:
     """Whether the operator has just restarted, promoted or woken this member, and nothing has gone wrong."""
-    operation, pod = context.operation, context.observed.pod(ordinal)
-    obstacle, deadline_s = context.observed.obstacle(ordinal), context.spec.progress_deadline_s
+    operation = context.operation
+    pod = context.observed.pod(ordinal)
+    obstacle = context.observed.obstacle(ordinal)
+    deadline_s = context.spec.progress_deadline_s
     is_restarted = (
         operation is not None
         and operation.type in (OperationType.ROLLOUT, OperationType.SCALE_OUT)
@@ -283,4 +293,4 @@ def _is_starting(context: Context, ordinal: int) -> bool:
     if pod.is_running:
         # After a crash, the start of the container says nothing about how long the member has tried.
         return context.now_s - max(pod.created_s, 0 if pod.last_exit else pod.started_s) < START_S
-    return may_pass(obstacle) and context.now_s - pod.created_s < deadline_s
+    return is_transient(obstacle) and context.now_s - pod.created_s < deadline_s

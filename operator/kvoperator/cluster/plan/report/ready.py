@@ -11,7 +11,7 @@ from kvnode.status import ReasonCode
 
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.modes.founding import is_founder_silent
-from kvoperator.cluster.plan.report.health import ClusterHealth, Judged
+from kvoperator.cluster.plan.report.health import ClusterHealth, ConditionState
 from kvoperator.model.advice import Verdict
 from kvoperator.model.causes import is_about_missing_class, is_about_quota
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason, Trait
@@ -24,7 +24,7 @@ __all__ = ["judge_ready"]
 _RANKS: Final = {str(kind): rank for rank, kind in enumerate(ConditionType)}
 _ISSUERS: Final = (ConditionType.CERTIFICATES_ISSUED, ConditionType.ISSUER_READY)
 """These conditions say why a certificate that can't work is not replaced."""
-_VAGUE: Final = frozenset(
+_GENERIC_REASONS: Final = frozenset(
     {
         Reason.BOOTSTRAPPING,
         Reason.CERTIFICATES,
@@ -40,32 +40,34 @@ _VAGUE: Final = frozenset(
     }
 )
 """These say what doesn't happen, but not why."""
-_PATIENCE_S: Final = 10.0
+_GRACE_S: Final = 10.0
 """A new pod normally waits some seconds for its volume and its Secrets, and may need two tries to join."""
-_LIMITS: Final = (Reason.SINGLE_NODE, Reason.SHARED_ZONE, Reason.OTHER_STORAGE_CLASS)
+_PLATFORM_LIMITS: Final = (Reason.SINGLE_NODE, Reason.SHARED_ZONE, Reason.OTHER_STORAGE_CLASS)
 """These may be all that the platform offers, so they are fine. But AllGood would promise too much."""
 _NEVER_NORMAL: Final = (Reason.IMAGE_PULL_FAILED, Reason.INIT_FAILED, Reason.CONTAINER_FAILED)
 
 
-def judge_ready(context: Context, health: ClusterHealth, features: Iterable[Condition]) -> Judged:
+def judge_ready(context: Context, health: ClusterHealth, features: Iterable[Condition]) -> ConditionState:
     """``features`` are the other conditions that count. Their traits say how."""
     if health.symptom is not None and health.is_explained:
         return False, health.symptom
     ranked = sorted(features, key=lambda feature: _RANKS.get(feature.type, len(_RANKS)))
     unmet = list(filter(_is_unmet, ranked))
-    causes = _of_certificates(context, unmet)
+    causes = _certificate_causes(context, unmet)
     if health.symptom is None:
         if causes := [*causes, *map(_verdict, unmet)]:
             return False, causes[0]
         all_good = Verdict(Reason.ALL_GOOD, "the cluster is as specified, and serves")
         return True, next(_warnings(context, ranked), all_good)
-    if health.symptom.reason not in _VAGUE:
-        return False, _explained(health.symptom, causes)._replace(reason=health.symptom.reason)
-    shown = _explained(health.symptom, causes + _of_pods_and_lanes(context, unmet))
-    return False, shown._replace(reason=_not_too_mild(context, health, health.symptom.reason, shown.reason))
+    if health.symptom.reason not in _GENERIC_REASONS:
+        return False, _with_cause(health.symptom, causes)._replace(reason=health.symptom.reason)
+    verdict = _with_cause(health.symptom, causes + _pod_and_lane_causes(context, unmet))
+    return False, verdict._replace(
+        reason=_reported_reason(context, health, health.symptom.reason, verdict.reason)
+    )
 
 
-def _not_too_mild(context: Context, health: ClusterHealth, symptom: str, cause: str) -> str:
+def _reported_reason(context: Context, health: ClusterHealth, symptom: str, cause: str) -> str:
     """The cause, unless it is only in progress and would hide a problem that Degraded doesn't show."""
     if health.conditions[ConditionType.DEGRADED][0] is True or _is_problem(cause):
         return cause
@@ -96,32 +98,34 @@ def _verdict(feature: Condition) -> Verdict:
 def _warnings(context: Context, ranked: Sequence[Condition]) -> Iterator[Verdict]:
     """Problems come first. Among equals, what is known comes before doubts, and the placement last."""
     for feature in sorted(
-        ranked, key=lambda one: (not one.is_problem, one.status != "False" or one.has(Trait.QUIET))
+        ranked,
+        key=lambda condition: (
+            not condition.is_problem,
+            condition.status != "False" or condition.has(Trait.QUIET),
+        ),
     ):
-        if (feature.type, feature.reason) == (
-            ConditionType.BACKUP_READY,
-            Reason.PENDING,
-        ) and context.spec.backup:
+        is_backup_pending = feature.type == ConditionType.BACKUP_READY and feature.reason == Reason.PENDING
+        if is_backup_pending and context.spec.backup:
             yield Verdict(Reason.BACKUP_PENDING, feature.message)
-        elif feature.is_problem or feature.reason in _LIMITS:
+        elif feature.is_problem or feature.reason in _PLATFORM_LIMITS:
             yield _verdict(feature)
 
 
-def _of_certificates(context: Context, unmet: Sequence[Condition]) -> list[Verdict]:
+def _certificate_causes(context: Context, unmet: Sequence[Condition]) -> list[Verdict]:
     faults = context.observed.certificates.faults if context.observed.certificates else ()
     issuers = [_verdict(feature) for feature in unmet if faults and feature.type in _ISSUERS]
     return issuers + [Verdict(fault.reason, fault.message) for fault in faults]
 
 
-def _of_pods_and_lanes(context: Context, unmet: Sequence[Condition]) -> list[Verdict]:
+def _pod_and_lane_causes(context: Context, unmet: Sequence[Condition]) -> list[Verdict]:
     """A lane may know why a Secret is missing, or why a member doesn't answer."""
-    of_pods = [*_of_objects(context), *_of_members(context)]
+    of_pods = [*_object_causes(context), *_member_causes(context)]
     of_pods.sort(key=lambda cause: not _is_problem(cause.reason))
     certain = [cause for cause in of_pods if cause.reason not in (Reason.SECRET_MISSING, Reason.UNREACHABLE)]
     return certain + [_verdict(feature) for feature in unmet if _is_lasting(context, feature)] + of_pods
 
 
-def _explained(symptom: Verdict, causes: Sequence[Verdict]) -> Verdict:
+def _with_cause(symptom: Verdict, causes: Sequence[Verdict]) -> Verdict:
     if not causes:
         return symptom
     reason, message, remedies = causes[0]
@@ -133,11 +137,11 @@ def _explained(symptom: Verdict, causes: Sequence[Verdict]) -> Verdict:
 def _is_lasting(context: Context, problem: Condition) -> bool:
     """Whether a lane's condition is more than a normal step, or a result of the members' absence."""
     is_result = problem.type in (ConditionType.READERS_READY, ConditionType.STORAGE_READY)
-    is_normal = is_result or problem.reason in (*_VAGUE, Reason.PENDING)
-    return not is_normal and context.untrue_s(problem.type) >= _PATIENCE_S
+    is_normal = is_result or problem.reason in (*_GENERIC_REASONS, Reason.PENDING)
+    return not is_normal and context.unmet_for_s(problem.type) >= _GRACE_S
 
 
-def _of_objects(context: Context) -> Iterator[Verdict]:
+def _object_causes(context: Context) -> Iterator[Verdict]:
     observed, workload = context.observed, context.observed.workload
     source = observed.snapshot_source
     if source is not None and source.is_missing:
@@ -154,32 +158,32 @@ def _of_objects(context: Context) -> Iterator[Verdict]:
         )
 
 
-def _of_members(context: Context) -> Iterator[Verdict]:
+def _member_causes(context: Context) -> Iterator[Verdict]:
     observed = context.observed
-    for pod in (one for one in observed.pods if not _awaits_its_turn(context, one)):
+    for pod in (candidate for candidate in observed.pods if not _awaits_its_turn(context, candidate)):
         ended = pod.last_exit.last_line if pod.last_exit and not pod.is_ready else ""
         if pod.is_node_lost:
             yield Verdict(Reason.NODE_LOST, f"{pod.name}: its node doesn't report")
         elif ReasonCode.MEMORY_TOO_SMALL.numbers_in(ended) is not None:
             yield Verdict(Reason.MEMORY_TOO_SMALL, f"{pod.name}: {ended}")
-        elif not (pod.is_running or pod.is_terminating) and (cause := _of_pod(pod, context.now_s)):
+        elif not (pod.is_running or pod.is_terminating) and (cause := _pod_cause(pod, context.now_s)):
             yield Verdict(cause, f"{pod.name}: {pod.message}")
-    if context.untrue_s(ConditionType.READY) >= _PATIENCE_S and observed.lacks_secret:
+    if context.unmet_for_s(ConditionType.READY) >= _GRACE_S and observed.lacks_secret:
         yield Verdict(Reason.SECRET_MISSING, observed.member_problem)
     if is_founder_silent(context):
         yield Verdict(Reason.UNREACHABLE, "")
 
 
 def _awaits_its_turn(context: Context, pod: ObservedPod) -> bool:
-    """A new member exits and tries again if those before it take long to join."""
+    """Whether the pod crashes only because its member waits for earlier ones to join."""
     operation, view = context.operation, context.view
     is_next = operation is None or operation.ordinal == pod.ordinal
     is_outside = view.membership is not None and pod.ordinal not in view.by_ordinal
     return pod.cause is Reason.CRASH_LOOP and is_outside and not is_next
 
 
-def _of_pod(pod: ObservedPod, now_s: float) -> Reason | None:
+def _pod_cause(pod: ObservedPod, now_s: float) -> Reason | None:
     """Why a pod doesn't run; None while that is normal."""
     if pod.cause is Reason.INIT_FAILED and pod.restore_inputs and "error" in pod.restore.result:
         return Reason.RESTORE_FAILED
-    return pod.cause if pod.cause in _NEVER_NORMAL or now_s - pod.created_s >= _PATIENCE_S else None
+    return pod.cause if pod.cause in _NEVER_NORMAL or now_s - pod.created_s >= _GRACE_S else None

@@ -16,7 +16,7 @@ from kvoperator.model.restore import BEGINS_EMPTY, Phase, Progress
 
 __all__ = ["restore_section", "restore_verdict", "why_empty"]
 
-_SHOWN: Final = (
+_RESULT_FIELDS: Final = (
     "archive",
     "archiveEnd",
     "time",
@@ -30,12 +30,13 @@ _SHOWN: Final = (
 
 def restore_verdict(context: Context, decision: Decision) -> Verdict:
     observed, progress = context.observed, context.observed.active_restore
-    if progress is None or progress.phase is not Phase.SWAPPING or not _is_stranded(context, progress):
+    if progress is None or progress.phase is not Phase.SWAPPING or not _is_stuck(context, progress):
         has_failed = any(pod.has_failed for pod in observed.pods if pod.restore.step)
         return decision.verdict._replace(reason=Reason.RESTORE_FAILED) if has_failed else decision.verdict
     # Only a person may give up now: the restored member may have taken writes, or may still run.
     former = [claim for claim in observed.claims[1:] if claim.member_id and not claim.is_terminating]
-    name, claim = context.pod_name(0), observed.claims[0].name
+    name = context.pod_name(0)
+    claim = observed.claims[0].name
     has_answered = hex_id(observed.status.cluster_id or 0) == progress.new_id
     if not progress.request:
         way_out, outcome = "restore onto a new volume", Outcome.RESTORES_BACKUP
@@ -49,8 +50,9 @@ def restore_verdict(context: Context, decision: Decision) -> Verdict:
     return Verdict(Reason.RESTORE_FAILED, f"{decision.message}. {remedy}", (*decision.remedies, remedy))
 
 
-def _is_stranded(context: Context, progress: Progress) -> bool:
-    pod, claim = context.observed.pod(0), context.observed.claims[0]
+def _is_stuck(context: Context, progress: Progress) -> bool:
+    pod = context.observed.pod(0)
+    claim = context.observed.claims[0]
     is_broken = pod is not None and (pod.is_node_lost or pod.has_failed)
     is_late = context.now_s - progress.since_s > context.spec.progress_deadline_s
     return context.view.membership is None and (is_broken or is_late or claim.is_terminating)
@@ -63,24 +65,24 @@ def restore_section(context: Context) -> Mapping[str, Any]:
         request = short_hash(progress.request) if progress.request else before.get("request")
         is_asked = bool(progress.request) and progress.request == observed.annotations.get(ANNOTATION_RESTORE)
         if progress.is_active or is_asked or _is_unfinished(before):
-            return _shown(progress.phase, progress.result, request)
+            return _section(progress.phase, progress.result, request)
     elif (claim := observed.claim(0)) and claim.restore and claim.restore.is_active:
         return before  # the restore goes on once the volume is adopted
     if (text := new_request(observed)) and (why := refusal(context, text)):
         error = shortened(f"the request is refused: {why}", MAX_MESSAGE_LENGTH)
-        return _shown(Phase.FAILED, {"error": error}, short_hash(text))
+        return _section(Phase.FAILED, {"error": error}, short_hash(text))
     if _is_unfinished(before):
-        return _shown(Phase.FAILED, {"error": "the first volume claim is gone"}, before.get("request"))
-    return _of_founder(observed, before)
+        return _section(Phase.FAILED, {"error": "the first volume claim is gone"}, before.get("request"))
+    return _bootstrap_section(observed, before)
 
 
-def _of_founder(observed: Observed, before: Mapping[str, Any]) -> Mapping[str, Any]:
+def _bootstrap_section(observed: Observed, before: Mapping[str, Any]) -> Mapping[str, Any]:
     first = observed.pod(0)
     if observed.status.cluster_id is not None or first is None or not (result := first.restore.result):
         return before
     if "skipped" in result:
         return before if before.get("phase") == Phase.RESTORED or "request" in before else {}
-    return _shown(Phase.FAILED if "error" in result else Phase.RESTORED, result, before.get("request"))
+    return _section(Phase.FAILED if "error" in result else Phase.RESTORED, result, before.get("request"))
 
 
 def why_empty(context: Context, decision: Decision) -> str:
@@ -90,10 +92,14 @@ def why_empty(context: Context, decision: Decision) -> str:
     return str(first.restore.result.get("skipped", "")) if first.restore.result.get(BEGINS_EMPTY) else ""
 
 
-def _is_unfinished(shown: Mapping[str, Any]) -> bool:
-    return shown.get("phase") not in (None, Phase.RESTORED, Phase.FAILED)
+def _is_unfinished(section: Mapping[str, Any]) -> bool:
+    return section.get("phase") not in (None, Phase.RESTORED, Phase.FAILED)
 
 
-def _shown(phase: Phase, result: Mapping[str, Any], request: str | None) -> dict[str, Any]:
-    shown = {"phase": phase.value, "request": request, **{name: result.get(name) for name in _SHOWN}}
-    return {name: value for name, value in shown.items() if value}
+def _section(phase: Phase, result: Mapping[str, Any], request: str | None) -> dict[str, Any]:
+    section = {
+        "phase": phase.value,
+        "request": request,
+        **{name: result.get(name) for name in _RESULT_FIELDS},
+    }
+    return {name: value for name, value in section.items() if value}

@@ -18,7 +18,7 @@ from kvoperator.model.risk import ALL_WRITES, UNKNOWN, Survives, bound_text
 __all__ = ["memory_conditions", "redundancy_conditions", "survives", "voter_zones", "writes_at_risk"]
 
 
-class _Unit(NamedTuple):
+class _FailureDomain(NamedTuple):
     """What can fail as a whole."""
 
     kind: ConditionType
@@ -28,14 +28,14 @@ class _Unit(NamedTuple):
     why_unknown: str
 
 
-_NODE: Final = _Unit(
+_NODE: Final = _FailureDomain(
     ConditionType.REDUNDANT,
     "node",
     Reason.SINGLE_NODE,
     Reason.SHARED_NODE,
     "a voter's pod names no node",
 )
-_ZONE: Final = _Unit(
+_ZONE: Final = _FailureDomain(
     ConditionType.ZONE_REDUNDANT,
     "zone",
     Reason.SINGLE_ZONE,
@@ -51,39 +51,41 @@ _STATUS: Final[Mapping[str, ConditionStatus]] = {
 
 
 def redundancy_conditions(context: Context) -> list[Condition]:
-    found = []
+    conditions = []
     for unit in (_NODE, _ZONE):
         verdict = _judge(context, unit)
         status = _STATUS.get(verdict.reason, False)
-        found.append(context.condition(unit.kind, status, *verdict))
-    return found
+        conditions.append(context.condition(unit.kind, status, *verdict))
+    return conditions
 
 
-def _places(context: Context, unit: _Unit) -> dict[str, list[int]]:
+def _places(context: Context, unit: _FailureDomain) -> dict[str, list[int]]:
     """The ordinals of the healthy voters, by their node or zone."""
-    view, found = context.view, dict[str, list[int]]()
+    view = context.view
+    places = dict[str, list[int]]()
     for pod in context.observed.pods:
         member = view.by_ordinal.get(pod.ordinal)
         if member is not None and not member.is_learner and member.id in view.healthy_ids:
-            found.setdefault(pod.node if unit is _NODE else pod.zone, []).append(pod.ordinal)
-    return found
+            places.setdefault(pod.node if unit is _NODE else pod.zone, []).append(pod.ordinal)
+    return places
 
 
-def _judge(context: Context, unit: _Unit) -> Verdict:
-    places, voters = _places(context, unit), len(context.view.voter_ids)
+def _judge(context: Context, unit: _FailureDomain) -> Verdict:
+    places = _places(context, unit)
+    voters = len(context.view.voter_ids)
     if not places:
         return Verdict(Reason.NOT_CHECKED, "no quorum of members answers")
     if "" in places:
         return Verdict(Reason.PLACEMENT_UNKNOWN, unit.why_unknown)
     healthy = sum(map(len, places.values()))
-    place, crowd = max(places.items(), key=lambda item: len(item[1]))
-    if healthy - len(crowd) >= quorum_of(voters):
+    place, colocated = max(places.items(), key=lambda item: len(item[1]))
+    if healthy - len(colocated) >= quorum_of(voters):
         return Verdict(Reason.SPREAD, f"a quorum remains if any one {unit.name} is lost")
     if healthy < voters or voters != context.spec.replicas:
         return Verdict(
             Reason.TOO_FEW_VOTERS, f"{healthy} of {voters} voters are too few to lose a {unit.name}"
         )
-    names = ", ".join(map(context.pod_name, crowd))
+    names = ", ".join(map(context.pod_name, colocated))
     problem = f"the cluster stops if it loses {unit.name} {place}, which has {names}"
     if voters == 1:
         return Verdict(unit.single, f"{problem}. For redundancy, set spec.replicas to 3")
@@ -93,7 +95,7 @@ def _judge(context: Context, unit: _Unit) -> Verdict:
         f"If nodes come on demand, require a further {unit.name} with topologySpreadConstraints. Once one "
         "has room, move a member"
     )
-    remedy = by_request(context.observed, purpose, ANNOTATION_REPLACE_MEMBER, crowd[-1])
+    remedy = by_request(context.observed, purpose, ANNOTATION_REPLACE_MEMBER, colocated[-1])
     return advise(unit.single if len(places) == 1 else unit.shared, problem, remedy)
 
 
@@ -128,7 +130,7 @@ def memory_conditions(context: Context) -> Iterator[Condition]:
 
 
 def survives(redundancy: Sequence[Condition]) -> str:
-    nodes, zones = (one.status for one in redundancy)
+    nodes, zones = (condition.status for condition in redundancy)
     if nodes != ConditionStatus.TRUE:
         return Survives.NOTHING.value if nodes == ConditionStatus.FALSE else UNKNOWN
     return Survives.ZONE.value if zones == ConditionStatus.TRUE else Survives.NODE.value
@@ -139,11 +141,12 @@ def voter_zones(context: Context) -> int | None:
     return len(places) if places and "" not in places else None
 
 
-def writes_at_risk(context: Context, backup: Mapping[str, Any], of_lanes: Sequence[Condition]) -> str:
+def writes_at_risk(context: Context, backup: Mapping[str, Any], lane_conditions: Sequence[Condition]) -> str:
     """``backup`` is the section of the status."""
     if context.spec.backup is None or backup.get("snapshots") == 0:
         return ALL_WRITES
     is_checked = any(
-        one.type == ConditionType.BACKUP_READY and one.reason != Reason.NOT_CHECKED for one in of_lanes
+        condition.type == ConditionType.BACKUP_READY and condition.reason != Reason.NOT_CHECKED
+        for condition in lane_conditions
     )
     return bound_text(backup["atRiskSeconds"]) if is_checked and "atRiskSeconds" in backup else UNKNOWN

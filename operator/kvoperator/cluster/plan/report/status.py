@@ -12,7 +12,7 @@ from kvoperator.cluster.plan.modes.recover_request import recovery_advice
 from kvoperator.cluster.plan.modes.serving.upgrade import upgrade_conditions
 from kvoperator.cluster.plan.report import risk
 from kvoperator.cluster.plan.report.certificates import certificate_conditions
-from kvoperator.cluster.plan.report.health import Judged, health_of
+from kvoperator.cluster.plan.report.health import ConditionState, health_of
 from kvoperator.cluster.plan.report.ready import judge_ready
 from kvoperator.cluster.plan.report.restore import restore_section, why_empty
 from kvoperator.cluster.plan.report.storage import storage_ready
@@ -40,7 +40,7 @@ def report(
     context: Context,
     decision: Decision,
     operation: Operation | None,
-    of_lanes: Iterable[Condition],
+    lane_conditions: Iterable[Condition],
     sections: Mapping[str, Any],
     refusal: str,
 ) -> ClusterStatus:
@@ -56,7 +56,7 @@ def report(
         context.condition(ConditionType.PEERS_PROTECTED, is_protected, *protection),
         policies_respected(context.spec, observed),
         *certificate_conditions(observed.certificates, observed.generation),
-        *of_lanes,
+        *lane_conditions,
         *unit_conditions(context.spec, observed.generation),
         *risk.memory_conditions(context),
         *redundancy,
@@ -106,11 +106,11 @@ def report(
     )
 
 
-def _advice(context: Context, decision: Decision, judged: Mapping[ConditionType, Judged]) -> Advice:
-    (_, available), (_, shown) = judged[ConditionType.AVAILABLE], judged[ConditionType.READY]
+def _advice(context: Context, decision: Decision, judged: Mapping[ConditionType, ConditionState]) -> Advice:
+    (_, available), (_, ready) = judged[ConditionType.AVAILABLE], judged[ConditionType.READY]
     advice = decision.advice or (recovery_advice(context) if available.remedies else None) or Advice()
     return (
-        {**advice, "remedies": [remedy.to_json() for remedy in shown.remedies]} if shown.remedies else advice
+        {**advice, "remedies": [remedy.to_json() for remedy in ready.remedies]} if ready.remedies else advice
     )
 
 
@@ -139,7 +139,7 @@ def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterSta
         problem = f"the members are not checked. Correct the spec: {message}"
         invalid.append(because_of_spec(ConditionType.AVAILABLE, ConditionStatus.UNKNOWN, problem))
     before = unchecked(status.conditions, "the spec is invalid")
-    kept = [one for one in before if one.type not in {one.type for one in invalid}]
+    kept = [old for old in before if old.type not in {new.type for new in invalid}]
     operation = status.operation
     return ClusterStatus(
         observed_generation=generation,
@@ -170,8 +170,9 @@ def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterSta
 
 def _degraded_by_spec(observed: Observed, problem: str) -> Condition:
     """Keep OutOfSpace visible, because an attempt to raise the quota can make the spec invalid."""
-    kind, generation = ConditionType.DEGRADED, observed.generation
-    if any(one.reason == Reason.OUT_OF_SPACE for one in observed.status.conditions):
+    kind = ConditionType.DEGRADED
+    generation = observed.generation
+    if any(old.reason == Reason.OUT_OF_SPACE for old in observed.status.conditions):
         message = f"at the last check, writes were refused. Correct the spec: {problem}"
         return condition(kind, True, Reason.OUT_OF_SPACE, message, generation=generation)
     return condition(kind, True, Reason.SPEC_INVALID, problem, generation=generation)
@@ -185,12 +186,13 @@ def _members(context: Context) -> tuple[MemberSummary, ...]:
         if view.membership is not None
         else last_known_members(context)
     )
-    shown = []
+    summaries = []
     for ordinal, member_id in sorted(known.items()):
-        member, pod = view.by_ordinal.get(ordinal), observed.pod(ordinal)
+        member = view.by_ordinal.get(ordinal)
+        pod = observed.pod(ordinal)
         health = view.health(member) if member is not None else Health.UNKNOWN
         role = None if member is None else ("Learner" if member.is_learner else "Voter")
-        shown.append(
+        summaries.append(
             MemberSummary(
                 name=context.pod_name(ordinal),
                 id=hex_id(member_id) if member_id is not None else None,
@@ -200,10 +202,10 @@ def _members(context: Context) -> tuple[MemberSummary, ...]:
                 message=pod.message if pod is not None and health is not Health.HEALTHY else "",
             )
         )
-    return tuple(shown)
+    return tuple(summaries)
 
 
-def _peers_protected(context: Context) -> Judged:
+def _peers_protected(context: Context) -> ConditionState:
     """Whether only members can reach the peer port: a peer can write anything to the log."""
     spec, tls = context.spec, context.spec.tls
     if transport_of(spec).peer.serves_plain:

@@ -1,4 +1,4 @@
-"""The condition StorageReady."""
+"""Computes the condition StorageReady: whether all volumes are bound, with the right size and class."""
 
 from collections.abc import Sequence
 
@@ -56,10 +56,10 @@ def _sizes(context: Context) -> Verdict:
         problem = f"{spec.storage_size} leaves too little room. Delete keys and compact"
         keep = by_patch(context.observed, "Or, to keep the present size", {"storage": {"size": storage.size}})
         return advise(Reason.RESIZE_FAILED, f"the volumes can't shrink: {problem}", keep)
-    return _as_they_are(context, used)
+    return _settled_verdict(context, used)
 
 
-def _as_they_are(context: Context, claims: Sequence[ObservedClaim]) -> Verdict:
+def _settled_verdict(context: Context, claims: Sequence[ObservedClaim]) -> Verdict:
     """Say how the volumes differ from each other or the spec, although no edit is left to carry out."""
     wanted = context.spec.storage_class
     if wanted is None and len({claim.storage_class for claim in claims}) > 1:
@@ -101,7 +101,8 @@ def _growing(context: Context, claim: ObservedClaim) -> Verdict:
     if not (problem := _why_stuck(context, claim)):
         detail = claim.warning and f"; the driver tries again after: {claim.warning}"
         return Verdict(Reason.RESIZING, f"volume claim {claim.name} is growing to {wanted}{detail}")
-    size, remedies = quantity_text(claim.granted_bytes), []
+    size = quantity_text(claim.granted_bytes)
+    remedies = []
     is_fixed = is_about_fixed_size(claim.resize_refusal)
     if is_fixed:
         problem += ". After the next edit of spec.storage.size, the operator replaces such volumes"
@@ -119,11 +120,11 @@ def _growing(context: Context, claim: ObservedClaim) -> Verdict:
 
 
 def _why_stuck(context: Context, claim: ObservedClaim) -> str:
-    """A driver's warning alone proves nothing: it tries again after timeouts and rate limits."""
+    """Why a volume can't grow. A warning alone proves nothing: drivers retry timeouts and rate limits."""
     deadline_s = context.spec.progress_deadline_s
     if claim.resize_refusal or claim.is_growth_infeasible:
         return claim.resize_refusal or claim.warning or "its driver has given up"
-    if context.untrue_s(ConditionType.STORAGE_READY) < deadline_s or context.operation:
+    if context.unmet_for_s(ConditionType.STORAGE_READY) < deadline_s or context.operation:
         return ""
     silence = f"it hasn't grown in {deadline_s:.0f} s. Its driver may lack a resizer, or need a new pod"
     return claim.warning or silence

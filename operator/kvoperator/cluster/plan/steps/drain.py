@@ -16,7 +16,7 @@ from kvoperator.model.status import Operation
 
 __all__ = ["can_drain", "drain", "end_drains", "end_stuck_drains"]
 
-_LIMIT_S: Final = 30
+_MAX_DRAIN_S: Final = 30
 """A policy that refuses the label delays a removal this long at most. No voter stays out for longer."""
 
 
@@ -26,17 +26,22 @@ def can_drain(observed: Observed) -> bool:
 
 
 def drain(context: Context, ordinal: int, *, reason: Reason, operation: Operation) -> Decision | None:
-    """None once the member can be removed."""
-    pod, view = context.observed.pod(ordinal), context.view
+    """Take the member's pod out of the client Service. Return None once the member can be removed."""
+    pod = context.observed.pod(ordinal)
+    view = context.view
     if pod is None or not pod.is_ready or view.by_ordinal[ordinal].id not in view.healthy_ids:
         return None
     message = f"taking {pod.name} out of the client Service"
     if pod.serving != SERVING:
-        return wait(message, reason=reason, operation=operation) if _out_s(context, pod) < DRAIN_S else None
+        return (
+            wait(message, reason=reason, operation=operation)
+            if _drained_for_s(context, pod) < DRAIN_S
+            else None
+        )
     action = _label(pod, str(ceil(context.now_s)))
     step_started_s = operation.deadline_s - context.spec.progress_deadline_s
-    is_late = context.now_s - step_started_s >= _LIMIT_S
-    if is_late or not can_drain(context.observed) or context.is_futile(action):
+    is_late = context.now_s - step_started_s >= _MAX_DRAIN_S
+    if is_late or not can_drain(context.observed) or context.is_backing_off(action):
         return None
     return act(action, message, reason=reason, operation=operation)
 
@@ -46,20 +51,20 @@ def end_drains(context: Context, after_s: float = 0) -> Decision | None:
     for pod in context.observed.pods:
         is_out = pod.serving not in (None, SERVING) and pod.is_ready and not pod.is_terminating
         is_removed = context.view.membership is not None and pod.ordinal not in context.view.by_ordinal
-        if is_out and not is_removed and _out_s(context, pod) >= after_s:
+        if is_out and not is_removed and _drained_for_s(context, pod) >= after_s:
             action = _label(pod, SERVING)
-            if not context.is_futile(action):
+            if not context.is_backing_off(action):
                 return act(action, f"putting {pod.name} back into the client Service")
     return None
 
 
 def end_stuck_drains(context: Context) -> Decision | None:
-    """If other voters have failed meanwhile, the removal waits, and clients need this one."""
-    return end_drains(context, _LIMIT_S)
+    """Put a pod back whose removal takes too long. If other voters have failed, clients need it."""
+    return end_drains(context, _MAX_DRAIN_S)
 
 
-def _out_s(context: Context, pod: ObservedPod) -> float:
-    """Absolute, so that a clock that was set back keeps no pod out."""
+def _drained_for_s(context: Context, pod: ObservedPod) -> float:
+    """Seconds since the pod left the Service. Never negative, in case the clock was set back."""
     return abs(context.now_s - int(pod.serving)) if pod.serving and pod.serving.isdecimal() else inf
 
 

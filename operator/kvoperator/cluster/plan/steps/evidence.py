@@ -99,7 +99,8 @@ def _scale_problem(context: Context, action: ScaleWorkload) -> Decision | None:
 def foreign_member_problem(context: Context) -> Decision | None:
     """Wait for a person if a member has no pod in this cluster."""
     for member in context.view.foreign_members:
-        urls, member_id = ", ".join(member.peer_urls), hex_id(member.id)
+        urls = ", ".join(member.peer_urls)
+        member_id = hex_id(member.id)
         name = f" ({member.name})" if member.name else ""
         return wait(
             f"member {member_id}{name} at {urls} runs in none of this cluster's pods, so the operator "
@@ -117,7 +118,8 @@ def _url_problem(context: Context, url: str, pod_name: str) -> Decision | None:
     holder = next((member for member in everyone if url in member.peer_urls), None)
     if holder is None:
         return None
-    member_id, ordinal = hex_id(holder.id), context.view.ordinal(holder.id)
+    member_id = hex_id(holder.id)
+    ordinal = context.view.ordinal(holder.id)
     problem = f"{pod_name} needs the peer URL {url}, but member {member_id} has it"
     if ordinal is None:
         return wait(
@@ -134,7 +136,8 @@ def _url_problem(context: Context, url: str, pod_name: str) -> Decision | None:
 def _claim_problem(context: Context, action: DeleteClaim) -> Decision | None:
     claim = next(claim for claim in context.observed.claims if claim.uid == action.uid)
     if claim.member_id in context.view.member_ids:
-        member_id, ordinal = claim.member_id, context.view.ordinal(claim.member_id)
+        member_id = claim.member_id
+        ordinal = context.view.ordinal(claim.member_id)
         if ordinal != claim.ordinal:
             return wait(
                 f"volume claim {claim.name} is marked with member {hex_id(member_id or 0)}, which runs "

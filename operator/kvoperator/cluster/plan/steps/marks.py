@@ -1,4 +1,4 @@
-"""The labels and annotations that the operator puts on pods and volume claims."""
+"""Sets marks: the labels and annotations in which the operator keeps facts on pods and volume claims."""
 
 from kvoperator.cluster.plan.decision import Context, Decision, act
 from kvoperator.cluster.plan.facts.claims import Home, home_of
@@ -10,7 +10,7 @@ from kvoperator.model.actions import PatchClaim, PatchPod
 from kvoperator.model.age import age_annotations
 from kvoperator.model.names import ANNOTATION_HAS_FOLLOWED
 from kvoperator.model.observed import ObservedClaim, ObservedPod, Role, hex_id
-from kvoperator.model.readers import everyone_labels
+from kvoperator.model.readers import all_members_selector
 
 __all__ = ["home_mark", "label_pods", "mark_claims", "mark_homes", "mark_standby"]
 
@@ -23,7 +23,8 @@ def label_pods(context: Context) -> Decision | None:
     for pod in observed.pods:
         if pod.is_terminating:
             continue
-        labels, annotations = _missing_labels(context, pod), {}
+        labels = _missing_labels(context, pod)
+        annotations = {}
         if is_founded and pod.initial_state != STATE_EXISTING:
             annotations = _existing_annotations(context)
         if pod.quota != str(context.spec.volume_quota_bytes):
@@ -35,14 +36,15 @@ def label_pods(context: Context) -> Decision | None:
             action = PatchPod(
                 name=pod.name, uid=pod.uid, labels=labels, annotations=annotations, is_held=is_held
             )
-            if not context.is_futile(action):
+            if not context.is_backing_off(action):
                 return act(action, f"labelling pod {pod.name}")
     return None
 
 
 def _missing_labels(context: Context, pod: ObservedPod) -> dict[str, str]:
-    name, member = context.observed.name, context.view.by_ordinal.get(pod.ordinal)
-    labels = {} if pod.is_selected else names.selector_labels(name) | everyone_labels(name)
+    name = context.observed.name
+    member = context.view.by_ordinal.get(pod.ordinal)
+    labels = {} if pod.is_selected else names.selector_labels(name) | all_members_selector(name)
     if member is not None and pod.role != (role := Role.LEARNER if member.is_learner else Role.VOTER):
         labels[names.LABEL_ROLE] = role.value
     return labels
@@ -76,19 +78,19 @@ def mark_claims(context: Context) -> Decision | None:
                     **age_annotations(observed.has_new_defaults),
                 },
             )
-            if not context.is_futile(action):
+            if not context.is_backing_off(action):
                 return act(action, f"marking volume claim {claim.name}")
     return None
 
 
 def mark_standby(context: Context) -> Decision | None:
-    """Otherwise a new KVCluster without `spec.follow` would take a standby for a cluster of its own."""
+    """Mark a standby's volumes, so that a later KVCluster without `spec.follow` still recognizes them."""
     if context.spec.follow is None and "follow" not in context.observed.status.sections:
         return None
     annotations = {ANNOTATION_HAS_FOLLOWED: "true"}
     for claim in context.own_claims:
         action = PatchClaim(name=claim.name, uid=claim.uid, labels={}, annotations=annotations)
-        if not (claim.has_followed or context.is_futile(action)):
+        if not (claim.has_followed or context.is_backing_off(action)):
             return act(action, f"marking volume claim {claim.name}")
     return None
 
@@ -109,6 +111,6 @@ def mark_homes(context: Context) -> Decision | None:
         is_unmarked = (
             context.volume(claim).home is not Home.HERE and claim.member_id in context.view.member_ids
         )
-        if is_unmarked and not context.is_futile(action := home_mark(claim, home)):
+        if is_unmarked and not context.is_backing_off(action := home_mark(claim, home)):
             return act(action, f"marking volume claim {claim.name}")
     return None

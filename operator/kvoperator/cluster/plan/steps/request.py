@@ -16,7 +16,7 @@ from kvoperator.model.status import Operation, OperationType, Step
 
 __all__ = ["Request", "accept", "give_up", "refuse", "request_of", "under_way"]
 
-_SHOWN_LENGTH: Final = 80
+_MAX_VALUE_LENGTH: Final = 80
 """Messages show at most this many characters of an annotation's value. No pod name is longer."""
 
 
@@ -30,8 +30,8 @@ class Request:
     """None if the value doesn't look like a member's name."""
 
     def __str__(self) -> str:
-        shown = self.value if len(self.value) <= _SHOWN_LENGTH else f"{self.value[:_SHOWN_LENGTH]}..."
-        return f"{self.annotation}={shown}"
+        value = self.value if len(self.value) <= _MAX_VALUE_LENGTH else f"{self.value[:_MAX_VALUE_LENGTH]}..."
+        return f"{self.annotation}={value}"
 
 
 def request_of(context: Context, annotation: str, operation_type: OperationType) -> Request | None:

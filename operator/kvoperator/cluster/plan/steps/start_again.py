@@ -21,12 +21,12 @@ from kvoperator.model.advice import Remedy
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import Observed, ObservedClaim, ObservedPod
 
-__all__ = ["StartAgain", "other_choice", "with_data"]
+__all__ = ["SurvivorSteps", "other_choice", "with_data"]
 
 
 @dataclass(frozen=True, slots=True)
-class StartAgain:
-    """Each step returns None once it is done."""
+class SurvivorSteps:
+    """The steps for starting again from one member, the survivor. Each returns None once it is done."""
 
     reason: Reason
     why: str
@@ -61,7 +61,8 @@ class StartAgain:
         Each may be the last copy of the data, unless the survivor has answered in this very pass. An earlier
         answer proves nothing: a pod that vanishes with its node looks like one that has stopped.
         """
-        observed, name = context.observed, context.pod_name(survivor)
+        observed = context.observed
+        name = context.pod_name(survivor)
         if with_data(context, others) and not _serves(context, survivor):
             state = observed.obstacle(survivor) or observed.member_problem or "starting"
             return wait(f"the other volumes are kept until {name} serves: {state}", reason=self.reason)

@@ -55,6 +55,6 @@ def resize_volumes(context: Context) -> Decision | None:
         ):
             size = spec.storage_size if size_bytes == spec.storage_bytes else quantity_text(size_bytes)
             action = ResizeClaim(name=claim.name, uid=claim.uid, size=size)
-            if not context.is_futile(action):
+            if not context.is_backing_off(action):
                 return act(action, f"resizing volume claim {claim.name}", reason=Reason.RESIZING)
     return None

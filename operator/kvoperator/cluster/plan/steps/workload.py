@@ -24,7 +24,7 @@ def apply_workload(context: Context) -> Decision | None:
     if observed.workload is not None and observed.workload.is_terminating:
         return wait("the StatefulSet is being deleted")
     action = correction(ChildKind.STATEFUL_SET, context.wanted_workload, observed)
-    if action is None or context.is_futile(action):
+    if action is None or context.is_backing_off(action):
         return None
     return act(action, f"applying {action.kind}: {action.why}")
 

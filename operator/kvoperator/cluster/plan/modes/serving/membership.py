@@ -44,7 +44,7 @@ def _pods_needed(context: Context) -> int:
     return max(context.view.by_ordinal, default=0) + 1
 
 
-def _why_so_many(context: Context) -> str:
+def _member_count_reason(context: Context) -> str:
     has_spare = context.storage.member_count > context.spec.replicas
     spare = ", and the volumes change with the help of a spare member" if has_spare else ""
     return f"spec.replicas is {context.spec.replicas}{spare}"
@@ -56,7 +56,7 @@ def _is_replacing(context: Context, ordinal: int) -> bool:
 
 
 def _pods_of_members(context: Context) -> int:
-    """Skip members beyond spec.replicas that were added by hand and never started: they will be removed."""
+    """How many pods the members need. Extra members that never started get none: they will be removed."""
     members = context.view.by_ordinal.items()
     return 1 + max(
         (n for n, member in members if member.has_started or n < context.storage.member_count), default=0
@@ -117,7 +117,7 @@ def start_pods_ahead(context: Context) -> Decision | None:
         count += 1
     if count == workload.replicas:
         return None
-    action = scale_to(context, count, _why_so_many(context))
+    action = scale_to(context, count, _member_count_reason(context))
     return act(action, f"starting pod {context.pod_name(count - 1)}", reason=Reason.SCALING_OUT)
 
 
@@ -133,7 +133,8 @@ def promote_learner(context: Context) -> Decision | None:
 
 
 def _bring_up(context: Context, ordinal: int, member: MemberView) -> Decision:
-    current, is_replacement = context.operation, _is_replacing(context, ordinal)
+    current = context.operation
+    is_replacement = _is_replacing(context, ordinal)
     kind = OperationType.REPLACE if is_replacement else OperationType.SCALE_OUT
     reason = Reason.REPAIRING if is_replacement else Reason.SCALING_OUT
     step = Step.CATCH_UP if member.has_started else Step.START_POD
@@ -176,13 +177,15 @@ def _why_unusable(context: Context, claim: ObservedClaim, since_s: float) -> str
         return why
     if _awaits_former_volume(context, claim):
         return "it got no volume with the former template"
-    fault, operation = fault_of(pod), context.operation
+    fault = fault_of(pod)
+    operation = context.operation
     if fault is None or fault.keeps_volume or (operation and operation.discard_claim_uid):
         return ""
     return fault.why if pod and pod.last_exit and pod.last_exit.finished_s >= since_s else ""
 
 
 def _awaits_former_volume(context: Context, claim: ObservedClaim) -> bool:
+    """Whether an unbound claim from an earlier template has failed, or is larger than new ones."""
     workload = context.observed.workload
     if workload is None or context.volume(claim).content is not Content.NOTHING:
         return False
@@ -201,7 +204,8 @@ def _skip_back_off(pod: ObservedPod | None, operation: Operation) -> Decision | 
 
 
 def _promote(context: Context, ordinal: int, member: MemberView) -> Decision:
-    view, name = context.view, context.pod_name(ordinal)
+    view = context.view
+    name = context.pod_name(ordinal)
     status = context.observed.statuses.get(ordinal)
     applied = max((other.applied_index for other in context.observed.statuses.values()), default=0)
     has_caught_up = (
@@ -225,7 +229,8 @@ def _promote(context: Context, ordinal: int, member: MemberView) -> Decision:
 
 def _give_up(context: Context, ordinal: int, member: MemberView, operation: Operation) -> Decision:
     """Remove a learner that no node can run, together with its volume, and start over."""
-    view, name = context.view, context.pod_name(ordinal)
+    view = context.view
+    name = context.pod_name(ordinal)
     claim = context.observed.claim(ordinal)
     if not can_remove(member.id, view.voter_ids, view.healthy_ids):
         return wait(
@@ -340,7 +345,8 @@ def shrink(context: Context) -> Decision | None:
         )
         waiting = foreign_member_problem(context) or wait(problem, reason=Reason.SCALING_IN)
         return replace(waiting, operation=operation)
-    member, name = view.by_ordinal[ordinal], context.pod_name(ordinal)
+    member = view.by_ordinal[ordinal]
+    name = context.pod_name(ordinal)
     operation = continue_operation(
         context, OperationType.SCALE_IN, ordinal, Step.REMOVE_MEMBER, member_id=member.id
     )
@@ -352,7 +358,7 @@ def shrink(context: Context) -> Decision | None:
     action = RemoveMember(
         member_id=member.id,
         pod_name=name,
-        why=_why_so_many(context),
+        why=_member_count_reason(context),
         is_wanted=True,
     )
     return act(action, f"removing {name}", reason=Reason.SCALING_IN, operation=operation)

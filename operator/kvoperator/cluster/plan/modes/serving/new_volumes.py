@@ -88,7 +88,8 @@ def end_trial(context: Context) -> Decision | None:
 
 
 def run_trial(context: Context) -> Decision | None:
-    wanted, trial = _wanted_trial(context), context.observed.trial
+    wanted = _wanted_trial(context)
+    trial = context.observed.trial
     if wanted is None or context.storage.awaits_rollout:
         return None
     name = wanted["metadata"]["name"]
@@ -103,7 +104,9 @@ def run_trial(context: Context) -> Decision | None:
 
 def replace_outdated(context: Context) -> Decision | None:
     """Remove the next member with an outdated volume, the leader last. `grow` continues from there."""
-    view, storage, ordinals = context.view, context.storage, _outdated_members(context)
+    view = context.view
+    storage = context.storage
+    ordinals = _outdated_members(context)
     needed = range(context.spec.replicas + (storage.method is not Method.IN_PLACE))
     if not ordinals or storage.awaits_rollout or not view.voter_ordinals.issuperset(needed):
         return None

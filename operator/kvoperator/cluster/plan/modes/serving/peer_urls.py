@@ -18,8 +18,8 @@ def change_scheme(context: Context) -> Decision | None:
     for ordinal, member in context.view.by_ordinal.items():
         name, url = context.pod_name(ordinal), context.peer_url(ordinal)
         scheme = url.partition(":")[0]
-        is_served = bool(present) and all(scheme in schemes(one.peer) for one in present)
-        if is_served and not all(one.startswith(f"{scheme}:") for one in member.peer_urls):
+        is_served = bool(present) and all(scheme in schemes(transport.peer) for transport in present)
+        if is_served and not all(peer_url.startswith(f"{scheme}:") for peer_url in member.peer_urls):
             action = UpdateMember(member_id=member.id, pod_name=name, before=member.peer_urls, peer_url=url)
             return act(action, f"changing TLS: moving {name} to {url}", reason=Reason.ROLLING_OUT)
     return None

@@ -10,7 +10,7 @@ __all__ = ["shares_node", "was_placed_too_early"]
 def shares_node(context: Context, ordinal: int) -> bool:
     """Whether the pod runs beside another member, although the spec prefers separate nodes."""
     pod = context.observed.pod(ordinal)
-    return pod is not None and any(one.node == pod.node for one in _to_avoid(context, ordinal))
+    return pod is not None and any(other.node == pod.node for other in _to_avoid(context, ordinal))
 
 
 def was_placed_too_early(context: Context, claim: ObservedClaim) -> bool:
@@ -28,7 +28,8 @@ def was_placed_too_early(context: Context, claim: ObservedClaim) -> bool:
 
 
 def _to_avoid(context: Context, ordinal: int) -> list[ObservedPod]:
-    spec, members = context.spec, context.view.by_ordinal.keys() - {ordinal}
+    spec = context.spec
+    members = context.view.by_ordinal.keys() - {ordinal}
     if spec.anti_affinity is AntiAffinity.NONE and not (spec.pod.affinity or spec.pod.topology_spread):
         return []
     return [pod for pod in context.observed.pods if pod.node and pod.ordinal in members]

@@ -42,12 +42,12 @@ __all__ = [
 
 def faults(context: Context) -> list[Fault]:
     """All started members with proven data loss, lowest ordinal first."""
-    found = []
+    proven = []
     for ordinal, member in context.view.by_ordinal.items():
         fault = _member_fault(context, ordinal, member)
         if fault is not None:
-            found.append(fault)
-    return found
+            proven.append(fault)
+    return proven
 
 
 def _member_fault(context: Context, ordinal: int, member: MemberView) -> Fault | None:
@@ -86,7 +86,8 @@ def take_replace_request(context: Context) -> Decision | None:
     # After its deadline, a replacement no longer blocks a new request.
     if begun is not None and context.now_s < begun.deadline_s:
         return refuse(context, request, f"a replacement of {context.pod_name(begun.ordinal)} is under way")
-    ordinal, known = request.ordinal, context.view.by_ordinal
+    ordinal = request.ordinal
+    known = context.view.by_ordinal
     member = known.get(ordinal) if ordinal is not None else None
     if reader_ordinal(context.observed.name, request.value) in context.observed.readers.pods:
         command = f"kubectl delete pod {request.value} -n {context.observed.namespace}"
@@ -116,7 +117,7 @@ def repair(context: Context) -> Decision | None:
     if operation is not None and operation.step is Step.REQUESTED:
         member = context.view.by_ordinal.get(operation.ordinal)
         if member is not None and member.id == operation.member_id:
-            if why := _why_hopeless(context, operation, member):
+            if why := _why_give_up(context, operation, member):
                 return give_up(context, ANNOTATION_REPLACE_MEMBER, operation.ordinal, why)
             return remove_to_replace(context, Fault(ordinal=operation.ordinal, why="requested"), member)
     if context.spec.repair_mode is RepairMode.MANUAL:
@@ -131,12 +132,16 @@ def repair(context: Context) -> Decision | None:
     return None
 
 
-def _why_hopeless(context: Context, request: Operation, member: MemberView) -> str:
+def _why_give_up(context: Context, request: Operation, member: MemberView) -> str:
     """Why to drop the request: it has timed out, or it blocks the repair that would let it go ahead."""
     if context.now_s >= request.deadline_s:
         waited_s = request.deadline_s - request.started_s
         return f"timed out: for {waited_s:.0f} s, too few other members were healthy"
-    lost = [one.ordinal for one in faults(context) if one.ordinal != request.ordinal and not one.still_serves]
+    lost = [
+        fault.ordinal
+        for fault in faults(context)
+        if fault.ordinal != request.ordinal and not fault.still_serves
+    ]
     if lost and not can_remove(member.id, context.view.voter_ids, context.view.healthy_ids):
         return f"is refused: {context.pod_name(lost[0])} has to be replaced first"
     return ""
@@ -171,7 +176,8 @@ def correct_peer_url(context: Context) -> Decision | None:
 def remove_to_replace(
     context: Context, fault: Fault, member: MemberView, *, is_planned: bool = False
 ) -> Decision:
-    view, name = context.view, context.pod_name(fault.ordinal)
+    view = context.view
+    name = context.pod_name(fault.ordinal)
     claim = context.observed.claim(fault.ordinal)
     is_requested = context.operation is not None and context.operation.step is Step.REQUESTED
     keeps_volume = fault.keeps_volume and not shares_node(context, fault.ordinal)
@@ -210,7 +216,8 @@ def remove_to_replace(
 def place_again(context: Context) -> Decision | None:
     """Discard the empty volume of the next member if it is badly placed. `grow` continues from there."""
     missing = next((n for n in range(context.spec.replicas) if n not in context.view.by_ordinal), None)
-    claim, begun = None if missing is None else context.observed.claim(missing), context.operation
+    claim = None if missing is None else context.observed.claim(missing)
+    begun = context.operation
     if claim is None or not context.volume(claim).is_fresh or not was_placed_too_early(context, claim):
         return None
     if begun is not None and (begun.type, begun.ordinal) == (OperationType.REPLACE, missing):

@@ -94,12 +94,14 @@ def _wait_for_restarted(context: Context) -> Decision | None:
 
 
 def hold_restarts(context: Context) -> Decision | None:
-    """Open connections outlast their certificates, but a restarted member could not open new ones."""
-    found = context.observed.certificates
-    if found is None or not any(map(context.is_outdated, context.observed.pods)):
+    """Restart no member while certificates are invalid. Open connections work, but new ones would fail."""
+    inspection = context.observed.certificates
+    if inspection is None or not any(map(context.is_outdated, context.observed.pods)):
         return None
-    if found.faults:
-        return wait(f"no member is restarted, because {found.faults[0].message}", reason=Reason.CERTIFICATES)
-    if found.awaited:
-        return wait(f"no member is restarted before Secret {found.awaited[0]} is filled")
+    if inspection.faults:
+        return wait(
+            f"no member is restarted, because {inspection.faults[0].message}", reason=Reason.CERTIFICATES
+        )
+    if inspection.awaited:
+        return wait(f"no member is restarted before Secret {inspection.awaited[0]} is filled")
     return None

@@ -1,4 +1,4 @@
-"""Changing the members' image: check, take a snapshot, roll out, and go back if a member doesn't get well.
+"""Changing the members' image: check, take a snapshot, roll out, and go back if a member fails with it.
 
 Until the rollout begins, and again after it has failed, all rules get a spec with the old image. So a pod
 that restarts for another reason keeps its version, and going back is an ordinary rollout.
@@ -60,7 +60,8 @@ _BROKEN_IMAGE_REASONS: Final = frozenset(
 
 def current_upgrade(spec: ClusterSpec, observed: Observed, images: Images) -> Upgrade | None:
     """The upgrade in the status, or the one that the spec now asks for."""
-    wanted, known = node_image(spec.image, images.node), observed.status.upgrade
+    wanted = node_image(spec.image, images.node)
+    known = observed.status.upgrade
     attempt = observed.annotations.get(ANNOTATION_RETRY, "")
     workload = observed.workload
     if observed.status.cluster_id is None or is_copy(observed):
@@ -77,7 +78,8 @@ def current_upgrade(spec: ClusterSpec, observed: Observed, images: Images) -> Up
 
 
 def _new_upgrade(observed: Observed, wanted: str, wanted_hash: str, attempt: str) -> Upgrade | None:
-    workload, working = observed.workload, _working_image(observed)
+    workload = observed.workload
+    working = _working_image(observed)
     if workload is not None and working and wanted in (workload.image, working):
         # The status was lost in the middle of a rollout.
         return Upgrade(old_image=working, new_image=wanted, attempt=attempt, phase=UpgradePhase.ROLLING_OUT)
@@ -101,11 +103,11 @@ def _continued(
     if wanted == known.old_image:
         return None
     is_same = (known.new_image, known.attempt) == (wanted, attempt)
-    found = known if is_same and not (known.has_failed and _is_forced(spec, known)) else fresh
-    if is_applied and not found.has_failed:
+    upgrade = known if is_same and not (known.has_failed and _is_forced(spec, known)) else fresh
+    if is_applied and not upgrade.has_failed:
         # An old status was restored. The members must not go back to the image that it names.
-        return replace(found, phase=UpgradePhase.ROLLING_OUT)
-    return found
+        return replace(upgrade, phase=UpgradePhase.ROLLING_OUT)
+    return upgrade
 
 
 def _working_image(observed: Observed) -> str:
@@ -122,7 +124,7 @@ def spec_during(upgrade: Upgrade | None, spec: ClusterSpec) -> ClusterSpec:
 
 
 def watch(context: Context) -> Decision | None:
-    """The steps that can't wait for a settled membership: a broken image may prevent that."""
+    """Roll back a failed upgrade, or unblock one. This runs early: a broken image may stall later rules."""
     upgrade = context.upgrade
     if upgrade is None:
         return None
@@ -133,7 +135,9 @@ def watch(context: Context) -> Decision | None:
                 return _enter(context, replace(upgrade, phase=UpgradePhase.ROLLED_BACK, message=problem))
     if context.view.membership is not None:
         # A new member that can't start with the old image would keep the lane from ever reaching `prepare`.
-        learners = (context.observed.pod(n) for n, one in context.view.by_ordinal.items() if one.is_learner)
+        learners = (
+            context.observed.pod(n) for n, member in context.view.by_ordinal.items() if member.is_learner
+        )
         stuck = [pod.ordinal for pod in learners if pod is not None and _is_broken(pod)]
         return prepare(context) if stuck and not not_serving(context, besides=stuck) else None
     return _without_quorum(context, upgrade, context.observed.pods)
@@ -162,7 +166,7 @@ def _without_quorum(context: Context, upgrade: Upgrade, pods: Sequence[ObservedP
 
 
 def prepare(context: Context) -> Decision | None:
-    """What comes before the first pod."""
+    """Before the first pod restarts: check the version and the members' health, and take the snapshot."""
     upgrade = context.upgrade
     if upgrade is None or upgrade.phase not in (UpgradePhase.CHECKING, UpgradePhase.SNAPSHOTTING):
         return None
@@ -173,7 +177,7 @@ def prepare(context: Context) -> Decision | None:
         and (held := _check_version(context, upgrade))
     ):
         return held
-    # A member whose container can't run is upgraded first. The others follow only if it gets well.
+    # A member whose container can't run is upgraded first. The others follow only if it then serves.
     broken = [pod.ordinal for pod in context.observed.pods if _is_broken(pod)]
     if not is_forced and (away := not_serving(context, besides=broken)):
         # Another change of the spec may be what this member needs.
@@ -188,7 +192,7 @@ def prepare(context: Context) -> Decision | None:
 
 
 def conclude(context: Context) -> Decision | None:
-    """What comes after the last pod."""
+    """After the last pod has restarted: end the upgrade, or report its failure."""
     upgrade = context.upgrade
     if upgrade is None:
         return None
@@ -221,7 +225,9 @@ def _check_version(context: Context, upgrade: Upgrade) -> Decision | None:
 
 
 def _take_snapshot(context: Context, upgrade: Upgrade) -> Decision | None:
-    observed, facts, name = context.observed, context.observed.upgrade_facts, upgrade.snapshot
+    observed = context.observed
+    facts = context.observed.upgrade_facts
+    name = upgrade.snapshot
     if upgrade.phase is UpgradePhase.CHECKING:
         # The status gets the name first, so that a restarted operator takes no second snapshot.
         # With the longest name of a cluster, this is the longest name that a KVSnapshot may have.
@@ -241,7 +247,8 @@ def _take_snapshot(context: Context, upgrade: Upgrade) -> Decision | None:
 
 def _why_failed(context: Context, pod: ObservedPod) -> str:
     """Why this pod shows that the new image doesn't work; empty if it doesn't show that."""
-    view, age_s = context.view, context.now_s - pod.created_s
+    view = context.view
+    age_s = context.now_s - pod.created_s
     member = view.by_ordinal.get(pod.ordinal)
     if context.is_outdated(pod) or pod.is_terminating or pod.is_node_lost or fault_of(pod) is not None:
         return ""
@@ -251,7 +258,8 @@ def _why_failed(context: Context, pod: ObservedPod) -> str:
         return f"{pod.name} doesn't start: {pod.message or pod.waiting_reason}"
     if member is not None and member.is_learner:
         return ""  # it may copy the data for as long as it needs
-    deadline_s, detail = context.spec.progress_deadline_s, pod.message and f": {pod.message}"
+    deadline_s = context.spec.progress_deadline_s
+    detail = pod.message and f": {pod.message}"
     return f"{pod.name} did not serve within {deadline_s:.0f} s{detail}" if _is_late(context, pod) else ""
 
 
