@@ -19,27 +19,24 @@ from kvoperator.cluster.plan.decision import (
     Decision,
     wait,
 )
-from kvoperator.cluster.plan.facts import access, origin, past
+from kvoperator.cluster.plan.facts import access, past
 from kvoperator.cluster.plan.facts.mode import Mode, mode_of
-from kvoperator.cluster.plan.facts.spare import place_of_spare
+from kvoperator.cluster.plan.facts.previous_status import corrected_status
 from kvoperator.cluster.plan.facts.storage import storage_goal
 from kvoperator.cluster.plan.facts.transport import next_transport
 from kvoperator.cluster.plan.facts.view import view_of
-from kvoperator.cluster.plan.modes import copy, hibernated, recovering, restoring
+from kvoperator.cluster.plan.modes import hibernated
 from kvoperator.cluster.plan.modes.serving import upgrade
 from kvoperator.cluster.plan.modes.table import MODES, SETTLED, Rule
 from kvoperator.cluster.plan.report.status import report
 from kvoperator.cluster.plan.steps import evidence
-from kvoperator.manifests.agent import storage_of
-from kvoperator.manifests.images import node_image
-from kvoperator.manifests.workload import STATE_EXISTING, STATE_NEW, WorkloadInputs, spec_hash, stateful_set
+from kvoperator.cluster.plan.wanted_workload import wanted_workload
+from kvoperator.manifests.workload import spec_hash
 from kvoperator.model import names
 from kvoperator.model.actions import Action, BriefAction
 from kvoperator.model.conditions import Reason
-from kvoperator.model.observed import ChildKind, Observed
-from kvoperator.model.snapshot import file_of_uri
-from kvoperator.model.spec import ClusterSpec, S3Object, VolumeFile
-from kvoperator.model.standbys import ignored_standbys
+from kvoperator.model.observed import Observed
+from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import ClusterStatus
 
 __all__ = ["Plan", "context_of", "plan"]
@@ -171,58 +168,24 @@ def context_of(
         SpecError: the spec contradicts what exists.
     """
     spec = replace(spec, has_new_defaults=observed.has_new_defaults)
-    workload = observed.workload
     spec = replace(spec, transport=next_transport(spec, observed, now_s))
-    if origin.is_copy(observed):
-        observed = origin.without_original(observed)
-    else:
-        observed = restoring.with_restored_id(observed)
-        observed = recovering.without_finished_recovery(observed)
-        observed = recovering.with_forgotten_recovery(observed, now_s, spec.progress_deadline_s)
-    awaited_role = access.role_to_await(spec, observed)
+    observed = replace(observed, status=corrected_status(spec, observed, now_s))
     view = view_of(observed)
     mode = mode_of(spec, observed, view)
+    # The role's name depends on when the cluster became unavailable, and waking resets that time.
+    awaited_role = access.role_to_await(spec, observed)
     if mode is not Mode.HIBERNATED:
         observed = hibernated.with_new_deadlines(spec, observed, now_s)
+
     images = observed.status.images or observed.default_images
     current_upgrade = upgrade.current_upgrade(spec, observed, images)
     spec = upgrade.spec_during(current_upgrade, spec)
     is_upgrading = current_upgrade is not None and not current_upgrade.has_failed
     storage = storage_goal(spec, observed, view, now_s, is_upgrading=is_upgrading)
     spec = replace(spec, volume_quota_bytes=storage.quota_bytes)
+
     state = past.initial_state(observed)
     restarted_at = observed.annotations.get(names.ANNOTATION_RESTARTED_AT, "")
-    source, sha256 = _restore_source(spec, observed)
-    # Use the current agent: the one that the cluster was created with may lack commands and fixes.
-    pod_images = replace(images, agent=observed.default_images.agent)
-    starts_together = state == STATE_NEW and past.starts_together(spec, pod_images)
-    first_replicas = spec.replicas if starts_together else past.initial_replicas(observed, view)
-    inputs = WorkloadInputs(
-        cluster=observed.name,
-        namespace=observed.namespace,
-        uid=observed.uid,
-        spec=spec,
-        images=pod_images,
-        replicas=workload.replicas if workload is not None else first_replicas,
-        starts_together=starts_together,
-        initial_state=state,
-        claim_size=workload.claim_size if workload is not None else storage.size,
-        storage_class=workload.storage_class if workload is not None else spec.storage_class,
-        claim_metadata=workload.claim_metadata if workload is not None else None,
-        ip_families=_ip_families(observed),
-        account_name=observed.account_name,
-        limited_resources=observed.limited_resources,
-        restarted_at=restarted_at,
-        awaited_role=awaited_role,
-        forced_member=recovering.forced_member(observed),
-        recovery_started_s=int(observed.status.operation.started_s) if observed.status.operation else 0,
-        restore=None if source is None else storage_of(source, is_read_only=True),
-        restore_sha256=sha256,
-        takeovers=observed.takeovers,
-        ignored_standbys=tuple(ignored_standbys(observed.annotations)),
-        preferred_place=place_of_spare(spec, observed, view),
-        had_data=past.former_id(observed) is not None,
-    )
     return Context(
         spec=spec,
         observed=observed,
@@ -232,47 +195,17 @@ def context_of(
         images=images,
         now_s=now_s,
         wanted_hash=spec_hash(spec, images, restarted_at),
-        wanted_workload=stateful_set(_starting_again(inputs, observed)),
+        wanted_workload=wanted_workload(
+            spec,
+            observed,
+            view,
+            storage,
+            images,
+            initial_state=state,
+            restarted_at=restarted_at,
+            awaited_role=awaited_role,
+        ),
         initial_state=state,
         attempts=attempts or Attempts(),
         upgrade=current_upgrade,
     )
-
-
-def _starting_again(inputs: WorkloadInputs, observed: Observed) -> WorkloadInputs:
-    """What a restore in place or the detaching of a copy changes in the StatefulSet."""
-    workload = observed.workload
-    images = inputs.images
-    if (progress := observed.active_restore) is not None:
-        inputs = replace(inputs, replicas=workload.replicas if workload else 0, in_place=progress)
-    elif restoring.has_leftover_copy(observed):
-        # Clean up with the member's image. Perhaps the restore has failed for lack of the agent's.
-        cleaner = replace(images, agent=node_image(inputs.spec.image, images.node))
-        inputs = replace(inputs, images=cleaner, in_place=observed.last_restore)
-    if (chosen := copy.chosen_claim(observed)) is None:
-        return inputs
-    return replace(
-        inputs,
-        replicas=chosen.ordinal + 1,
-        initial_state=STATE_EXISTING,
-        detached_member=names.pod_name(observed.name, chosen.ordinal),
-    )
-
-
-def _ip_families(observed: Observed) -> tuple[str, ...]:
-    """The pods' address families, as the API server chose them for the headless Service."""
-    service: Mapping[str, Any] = observed.children.get(ChildKind.HEADLESS_SERVICE) or {}
-    return tuple((service.get("spec") or {}).get("ipFamilies") or ("IPv4",))
-
-
-def _restore_source(spec: ClusterSpec, observed: Observed) -> tuple[VolumeFile | S3Object | None, str | None]:
-    if spec.restore is None:
-        return None, None
-    if spec.restore.archive is not None:
-        return spec.restore.archive.place(observed.namespace, observed.name), None
-    if spec.restore.source is not None:
-        return spec.restore.source, spec.restore.sha256
-    snapshot = observed.snapshot_source
-    if snapshot is None or not snapshot.is_ready:
-        return None, None
-    return file_of_uri(snapshot.uri, snapshot.target), snapshot.sha256

@@ -13,9 +13,12 @@ from kvoperator.cluster.plan.facts.claims import ELSEWHERE, Home, Volume, classi
 from kvoperator.model import names
 from kvoperator.model.observed import ExitCode, Observed, ObservedPod
 from kvoperator.model.refusals import find_reason
-from kvoperator.model.status import PreviousStatus, parse_id
+from kvoperator.model.status import parse_id
 
-__all__ = ["is_copy", "is_known_only_by_pods", "without_original"]
+__all__ = [
+    "is_copy",
+    "is_known_only_by_pods",
+]
 
 
 def is_copy(observed: Observed) -> bool:
@@ -68,11 +71,3 @@ def _refuses_copy(pod: ObservedPod) -> bool:
     if ended is None or ended.code != ExitCode.FOREIGN_DATA:
         return False
     return find_reason(ReasonCode.COPIED_DATA, ended.last_line or ended.message) is not None
-
-
-def without_original(observed: Observed) -> Observed:
-    """Drop what a restored status says about the original. Without volumes, keep its ID for `is_copy`."""
-    before = observed.status
-    cluster_id = None if observed.claims else before.cluster_id
-    status = PreviousStatus(cluster_id=cluster_id, images=before.images, conditions=before.conditions)
-    return replace(observed, status=status)

@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Final
 
 from kvoperator.cluster.plan.decision import REQUEUE_ACTED_S, Context, Decision, act, continue_operation, wait
-from kvoperator.cluster.plan.facts.claims import own_claims, presumed_claims
+from kvoperator.cluster.plan.facts.claims import presumed_claims
 from kvoperator.cluster.plan.facts.faults import pod_of_deleted_claim
 from kvoperator.cluster.plan.facts.quorum import tolerates_restart
 from kvoperator.cluster.plan.modes.recover_request import has_lost_volume, how_to_keep_volume
@@ -23,7 +23,7 @@ from kvoperator.cluster.plan.steps.volumes import deletion_of
 from kvoperator.model.actions import Action, DeletePod, PatchClaim
 from kvoperator.model.advice import Outcome
 from kvoperator.model.conditions import Reason
-from kvoperator.model.names import ANNOTATION_FORCED_MEMBER, ANNOTATION_RECOVER_FROM, ordinal_of, pod_name
+from kvoperator.model.names import ANNOTATION_FORCED_MEMBER, ANNOTATION_RECOVER_FROM, pod_name
 from kvoperator.model.observed import Membership, Observed, ObservedPod
 from kvoperator.model.status import Operation, OperationType, Step
 
@@ -31,8 +31,6 @@ __all__ = [
     "delete_pods_of_other_steps",
     "forced_member",
     "recover",
-    "with_forgotten_recovery",
-    "without_finished_recovery",
 ]
 
 _REASON: Final = Reason.RECOVERING
@@ -55,47 +53,6 @@ def forced_member(observed: Observed) -> str:
         # If the user chose again, keep the old flag. Without it, members that were given up could start.
         return observed.workload.forced_member if observed.workload else ""
     return pod_name(observed.name, operation.ordinal)
-
-
-def without_finished_recovery(observed: Observed) -> Observed:
-    """If an old status was restored, drop its finished recovery, so that it doesn't run again."""
-    operation = observed.status.operation
-    if operation is None or operation.type is not OperationType.RECOVER:
-        return observed
-    if _has_finished(observed, operation.started_s):
-        return replace(observed, status=replace(observed.status, operation=None))
-    return observed
-
-
-def _has_finished(observed: Observed, started_s: float) -> bool:
-    """Whether a member has run on a volume that was created after a recovery began."""
-    return any(claim.member_id is not None and claim.created_s > started_s for claim in observed.claims)
-
-
-def with_forgotten_recovery(observed: Observed, now_s: float, timeout_s: float) -> Observed:
-    """Put a recovery back into a status that was lost or overwritten.
-
-    Otherwise the members that were given up would start again, and could form a second cluster. The
-    StatefulSet still shows the recovery. If it was deleted with the KVCluster, the volumes do.
-    """
-    workload, operation = observed.workload, observed.status.operation
-    chosen = ""
-    if workload and workload.is_owned and not _has_finished(observed, workload.recovery_started_s or now_s):
-        chosen = workload.forced_member
-    marks = {claim.forced_member for claim in own_claims(observed)} - {""}
-    if not chosen and len(marks) == 1:
-        chosen = marks.pop()
-    ordinal = ordinal_of(observed.name, chosen)
-    if ordinal is None or (operation is not None and operation.type is OperationType.RECOVER):
-        return observed
-    operation = Operation(
-        type=OperationType.RECOVER,
-        ordinal=ordinal,
-        step=Step.START_POD,
-        started_s=int(now_s),
-        deadline_s=int(now_s) + timeout_s,
-    )
-    return replace(observed, status=replace(observed.status, operation=operation))
 
 
 def _has_quorum_of_several(membership: Membership | None) -> bool:

@@ -33,21 +33,15 @@ from kvoperator.model.observed import ClusterId, Observed, hex_id
 from kvoperator.model.restore import Failure, Phase, Progress
 from kvoperator.model.status import parse_id
 
-__all__ = ["begin", "delete_leftover_pods", "has_leftover_copy", "restore_in_place", "with_restored_id"]
+__all__ = [
+    "begin",
+    "delete_leftover_pods",
+    "has_leftover_copy",
+    "restore_in_place",
+]
 
 _WHY: Final = "restore in place"
 _STEPS: Final = SurvivorSteps(Reason.RESTORING, _WHY, forces_lost_pods=False)
-
-
-def with_restored_id(observed: Observed) -> Observed:
-    """Once the restored cluster has answered, drop what the status says about the former one."""
-    progress, status = observed.last_restore, observed.status
-    if progress is None or (new_id := parse_id(progress.new_id)) is None:
-        return observed
-    answers = observed.membership is not None and observed.membership.cluster_id == new_id
-    if status.cluster_id in (None, parse_id(progress.former_id)) and (answers or not progress.is_active):
-        return replace(observed, status=replace(status, cluster_id=new_id, member_ids={}, operation=None))
-    return observed
 
 
 def has_leftover_copy(observed: Observed) -> bool:

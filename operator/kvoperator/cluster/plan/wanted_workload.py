@@ -1,0 +1,109 @@
+"""Derives the members' StatefulSet from the spec and from what the cluster is going through."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from kvoperator.cluster.plan.facts import past
+from kvoperator.cluster.plan.facts.spare import place_of_spare
+from kvoperator.cluster.plan.facts.storage import StorageGoal
+from kvoperator.cluster.plan.facts.view import ClusterView
+from kvoperator.cluster.plan.modes import copy, recovering, restoring
+from kvoperator.manifests.agent import storage_of
+from kvoperator.manifests.images import node_image
+from kvoperator.manifests.metadata import Manifest
+from kvoperator.manifests.workload import STATE_EXISTING, STATE_NEW, WorkloadInputs, stateful_set
+from kvoperator.model import names
+from kvoperator.model.observed import ChildKind, Observed
+from kvoperator.model.snapshot import file_of_uri
+from kvoperator.model.spec import ClusterSpec, S3Object, VolumeFile
+from kvoperator.model.standbys import ignored_standbys
+from kvoperator.model.status import Images
+
+__all__ = ["wanted_workload"]
+
+
+def wanted_workload(
+    spec: ClusterSpec,
+    observed: Observed,
+    view: ClusterView,
+    storage: StorageGoal,
+    images: Images,
+    *,
+    initial_state: str,
+    restarted_at: str,
+    awaited_role: str,
+) -> Manifest:
+    """An existing StatefulSet keeps its number of pods and its claim template. Other rules change those."""
+    workload = observed.workload
+    source, sha256 = _restore_source(spec, observed)
+    # Use the current agent: the one that the cluster was created with may lack commands and fixes.
+    pod_images = replace(images, agent=observed.default_images.agent)
+    starts_together = initial_state == STATE_NEW and past.starts_together(spec, pod_images)
+    first_replicas = spec.replicas if starts_together else past.initial_replicas(observed, view)
+    inputs = WorkloadInputs(
+        cluster=observed.name,
+        namespace=observed.namespace,
+        uid=observed.uid,
+        spec=spec,
+        images=pod_images,
+        replicas=workload.replicas if workload is not None else first_replicas,
+        starts_together=starts_together,
+        initial_state=initial_state,
+        claim_size=workload.claim_size if workload is not None else storage.size,
+        storage_class=workload.storage_class if workload is not None else spec.storage_class,
+        claim_metadata=workload.claim_metadata if workload is not None else None,
+        ip_families=_ip_families(observed),
+        account_name=observed.account_name,
+        limited_resources=observed.limited_resources,
+        restarted_at=restarted_at,
+        awaited_role=awaited_role,
+        forced_member=recovering.forced_member(observed),
+        recovery_started_s=int(observed.status.operation.started_s) if observed.status.operation else 0,
+        restore=None if source is None else storage_of(source, is_read_only=True),
+        restore_sha256=sha256,
+        takeovers=observed.takeovers,
+        ignored_standbys=tuple(ignored_standbys(observed.annotations)),
+        preferred_place=place_of_spare(spec, observed, view),
+        had_data=past.former_id(observed) is not None,
+    )
+    return stateful_set(_starting_again(inputs, observed))
+
+
+def _starting_again(inputs: WorkloadInputs, observed: Observed) -> WorkloadInputs:
+    """What a restore in place or the detaching of a copy changes in the StatefulSet."""
+    workload = observed.workload
+    images = inputs.images
+    if (progress := observed.active_restore) is not None:
+        inputs = replace(inputs, replicas=workload.replicas if workload else 0, in_place=progress)
+    elif restoring.has_leftover_copy(observed):
+        # Clean up with the member's image. Perhaps the restore has failed for lack of the agent's.
+        cleaner = replace(images, agent=node_image(inputs.spec.image, images.node))
+        inputs = replace(inputs, images=cleaner, in_place=observed.last_restore)
+    if (chosen := copy.chosen_claim(observed)) is None:
+        return inputs
+    return replace(
+        inputs,
+        replicas=chosen.ordinal + 1,
+        initial_state=STATE_EXISTING,
+        detached_member=names.pod_name(observed.name, chosen.ordinal),
+    )
+
+
+def _ip_families(observed: Observed) -> tuple[str, ...]:
+    """The pods' address families, as the API server chose them for the headless Service."""
+    service: Mapping[str, Any] = observed.children.get(ChildKind.HEADLESS_SERVICE) or {}
+    return tuple((service.get("spec") or {}).get("ipFamilies") or ("IPv4",))
+
+
+def _restore_source(spec: ClusterSpec, observed: Observed) -> tuple[VolumeFile | S3Object | None, str | None]:
+    if spec.restore is None:
+        return None, None
+    if spec.restore.archive is not None:
+        return spec.restore.archive.place(observed.namespace, observed.name), None
+    if spec.restore.source is not None:
+        return spec.restore.source, spec.restore.sha256
+    snapshot = observed.snapshot_source
+    if snapshot is None or not snapshot.is_ready:
+        return None, None
+    return file_of_uri(snapshot.uri, snapshot.target), snapshot.sha256
