@@ -13,11 +13,11 @@ import yaml
 from kvoperator.manifests.access import service_account
 from kvoperator.manifests.agent import storage_of
 from kvoperator.manifests.disruption import disruption_budget
-from kvoperator.manifests.images import node_image
 from kvoperator.manifests.metadata import drift, stamped
 from kvoperator.manifests.network import network_policy
 from kvoperator.manifests.services import client_service, headless_service
 from kvoperator.manifests.workload import WorkloadInputs, spec_hash, stateful_set
+from kvoperator.model.images import node_image
 from kvoperator.model.snapshot import parse_snapshot_spec
 from kvoperator.model.spec import ClusterSpec, ImageSpec, parse_cluster_spec
 from kvoperator.model.status import Images

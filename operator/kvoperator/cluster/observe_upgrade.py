@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from kvoperator.clients.connect import ConnectMembers
 from kvoperator.clients.kube import SNAPSHOTS, KubeReader
-from kvoperator.manifests.images import version_of
+from kvoperator.model.images import version_of
 from kvoperator.model.names import client_url
 from kvoperator.model.observed import Observed
 from kvoperator.model.spec import ClusterSpec

@@ -5,11 +5,11 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from kvoperator.manifests.agent import AgentStorage, agent_container, secret_env, storage_of
-from kvoperator.manifests.images import max_revision
 from kvoperator.manifests.metadata import Manifest
 from kvoperator.model import names, restore
 from kvoperator.model.backup import BackupSpec
 from kvoperator.model.backup_status import MAX_REVISION
+from kvoperator.model.images import max_revision
 from kvoperator.model.places import RestoreSpec, below
 from kvoperator.model.restore import Access, Phase, Progress, parse_request
 from kvoperator.model.spec import ClusterSpec

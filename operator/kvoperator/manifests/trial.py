@@ -4,10 +4,10 @@ from collections.abc import Mapping
 from typing import Final
 
 from kvoperator.manifests.agent import agent_labels, agent_pod, agent_resources
-from kvoperator.manifests.images import node_image
 from kvoperator.manifests.metadata import Manifest, owned, stamped, with_common
 from kvoperator.manifests.security import container_security
 from kvoperator.model import names
+from kvoperator.model.images import node_image
 from kvoperator.model.observed import Observed
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import Images

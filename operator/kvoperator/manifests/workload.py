@@ -18,7 +18,6 @@ from typing import Final
 from kvoperator.manifests import tls
 from kvoperator.manifests.additions import hashed_additions, quota_annotations, with_additions
 from kvoperator.manifests.agent import AgentStorage, agent_container, near_archiver
-from kvoperator.manifests.images import node_image
 from kvoperator.manifests.kvctl import DEFAULT_CONTAINER, add_kvctl_access
 from kvoperator.manifests.metadata import Manifest, field_env, owned, short_hash, stamped, with_common
 from kvoperator.manifests.restore import Founder, Restorer
@@ -27,6 +26,7 @@ from kvoperator.model import names
 from kvoperator.model.age import age_annotations
 from kvoperator.model.auth import login_secret_name
 from kvoperator.model.common_metadata import CommonMetadata
+from kvoperator.model.images import node_image
 from kvoperator.model.names import LABEL_SERVING
 from kvoperator.model.observed import LABEL_ZONE, Role
 from kvoperator.model.restore import Progress

@@ -10,10 +10,10 @@ from kvoperator.cluster.plan.facts.storage import StorageGoal
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.cluster.plan.modes import copy, recovering, restoring
 from kvoperator.manifests.agent import storage_of
-from kvoperator.manifests.images import node_image
 from kvoperator.manifests.metadata import Manifest
 from kvoperator.manifests.workload import STATE_EXISTING, STATE_NEW, WorkloadInputs, stateful_set
 from kvoperator.model import names
+from kvoperator.model.images import node_image
 from kvoperator.model.observed import ChildKind, Observed
 from kvoperator.model.snapshot import file_of_uri
 from kvoperator.model.spec import ClusterSpec, S3Object, VolumeFile

@@ -14,9 +14,9 @@ from kvoperator.cluster.plan.changes import Change
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.modes.table import MODES
 from kvoperator.manifests.follower import Follower, selector_labels
-from kvoperator.manifests.images import node_image
 from kvoperator.manifests.metadata import Manifest
 from kvoperator.model.follow import FollowReport, FollowSpec, Phase, Promotion, Stage
+from kvoperator.model.images import node_image
 from kvoperator.model.sections import FollowStatus
 
 __all__ = [

@@ -15,7 +15,6 @@ from kvoperator.cluster.plan.changes import Change, change_of
 from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.cluster.plan.facts.faults import fault_of
 from kvoperator.cluster.plan.modes.table import MODES
-from kvoperator.manifests.images import is_first_version, node_image, with_image
 from kvoperator.manifests.metadata import Manifest, short_hash, with_common
 from kvoperator.manifests.readers import readers_stateful_set
 from kvoperator.manifests.tls import schemes, transport_of
@@ -23,6 +22,7 @@ from kvoperator.manifests.workload import spec_hash
 from kvoperator.model import names
 from kvoperator.model.actions import DeletePod, PatchPod, RemoveMember, UpdateMember
 from kvoperator.model.conditions import ConditionType, Reason
+from kvoperator.model.images import is_first_version, node_image, with_image
 from kvoperator.model.observed import ChildKind, MemberView, ObservedPod
 from kvoperator.model.quantity import quantity_text
 from kvoperator.model.readers import ROLE, reader_host, reader_name, reader_selector, workload_name

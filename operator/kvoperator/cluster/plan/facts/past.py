@@ -2,9 +2,9 @@
 
 from kvoperator.cluster.plan.facts.claims import Content, classify, own_claims, presumed_claims, with_content
 from kvoperator.cluster.plan.facts.view import ClusterView
-from kvoperator.manifests.images import is_older, node_image
 from kvoperator.manifests.workload import STATE_EXISTING, STATE_NEW
 from kvoperator.model import names
+from kvoperator.model.images import is_older, node_image
 from kvoperator.model.observed import Observed, ObservedClaim
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import Images, parse_id

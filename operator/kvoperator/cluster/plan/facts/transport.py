@@ -14,9 +14,9 @@ from functools import lru_cache
 
 from kvnode.pem import plain_certificates
 
-from kvoperator.manifests.images import is_first_version, node_image
 from kvoperator.manifests.tls import wanted_transport
 from kvoperator.manifests.workload import STATE_NEW
+from kvoperator.model.images import is_first_version, node_image
 from kvoperator.model.observed import Observed
 from kvoperator.model.spec import ClusterSpec, SpecError
 from kvoperator.model.tls import DEFAULT_OVERLAP_S, peer_host_name

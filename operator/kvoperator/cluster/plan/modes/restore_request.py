@@ -13,11 +13,11 @@ from kvoperator.cluster.plan.facts.faults import has_reported_no_data
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.past import former_id
 from kvoperator.cluster.plan.remedies import by_deleting, by_patch, by_recreating, fresh_start
-from kvoperator.manifests.images import is_first_version, max_revision, node_image
 from kvoperator.manifests.metadata import short_hash
 from kvoperator.model.advice import Outcome, Remedy
 from kvoperator.model.conditions import Reason
 from kvoperator.model.follow import is_following
+from kvoperator.model.images import is_first_version, max_revision, node_image
 from kvoperator.model.names import ANNOTATION_RESTORE, LABEL_CLUSTER_UID
 from kvoperator.model.observed import ExitCode, Observed, ObservedClaim, ObservedPod, hex_id
 from kvoperator.model.reading import SpecError

@@ -17,7 +17,6 @@ from kvoperator.cluster.plan.report.ready import judge_ready
 from kvoperator.cluster.plan.report.restore import restore_section, why_empty
 from kvoperator.cluster.plan.report.storage import storage_ready
 from kvoperator.cluster.plan.report.units import unit_conditions
-from kvoperator.manifests.images import version_of
 from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
 from kvoperator.model.advice import Advice, Verdict
@@ -29,6 +28,7 @@ from kvoperator.model.conditions import (
     condition,
     merge_conditions,
 )
+from kvoperator.model.images import version_of
 from kvoperator.model.observed import Observed, hex_id
 from kvoperator.model.risk import UNKNOWN, unchecked
 from kvoperator.model.status import ClusterStatus, MemberSummary, Operation, to_timestamp

@@ -22,12 +22,12 @@ from kvoperator.cluster.plan.facts.origin import is_copy
 from kvoperator.cluster.plan.modes.serving.rollout import not_serving, roll_out
 from kvoperator.cluster.plan.remedies import by_annotating, by_patch
 from kvoperator.cluster.plan.steps.pods import restartable
-from kvoperator.manifests.images import node_image, version_of, with_image
 from kvoperator.manifests.workload import spec_hash
 from kvoperator.model import names
 from kvoperator.model.actions import CreateSnapshot, DeletePod
 from kvoperator.model.advice import Remedy
 from kvoperator.model.conditions import Condition, ConditionType, Reason
+from kvoperator.model.images import node_image, version_of, with_image
 from kvoperator.model.names import ANNOTATION_RETRY
 from kvoperator.model.observed import Observed, ObservedPod
 from kvoperator.model.snapshot import SnapshotPhase
