@@ -3,7 +3,7 @@
 import pytest
 from kvnode.status import ReasonCode
 from kvoperator.clients.connect import MemberConnector
-from kvoperator.model.refusals import find_reason
+from kvoperator.model.old_releases import find_reason
 from kvtest.operator.mistakes import settled, turns
 
 

@@ -11,9 +11,9 @@ from kvoperator.cluster.plan.facts.network import network_annotations
 from kvoperator.cluster.plan.facts.origin import is_copy, is_known_only_by_pods
 from kvoperator.errors import KubeConflictError, KubeNotFoundError
 from kvoperator.model import names
-from kvoperator.model.age import age_annotations
 from kvoperator.model.names import FINALIZER
 from kvoperator.model.observed import Observed, hex_id
+from kvoperator.model.old_releases import age_annotations
 from kvoperator.model.spec import ClusterSpec, Retention
 from kvoperator.model.status import ClusterStatus
 

@@ -32,10 +32,10 @@ from kvoperator.cluster.surroundings import limited_resources, own_account_name
 from kvoperator.errors import KubeRefusedError, OperatorError, SecretMissingError
 from kvoperator.manifests.credentials import content_of
 from kvoperator.model import names
-from kvoperator.model.age import has_new_defaults
 from kvoperator.model.conditions import ConditionType
 from kvoperator.model.network import member_labels, policies_for
 from kvoperator.model.observed import ChildKind, Observed, SnapshotSource
+from kvoperator.model.old_releases import has_new_defaults
 from kvoperator.model.readers import reader_labels
 from kvoperator.model.spec import ClusterSpec, TlsSpec
 from kvoperator.model.status import Images, from_timestamp, parse_previous_status

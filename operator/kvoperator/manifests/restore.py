@@ -9,7 +9,7 @@ from kvoperator.manifests.metadata import Manifest
 from kvoperator.model import names, restore
 from kvoperator.model.backup import BackupSpec
 from kvoperator.model.backup_status import MAX_REVISION
-from kvoperator.model.images import max_revision
+from kvoperator.model.old_releases import max_revision
 from kvoperator.model.places import RestoreSpec, below
 from kvoperator.model.restore import Access, Phase, Progress, parse_request
 from kvoperator.model.spec import ClusterSpec

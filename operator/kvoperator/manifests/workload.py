@@ -23,12 +23,12 @@ from kvoperator.manifests.metadata import Manifest, field_env, owned, short_hash
 from kvoperator.manifests.restore import Founder, Restorer
 from kvoperator.manifests.security import container_security, pod_security
 from kvoperator.model import names
-from kvoperator.model.age import age_annotations
 from kvoperator.model.auth import login_secret_name
 from kvoperator.model.common_metadata import CommonMetadata
 from kvoperator.model.images import node_image
 from kvoperator.model.names import LABEL_SERVING
 from kvoperator.model.observed import LABEL_ZONE, Role
+from kvoperator.model.old_releases import age_annotations
 from kvoperator.model.restore import Progress
 from kvoperator.model.serving import DRAIN_S, SERVING
 from kvoperator.model.spec import AntiAffinity, ClusterSpec

@@ -1,11 +1,10 @@
 """Choosing the members' image."""
 
-import re
 from dataclasses import replace
 
 from kvoperator.model.spec import ImageSpec
 
-__all__ = ["is_first_version", "is_older", "max_revision", "node_image", "version_of", "with_image"]
+__all__ = ["node_image", "version_of", "with_image"]
 
 
 def node_image(image: ImageSpec, default: str) -> str:
@@ -27,22 +26,6 @@ def version_of(image: str) -> str:
     """The image's tag, or its digest if it has no tag."""
     _, tag, digest = _parts(image)
     return tag or digest
-
-
-def is_first_version(image: str) -> bool:
-    return version_of(image).removeprefix("v").startswith("0.1.")
-
-
-def max_revision(member_image: str, agent_image: str) -> int | None:
-    """The highest revision that members before version 0.4.0 can list; None for later ones."""
-    return (1 << 37) - 1 if is_older(member_image, (0, 4), agent_image) else None
-
-
-def is_older(member_image: str, version: tuple[int, int], agent_image: str) -> bool:
-    """Judge by the tag, for when no member runs. A tag without a version is new if it is the agent's."""
-    tag = version_of(member_image)
-    match = re.match(r"v?(\d+)\.(\d+)", tag)
-    return (int(match[1]), int(match[2])) < version if match else tag != version_of(agent_image)
 
 
 def with_image(spec: ImageSpec, image: str) -> ImageSpec:

@@ -352,7 +352,7 @@ class Observed:
     created_s: float = inf
     annotations: Mapping[str, str] = field(default_factory=dict)
     has_new_defaults: bool = False
-    """The cluster was created by version 0.2.0 or later; see `model.age`."""
+    """The cluster was created by version 0.2.0 or later; see `model.old_releases`."""
     children: Mapping[ChildKind, Mapping[str, Any]] = field(default_factory=dict)
     """The objects that exist, by kind."""
     workload: ObservedWorkload | None = None

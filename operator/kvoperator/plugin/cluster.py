@@ -7,7 +7,7 @@ from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.model import names
 from kvoperator.model.advice import Advice
-from kvoperator.model.refusals import advice_before_0_3
+from kvoperator.model.old_releases import advice_before_0_3
 from kvoperator.model.v1alpha1 import with_new_names
 from kvoperator.plugin.kubectl import CLUSTERS, Json, Kubectl, KubectlError, at
 

@@ -7,7 +7,7 @@ from typing import Final
 from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.model.messages import for_plugin
-from kvoperator.model.refusals import request_before_0_3
+from kvoperator.model.old_releases import request_before_0_3
 from kvoperator.plugin.cluster import Cluster
 from kvoperator.plugin.kubectl import KubectlError, at
 from kvoperator.plugin.waiting import WaitOptions

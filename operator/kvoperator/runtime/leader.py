@@ -19,6 +19,7 @@ from kvnode import __version__
 from kvoperator.clients.kube import LEASES, KubeApi, Manifest
 from kvoperator.errors import KubeConflictError, KubeError, LeadershipLostError
 from kvoperator.model.names import ANNOTATION_INSTALLED_VERSION
+from kvoperator.model.old_releases import is_lease_before_0_3
 
 __all__ = ["Leadership"]
 
@@ -62,7 +63,7 @@ class Leadership:
     def is_upgraded(self) -> bool:
         """Whether a version before 0.3.0 has created the Lease. Ask right after `acquire`."""
         assert self._renewed is not None
-        return ANNOTATION_INSTALLED_VERSION not in (self._renewed["metadata"].get("annotations") or {})
+        return is_lease_before_0_3(self._renewed)
 
     def _left_s(self) -> float:
         """Seconds for which this process may go on without renewing the Lease."""

@@ -17,8 +17,8 @@ from kvoperator.clients.kube import (
 )
 from kvoperator.manifests.metadata import drift
 from kvoperator.model import names
-from kvoperator.model.age import has_new_defaults
 from kvoperator.model.names import ANNOTATION_DEFAULTS
+from kvoperator.model.old_releases import has_new_defaults
 from kvtest.operator.world import NAME, NAMESPACE, World
 
 NEW = {ANNOTATION_DEFAULTS: "0.2.0"}

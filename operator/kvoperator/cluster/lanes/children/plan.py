@@ -7,7 +7,6 @@ from kvoperator.cluster.plan.changes import Change, Proposal, change_of
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.access import awaits_users, is_service_closed
 from kvoperator.cluster.plan.facts.network import has_readers, is_name_taken, wanted_policy
-from kvoperator.cluster.plan.steps.drain import can_drain
 from kvoperator.cluster.plan.steps.workload import correction
 from kvoperator.manifests.access import service_account
 from kvoperator.manifests.disruption import disruption_budget
@@ -18,6 +17,7 @@ from kvoperator.model.actions import ApplyChild, DeleteObject
 from kvoperator.model.conditions import ConditionType
 from kvoperator.model.names import CLIENT_PORT
 from kvoperator.model.observed import ChildKind, Observed
+from kvoperator.model.old_releases import has_serving_labels
 from kvoperator.model.spec import ClusterSpec
 
 __all__ = ["ChildAction", "plan_children"]
@@ -54,7 +54,9 @@ def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
     # now asks for.
     if context.view.membership is not None or ChildKind.DISRUPTION_BUDGET not in observed.children:
         voters = max(context.spec.replicas, len(context.view.voter_ids))
-        budget = disruption_budget(name, namespace, uid, voters=voters, can_drain=can_drain(observed))
+        budget = disruption_budget(
+            name, namespace, uid, voters=voters, can_drain=has_serving_labels(observed)
+        )
         yield ChildKind.DISRUPTION_BUDGET, budget
     if (policy := wanted_policy(context.spec, observed)) is not None:
         yield ChildKind.NETWORK_POLICY, policy
@@ -67,7 +69,7 @@ def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
                 uid,
                 spec,
                 has_readers=selects_readers,
-                can_drain=can_drain(observed),
+                can_drain=has_serving_labels(observed),
                 is_closed=awaits_users(observed),
             ),
         )

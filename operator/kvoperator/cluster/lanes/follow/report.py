@@ -35,7 +35,7 @@ from kvoperator.model.follow import (
     lag_at,
 )
 from kvoperator.model.messages import shortened
-from kvoperator.model.refusals import find_reason
+from kvoperator.model.old_releases import find_reason
 from kvoperator.model.status import from_timestamp, to_timestamp
 
 __all__ = ["FollowSummary", "summarize"]

@@ -22,8 +22,9 @@ from kvoperator.manifests.workload import spec_hash
 from kvoperator.model import names
 from kvoperator.model.actions import DeletePod, PatchPod, RemoveMember, UpdateMember
 from kvoperator.model.conditions import ConditionType, Reason
-from kvoperator.model.images import is_first_version, node_image, with_image
+from kvoperator.model.images import node_image, with_image
 from kvoperator.model.observed import ChildKind, MemberView, ObservedPod
+from kvoperator.model.old_releases import is_version_0_1
 from kvoperator.model.quantity import quantity_text
 from kvoperator.model.readers import ROLE, reader_host, reader_name, reader_selector, workload_name
 from kvoperator.model.status import from_timestamp
@@ -89,7 +90,7 @@ class Readers:
         # The cluster `NAME-reader` has no StatefulSet for a moment when its volumes grow, and needs it back.
         if self.workload is None and (pod := context.observed.readers.foreign_pod):
             return Blocker(Reason.READERS_NAME_TAKEN, f"pod {pod} exists, and this KVCluster doesn't own it")
-        if is_first_version(self._image):
+        if is_version_0_1(self._image):
             message = f"{self._image} has no readers. Set spec.version to 0.2.0 or later"
             return Blocker(Reason.READERS_UNSUPPORTED, message)
         if certificate_problem:

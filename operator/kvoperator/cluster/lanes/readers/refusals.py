@@ -8,7 +8,7 @@ from kvoperator.cluster.lanes.readers.plan import AddReader
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.errors import MemberRefusedError, MemberTooOldError
 from kvoperator.model.conditions import Reason
-from kvoperator.model.refusals import find_reason
+from kvoperator.model.old_releases import find_reason
 from kvoperator.model.status import to_timestamp
 
 __all__ = ["delay_in", "read_refusal", "refusal_text"]

@@ -9,7 +9,7 @@ from kvoperator.cluster.plan.facts.past import initial_state
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.manifests.workload import STATE_EXISTING
 from kvoperator.model.observed import ExitCode, Observed, ObservedPod
-from kvoperator.model.refusals import find_reason
+from kvoperator.model.old_releases import find_reason
 
 __all__ = [
     "Fault",

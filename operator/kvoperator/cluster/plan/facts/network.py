@@ -15,8 +15,8 @@ from kvoperator.model.advice import Remedy
 from kvoperator.model.conditions import Condition, ConditionType, Reason, condition
 from kvoperator.model.names import ANNOTATION_RESPECT_POLICIES
 from kvoperator.model.network import NamespacePolicy
-from kvoperator.model.observed import ChildKind, Observed
-from kvoperator.model.reading import Reader
+from kvoperator.model.observed import Observed
+from kvoperator.model.old_releases import has_open_policy
 from kvoperator.model.spec import ClusterSpec
 
 __all__ = [
@@ -45,20 +45,10 @@ def is_name_taken(observed: Observed) -> bool:
 
 
 def _keeps_open_policy(spec: ClusterSpec, observed: Observed) -> bool:
-    """Whether version 0.1.0 gave the cluster a policy that is open to all. Clients may depend on it.
-
-    Only annotations tell, because a backup has them but no status. Since 0.2.0, the operator adds its
-    annotation together with the identity, so an identity alone is from 0.1.0.
-    """
+    """Whether an old policy that is open to all stays, because clients may depend on it."""
     if not spec.closes_peer_port or spec.allow_list is not None or is_name_taken(observed):
         return False
-    if observed.annotations.get(ANNOTATION_RESPECT_POLICIES) == "true":
-        return False
-    live = observed.children.get(ChildKind.NETWORK_POLICY)
-    if live is None:
-        # A manifest from another namespace makes a new cluster, on which no client depends yet.
-        return observed.annotations.get(names.ANNOTATION_IDENTITY, "").startswith(f"{observed.namespace}/")
-    return not Reader(live, "").section("metadata").section("annotations").has(ANNOTATION_RESPECT_POLICIES)
+    return has_open_policy(observed)
 
 
 def network_annotations(spec: ClusterSpec, observed: Observed) -> dict[str, str]:

@@ -4,8 +4,9 @@ from kvoperator.cluster.plan.facts.claims import Content, classify, own_claims, 
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.manifests.workload import STATE_EXISTING, STATE_NEW
 from kvoperator.model import names
-from kvoperator.model.images import is_older, node_image
+from kvoperator.model.images import node_image
 from kvoperator.model.observed import Observed, ObservedClaim
+from kvoperator.model.old_releases import can_wait_for_founder
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import Images, parse_id
 
@@ -47,7 +48,7 @@ def _may_have_lost_marks(claim: ObservedClaim, observed: Observed) -> bool:
 def starts_together(spec: ClusterSpec, images: Images) -> bool:
     """Whether a new cluster's pods start at once. A restore needs the first pod to be alone."""
     restores = spec.restore is not None or (spec.backup is not None and spec.backup.has_auto_restore)
-    return not restores and not is_older(node_image(spec.image, images.node), (0, 5), images.agent)
+    return not restores and can_wait_for_founder(node_image(spec.image, images.node), images.agent)
 
 
 def initial_replicas(observed: Observed, view: ClusterView) -> int:

@@ -16,8 +16,9 @@ from kvnode.pem import plain_certificates
 
 from kvoperator.manifests.tls import wanted_transport
 from kvoperator.manifests.workload import STATE_NEW
-from kvoperator.model.images import is_first_version, node_image
+from kvoperator.model.images import node_image
 from kvoperator.model.observed import Observed
+from kvoperator.model.old_releases import is_version_0_1
 from kvoperator.model.spec import ClusterSpec, SpecError
 from kvoperator.model.tls import DEFAULT_OVERLAP_S, peer_host_name
 from kvoperator.model.transport import ObservedTls, PortTls, Transport
@@ -107,12 +108,12 @@ def _has_never_run(observed: Observed) -> bool:
 def _needs_upgrade(spec: ClusterSpec, observed: Observed, *sides: PortTls) -> bool:
     if not any(side.serves_both for side in sides):
         return False
-    if is_first_version(node_image(spec.image, (observed.status.images or observed.default_images).node)):
+    if is_version_0_1(node_image(spec.image, (observed.status.images or observed.default_images).node)):
         bound = "left as it was until spec.version is 0.2.0 or later: older members can't serve both ways"
         raise SpecError("spec.tls", None, bound)
     # Until an upgrade is done, pods may get the old image, whatever the spec says.
     upgrade, workload = observed.status.upgrade, observed.workload
-    return is_first_version(upgrade.old_image if upgrade else workload.image if workload else "")
+    return is_version_0_1(upgrade.old_image if upgrade else workload.image if workload else "")
 
 
 def _relevant(

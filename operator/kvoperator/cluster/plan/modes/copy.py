@@ -27,7 +27,7 @@ from kvoperator.model.actions import ConsumeAnnotation, DeleteObject, DeletePod,
 from kvoperator.model.advice import Outcome
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import Observed, ObservedClaim, ObservedPod, hex_id
-from kvoperator.model.refusals import is_format_refused
+from kvoperator.model.old_releases import is_format_refused
 from kvoperator.model.restore import Failure
 
 __all__ = ["chosen_claim", "detach", "keep_copies_out"]

@@ -17,9 +17,10 @@ from kvoperator.manifests.metadata import short_hash
 from kvoperator.model.advice import Outcome, Remedy
 from kvoperator.model.conditions import Reason
 from kvoperator.model.follow import is_following
-from kvoperator.model.images import is_first_version, max_revision, node_image
+from kvoperator.model.images import node_image
 from kvoperator.model.names import ANNOTATION_RESTORE, LABEL_CLUSTER_UID
 from kvoperator.model.observed import ExitCode, Observed, ObservedClaim, ObservedPod, hex_id
+from kvoperator.model.old_releases import is_version_0_1, max_revision
 from kvoperator.model.reading import SpecError
 from kvoperator.model.restore import Failure, Phase, RestoreRequest, before_archive, in_gap, parse_request
 from kvoperator.model.status import from_timestamp, parse_id
@@ -67,7 +68,7 @@ def _why_not_now(context: Context, request: RestoreRequest) -> str:
         "the cluster is paused or hibernated": spec.is_paused or context.mode is Mode.HIBERNATED,
         "a standby has taken over": observed.is_fenced,
         "members of version 0.1.0 must be upgraded first": any(
-            is_first_version(pod.image) for pod in observed.pods
+            is_version_0_1(pod.image) for pod in observed.pods
         ),
         "another change is under way": context.operation is not None
         or (context.upgrade is not None and not context.upgrade.has_failed),

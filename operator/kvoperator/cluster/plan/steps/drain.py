@@ -10,19 +10,15 @@ from kvoperator.cluster.plan.decision import Context, Decision, act, wait
 from kvoperator.model.actions import PatchPod
 from kvoperator.model.conditions import Reason
 from kvoperator.model.names import LABEL_SERVING
-from kvoperator.model.observed import Observed, ObservedPod
+from kvoperator.model.observed import ObservedPod
+from kvoperator.model.old_releases import has_serving_labels
 from kvoperator.model.serving import DRAIN_S, SERVING
 from kvoperator.model.status import Operation
 
-__all__ = ["can_drain", "drain", "end_drains", "end_stuck_drains"]
+__all__ = ["drain", "end_drains", "end_stuck_drains"]
 
 _MAX_DRAIN_S: Final = 30
 """A policy that refuses the label delays a removal this long at most. No voter stays out for longer."""
-
-
-def can_drain(observed: Observed) -> bool:
-    """Whether the Service may select by the label. Pods from before version 0.3.0 lack it."""
-    return all(pod.serving is not None for pod in (*observed.pods, *observed.readers.pods.values()))
 
 
 def drain(context: Context, ordinal: int, *, reason: Reason, operation: Operation) -> Decision | None:
@@ -41,7 +37,7 @@ def drain(context: Context, ordinal: int, *, reason: Reason, operation: Operatio
     action = _label(pod, str(ceil(context.now_s)))
     step_started_s = operation.deadline_s - context.spec.progress_deadline_s
     is_late = context.now_s - step_started_s >= _MAX_DRAIN_S
-    if is_late or not can_drain(context.observed) or context.is_backing_off(action):
+    if is_late or not has_serving_labels(context.observed) or context.is_backing_off(action):
         return None
     return act(action, message, reason=reason, operation=operation)
 

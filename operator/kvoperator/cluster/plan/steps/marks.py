@@ -7,9 +7,9 @@ from kvoperator.manifests.additions import quota_annotations
 from kvoperator.manifests.workload import STATE_EXISTING
 from kvoperator.model import names
 from kvoperator.model.actions import PatchClaim, PatchPod
-from kvoperator.model.age import age_annotations
 from kvoperator.model.names import ANNOTATION_HAS_FOLLOWED
 from kvoperator.model.observed import ObservedClaim, ObservedPod, Role, hex_id
+from kvoperator.model.old_releases import age_annotations
 from kvoperator.model.readers import all_members_selector
 
 __all__ = ["home_mark", "label_pods", "mark_claims", "mark_homes", "mark_standby"]
