@@ -17,7 +17,7 @@ async def test_a_restart_of_the_source_neither_raises_nor_ends_the_warning(
     monkeypatch: pytest.MonkeyPatch, status: dict[str, bool], reason: str | None
 ) -> None:
     world = await settled(1)
-    monkeypatch.setattr("kvtest.operator.world.MemberStatus", partial(MemberStatus, **status))
+    monkeypatch.setattr("kvtest.operator.world.member_api.MemberStatus", partial(MemberStatus, **status))
     metadata = {"name": "standby", "namespace": "elsewhere"}
     standby = world.kube.put(CLUSTERS, {**the_cluster(world), "metadata": metadata})
     follow = {"phase": "Promoted", "sourceClusterID": f"{world.cluster.id:x}"}

@@ -180,7 +180,9 @@ async def test_a_user_stays_until_its_new_cluster_is_promoted_and_no_longer(worl
 async def test_a_fenced_cluster_removes_a_deleted_user_at_once_and_a_moved_one_later(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvtest.operator.world.MemberStatus", partial(MemberStatus, is_fenced=True))
+    monkeypatch.setattr(
+        "kvtest.operator.world.member_api.MemberStatus", partial(MemberStatus, is_fenced=True)
+    )
     world.kube.put(CLUSTERS, {**the_cluster(world), "metadata": {"name": "standby", "namespace": NAMESPACE}})
     status = {"status": {"clusterID": "1", "members": None, "follow": {"phase": "Promoted"}}}
     await world.kube.patch(CLUSTERS, NAMESPACE, "standby", status, subresource="status")
