@@ -7,7 +7,9 @@ class Backoff:
     """A pause that grows by ``factor``, from ``first_s`` up to ``max_s``.  The caller does the waiting."""
 
     def __init__(self, first_s: float, max_s: float, *, factor: float = 2) -> None:
-        self._first_s, self._max_s, self._factor = first_s, max_s, factor
+        self._first_s = first_s
+        self._max_s = max_s
+        self._factor = factor
         self.pause_s = first_s
 
     def take_s(self) -> float:

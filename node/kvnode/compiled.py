@@ -52,14 +52,16 @@ def use_compiled() -> None:
 
         listed = json.loads(text)
         stamps = listed.get("stamps", {})
-        if not all(_fits(name, digest, stamps.get(name)) for name, digest in listed["sources"].items()):
+        if not all(
+            _is_unchanged(name, digest, stamps.get(name)) for name, digest in listed["sources"].items()
+        ):
             return
     except OSError:
         return
     sys.meta_path.insert(0, _Finder({name: directory / file for name, file in listed["files"].items()}))
 
 
-def _fits(name: str, digest: str, stamp: list[int] | None) -> bool:
+def _is_unchanged(name: str, digest: str, stamp: list[int] | None) -> bool:
     """Whether a source is the same as when it was compiled.
 
     Raises:

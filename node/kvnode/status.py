@@ -59,7 +59,7 @@ class ReasonCode(StrEnum):
         found = re.search(rf"\[reason={self.value}((?: \w+=-?\d+(?:\.\d+)?(?:e[+-]\d+)?)*)\]", message)
         if found is None:
             return None
-        return {name: float(value) for name, value in (one.split("=") for one in found[1].split())}
+        return {name: float(value) for name, value in (field.split("=") for field in found[1].split())}
 
 
 class KvError(Exception):

@@ -1,7 +1,8 @@
-"""Decides when clients' requests start.  They wait here, before the log, where their order is still free.
+"""Admission control: clients' requests wait here, before the log, where they can still be reordered.
 
-Each kind of work has a window of its own, so that none waits for a resource that it doesn't need.  Lease
-renewals, health checks and the member's own commands pass no window.
+A ``Window`` limits the estimated CPU time of the requests in flight, and queues the others fairly.  Each kind
+of work has its own, so that none waits for a resource that it doesn't need.  The windows are resized after
+each period of ``PERIOD_S``.  Lease renewals, health checks and the member's own commands pass no window.
 """
 
 from __future__ import annotations
@@ -26,12 +27,13 @@ __all__ = ["COPY_US", "MOST_WAITING", "Admission"]
 
 #: Not ``Final``, so that tests can stop the periods.
 PERIOD_S = 0.25
-#: A member is busy if its main thread runs for this part of a period.
-BUSY_PART: Final = 0.8
+#: A member is busy if its main thread runs for this fraction of a period.
+BUSY_FRACTION: Final = 0.8
 MOST_WAITING: Final = 10_000
+#: A full window still has this much room for cheap requests from connections that have nothing waiting.
 RESERVE_US: Final = 2000
-#: Serializable reads get half of a turn.  The rest is for reading requests, so that they wait in a fair queue
-#: and not in their sockets.
+#: Serializable reads get half of a turn of the event loop.  The rest is for reading requests, so that they
+#: wait in a fair queue and not in their sockets.
 TURN_READS_US: Final = 5000
 #: A put with ``ignore_value`` has a few bytes, but makes every member store a value again, which may be large
 #: by then.  Thousands would fit into one log entry, and no member would have the memory to apply it.
@@ -40,7 +42,7 @@ MOST_COPIES: Final = 8
 
 
 class Admission:
-    """The windows of one member."""
+    """Owns a member's windows, and resizes them to fit its load."""
 
     def __init__(self, member: Member, meter: Meter) -> None:
         self._meter = meter
@@ -55,8 +57,9 @@ class Admission:
         #: All other calls wait here, but only once a turn has no time left.
         self.calls = Window(soon, TURN_READS_US, 2 * MOST_WAITING, 0, RESERVE_US)
         self._answered: list[Ticket] = []
+        #: For puts with ``ignore_value``; see ``COPY_US``.
         self.copies = Window(soon, MOST_COPIES * COPY_US, MOST_WAITING)
-        #: For the metrics.  Services add their own.
+        #: All windows by name, for the metrics.  Services add their own.
         self.windows = {
             "writes": self.writes,
             "reads": self.reads,
@@ -64,7 +67,7 @@ class Admission:
             "copies": self.copies,
             "calls": self.calls,
         }
-        self._timed = list(self.windows.values())
+        self._windows_with_timeout = list(self.windows.values())
         #: Long answers besides ranges are made one at a time, because each holds a copy of what it lists.
         #: A lease's keys come from the leader, for which the others must not wait.
         self.reports = self.windows["reports"] = Window(soon, 1, MOST_WAITING)
@@ -73,7 +76,7 @@ class Admission:
         #: The connections that were used in this period, by address.
         self.flows: dict[str, Flow] = {}
         self.quotas = QuotaGuard(member, meter)
-        #: Copies of its figures for this period, so that most writes need not call it.
+        #: Cached from ``quotas`` for this period, so that most writes need not call it.
         self.awaits_count = self.quotas.awaits_count()
         self.crowded_bytes = 0
         #: The writes that have succeeded in this period, their cost, and the revision at its beginning.
@@ -131,13 +134,15 @@ class Admission:
         self.own_writes = self.own_cost_us = 0
         self._revision = self._member.applier.store.current_revision
         self._changes_us = self._meter.changes_us
-        self.awaits_count, self.crowded_bytes = self.quotas.awaits_count(), self.quotas.crowded_bytes()
+        self.awaits_count = self.quotas.awaits_count()
+        self.crowded_bytes = self.quotas.crowded_bytes()
         self._begun_s = time.monotonic()
         self._cpu_s = time.thread_time()
 
     def end_period(self) -> None:
         """Size the windows anew, and fail the requests that have waited too long."""
-        member, windows = self._member, self._timed
+        member = self._member
+        windows = self._windows_with_timeout
         sizing = self._sizing
         peak_us = max(math.ceil(self.writes.peak_us * sizing.slowness), self.reads.peak_us)
         foreign_writes = member.applier.store.current_revision - self._revision - self.own_writes
@@ -147,12 +152,14 @@ class Admission:
             is_alone=has_one_client(
                 self.flows.values(), foreign_writes, self._meter.changes_us - self._changes_us
             ),
-            has_idled=time.thread_time() - self._cpu_s < BUSY_PART * (time.monotonic() - self._begun_s),
+            has_idled=time.thread_time() - self._cpu_s < BUSY_FRACTION * (time.monotonic() - self._begun_s),
         )
         if member.applier.following.is_on:
             limit_us = MOST_US  # the requests go to a source, which may be far away
         self.flows.clear()
-        self._corrections = {name: found for name, found in self._corrections.items() if found.age()}
+        self._corrections = {
+            name: correction for name, correction in self._corrections.items() if correction.age()
+        }
         is_applying = member.applier.store.is_open
         self.writes.begin_period(min(sizing.corrected_us(limit_us), self._memory_us), is_applying)
         self.reads.begin_period(limit_us)

@@ -3,8 +3,8 @@
 A member builds answers faster than a network delivers them.  If it answered a burst of large reads at once,
 the budget would run out, and the client would lose its connection with all its watches.
 
-Clients take turns.  If no memory is freed, the threshold for waiting rises step by step.  So a client
-that doesn't read delays the others for a few seconds at most.  In the end the transport disconnects it.
+Clients take turns.  If no memory is freed, the threshold for waiting rises step by step.  So a client that
+doesn't read delays the others for a few seconds at most.  In the end the transport disconnects it.
 """
 
 import asyncio
@@ -16,36 +16,37 @@ from kvnode.api.load.flow import Flow
 from kvnode.api.port import Call
 from kvnode.server.memory.clients import MemoryBudget
 
-__all__ = ["SMALL_BYTES", "AnswerLine"]
+__all__ = ["SMALL_BYTES", "AnswerQueue"]
 
 #: An answer of up to this size never waits.
 SMALL_BYTES: Final = 32 * 1024
 #: If no answer could be sent for this long, the threshold rises.
-PATIENCE_S: Final = 1.0
-POLL_S: Final = 0.005
+MAX_STALL_S: Final = 1.0
+POLL_INTERVAL_S: Final = 0.005
 
 
-class AnswerLine:
+class AnswerQueue:
     """The large answers of one member that wait for memory."""
 
     def __init__(self, memory: MemoryBudget, flow_of: Callable[[Call], Flow]) -> None:
         self._memory = memory
         self._flow_of = flow_of
         self._waiting: FairQueue[tuple[Call, Callable[[], None]]] = FairQueue()
-        self._written_off_bytes = 0
-        self._moved_s = 0.0
+        #: How far the threshold has risen.
+        self._tolerated_bytes = 0
+        self._last_sent_s = 0.0
 
     def must_wait(self) -> bool:
-        """Return whether a large answer has to join the line."""
-        return self._waiting.count > 0 or self._is_crowded()
+        """Return whether a large answer has to join the queue."""
+        return self._waiting.count > 0 or self._is_over_threshold()
 
-    def join(self, call: Call, go_on: Callable[[], None]) -> None:
-        """Call ``go_on`` once there is room, or soon after the call is cancelled.  It must not raise."""
+    def join(self, call: Call, resume: Callable[[], None]) -> None:
+        """Call ``resume`` once there is room, or soon after the call is cancelled.  It must not raise."""
         if not self._waiting.count:
             loop = asyncio.get_running_loop()
-            self._moved_s = loop.time()
+            self._last_sent_s = loop.time()
             loop.call_soon(self._advance)
-        self._waiting.push(self._flow_of(call), (call, go_on))
+        self._waiting.push(self._flow_of(call), (call, resume))
 
     async def wait(self, call: Call) -> None:
         """Return once there is room."""
@@ -54,26 +55,26 @@ class AnswerLine:
             self.join(call, has_room.set)
             await has_room.wait()
 
-    def _is_crowded(self) -> bool:
-        """Whether answers hold more than they have left."""
+    def _is_over_threshold(self) -> bool:
+        """Whether unread answers hold more memory than their account has left, plus the tolerated bytes."""
         answers = self._memory.answers
         excess_bytes = answers.held_bytes - max(answers.reserve_bytes, answers.room_bytes)
         if excess_bytes <= 0:
-            self._written_off_bytes = 0
-        return excess_bytes > self._written_off_bytes
+            self._tolerated_bytes = 0
+        return excess_bytes > self._tolerated_bytes
 
     def _advance(self) -> None:
         """Let one answer go in each turn of the event loop, so that it is charged before the next."""
         loop = asyncio.get_running_loop()
-        call, go_on = self._waiting.peek()
+        call, resume = self._waiting.peek()
         if not call.is_cancelled:
-            if self._is_crowded() and loop.time() - self._moved_s < PATIENCE_S:
-                loop.call_later(POLL_S, self._advance)
+            if self._is_over_threshold() and loop.time() - self._last_sent_s < MAX_STALL_S:
+                loop.call_later(POLL_INTERVAL_S, self._advance)
                 return
-            while self._is_crowded():
-                self._written_off_bytes += max(SMALL_BYTES, self._memory.answer_bytes)
-            self._moved_s = loop.time()
+            while self._is_over_threshold():
+                self._tolerated_bytes += max(SMALL_BYTES, self._memory.answer_bytes)
+            self._last_sent_s = loop.time()
         self._waiting.pop()
         if self._waiting.count:
             loop.call_soon(self._advance)
-        go_on()
+        resume()

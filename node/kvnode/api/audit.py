@@ -93,7 +93,7 @@ def _stream(gate: Gate, log: AuditLog, method: StreamMethod) -> StreamHandler:
             raise AuditLogFullError
         _record_opening(gate, log, path, call)
         try:
-            # Of a series, such as renewals, only the opening is recorded.
+            # A series is a stream of unary requests, such as lease renewals.  Only its opening is recorded.
             await method.handler(call if method.series else _AuditedStream(gate, log, path, call))
         except KvError as error:
             log.put(_record(gate, path, call, "stream", code=error.code))

@@ -1,4 +1,4 @@
-"""Divides the process's CPU time among those who caused it.
+"""Attributes the process's CPU time to clients, replication and upkeep, for `kvctl top` and the metrics.
 
 Requests are charged for their own work where it runs.  Other work serves many at once: sockets, the log,
 peers and LevelDB.  Its time is divided by the number and the cost of the requests.  That share is limited, so
@@ -17,30 +17,36 @@ __all__ = ["CpuTime", "Shares"]
 
 #: A request causes about as much shared work as this much counted work does.
 REQUEST_WEIGHT_US: Final = 100
-MAX_SHARED_TIMES: Final = 10
+MAX_SHARED_FACTOR: Final = 10
 
 
 class Shares:
-    """The division of one span of time."""
+    """Divides the CPU time of one interval.  ``of`` returns the microseconds for one row of usage."""
 
     def __init__(self, cpu_us: int, upkeep_us: int, replication: Usage, clients: list[Usage]) -> None:
-        self.cpu_us, self.upkeep_us = cpu_us, upkeep_us
-        rows, left_us = [replication, *clients], max(cpu_us - upkeep_us, 0)
+        self.cpu_us = cpu_us
+        self.upkeep_us = upkeep_us
+        rows = [replication, *clients]
+        left_us = max(cpu_us - upkeep_us, 0)
         counted_us = max(sum(row.cost_us for row in rows), 1)
         #: Below 1 if the estimates for small requests are too high for this machine.
-        self._own = min(left_us / counted_us, 1.0)
-        self._shared = min(max(left_us - counted_us, 0) / max(sum(map(_weight, rows)), 1), MAX_SHARED_TIMES)
+        self._own_factor = min(left_us / counted_us, 1.0)
+        self._shared_factor = min(
+            max(left_us - counted_us, 0) / max(sum(map(_weight, rows)), 1), MAX_SHARED_FACTOR
+        )
         self.replication_us = self.of(replication)
 
     def of(self, usage: Usage) -> int:
-        return int(self._own * usage.cost_us + self._shared * _weight(usage))
+        return int(self._own_factor * usage.cost_us + self._shared_factor * _weight(usage))
 
 
 class CpuTime:
-    """Covers the same periods as the meter's clients."""
+    """Measures the CPU time of the current and the last period, like the meter's table of clients."""
 
     def __init__(self, meter: Meter, stopwatch: Stopwatch) -> None:
-        self._meter, self._stopwatch, self._scheduler = meter, stopwatch, this_scheduler()
+        self._meter = meter
+        self._stopwatch = stopwatch
+        self._scheduler = this_scheduler()
         stopwatch.cpu_clock = time.thread_time
         self._since = self._begun = self._totals()
 
@@ -55,9 +61,13 @@ class CpuTime:
         return Shares(cpu_us, upkeep_us, replication, [usage for _, usage in self._meter.clients.rows()])
 
     def _totals(self) -> tuple[int, int, int, int]:
-        watch = self._stopwatch
-        cost_us = watch.other_us + watch.other_commands * KEY_US + watch.other_bytes // WRITTEN_BYTES_PER_US
-        return int(time.process_time() * 1e6), self._scheduler.upkeep_us, watch.other_commands, cost_us
+        stopwatch = self._stopwatch
+        cost_us = (
+            stopwatch.other_us
+            + stopwatch.other_commands * KEY_US
+            + stopwatch.other_bytes // WRITTEN_BYTES_PER_US
+        )
+        return int(time.process_time() * 1e6), self._scheduler.upkeep_us, stopwatch.other_commands, cost_us
 
 
 def _weight(usage: Usage) -> int:

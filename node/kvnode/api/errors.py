@@ -62,7 +62,7 @@ def malformed_message(error: Exception) -> RpcError:
 
 
 def after_write(error: KvError, revision: int) -> KvError:
-    """Return the error for a failed answer.  If the request has written a revision, nobody may repeat it."""
+    """Return the error for a failed answer.  After a write, it tells the client not to repeat the request."""
     if not revision:
         return error
     code = MemoryBudgetError.code if isinstance(error, MemoryBudgetError) else error.code

@@ -71,7 +71,7 @@ class FromDisk:
 
     def __init__(self, gate: Gate) -> None:
         self._member = gate.member
-        self._line = gate.answer_line
+        self._line = gate.answer_queue
         #: Messages take turns to prefetch, so that syncs of the log wait behind only a few reads.
         self._prefetching = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -90,7 +90,7 @@ class FromDisk:
             parts: Returns the measured parts of the answer.  The first one is bytes, with the header.
             records: Where the stored parts are.
             held_bytes: The memory to charge until then.
-            revision: That of the write which this answers, or 0.
+            revision: The revision of the write that this answers, or 0 for a read.
         """
 
         def ended(task: asyncio.Task[None]) -> None:
@@ -115,7 +115,9 @@ class FromDisk:
                     await self._line.wait(call)
                 async with aclosing(self._pieces(parts, records, timer, PIECE_BYTES)) as pieces:
                     if not await self._send_in_parts(call, head, parts, pieces):
-                        call.reply(head, await self._whole(parts, pieces, 1, "ask for fewer keys at a time"))
+                        call.reply(
+                            head, await self._read_whole(parts, pieces, 1, "ask for fewer keys at a time")
+                        )
         except asyncio.CancelledError:
             return  # the task would keep the traceback, and with it the pieces, in a cycle
         except Exception as error:
@@ -141,7 +143,7 @@ class FromDisk:
                     return
                 await this_scheduler().run(measured([events], records), Priority.CLIENT)
                 if not await self._send_in_parts(call, head, [events], pieces):
-                    whole = await self._whole(
+                    whole = await self._read_whole(
                         [events], pieces, WHOLE_COPIES, "watch with fragment=true", may_wait=True
                     )
                     await call.write(head, await asyncio.to_thread(b"".join, whole))
@@ -158,7 +160,7 @@ class FromDisk:
             await send(head, size_bytes, pieces)
         return send is not None
 
-    async def _whole(
+    async def _read_whole(
         self,
         parts: list[Part],
         pieces: AsyncIterator[bytes],
@@ -168,7 +170,8 @@ class FromDisk:
         may_wait: bool = False,
     ) -> list[bytes]:
         """Read all pieces if the budget has room.  The transport charges them from then on."""
-        answers, size_bytes = self._member.memory.answers, copies * sum(map(len, parts))
+        answers = self._member.memory.answers
+        size_bytes = copies * sum(map(len, parts))
         while not answers.try_take(size_bytes):
             shortage = answers.shortage(size_bytes, advice)
             if not (may_wait and isinstance(shortage, MemoryBusyError)):
@@ -199,14 +202,14 @@ class FromDisk:
                 # Until the client reads on, the next read and the last piece stay in memory.
                 self._member.memory.answers.add(2 * len(field))
                 try:
-                    yield _taken(fields)
+                    yield _join_and_clear(fields)
                 finally:
                     self._member.memory.answers.add(-2 * len(field))
                 size_bytes = 0
             fields.append(field)
             size_bytes += len(field)
             await scheduler.pause()
-        yield _taken(fields)
+        yield _join_and_clear(fields)
 
     def _fields(self, parts: list[Part], records: Records) -> Iterator[bytes | Callable[[], object]]:
         """Yield the parts' bytes, and prefetches for a thread."""
@@ -255,7 +258,7 @@ async def _write_fragments(call: StreamCall, head: bytes, pieces: AsyncIterator[
     await call.write(head, last)
 
 
-def _taken(fields: list[bytes]) -> bytes:
+def _join_and_clear(fields: list[bytes]) -> bytes:
     piece = b"".join(fields)
     fields.clear()
     return piece

@@ -12,12 +12,12 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from kvnode.api.admission import Admission
-from kvnode.api.answer_line import AnswerLine
+from kvnode.api.answer_line import AnswerQueue
 from kvnode.api.cpu_time import CpuTime
 from kvnode.api.errors import LearnerNotSupportedError
 from kvnode.api.load.cost import CALL_US, READ_BYTES_PER_US, REQUEST_US, Correction
 from kvnode.api.load.flow import USER, Flow, host_of
-from kvnode.api.load.usage import OTHER, PART, Meter
+from kvnode.api.load.usage import EXTRA_WORK, OTHER, Meter
 from kvnode.api.load.window import Slot
 from kvnode.api.policy import Access, Policy, Rpc, descriptor_of
 from kvnode.api.port import Call, UnaryCall, UnaryMethod
@@ -48,9 +48,10 @@ _BEARER = "bearer "
 #: Larger requests are parsed only after authentication, because parsing may take tens of milliseconds.
 #: Smaller ones are parsed first, so that malformed ones get the same error as from etcd.
 ANONYMOUS_BYTES: Final = 4096
-#: A cancellable call may wait for minutes beside thousands of others.  Its stream pays for this much of it.
+#: A cancellable call may wait for minutes beside thousands of others.  Its request is charged to the memory
+#: budget only above this size, because the charge for its stream covers that much.
 _WAITING_BYTES: Final = 256
-#: A request that waits takes this many times its size: as it came, parsed, and the fields that were read.
+#: A waiting request takes this many times its size: serialized, parsed, and the fields that were read.
 REQUEST_COPIES: Final = 3
 #: The clients of this many connections are remembered.
 MOST_FLOWS: Final = 10_000
@@ -84,16 +85,16 @@ class Gate:
         self.admission = Admission(member, self.meter)
         #: True after the first signal to stop: probes report it, and new streams are refused.
         self.is_stopping = False
-        self.answer_line = AnswerLine(member.memory, self.flow)
-        #: The tasks of unary calls, to which the event loop has only weak references, with the call if it is
-        #: cancellable.
+        self.answer_queue = AnswerQueue(member.memory, self.flow)
+        #: The tasks of unary calls, because the event loop has only weak references to them.  Each maps to
+        #: its call if that is cancellable.
         self._running: dict[asyncio.Task[None], UnaryCall | None] = {}
         self._ids = ResponseHeader(
             cluster_id=member.cluster_id, member_id=member.member_id
         ).SerializeToString()
         #: The last header, and the revision and term that it contains: many answers share one.
-        self._encoded = b""
-        self._encoded_of = (0, 0)
+        self._header = b""
+        self._header_key = (0, 0)
         self._scheduler = this_scheduler()
         self._turn = self._scheduler.turn
         self._common_name_is_user = member.config.client_cert_auth
@@ -122,7 +123,7 @@ class Gate:
             raise FillingError
 
     def linearizable(self, done: Callable[[KvError | None], None]) -> None:
-        """Call ``done(None)`` once this member has all finished writes, including those of a source."""
+        """Call ``done(None)`` once this member has all finished writes; in a standby, also the source's."""
         member = self.member
         applier = self.applier
         if applier.following.is_on:
@@ -172,7 +173,7 @@ class Gate:
         raise UserEmptyError
 
     def flow(self, call: Call) -> Flow:
-        """Return whom a call counts for.  This grants nothing, so it may be slightly out of date."""
+        """Return a call's client and connection.  It is only for accounting, so it may be slightly stale."""
         peer = call.peer
         credential = (token_of(call) or call.common_name) if self.applier.auth.is_enabled else None
         flows = self.admission.flows
@@ -203,7 +204,7 @@ class Gate:
             self.meter.count_refusal(client, key)
         call.fail(error.code, error.message)
 
-    def turn_away(self, call: UnaryCall, size_bytes: int, error: KvError) -> None:
+    def reject(self, call: UnaryCall, size_bytes: int, error: KvError) -> None:
         """End and count a call that its handler has refused at once."""
         client = self.flow(call).client
         self.meter.count(client, None, OTHER, REQUEST_US + size_bytes // READ_BYTES_PER_US, size_bytes)
@@ -218,16 +219,17 @@ class Gate:
         self, work: Awaitable[ResultT], client: bytes, correction: Correction | None = None
     ) -> Awaitable[ResultT]:
         """Count the CPU time of a coroutine for a client."""
-        return self._scheduler.charged(work, partial(self._pay, client, correction))
+        return self._scheduler.charged(work, partial(self._count_cpu, client, correction))
 
-    def _pay(self, client: bytes, correction: Correction | None, cost_us: int) -> None:
-        self.meter.count(client, None, PART, cost_us)
+    def _count_cpu(self, client: bytes, correction: Correction | None, cost_us: int) -> None:
+        self.meter.count(client, None, EXTRA_WORK, cost_us)
         if correction is not None:
             correction.add(0, cost_us)
 
     async def take_turn(self, flow: Flow, kind: object) -> Correction:
         """Wait in the queue of calls, which may each compute for milliseconds."""
-        admission, started = self.admission, asyncio.get_running_loop().create_future()
+        admission = self.admission
+        started = asyncio.get_running_loop().create_future()
         slot = Slot(flow, resolver(started), CALL_US, 0, self.now_s())
         correction = admission.correction(flow.client, kind)
         slot.correct_by(correction)
@@ -259,7 +261,7 @@ class Gate:
                 self.applier.auth.check_root(caller)
 
     def charge(self, client: bytes, payload: bytes, small_bytes: int = ANONYMOUS_BYTES) -> int:
-        """Charge a request that may have to wait, unless it is small.  Return what to ``release`` later."""
+        """Charge the memory of a request that may wait, unless it is small.  Return the bytes to release."""
         if len(payload) <= small_bytes:
             return 0
         size_bytes = REQUEST_COPIES * len(payload)
@@ -281,10 +283,10 @@ class Gate:
     def encoded_header(self, revision: int) -> bytes:
         """Return a complete header as field 1 of a serialized response."""
         term = self._replica.node.term
-        if self._encoded_of[0] != revision or self._encoded_of[1] != term:
-            self._encoded = encode_header(revision, self._ids, term)
-            self._encoded_of = (revision, term)
-        return self._encoded
+        if self._header_key[0] != revision or self._header_key[1] != term:
+            self._header = encode_header(revision, self._ids, term)
+            self._header_key = (revision, term)
+        return self._header
 
     def unary(
         self,

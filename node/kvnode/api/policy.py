@@ -1,4 +1,7 @@
-"""What each RPC must declare beside its handler.  Nothing here has a default, so nothing can be forgotten."""
+"""What each RPC must declare beside its handler: who may call it, and what the audit log shows.
+
+There are no defaults, so a new RPC can't leave one of these out.
+"""
 
 from enum import Enum, auto
 from typing import NamedTuple
@@ -43,7 +46,7 @@ class Policy(NamedTuple):
 
 
 class Rpc(NamedTuple):
-    """What a service lists.  ``Gate.unary`` and ``Streams.rpc`` make one, and enforce its access."""
+    """A method with its policy.  ``Gate.unary`` and ``Streams.rpc`` make one, and enforce its access."""
 
     method: Method
     policy: Policy

@@ -10,7 +10,7 @@ from kvnode.api.auth.passwords import Passwords
 from kvnode.api.auth.token_wait import refusal_of, waiting_for_token
 from kvnode.api.auth.user_hold import UserHold
 from kvnode.api.gate import Gate
-from kvnode.api.load.usage import PART
+from kvnode.api.load.usage import EXTRA_WORK
 from kvnode.api.policy import Rpc
 from kvnode.api.port import Call, Method
 from kvnode.api.probes import Probes
@@ -46,7 +46,7 @@ class Services:
         self._streams = Streams(gate)
         self.probes = Probes(gate)
         self._passwords = Passwords(
-            member.config.bcrypt_cost, lambda host, cost_us: gate.meter.count(host, None, PART, cost_us)
+            member.config.bcrypt_cost, lambda host, cost_us: gate.meter.count(host, None, EXTRA_WORK, cost_us)
         )
         self._watch = WatchService(gate, self._streams)
         self._load = LoadService(gate)
@@ -73,7 +73,7 @@ class Services:
         for bare, policy in self.rpcs:
             method = waiting_for_token(gate, hold.guard(bare), policy.token)
             if audit is not None and policy.audit is not None:
-                audit.shown_fields[method.path] = frozenset(policy.audit.split())
+                audit.logged_fields[method.path] = frozenset(policy.audit.split())
                 method = audited(gate, audit, method)
             self.methods.append(method)
 
@@ -88,7 +88,7 @@ class Services:
 
     def end_long_calls(self) -> None:
         """End the same calls as ``close``, but keep accepting new ones."""
-        self._streams.end_endless()
+        self._streams.end_long_lived()
         self.gate.end_cancellable_calls()
 
     def close(self) -> None:

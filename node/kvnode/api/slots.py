@@ -1,4 +1,4 @@
-"""Lets coroutines wait in a window."""
+"""Lets a coroutine use an admission ``Window`` like a semaphore."""
 
 import asyncio
 from collections.abc import AsyncIterator

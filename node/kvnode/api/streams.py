@@ -111,7 +111,7 @@ class Streams:
 
         async def serve(call: StreamCall) -> None:
             async for payload in call:
-                await call.write(await AwaitedCall(call).made(handler, payload))
+                await call.write(await AwaitedCall(call).invoke(handler, payload))
 
         method = cast(StreamMethod, self.rpc(path, serve, policy).method)
         return Rpc(method._replace(series=open_series), policy)
@@ -130,9 +130,9 @@ class Streams:
         self._unsubscribe()
         if self._timer is not None:
             self._timer.cancel()
-        self.end_endless()
+        self.end_long_lived()
 
-    def end_endless(self) -> None:
+    def end_long_lived(self) -> None:
         """End the open streams that would last forever."""
         self._end([task for task in self._open if task not in self._finite], StoppedError())
 
@@ -165,9 +165,9 @@ class Streams:
     def _end(self, tasks: Sequence[asyncio.Task[object]], error: KvError) -> None:
         """End streams, in several turns if there are thousands."""
         turn = self._turn
-        for place, task in enumerate(tasks):
+        for position, task in enumerate(tasks):
             if turn.is_over():
-                turn.postpone(partial(self._end, tasks[place:], error))
+                turn.postpone(partial(self._end, tasks[position:], error))
                 return
             if task in self._open and task not in self._reasons:
                 turn.charge(CANCEL_S)

@@ -1,4 +1,4 @@
-"""Calls that wrap another call."""
+"""Wrappers around a transport's call: a base class, and a call whose answer can be awaited."""
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
@@ -58,7 +58,7 @@ class AwaitedCall(WrappedCall[Call]):
     def is_cancelled(self) -> bool:
         return self._call.is_cancelled or self.answer.cancelled()
 
-    async def made(self, handler: UnaryHandler, payload: bytes) -> bytes:
+    async def invoke(self, handler: UnaryHandler, payload: bytes) -> bytes:
         """Make the call and return its answer."""
         handler(payload, self)
         return await self.answer

@@ -9,11 +9,11 @@ from typing import Final
 
 __all__ = ["Beat", "on_beat"]
 
-#: A tick that is later than this part of its interval moves all later ones.
-LATE_PART: Final = 0.1
-#: A long delay ends on every nth tick, where n ticks are at most this part of it.  So such timers also meet
-#: each other.
-GRAIN_PART: Final = 0.1
+#: A tick that is late by more than this fraction of its interval moves all later ones.
+LATE_FRACTION: Final = 0.1
+#: A long delay ends on every nth tick, where n ticks are at most this fraction of the delay.  So long timers
+#: also expire together with each other.
+GRANULARITY_FRACTION: Final = 0.1
 _ATTRIBUTE: Final = "kvnode_beat"
 
 
@@ -31,7 +31,7 @@ class Beat:
     def advance(self, now_s: float) -> None:
         """Plan the next tick.  Ticks never come faster to make up for a late one."""
         late_s = now_s - self.due_s
-        if late_s > self.interval_s * LATE_PART:
+        if late_s > self.interval_s * LATE_FRACTION:
             self.origin_s += late_s
             self.due_s = now_s
         self.due_s += self.interval_s
@@ -46,6 +46,6 @@ def on_beat(delay_s: float) -> float:
     beat: Beat | None = vars(loop).get(_ATTRIBUTE)
     if beat is None or delay_s < beat.interval_s:
         return delay_s
-    grain_s = beat.interval_s * max(int(delay_s * GRAIN_PART / beat.interval_s), 1)
+    grain_s = beat.interval_s * max(int(delay_s * GRANULARITY_FRACTION / beat.interval_s), 1)
     since_s = loop.time() - beat.origin_s
     return round((since_s + delay_s) / grain_s) * grain_s - since_s

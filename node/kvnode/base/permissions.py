@@ -17,15 +17,16 @@ def permission_advice(error: BaseException | None) -> str:
         return ""
     wanted = Path(str(error.filename)).absolute()
     obstacle = next(path for path in (wanted, *wanted.parents) if os.path.exists(path))
-    status, name = obstacle.stat(), shlex.quote(str(obstacle))
+    status = obstacle.stat()
+    name = shlex.quote(str(obstacle))
     user, owner = f"{os.geteuid()}:{os.getegid()}", f"{status.st_uid}:{status.st_gid}"
     if status.st_uid == os.geteuid():
-        cure = f"Allow it with `chmod u+rwX {name}`; with SELinux, check its label too (Docker's `:z`)"
+        advice = f"Allow it with `chmod u+rwX {name}`; with SELinux, check its label too (Docker's `:z`)"
     else:
         # No command for this, because the obstacle may be a folder of the system, such as /var/lib.
-        cure = (
+        advice = (
             f"Use a path that belongs to {user} (`chown -R {user} PATH`; in Kubernetes, fsGroup), or run as"
             f" the owner (`docker run --user {owner}`)"
         )
     mode = stat.S_IMODE(status.st_mode)
-    return f". This process runs as user {user}, and {name} belongs to {owner} with mode {mode:o}. {cure}"
+    return f". This process runs as user {user}, and {name} belongs to {owner} with mode {mode:o}. {advice}"

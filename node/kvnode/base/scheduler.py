@@ -1,5 +1,8 @@
 """Runs all long work of a member in steps, within one budget for each turn of the event loop.
 
+Long work is a generator that yields about once a millisecond (see ``steps``).  A turn is one iteration of
+the event loop.
+
 A turn takes requests for at most ``TURN_S`` (see ``turn``).  All long work together then gets half as much
 time as everything else has taken since the last turn, so it slows a busy member by at most a third.  The
 priorities divide that time by their weights, and work of one priority takes steps in rotation.  So nothing
@@ -51,7 +54,7 @@ def _raise_error(result: object) -> None:
 class Work:
     """Steps that the scheduler runs."""
 
-    __slots__ = ("done", "is_running", "pay", "priority", "steps", "thread")
+    __slots__ = ("charge", "done", "is_running", "priority", "steps", "thread")
 
     def __init__(
         self, steps: Waits[Any], priority: Priority, done: Callable[[Any], None], thread: Thread | None
@@ -62,7 +65,7 @@ class Work:
         self.thread = thread
         self.is_running = False
         #: Gets the CPU time of each step, in microseconds.
-        self.pay: Callable[[int], None] | None = None
+        self.charge: Callable[[int], None] | None = None
 
     def cancel(self) -> None:
         """Take no more steps, and don't call ``done``."""
@@ -92,11 +95,12 @@ class Scheduler:
         #: When long work last stopped, or None if no turn is scheduled.
         self._stopped_s: float | None = None
         self._budget_s = LEAST_S
-        #: Time that this turn has promised to coroutines, and when the running one must stop; see ``pause``.
-        self._promised_s = self._pause_at_s = 0.0
-        #: The CPU time of all upkeep so far, and who pays for the coroutine that is running; see ``charged``.
+        #: Time that this turn has reserved for coroutines, and when the running one must stop; see ``pause``.
+        self._reserved_s = self._pause_at_s = 0.0
+        #: The CPU time of all upkeep so far.
         self.upkeep_us = 0
-        self._pay: Callable[[int], None] | None = None
+        #: Gets the CPU time of the coroutine that is running; see ``charged``.
+        self._charge: Callable[[int], None] | None = None
         #: Called before each turn of long work.
         self.on_turn: Callable[[], object] = lambda: None
 
@@ -120,28 +124,32 @@ class Scheduler:
         """
         work = Work(steps, priority, done, thread)
         if priority is Priority.UPKEEP:
-            work.pay = self._pay_upkeep
-        self._follow(work, after)
+            work.charge = self._charge_upkeep
+        self._enqueue_after(work, after)
         return work
 
-    def _pay_upkeep(self, cost_us: int) -> None:
+    def _charge_upkeep(self, cost_us: int) -> None:
         self.upkeep_us += cost_us
 
     @types.coroutine
-    def charged(self, call: Awaitable[ResultT], pay: Callable[[int], None]) -> Generator[Any, None, ResultT]:
-        """Await ``call``, and tell ``pay`` the microseconds of CPU time that it takes, also in ``run``."""
+    def charged(
+        self, call: Awaitable[ResultT], charge: Callable[[int], None]
+    ) -> Generator[Any, None, ResultT]:
+        """Await ``call``, and tell ``charge`` the microseconds of CPU time that it takes, also in ``run``."""
         steps = call.__await__()
         resume = steps.__next__
         while True:
-            self._pay, begun_s = pay, time.thread_time()
+            self._charge = charge
+            begun_s = time.thread_time()
             try:
                 awaited = resume()
             except StopIteration as done:
                 result: ResultT = done.value
                 return result
             finally:
-                self._pay, resume = None, steps.__next__
-                pay(int((time.thread_time() - begun_s) * 1e6))
+                self._charge = None
+                resume = steps.__next__
+                charge(int((time.thread_time() - begun_s) * 1e6))
             try:
                 yield awaited
             except BaseException as error:
@@ -154,7 +162,7 @@ class Scheduler:
         """``start`` for coroutines.  Return the result, or raise the exception."""
         future: asyncio.Future[ResultT] = self._loop.create_future()
         work = self.start(steps, priority, partial(settle, future), thread=thread, after=after)
-        work.pay = work.pay or self._pay
+        work.charge = work.charge or self._charge
         try:
             return await future
         finally:
@@ -163,18 +171,18 @@ class Scheduler:
     async def pause(self, priority: Priority = Priority.CLIENT) -> None:
         """End a step of a coroutine, which can't be ``Steps`` because it also waits for its client."""
         if self._clock() >= self._pause_at_s:
-            promised_s = await self.run(self._promise(), priority)
-            self._pause_at_s = self._clock() + promised_s
+            reserved_s = await self.run(self._reserve_time(), priority)
+            self._pause_at_s = self._clock() + reserved_s
 
-    def _promise(self) -> Waits[float]:
+    def _reserve_time(self) -> Waits[float]:
         """Set time aside for a coroutine, which runs only after this turn."""
         share_s = max(self._budget_s / (1 + sum(map(len, self._queues.values()))), LEAST_S / 2)
-        self._promised_s += share_s
+        self._reserved_s += share_s
         return share_s
         yield  # type: ignore[unreachable]  # it makes this a generator
 
-    def _follow(self, work: Work, step: Step | asyncio.Future[Any]) -> None:
-        """Queue the next step, once what the last one has yielded is done."""
+    def _enqueue_after(self, work: Work, step: Step | asyncio.Future[Any]) -> None:
+        """Queue the next step, once the call or future that the last one has yielded is done."""
         if step is None:
             priority = work.priority
             # A priority that was idle must not make up for that.
@@ -191,7 +199,7 @@ class Scheduler:
     def _waited(self, work: Work, future: asyncio.Future[Any]) -> None:
         error = None if future.cancelled() else future.exception()
         if error is None:
-            self._follow(work, None)
+            self._enqueue_after(work, None)
         else:
             work.end(error)
 
@@ -201,15 +209,16 @@ class Scheduler:
             self._stopped_s = None
             return
         self._budget_s = min(max((now_s - self._stopped_s) / 2, LEAST_S), TURN_S)
-        self._promised_s = 0.0
+        self._reserved_s = 0.0
         until_s = now_s + self._budget_s
         try:
             self.on_turn()
-            while now_s < until_s and (waiting := [each for each, queue in self._queues.items() if queue]):
+            while now_s < until_s and (waiting := [level for level, queue in self._queues.items() if queue]):
                 priority = min(waiting, key=self._used_s.__getitem__)
-                self._last_used_s, begun_s = self._used_s[priority], now_s
+                self._last_used_s = self._used_s[priority]
+                begun_s = now_s
                 self._take_step(self._queues[priority].popleft())
-                now_s = self._clock() + self._promised_s
+                now_s = self._clock() + self._reserved_s
                 self._used_s[priority] += (now_s - begun_s) / priority
         finally:
             self._stopped_s = now_s
@@ -218,11 +227,11 @@ class Scheduler:
     def _take_step(self, work: Work) -> None:
         result: object = None
         work.is_running = True
-        begun_s = time.thread_time() if work.pay else 0.0
+        begun_s = time.thread_time() if work.charge else 0.0
         try:
             step = next(work.steps)
             if work.done is not None:
-                self._follow(work, step)
+                self._enqueue_after(work, step)
                 return
         except StopIteration as done:  # also if the work was cancelled
             result = done.value
@@ -230,8 +239,8 @@ class Scheduler:
             result = error
         finally:
             work.is_running = False
-            if work.pay:
-                work.pay(int((time.thread_time() - begun_s) * 1e6))
+            if work.charge:
+                work.charge(int((time.thread_time() - begun_s) * 1e6))
         work.end(result)
 
 

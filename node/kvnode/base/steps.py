@@ -71,16 +71,16 @@ def finish(steps: Steps[ResultT]) -> ResultT:
 
 def slices_of(keys: Iterable[bytes], limit: int) -> Iterator[list[bytes]]:
     """Yield the keys for one step after another, at most ``limit`` at a time."""
-    some: list[bytes] = []
+    batch: list[bytes] = []
     size_bytes = 0
     for key in keys:
-        if len(some) == limit or size_bytes >= STEP_KEY_BYTES:
-            yield some
-            some, size_bytes = [], 0
-        some.append(key)
+        if len(batch) == limit or size_bytes >= STEP_KEY_BYTES:
+            yield batch
+            batch, size_bytes = [], 0
+        batch.append(key)
         size_bytes += len(key)
-    if some:
-        yield some
+    if batch:
+        yield batch
 
 
 def one_by_one(items: Iterable[ResultT]) -> Iterator[ResultT]:

@@ -10,12 +10,13 @@ MEASURED_S: Final = 0.0002
 
 
 class Stopwatch:
-    """It measures nothing until it gets a ``cpu_clock``.  Its numbers are not part of the state."""
+    """Measures nothing until ``cpu_clock`` is set.  Its numbers are not part of the replicated state."""
 
     def __init__(self) -> None:
         self.cpu_clock: Callable[[], float] = float
         self._cpu_s = 0.0
-        #: By request ID, the time of the last batch's long commands.  Whoever charges one removes it.
+        #: By request ID, the time of the last batch's long commands.  An entry is removed when its client is
+        #: charged.
         self.spent_us: dict[int, int] = {}
         #: Totals of the commands that no client of this member was charged for.
         self.other_commands = 0

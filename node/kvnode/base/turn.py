@@ -1,6 +1,7 @@
 """Limits the time that clients may use in each turn of the event loop; peers and timers get the rest.
 
-This module is below all layers, because both transports and services use it.
+A turn is one iteration of the event loop.  This module is below all layers, because both transports and
+services use it.
 """
 
 from __future__ import annotations
@@ -64,9 +65,9 @@ class Turn:
     async def next(self) -> None:
         """Wait for a turn that has time left, in order of arrival."""
         if self.is_over():
-            may_go_on = asyncio.get_running_loop().create_future()
-            self._waiting.append(partial(self._wake, may_go_on))
-            await may_go_on
+            waiter = asyncio.get_running_loop().create_future()
+            self._waiting.append(partial(self._wake, waiter))
+            await waiter
 
     def _wake(self, waiting: asyncio.Future[None]) -> None:
         if not waiting.done():

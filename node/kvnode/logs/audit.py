@@ -90,7 +90,7 @@ class AuditLog:
         self._limit_bytes = min(LIMIT_BYTES, ceilings_for(memory_bytes or memory_limit_bytes()).writes)
         self._refuses = when_full is AuditWhenFull.REFUSE
         #: By method, the request fields to write.
-        self.shown_fields: dict[str, Container[str]] = {}
+        self.logged_fields: dict[str, Container[str]] = {}
         self._descriptor = self._open()
         self._records: queue.SimpleQueue[AuditRecord | str] = queue.SimpleQueue()
         #: Records queued and records written; the difference is still waiting.
@@ -172,18 +172,18 @@ class AuditLog:
         return os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
 
     def _run(self) -> None:
-        order: AuditRecord | str = ""
-        while order != "close":
+        item: AuditRecord | str = ""
+        while item != "close":
             batch: list[AuditRecord] = []
-            order = self._records.get()
-            while isinstance(order, AuditRecord):
-                batch.append(order)
+            item = self._records.get()
+            while isinstance(item, AuditRecord):
+                batch.append(item)
                 if len(batch) == BATCH or self._records.empty():
                     break
-                order = self._records.get()
+                item = self._records.get()
             if batch:
                 self._write(batch)
-            if order == "reopen":
+            if item == "reopen":
                 self._reopen()
 
     def _reopen(self) -> None:
@@ -198,7 +198,7 @@ class AuditLog:
         self._descriptor = descriptor
 
     def _write(self, batch: Sequence[AuditRecord]) -> None:
-        data = b"".join(_encoded(record, self.shown_fields.get(record.method, ())) for record in batch)
+        data = b"".join(_encoded(record, self.logged_fields.get(record.method, ())) for record in batch)
         is_failing = False
         while data:
             try:
@@ -216,16 +216,16 @@ class AuditLog:
         self.written_count += len(batch)
 
 
-def _encoded(record: AuditRecord, shown: Container[str]) -> bytes:
+def _encoded(record: AuditRecord, logged: Container[str]) -> bytes:
     try:
-        return encode_record(record, shown)
+        return encode_record(record, logged)
     except Exception:
         # One bad record must not end the thread that writes all others.
         log.exception("cannot format a request for the audit log")
-        return encode_record(record._replace(request=b"", answer=b""), shown)
+        return encode_record(record._replace(request=b"", answer=b""), logged)
 
 
-def encode_record(record: AuditRecord, shown: Container[str]) -> bytes:
+def encode_record(record: AuditRecord, logged: Container[str]) -> bytes:
     """Return a record as a line of JSON."""
     begun = datetime.fromtimestamp(record.begun_s, UTC).isoformat(timespec="milliseconds")
     fields: dict[str, Any] = {
@@ -246,26 +246,26 @@ def encode_record(record: AuditRecord, shown: Container[str]) -> bytes:
         fields["revision"] = revision
     request = _parsed(record.method, record.request) if record.event != "stream" else None
     if request is not None:
-        fields["request"] = describe(request, shown)
+        fields["request"] = describe(request, logged)
     return _to_json(fields).encode("utf-8", "replace") + b"\n"
 
 
-def describe(message: Message, shown: Container[str]) -> dict[str, Any]:
+def describe(message: Message, logged: Container[str]) -> dict[str, Any]:
     """Return what a request is about; bytes become text, with escapes for all but printable ASCII."""
     fields: dict[str, Any] = {}
     for field, value in message.ListFields():
-        if field.name not in shown:
+        if field.name not in logged:
             continue
         if is_repeated(field):
-            fields[field.name] = [_shown(field, each, shown) for each in value]
+            fields[field.name] = [_json_value(field, item, logged) for item in value]
         else:
-            fields[field.name] = _shown(field, value, shown)
+            fields[field.name] = _json_value(field, value, logged)
     return fields
 
 
-def _shown(field: FieldDescriptor, value: Any, shown: Container[str]) -> Any:
+def _json_value(field: FieldDescriptor, value: Any, logged: Container[str]) -> Any:
     if field.type == FieldDescriptor.TYPE_MESSAGE:
-        return describe(value, shown)
+        return describe(value, logged)
     if field.type == FieldDescriptor.TYPE_BYTES:
         return value.decode("latin-1").encode("unicode_escape").decode("ascii")
     if field.type == FieldDescriptor.TYPE_ENUM:

@@ -1,7 +1,7 @@
 """Look-ups in DNS that don't delay each other.
 
 If a name server never answers, a look-up takes many seconds, and can't be cancelled.  In an event loop's few
-threads, those of absent members would hold up all others.  So each question has a thread, which all callers
+threads, those of absent members would hold up all others.  So each look-up has a thread, which all callers
 share until it is answered.
 """
 
@@ -13,35 +13,35 @@ from concurrent.futures import Future
 
 from kvnode.net.tls.names import address_of
 
-__all__ = ["addresses_of", "ask"]
+__all__ = ["addresses_of", "shared_lookup"]
 
-_asked: dict[tuple[object, str], Future[list[str]]] = {}
+_pending: dict[tuple[object, str], Future[list[str]]] = {}
 
 
 async def addresses_of(host: str) -> list[str]:
     """Return a host's IP addresses.  Raises ``OSError``."""
-    return [host] if address_of(host) else await ask(_addresses, host)
+    return [host] if address_of(host) else await shared_lookup(_addresses, host)
 
 
-async def ask(look_up: Callable[[str], list[str]], name: str) -> list[str]:
-    answer = _asked.get((look_up, name))
+async def shared_lookup(look_up: Callable[[str], list[str]], name: str) -> list[str]:
+    answer = _pending.get((look_up, name))
     if answer is None:
-        answer = _asked[look_up, name] = Future()
+        answer = _pending[look_up, name] = Future()
         answer.set_running_or_notify_cancel()  # so that no caller can cancel it
         try:
-            threading.Thread(target=_answer, args=(look_up, name, answer), daemon=True).start()
+            threading.Thread(target=_run_lookup, args=(look_up, name, answer), daemon=True).start()
         except RuntimeError as error:  # too many threads
-            del _asked[look_up, name]
+            del _pending[look_up, name]
             raise OSError(f"can't look up {name}: {error}") from error
     return await asyncio.wrap_future(answer)
 
 
-def _answer(look_up: Callable[[str], list[str]], name: str, answer: Future[list[str]]) -> None:
+def _run_lookup(look_up: Callable[[str], list[str]], name: str, answer: Future[list[str]]) -> None:
     try:
         try:
             found = look_up(name)
         finally:
-            _asked.pop((look_up, name), None)
+            _pending.pop((look_up, name), None)
     except Exception as error:
         answer.set_exception(error)
     else:
@@ -52,5 +52,5 @@ def _addresses(host: str) -> list[str]:
     found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     # Unlike the address itself, this includes the zone of a link-local one.
     return [
-        socket.getnameinfo(each[4][:4], socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0] for each in found
+        socket.getnameinfo(info[4][:4], socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0] for info in found
     ]

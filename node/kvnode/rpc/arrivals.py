@@ -1,4 +1,4 @@
-"""Charges a connection from the moment when it is accepted, before its handshake and its first request."""
+"""Charges a connection's memory as soon as it is accepted, before its handshake and its first request."""
 
 import asyncio
 from collections.abc import Callable
@@ -14,7 +14,7 @@ __all__ = ["charged"]
 HANDSHAKE_BYTES: Final = 96 * 1024
 
 
-class _Arrival(asyncio.Protocol):
+class _ChargeOnAccept(asyncio.Protocol):
     def __init__(self, connect: Callable[[], Any], memory: HeldMemory, is_tls: bool) -> None:
         self._connect = connect
         self._memory = memory
@@ -31,4 +31,4 @@ class _Arrival(asyncio.Protocol):
 
 def charged(connect: Callable[[], Any], memory: HeldMemory, *, is_tls: bool) -> Callable[[], Any]:
     """Return a factory for the protocols of ``connect``, whose connections count as held memory."""
-    return partial(_Arrival, connect, memory, is_tls)
+    return partial(_ChargeOnAccept, connect, memory, is_tls)

@@ -15,7 +15,7 @@ from kvnode.net.tls.stream import TlsStream
 from kvnode.rpc.held import HeldMemory
 from kvnode.rpc.sockets import queued_bytes
 
-__all__ = ["Closing"]
+__all__ = ["LingeringClose"]
 
 #: A client that takes nothing more for this long is cut off.
 LINGER_S: Final = 5.0
@@ -24,33 +24,39 @@ QUIET_S: Final = 1.0
 #: No more than this is read and discarded.
 DISCARDED_BYTES: Final = 16 * 2**20
 #: The kernel's memory for the last frames of a connection, such as GOAWAY.  More than this is an answer.
-FAREWELL_BYTES: Final = 4096
+FINAL_FRAMES_BYTES: Final = 4096
 
 
-class Closing(asyncio.Protocol):
+class LingeringClose(asyncio.Protocol):
     """Takes over a connection on which nothing more is written."""
 
     def __init__(
-        self, transport: Any, memory: HeldMemory, everyone: set[Closing], *, active_s: float, has_listed: bool
+        self,
+        transport: Any,
+        memory: HeldMemory,
+        registry: set[LingeringClose],
+        *,
+        active_s: float,
+        has_listed: bool,
     ) -> None:
         """Begin to close.
 
         Args:
             transport: The connection.
             memory: Counts what is unsent.  The last protocol must have released its share.
-            everyone: Contains this object until the connection is gone.
+            registry: Contains this object until the connection is gone.
             active_s: When the client was last known to send or read, by the event loop's clock.
             has_listed: Whether the client may still be reading a list.
         """
         self.has_listed = has_listed
         self._loop = asyncio.get_running_loop()
-        self._everyone = everyone
+        self._registry = registry
         self._active_s = active_s
         self._discarded_bytes = 0
         self._transport = transport = transport.detach() if isinstance(transport, TlsStream) else transport
         self._unsent_bytes = queued_bytes(transport)[1]
         self._timer = self._loop.call_later(LINGER_S, self._check_progress)
-        everyone.add(self)
+        registry.add(self)
         transport.set_protocol(self)
         # Both fail if the client is gone already; `connection_lost` follows then.
         with contextlib.suppress(OSError, RuntimeError):
@@ -68,13 +74,13 @@ class Closing(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._timer.cancel()
-        self._everyone.discard(self)
+        self._registry.discard(self)
         self._share.release()
 
     def is_delivering(self) -> bool:
         """Whether the client could lose an answer if the connection were closed now."""
         now_s = self._loop.time()
-        if queued_bytes(self._transport)[1] > FAREWELL_BYTES:
+        if queued_bytes(self._transport)[1] > FINAL_FRAMES_BYTES:
             self._active_s = now_s
         return now_s - self._active_s < QUIET_S
 
@@ -84,7 +90,7 @@ class Closing(asyncio.Protocol):
 
     def abort(self) -> None:
         """Close at once."""
-        if queued_bytes(self._transport)[1] > FAREWELL_BYTES:
+        if queued_bytes(self._transport)[1] > FINAL_FRAMES_BYTES:
             self._share.abort()
         self.connection_lost(None)
         self._transport.abort()

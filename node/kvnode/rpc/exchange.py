@@ -66,7 +66,7 @@ class Carrier(Protocol):
         """Send 100 Continue if the client waits for it before it sends the body."""
         ...
 
-    def regulate(self) -> None:
+    def apply_backpressure(self) -> None:
         """Make the client wait while more of the body is held than wanted, and go on afterwards."""
         ...
 
@@ -150,7 +150,7 @@ class Exchange:
             await self._more()
         piece = self._pieces.popleft()
         self._size -= len(piece)
-        self._connection.regulate()
+        self._connection.apply_backpressure()
         return piece
 
     async def read_all(self, limit: int) -> bytes:
@@ -164,7 +164,7 @@ class Exchange:
             raise BodyTooLargeError(int(announced))
         # The pieces stay here until all have arrived, so that they count as held.
         self.wanted_bytes = limit
-        self._connection.regulate()
+        self._connection.apply_backpressure()
         while self._size <= limit and not self._is_complete:
             await self._more()
         if self._size > limit:
@@ -181,7 +181,7 @@ class Exchange:
         """Count ``size_bytes`` of the data that were read as still held."""
         self._kept_bytes = size_bytes
         self.wanted_bytes = BUFFER_BYTES + size_bytes
-        self._connection.regulate()
+        self._connection.apply_backpressure()
 
     async def _more(self) -> None:
         self._connection.send_continue()

@@ -107,7 +107,7 @@ class GrpcServer:
             begun_s = now_s()
             try:
                 answer = await counted(
-                    stats, self._while_trusted(context, call.made(method.handler, request))
+                    stats, self._while_trusted(context, call.invoke(method.handler, request))
                 )
             except KvError as error:
                 return await context.abort(_GRPC_CODES[error.code], error.without_frames().message)

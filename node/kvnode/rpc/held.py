@@ -18,7 +18,7 @@ from kvnode.rpc.sockets import address_text, discard_unsent, queued_bytes
 from kvnode.server.memory.clients import MemoryBudget
 from kvnode.server.memory.ledger import Ledger, Owner
 
-__all__ = ["ANSWERS", "MEASURE_BYTES", "REQUESTS", "STREAMS", "HeldMemory", "Share"]
+__all__ = ["ANSWERS", "MEASURE_BYTES", "REQUESTS", "STREAMS", "ConnectionMemory", "HeldMemory"]
 
 logger = logging.getLogger(__name__)
 
@@ -39,20 +39,32 @@ MEASURE_BYTES: Final = 16 * 1024
 #: It is measured again after this time, when most clients have got their data.
 SETTLE_S: Final = 0.02
 #: How often all connections are checked for progress.
-CHECK_S: Final = 1.0
+CHECK_INTERVAL_S: Final = 1.0
 #: A connection is slow if, at its pace, its memory would not be free after this many checks.
-PATIENCE_CHECKS: Final = 60
+MAX_DRAIN_CHECKS: Final = 60
 #: After so many slow checks in a row, a connection has to make room for requests that the budget refuses.
 STALLED_CHECKS: Final = 3
 #: Closed connections are logged at most this often.
-LOG_S: Final = 10.0
+LOG_INTERVAL_S: Final = 10.0
 
 
-class Share:
-    """The memory of one connection, whichever protocol serves it at the moment."""
+class ConnectionMemory:
+    """One connection's share of the budget, whichever protocol serves it at the moment."""
 
-    __slots__ = ("_base_bytes", "_has_grown", "_memory", "_own", "_queued", "_released_bytes",
-                 "_written_bytes", "held", "key", "shed", "slow_checks", "transport")  # fmt: skip
+    __slots__ = (
+        "_base_bytes",
+        "_has_grown",
+        "_memory",
+        "_queued",
+        "_released_bytes",
+        "_reported",
+        "_written_bytes",
+        "held",
+        "key",
+        "shed",
+        "slow_checks",
+        "transport",
+    )  # fmt: skip
 
     def __init__(self, memory: HeldMemory, key: object, transport: Any, is_tls: bool) -> None:
         self._memory = memory
@@ -67,15 +79,16 @@ class Share:
         self.slow_checks = 0
         self._base_bytes = CONNECTION_BYTES + (TLS_BYTES if is_tls else 0)
         self._has_grown = not is_tls
-        #: What the protocol has reported, and what waits in the socket, in and out.
-        self._own = (0, 0, 0)
+        #: The bytes that the protocol has reported, by kind.
+        self._reported = (0, 0, 0)
+        #: The bytes that wait in the socket: unread, and unsent.
         self._queued = (0, 0)
         self._written_bytes = 0
         self._released_bytes = 0
 
     def report(self, stream_bytes: int, request_bytes: int, answer_bytes: int) -> None:
         """Charge what the protocol holds now.  This may close any connection, even this one."""
-        self._own = (stream_bytes, request_bytes, answer_bytes)
+        self._reported = (stream_bytes, request_bytes, answer_bytes)
         self._charge()
 
     def received(self, size_bytes: int) -> None:
@@ -116,7 +129,7 @@ class Share:
     def check_progress(self) -> None:
         """Count whether the connection has been slow since the last call."""
         held_bytes = self.held[REQUESTS] + self.held[ANSWERS]
-        is_slow = held_bytes > max(MEASURE_BYTES, self._released_bytes * PATIENCE_CHECKS)
+        is_slow = held_bytes > max(MEASURE_BYTES, self._released_bytes * MAX_DRAIN_CHECKS)
         self.slow_checks = self.slow_checks + 1 if is_slow else 0
         self._released_bytes = 0
 
@@ -137,8 +150,8 @@ class Share:
 
     def _charge(self) -> None:
         if self.transport is not None:
-            own, queued = self._own, self._queued
-            self._set((self._base_bytes + own[0], own[1] + queued[0], own[2] + queued[1]))
+            reported, queued = self._reported, self._queued
+            self._set((self._base_bytes + reported[0], reported[1] + queued[0], reported[2] + queued[1]))
             self._memory.enforce()
 
     def _set(self, sizes: tuple[int, int, int]) -> None:
@@ -166,7 +179,7 @@ class HeldMemory:
         #: The sum of all increases since the size of the process was last considered.
         self.grown_bytes = 0
         #: By socket, the oldest first.
-        self.shares: dict[object, Share] = {}
+        self.shares: dict[object, ConnectionMemory] = {}
         #: An account may be exceeded by this much.  Then at least as much is freed at once, so that the
         #: search for the largest connections is rare.
         self._slack_bytes = 0
@@ -176,8 +189,8 @@ class HeldMemory:
         self.open_bytes = 0
         self._is_freeing = False
         self._refusals = 0
-        self._logged_s = -LOG_S
-        self._unsettled: set[Share] = set()
+        self._logged_s = -LOG_INTERVAL_S
+        self._unsettled: set[ConnectionMemory] = set()
         self._checks = Poller()
         budget.keep_sized(self._resize)
 
@@ -194,21 +207,21 @@ class HeldMemory:
         """The memory of requests and answers."""
         return self.held[REQUESTS] + self.held[ANSWERS]
 
-    def share_of(self, transport: Any, *, is_tls: bool = False) -> Share:
+    def share_of(self, transport: Any, *, is_tls: bool = False) -> ConnectionMemory:
         """Return a connection's share; create it on first use.  Nothing is charged until the first report."""
         key = transport.get_extra_info("socket") or transport
         share = self.shares.get(key)
         if share is None:
             is_tls = is_tls or transport.get_extra_info("ssl_object") is not None
-            share = self.shares[key] = Share(self, key, transport, is_tls)
+            share = self.shares[key] = ConnectionMemory(self, key, transport, is_tls)
             self.keep_checking()
         return share
 
     def keep_checking(self) -> None:
         """Call ``check`` until all connections are idle."""
-        self._checks.start(CHECK_S, self.check)
+        self._checks.start(CHECK_INTERVAL_S, self.check)
 
-    def measure_soon(self, share: Share) -> None:
+    def measure_soon(self, share: ConnectionMemory) -> None:
         """Measure a socket again and again, for as long as it empties."""
         if not self._unsettled:
             asyncio.get_running_loop().call_later(SETTLE_S, self._settle)
@@ -268,7 +281,7 @@ class HeldMemory:
         reason = self.accounts[kind].refusal().message
         self._is_freeing = True
         try:
-            for share in self._in_order_of_blame(kind, slow_checks):
+            for share in self._in_eviction_order(kind, slow_checks):
                 self._log(share, kind)
                 if share.shed is None:
                     share.abort()
@@ -279,10 +292,10 @@ class HeldMemory:
         finally:
             self._is_freeing = False
 
-    def _in_order_of_blame(self, kind: int, slow_checks: int) -> Iterator[Share]:
+    def _in_eviction_order(self, kind: int, slow_checks: int) -> Iterator[ConnectionMemory]:
         """Yield from the host that holds most: slow connections first, then large ones, then old ones."""
         ledger = Ledger()
-        by_host: defaultdict[Owner, deque[tuple[Share, int]]] = defaultdict(deque)
+        by_host: defaultdict[Owner, deque[tuple[ConnectionMemory, int]]] = defaultdict(deque)
         shares = [
             share for share in self.shares.values() if share.held[kind] and share.slow_checks >= slow_checks
         ]
@@ -297,9 +310,9 @@ class HeldMemory:
                 yield share
             ledger.add(host, share.held[kind] - before_bytes if by_host[host] else -ledger.of(host))
 
-    def _log(self, share: Share, kind: int) -> None:
+    def _log(self, share: ConnectionMemory, kind: int) -> None:
         now_s = asyncio.get_running_loop().time()
-        if now_s - self._logged_s >= LOG_S:
+        if now_s - self._logged_s >= LOG_INTERVAL_S:
             self._logged_s = now_s
             logger.warning(
                 "not enough memory for clients' %s: ending calls of the clients that hold the most",
@@ -312,6 +325,6 @@ class HeldMemory:
             )
 
 
-def _rank(kind: int, share: Share) -> tuple[bool, int]:
+def _rank(kind: int, share: ConnectionMemory) -> tuple[bool, int]:
     # Sizes are rounded, so that a probe doesn't count as larger than an idle connection.
     return kind != STREAMS and share.slow_checks > 1, share.held[kind] >> 17

@@ -21,7 +21,7 @@ from kvnode.net.tls.contexts import CertificateCheck, ReloadingContext
 from kvnode.net.tls.stream import accepting
 from kvnode.rpc.access import AccessRules
 from kvnode.rpc.arrivals import charged
-from kvnode.rpc.closing import Closing
+from kvnode.rpc.closing import LingeringClose
 from kvnode.rpc.exchange import Exchange
 from kvnode.rpc.held import HeldMemory
 from kvnode.rpc.json.writer import write_status
@@ -64,7 +64,7 @@ class _SharedMetrics:
     """Renders the metrics once for all requests that wait.  A thousand renderings would take seconds."""
 
     #: The pause after a rendering, as a multiple of its duration.
-    PAUSE_TIMES = 5
+    PAUSE_FACTOR = 5
 
     def __init__(self, render: Callable[[], bytes]) -> None:
         self._render = render
@@ -82,7 +82,7 @@ class _SharedMetrics:
                 begun_s = time.thread_time()
                 self._text = self._render()
                 self._rendered_s = time.perf_counter()
-                self._next_s = self._rendered_s + self.PAUSE_TIMES * (time.thread_time() - begun_s)
+                self._next_s = self._rendered_s + self.PAUSE_FACTOR * (time.thread_time() - begun_s)
             return self._text
 
 
@@ -112,7 +112,7 @@ class HttpServer:
         self._serve_api: Callable[[Exchange, str], Awaitable[None]] | None = None
         self._servers: list[asyncio.Server] = []
         self._connections: set[HttpConnection] = set()
-        self._closing: set[Closing] = set()
+        self._closing: set[LingeringClose] = set()
         self.memory = HeldMemory(budget)
 
     def member_started(
@@ -286,7 +286,10 @@ class HttpServer:
 
 
 def _target(exchange: Exchange) -> str:
-    """Allow for endpoints that end with a slash.  A probe might take a redirect for good health."""
+    """Return the target with one leading slash, for clients whose endpoint ends with a slash.
+
+    A redirect wouldn't do, because a probe might take it for good health.
+    """
     target = exchange.target
     return "/" + target.lstrip("/") if target.startswith("//") else target
 

@@ -17,9 +17,9 @@ from kvnode.base.scheduler import this_scheduler
 from kvnode.base.turn import Turn
 from kvnode.net.tls.contexts import CertificateCheck
 from kvnode.net.tls.failures import log_rejected
-from kvnode.rpc.closing import Closing
+from kvnode.rpc.closing import LingeringClose
 from kvnode.rpc.exchange import BUFFER_BYTES, EXCHANGE_BYTES, Exchange, Headers, headers_bytes
-from kvnode.rpc.held import REQUESTS, HeldMemory, Share
+from kvnode.rpc.held import REQUESTS, ConnectionMemory, HeldMemory
 from kvnode.rpc.json.writer import write_status
 from kvnode.rpc.stopping import is_list
 from kvnode.server.unexpected import unexpected
@@ -56,7 +56,7 @@ class HttpConnection(asyncio.Protocol):
         check: CertificateCheck | None = None,
         memory: HeldMemory | None = None,
         turn: Turn | None = None,
-        closing: set[Closing] | None = None,
+        closing: set[LingeringClose] | None = None,
     ) -> None:
         self._closing = closing if closing is not None else set()
         #: Whether the last request was for a list.
@@ -68,7 +68,7 @@ class HttpConnection(asyncio.Protocol):
         self._memory = memory if memory is not None else HeldMemory()
         self._turn = turn if turn is not None else this_scheduler().turn
         self._is_postponed = False
-        self._share: Share | None = None
+        self._share: ConnectionMemory | None = None
         #: The memory of the current exchange itself, and of what it has not written yet.
         self._exchange_bytes = 0
         self._answer_bytes = 0
@@ -121,7 +121,7 @@ class HttpConnection(asyncio.Protocol):
         if self._is_switched:
             if self._exchange is not None:
                 self._exchange.feed(data)
-                self.regulate()
+                self.apply_backpressure()
                 self._report_memory()
             return
         try:
@@ -149,7 +149,7 @@ class HttpConnection(asyncio.Protocol):
         if transport is not None:
             self.connection_lost(None)
             # Clients of HTTP/1.1 send nothing while they read, so there is no need to wait for silence.
-            Closing(transport, self._memory, self._closing, active_s=0.0, has_listed=self._has_listed)
+            LingeringClose(transport, self._memory, self._closing, active_s=0.0, has_listed=self._has_listed)
 
     def retire(self) -> None:
         """Close after the next answer.  Closing an idle connection could fail a request that is under way."""
@@ -218,7 +218,7 @@ class HttpConnection(asyncio.Protocol):
         if self._transport is not None and self._http.they_are_waiting_for_100_continue:
             self._write(h11.InformationalResponse(status_code=100, headers=[], reason=b"Continue"))
 
-    def regulate(self) -> None:
+    def apply_backpressure(self) -> None:
         """Pause reading while more is held than wanted, and resume it afterwards."""
         exchange = self._exchange
         held = self._unread_bytes()
@@ -276,8 +276,8 @@ class HttpConnection(asyncio.Protocol):
         while self._transport is not None and not self._is_postponed:
             if self._turn.is_over():
                 self._is_postponed = True
-                self._turn.postpone(self._go_on)
-                self.regulate()
+                self._turn.postpone(self._resume)
+                self.apply_backpressure()
                 return
             try:
                 event = self._http.next_event()
@@ -285,7 +285,7 @@ class HttpConnection(asyncio.Protocol):
                 self._refuse(error.error_status_hint)
                 return
             if event is h11.NEED_DATA or event is h11.PAUSED:
-                self.regulate()
+                self.apply_backpressure()
                 return
             if isinstance(event, h11.Request):
                 if {name for name, _ in event.headers} >= _FRAMINGS:
@@ -320,7 +320,7 @@ class HttpConnection(asyncio.Protocol):
                 self.close()
                 return
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         self._is_postponed = False
         try:
             self._proceed()
@@ -359,7 +359,7 @@ class HttpConnection(asyncio.Protocol):
                 self._proceed()
         else:
             # The client is still sending the body: read it and discard it.
-            self.regulate()
+            self.apply_backpressure()
 
     def _refusal(self) -> str:
         """Return why the client's certificate is refused, or an empty text."""

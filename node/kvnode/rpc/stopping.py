@@ -3,7 +3,7 @@
 from collections.abc import Collection
 from typing import Final, Protocol
 
-from kvnode.rpc.closing import Closing
+from kvnode.rpc.closing import LingeringClose
 from kvnode.server.polling import wait_until
 
 __all__ = ["finish_calls", "is_list", "send_away"]
@@ -43,20 +43,23 @@ class Stopping(Protocol):
 
 
 async def finish_calls(
-    connections: Collection[Stopping], closing: Collection[Closing], grace_s: float, lists_s: float
+    connections: Collection[Stopping], closing: Collection[LingeringClose], grace_s: float, lists_s: float
 ) -> None:
     """Wait until clients have their answers: at most ``grace_s``, or ``lists_s`` in total for lists."""
     earlier = list(connections)  # later ones are probes, which are still answered
 
     def is_idle() -> bool:
-        return not any(each.is_busy for each in connections) and not any(map(Closing.is_delivering, closing))
+        is_busy = any(connection.is_busy for connection in connections)
+        return not is_busy and not any(lingering.is_delivering() for lingering in closing)
 
     def has_no_lists() -> bool:
         for connection in earlier:
             if not connection.is_listing:
                 connection.close()
-        listing = any(each.is_listing for each in connections)
-        return not listing and not any(each.has_listed and each.is_delivering() for each in closing)
+        listing = any(connection.is_listing for connection in connections)
+        return not listing and not any(
+            lingering.has_listed and lingering.is_delivering() for lingering in closing
+        )
 
     if not await wait_until(is_idle, grace_s):
         await wait_until(has_no_lists, lists_s - grace_s)

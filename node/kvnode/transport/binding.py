@@ -22,7 +22,7 @@ def bind_peer_urls(urls: Iterable[str], *, reuse_port: bool = False) -> list[tup
     """
     bound: list[tuple[str, socket.socket]] = []
     for url in urls:
-        shared = [sock for other, sock in bound if _is_twin(url, other)]
+        shared = [sock for other, sock in bound if _differ_only_in_tls(url, other)]
         if shared:
             bound += [(url, sock) for sock in shared]
             continue
@@ -48,10 +48,10 @@ def is_tls(url: str) -> bool:
     return urlsplit(url).scheme in ("https", "unixs")
 
 
-def _is_twin(one: str, other: str) -> bool:
+def _differ_only_in_tls(url: str, other: str) -> bool:
     """Return whether two URLs have the same address, one with TLS and one without."""
-    first, second = (url.partition("://")[2].rstrip("/") for url in (one, other))
-    return first == second and is_tls(one) != is_tls(other) and not first.endswith(":0")
+    first, second = (text.partition("://")[2].rstrip("/") for text in (url, other))
+    return first == second and is_tls(url) != is_tls(other) and not first.endswith(":0")
 
 
 def _addresses(url: str) -> list[tuple[int, Any]]:
@@ -61,7 +61,7 @@ def _addresses(url: str) -> list[tuple[int, Any]]:
     # As bytes: for text, Python imports the codec for international names, which takes 4 ms.
     host = parts.hostname.encode("ascii") if parts.hostname else None
     found: list[Any] = socket.getaddrinfo(host, parts.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-    return [(each[0], each[4]) for each in dict.fromkeys(found)]
+    return [(info[0], info[4]) for info in dict.fromkeys(found)]
 
 
 def _bind(family: int, address: Any, reuse_port: bool, has_others: bool) -> socket.socket:

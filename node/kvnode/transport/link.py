@@ -157,7 +157,7 @@ class PeerLink:
         #: Whether the main connection's last ping, other than its first, was answered.
         self._passes_pings = False
         #: Whether a ping was answered on the last control connection.
-        self._has_compared = False
+        self._control_answered = False
         self._lost = asyncio.Event()
         #: Set to connect now instead of after the pause, because the peer has just connected to this member.
         self.connect_now = asyncio.Event()
@@ -234,7 +234,8 @@ class PeerLink:
         await asyncio.gather(self._task, return_exceptions=True)
 
     async def _run(self) -> None:
-        pause_s, attempt = RECONNECT_FIRST_S, 0
+        pause_s = RECONNECT_FIRST_S
+        attempt = 0
         was_connected = False
         while True:
             urls = self.urls + self.claimed_urls
@@ -305,7 +306,7 @@ class PeerLink:
         self._close_control()
         log.info("renewed the connection to peer %x at %s", self.member_id, self.url)
         # The answer to a ping shows that all earlier messages have arrived.
-        pings = [self._call(each, PING, b"", PING_INTERVAL_S) for each in retired]
+        pings = [self._call(old_connection, PING, b"", PING_INTERVAL_S) for old_connection in retired]
         try:
             await asyncio.gather(*pings, return_exceptions=True)
             if self._calls:
@@ -344,9 +345,9 @@ class PeerLink:
     async def _keep_control(self, main: PeerConnection) -> None:
         """Replace control connections that fail.  If one never works, the next ping starts this again."""
         hello = dataclasses.replace(self._hello(self.member_id), purpose=Purpose.CONTROL)
-        self._has_compared = True
-        while self._has_compared and not main.is_closed:
-            self._has_compared = False
+        self._control_answered = True
+        while self._control_answered and not main.is_closed:
+            self._control_answered = False
             try:
                 self._control = await self._connect(hello)
                 await self._wait_for_hang(main)
@@ -367,10 +368,10 @@ class PeerLink:
         """
         control = self._control
         assert control is not None
-        out, back = hangs.Direction(), hangs.Direction()
+        outbound, inbound = hangs.Direction(), hangs.Direction()
         compared_bytes = 0
-        while not (out.hangs or back.hangs):
-            is_waiting = out.is_waiting or back.is_waiting
+        while not (outbound.hangs or inbound.hangs):
+            is_waiting = outbound.is_waiting or inbound.is_waiting
             # A pause that may count towards a hang must have its whole length.
             await asyncio.sleep(hangs.CHECK_S if is_waiting else on_beat(hangs.CHECK_S))
             # Between followers both are idle, apart from the main connection's pings.  Those cause a
@@ -380,10 +381,10 @@ class PeerLink:
             answer = await self._call(control, PING, b"", CONTROL_TIMEOUT_S)
             if len(answer) != hangs.COUNTS.size:
                 raise PeerUnreachableError
-            self._has_compared = True
+            self._control_answered = True
             received_bytes, sent_bytes = hangs.COUNTS.unpack(answer)
-            out.update(main.sent_bytes, received_bytes)
-            back.update(sent_bytes, main.received_bytes)
+            outbound.update(main.sent_bytes, received_bytes)
+            inbound.update(sent_bytes, main.received_bytes)
             compared_bytes = main.sent_bytes + control.sent_bytes
 
     def _connection_lost(self, connection: PeerConnection) -> None:

@@ -106,7 +106,7 @@ def _ask_to_reconnect(connection: PeerConnection) -> None:
 
 
 class PeerListener:
-    """Serves the peer URLs of one member; ``on_caller`` gets the HELLO of each that connects.
+    """Serves the peer URLs of one member.  ``on_caller`` gets the HELLO of each member that connects.
 
     ``on_heartbeat`` gets the HELLO of the connection that a heartbeat has come through.
     """
@@ -134,7 +134,7 @@ class PeerListener:
         """Accept connections on the sockets from ``bind_peer_urls``."""
         loop = asyncio.get_running_loop()
         pairs = list(bound)
-        sockets = [each[1] for each in pairs]
+        sockets = [pair[1] for pair in pairs]
         for url, sock in pairs:
             is_shared = sockets.count(sock) > 1
             if is_shared and not is_tls(url):
@@ -154,7 +154,7 @@ class PeerListener:
     def has_connection_from(self, member_id: int) -> bool:
         """Return whether the member is connected to this one, so that its messages arrive."""
         hellos = (inbound.hello for inbound in self._inbound.values())
-        return any(h and h.purpose is Purpose.RAFT and h.from_id == member_id for h in hellos)
+        return any(hello and hello.purpose is Purpose.RAFT and hello.from_id == member_id for hello in hellos)
 
     async def close(self) -> None:
         """Stop accepting, and close all connections."""
@@ -199,7 +199,7 @@ class PeerListener:
             task.cancel()
 
     def _http(self, connection: PeerConnection, data: bytes) -> None:
-        """The pages tell what a joining process learns, so their reader must pass the same checks."""
+        """Serve ``transport.pages``.  They reveal what a joining process learns, so the same checks apply."""
         inbound = self._inbound[connection]
         inbound.http_request += data
         if len(inbound.http_request) > HELLO_LIMIT_BYTES:
@@ -341,13 +341,13 @@ class PeerListener:
             connection.abort()
             return
         if self._handler.is_removed(hello.from_id):
-            self._hang_up_on(hello.from_id)
+            self._disconnect(hello.from_id)
             return
         self._handler.step(message)
         if type(message) is Heartbeat and self._on_heartbeat is not None:
             self._on_heartbeat(hello)
 
-    def _hang_up_on(self, member_id: int) -> None:
+    def _disconnect(self, member_id: int) -> None:
         """Close the connections of a removed member.  It learns of its removal when it connects again."""
         for connection, inbound in list(self._inbound.items()):
             # It may have requested its own removal, and must get the answer to that first.

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from kvnode.net.lookup import addresses_of, ask
+from kvnode.net.lookup import addresses_of, shared_lookup
 from kvnode.net.tls.names import address_of, addresses, dns_names, is_for
 
 __all__ = ["certificate_names_address"]
@@ -34,7 +34,7 @@ async def certificate_names_address(
         return True
     if not names:
         return False
-    for found in await ask(_reverse_lookup, str(caller)):
+    for found in await shared_lookup(_reverse_lookup, str(caller)):
         for pattern in (name.rstrip(".") for name in names):
             if pattern == found or (pattern.startswith("*.") and found.endswith(pattern[1:])):
                 return True

@@ -1,4 +1,4 @@
-"""The pages that etcd serves on its peer port.  Patroni finds a cluster by them, and people test links."""
+"""The HTTP pages of etcd's peer port.  Patroni discovers a cluster with them, and people test the network."""
 
 import json
 from collections.abc import Callable
@@ -35,5 +35,8 @@ def _page(path: bytes, cluster: dict[str, Any]) -> object:
             "name": "name",
             "clientURLs": "client_urls",
         }
-        return [{key: one[ours] for key, ours in names.items() if one[ours]} for one in cluster["members"]]
+        return [
+            {key: member[ours] for key, ours in names.items() if member[ours]}
+            for member in cluster["members"]
+        ]
     return None

@@ -85,7 +85,7 @@ class Peers:
         self._links: dict[int, PeerLink] = {}
         self._process_id = 1 + secrets.randbits(63)
         self._twins = Twins(self._hello(0).signature, self._link_to, self._context, local_host)
-        self._listener = PeerListener(handler, tls, self._called, self._twins, self._heard_leader)
+        self._listener = PeerListener(handler, tls, self._on_caller, self._twins, self._on_heartbeat)
         #: The addresses of callers without a link, and the IDs of those with one; the oldest first.
         self._callers: dict[int, tuple[str, ...]] = {}
         self._linked_callers: dict[int, None] = {}
@@ -185,7 +185,7 @@ class Peers:
             self._handler.stats.peer(target).send_failures += 1
             self._handler.peer_unreachable(target)
 
-    def _called(self, hello: Hello) -> None:
+    def _on_caller(self, hello: Hello) -> None:
         link = self._links.get(hello.from_id)
         if link is not None:
             link.connect_now.set()
@@ -194,12 +194,12 @@ class Peers:
             if len(self._callers) > MAX_CALLERS:
                 del self._callers[next(iter(self._callers))]
 
-    def _heard_leader(self, hello: Hello) -> None:
+    def _on_heartbeat(self, hello: Hello) -> None:
         """Look for an unreachable leader at the URLs that it names itself.
 
         It may have moved while this member was away.  The change is in the log, but the leader sends entries
-        only to members that answer.  Other callers aren't trusted, because they may be twins: a twin gets no
-        votes, so it can lead only as a cluster's single voter.
+        only to members that answer.  Other callers aren't trusted, because they may be twins: second
+        processes with a member's ID.  A twin gets no votes, so it can lead only as a cluster's single voter.
         """
         link = self._links.get(hello.from_id)
         if link is None or link.is_connected:

@@ -79,7 +79,7 @@ class Twins:
         self._callers: list[_Caller] = []
         self._twins: deque[int] = deque(maxlen=_MAX_TWINS)
         #: Set while a caller may be a twin.
-        self._has_doubt = asyncio.Event()
+        self._needs_recheck = asyncio.Event()
         self._task = asyncio.get_running_loop().create_task(supervised("checking peers", self._recheck))
 
     def close(self) -> None:
@@ -100,8 +100,8 @@ class Twins:
                 # Use an existing reason: version 0.1.0 would not show the text of a new one.
                 return RefusedError(RefusedReason.WRONG_MEMBER, self._describe(caller))
             self._drop_twins(hello.from_id, listener)
-        self._callers = [one for one in self._callers if not one.connection.is_closed] + [caller]
-        self._has_doubt.set()
+        self._callers = [other for other in self._callers if not other.connection.is_closed] + [caller]
+        self._needs_recheck.set()
         return None
 
     def _describe(self, twin: _Caller) -> str:
@@ -117,7 +117,9 @@ class Twins:
 
     def _callers_as(self, member_id: int) -> list[_Caller]:
         return [
-            one for one in self._callers if one.hello.from_id == member_id and not one.connection.is_closed
+            caller
+            for caller in self._callers
+            if caller.hello.from_id == member_id and not caller.connection.is_closed
         ]
 
     def _is_twin(self, caller: _Caller, listener: _Listener | None) -> bool:
@@ -136,8 +138,8 @@ class Twins:
         if link is None or link.connected_since_s is None or caller.hello.purpose is not Purpose.RAFT:
             return False
 
-        def likeness(one: _Caller) -> tuple[bool, bool]:
-            return one.host == listener.host, not set(link.urls).isdisjoint(one.hello.peer_urls)
+        def likeness(candidate: _Caller) -> tuple[bool, bool]:
+            return candidate.host == listener.host, not set(link.urls).isdisjoint(candidate.hello.peer_urls)
 
         # A rival from before this member's own connection may be the stale connection of an earlier process.
         earliest_s = link.connected_since_s - _BOTH_WAYS_S
@@ -157,14 +159,16 @@ class Twins:
 
     async def _recheck(self) -> None:
         while True:
-            await self._has_doubt.wait()
+            await self._needs_recheck.wait()
             await asyncio.sleep(on_beat(RECHECK_S))
-            self._has_doubt.clear()
-            for member_id in {one.hello.from_id for one in self._callers}:
-                hellos = [one.hello for one in self._callers_as(member_id)]
-                is_lone_old = [one.process_id for one in hellos] == [0] and not self._confirmed.get(member_id)
+            self._needs_recheck.clear()
+            for member_id in {caller.hello.from_id for caller in self._callers}:
+                hellos = [caller.hello for caller in self._callers_as(member_id)]
+                # A single process without an ID can't be compared with anything.
+                process_ids = [hello.process_id for hello in hellos]
+                is_lone_old = process_ids == [0] and not self._confirmed.get(member_id)
                 if not is_lone_old and not all(map(self._is_confirmed, hellos)):
-                    self._has_doubt.set()
+                    self._needs_recheck.set()
                     self._drop_twins(member_id, await self._ask(hellos[0]))
 
     async def _ask(self, hello: Hello) -> _Listener | None:
@@ -179,7 +183,7 @@ class Twins:
             # Without a signature, only the link shows that the process there is this member.
             if process_id or (not signature and link.is_connected):
                 self._confirmed[hello.from_id] = process_id
-                self._has_doubt.set()
+                self._needs_recheck.set()
                 return _Listener(process_id, host)
         return None
 

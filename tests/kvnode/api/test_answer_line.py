@@ -28,7 +28,9 @@ async def test_a_burst_of_large_reads_keeps_its_connection(
         pieces = served.client.server_stream("/etcdserverpb.KV/RangeStream", pb.RangeRequest(**ALL, limit=2))
         return sum([len(piece) async for piece in pieces]) // len(VALUE)
 
-    monkeypatch.setattr(answer_line, "PATIENCE_S", 600)  # a busy machine must not look like a stalled client
+    monkeypatch.setattr(
+        answer_queue, "MAX_STALL_S", 600
+    )  # a busy machine must not look like a stalled client
     await fill(served)
     answers = served.member.memory.answers
     answers.limit_bytes, answers.reserve_bytes = 20 * 2**20, 2**20
@@ -48,7 +50,7 @@ async def test_a_burst_of_large_reads_keeps_its_connection(
 async def test_memory_that_nobody_frees_stops_no_answer(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(answer_line, "PATIENCE_S", 600)
+    monkeypatch.setattr(answer_line, "MAX_STALL_S", 600)
     await served.put(b"large", VALUE)
     answers = served.member.memory.answers
     answers.add(answers.limit_bytes * 2 // 3)
@@ -56,7 +58,7 @@ async def test_memory_that_nobody_frees_stops_no_answer(
     for _ in range(3):
         assert not (await served.client.kv("KV/Range", pb.RangeRequest(key=b"small"))).kvs
     assert not large.done()
-    monkeypatch.setattr(answer_line, "PATIENCE_S", 0)
+    monkeypatch.setattr(answer_line, "MAX_STALL_S", 0)
     assert (await large).kvs[0].value == VALUE
     answers.add(-(answers.limit_bytes * 2 // 3))
 

@@ -34,7 +34,7 @@ def path(tmp_path: Path) -> Path:
 @pytest.fixture
 async def log(path: Path) -> AsyncIterator[AuditLog]:
     opened = AuditLog(str(path), AuditWhenFull.REFUSE)
-    opened.shown_fields["/etcdserverpb.KV/Put"] = {"key"}
+    opened.logged_fields["/etcdserverpb.KV/Put"] = {"key"}
     yield opened
     opened.close()
 

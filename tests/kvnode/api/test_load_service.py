@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from kvnode.api.cpu_time import Shares
 from kvnode.api.load.flow import host_of
-from kvnode.api.load.key_sample import MAX_TAKEN
+from kvnode.api.load.key_sample import MAX_SAMPLES
 from kvnode.api.load.usage import REST, ROWS, WRITE, Meter, Usage
 from kvnode.api.request_keys import keys_in
 from kvnode.api.services import load
@@ -94,7 +94,7 @@ def test_a_bounded_sample_finds_the_hot_key_and_the_rare_costly_one() -> None:
         meter.count(b"", b"a/%d" % number if number % 5 else b"a/hot", WRITE, 20)
     counts = [sum(times for _, times in meter.sample.under(key)) for key in (b"a/", b"a/hot", b"a/list")]
     assert counts == pytest.approx([50_000, 10_000, 1], rel=0.15)
-    assert len(meter.sample.under(b"")) <= MAX_TAKEN
+    assert len(meter.sample.under(b"")) <= MAX_SAMPLES
 
 
 def test_shared_work_is_divided_but_a_quiet_client_is_not_blamed_for_unknown_work() -> None:

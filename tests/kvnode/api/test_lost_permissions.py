@@ -7,7 +7,7 @@ from typing import Any
 
 import grpc
 import pytest
-from kvnode.api.auth.stream_permissions import Reader
+from kvnode.api.auth.stream_permissions import StreamPermissions
 from kvnode.api.gate import Gate
 from kvnode.apply.commands import CommandKind, encode_as_user, encode_command
 from kvnode.auth.caller import MEMBER
@@ -102,7 +102,7 @@ async def test_a_new_password_ends_watches_and_observers(member: SecuredMember) 
 async def test_a_new_password_counts_before_the_last_step_of_its_batch(member: SecuredMember) -> None:
     applier, gate = member.member.applier, Gate(member.member)
     call = SimpleNamespace(metadata=dict(await member.as_user("root")))
-    of_snapshot = Reader(gate, call)
+    of_snapshot = StreamPermissions(gate, call)
     of_snapshot.check_root()
     applier.auth.change_password("root", b"new", applier.engine.batch())
     with pytest.raises(PasswordChangedError):
@@ -157,7 +157,7 @@ async def test_the_user_of_a_certificate_loses_the_permission() -> None:
     file = Path("/nonexistent")
     config = local_config(cert_file=file, key_file=file, trusted_ca_file=file, client_cert_auth=True)
     local = LocalMember(config)
-    reader = Reader(Gate(local), SimpleNamespace(common_name="ann", metadata={}))
+    reader = StreamPermissions(Gate(local), SimpleNamespace(common_name="ann", metadata={}))
     reader.admit(b"r", b"")
     auth, batch = local.applier.auth, local.applier.engine.batch()
     auth.add_user(User("ann", b"hash"), batch)

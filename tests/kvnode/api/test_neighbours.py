@@ -298,7 +298,7 @@ async def test_forwarded_writes_wait_for_a_long_batch_and_keep_their_order() -> 
 
 
 async def test_a_flood_of_logins_locks_nobody_else_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(passwords, "_LIMIT_COUNT", 20)
+    monkeypatch.setattr(passwords, "_MAX_WAITING", 20)
     async with secured() as member:
         services = member.served.services
         window = services.gate.admission.windows["logins"]

@@ -57,10 +57,10 @@ class Paced:
         """Return a list that gets the write's delay, or the text of its error."""
         outcome, begun_s = [], self.now_s
         write = Slot(Flow(client, ""), print)
-        self.passage = self.guard.passage(write, intent_of(*command(request), request), caller)
-        if self.passage is None:
+        self.permit = self.guard.permit(write, intent_of(*command(request), request), caller)
+        if self.permit is None:
             return [0]
-        self.passage.begin(lambda error: outcome.append(error.message if error else self.now_s - begun_s))
+        self.permit.begin(lambda error: outcome.append(error.message if error else self.now_s - begun_s))
         return outcome
 
     def run(self, seconds: float) -> None:
@@ -135,7 +135,7 @@ async def test_a_write_that_one_prefix_refuses_costs_the_other_nothing(paced: Pa
     paced.send(put(b"a/1", 900))
     request = pb.TxnRequest(success=[{"request_txn": txn(put(b"a/1"))}, {"request_put": put(b"b/1", 900)}])
     assert "try again in 8 s" in paced.delay(request)
-    paced.passage.close(None)
+    paced.permit.close(None)
     assert paced.delay(put(b"b/1")) == 0
 
 
@@ -206,8 +206,8 @@ async def test_a_write_pays_only_for_what_it_may_have_stored(paced: Paced, resul
     request = txn(put(b"a/1", 300))
     request.failure.add(request_put=put(b"a/1", 200))
     paced.send(request)
-    paced.passage.close(result)
-    paced.passage.close(None)
+    paced.permit.close(result)
+    paced.permit.close(None)
     assert paced.delay(put(b"a/1")) == delay_s
 
 

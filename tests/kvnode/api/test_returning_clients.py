@@ -79,9 +79,9 @@ async def test_a_new_password_and_a_deletion_count_at_once(site):
 
 async def test_a_right_password_is_forgotten(site, monkeypatch):
     monkeypatch.setattr(passwords, "REMEMBER_S", 0)
-    site.passwords._right.clear()
+    site.passwords._verified.clear()
     await site.log_in("right")
-    await until(lambda: not site.passwords._right)
+    await until(lambda: not site.passwords._verified)
     await site.log_in("right")
     assert site.compared == ["right"] * 2
 

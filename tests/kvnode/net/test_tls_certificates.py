@@ -11,8 +11,7 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from kvnode.config.settings import TlsConfig
-from kvnode.net.tls import failures as tls_log
-from kvnode.net.tls import openssl as tls_openssl
+from kvnode.net.tls import failures, openssl
 from kvnode.net.tls.contexts import CertificateCheck, CertificateError, ReloadingContext, client_context
 from kvnode.net.tls.stream import TlsStream
 from kvtest.certificate_cases import CASES, HERE, Case, Files, files
@@ -108,19 +107,19 @@ def accepts(
 
 @pytest.fixture(autouse=True)
 def _nothing_logged_yet() -> None:
-    tls_log._intervals.clear()
+    failures._intervals.clear()
 
 
 @pytest.fixture(params=["usual", "hides OpenSSL"])
 def python(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     """Makes this Python look like one of that kind."""
     if request.param == "hides OpenSSL":
-        monkeypatch.setitem(tls_openssl._FUNCTIONS, "not_exported", (None,))
+        monkeypatch.setitem(openssl._FUNCTIONS, "not_exported", (None,))
     elif request.param == "not tested":
-        monkeypatch.setattr(tls_openssl, "_TESTED_PYTHONS", ())
-    tls_openssl._library.cache_clear()
+        monkeypatch.setattr(openssl, "_TESTED_PYTHONS", ())
+    openssl._library.cache_clear()
     yield request.param
-    tls_openssl._library.cache_clear()
+    openssl._library.cache_clear()
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
@@ -327,18 +326,18 @@ async def test_unusable_new_files_are_logged_and_the_old_ones_stay(
 def test_the_rate_of_lines_is_bounded(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tls_log, "INTERVAL_S", 3600.0)
+    monkeypatch.setattr(failures, "INTERVAL_S", 3600.0)
     for port in range(100):
-        tls_log.log_rejected("client", ("192.0.2.1", port), "the same")
+        failures.log_rejected("client", ("192.0.2.1", port), "the same")
     assert len(caplog.records) == 1
     for host in range(100):
-        tls_log.log_rejected("client", (f"2001:db8::{host}", 1), "the same")
-    assert len(caplog.records) == tls_log.LINES_PER_INTERVAL
+        failures.log_rejected("client", (f"2001:db8::{host}", 1), "the same")
+    assert len(caplog.records) == failures.LINES_PER_INTERVAL
     # Clients can't hide the failures of peers.
-    tls_log.log_rejected("peer", ("192.0.2.1", 1), "the same")
+    failures.log_rejected("peer", ("192.0.2.1", 1), "the same")
     assert caplog.messages[-1] == "rejected connection on peer endpoint"
-    tls_log._intervals["rejected connection on client endpoint"].ends_s = 0.0
-    tls_log.log_rejected("client", ("192.0.2.1", 1), "the same")
+    failures._intervals["rejected connection on client endpoint"].ends_s = 0.0
+    failures.log_rejected("client", ("192.0.2.1", 1), "the same")
     assert (
         sum(vars(r).get("similar-lines-omitted", 0) for r in caplog.records) == 201 - len(caplog.records) + 1
     )

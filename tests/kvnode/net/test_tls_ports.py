@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from kvnode.config.settings import TlsConfig
 from kvnode.config.urls import parse_urls
-from kvnode.net.tls import failures as tls_log
+from kvnode.net.tls import failures
 from kvnode.net.tls.contexts import ReloadingContext
 from kvnode.net.tls.detection import listeners
 from kvnode.net.tls.stream import accepting
@@ -77,7 +77,7 @@ class Echo(asyncio.Protocol):
 async def test_both_sides_log_that_only_one_uses_tls(
     is_tls: bool, reason: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    tls_log._intervals.clear()
+    failures._intervals.clear()
     config = config_of(TestAuthority(tmp_path).issue("member"))
     accept = accepting(Echo, ReloadingContext(config).context if is_tls else None)
     async with await asyncio.get_running_loop().create_server(accept, "127.0.0.1", 0) as server:

@@ -11,7 +11,7 @@ import pytest
 from kvnode.api.port import UnaryMethod
 from kvnode.config.settings import TlsConfig
 from kvnode.config.urls import parse_url
-from kvnode.net.tls import revocation as tls_revocation
+from kvnode.net.tls import revocation
 from kvnode.rpc import closing
 from kvnode.rpc.exchange import Exchange
 from kvnode.rpc.http2.server import Http2Server
@@ -84,7 +84,7 @@ async def _page(exchange: Exchange) -> None:
 async def test_http1_connections_end_with_403_once_their_certificate_is_revoked(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tls_revocation, "POLL_S", 3600.0)  # the request must notice the new list first
+    monkeypatch.setattr(revocation, "POLL_INTERVAL_S", 3600.0)  # the request must notice the new list first
     site = Tls(tmp_path)
     reader, writer = await site.open(await site.start(), site.mine)
     request = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"

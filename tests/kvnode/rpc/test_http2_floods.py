@@ -386,10 +386,10 @@ async def test_compressed_messages_wait_in_their_small_form(small_server: Http2S
     [client] = await greeted(small_server, 1)
     stream_id = client.open(grpc_head(SERIES, ("grpc-encoding", "gzip")), is_last=False)
     stream = client.connection.sender.streams[stream_id]
-    stream._late.append(b"")  # as if an earlier message waited for its turn
+    stream._deferred.append(b"")  # as if an earlier message waited for its turn
     client.data(stream_id, message(gzip.compress(bytes(10**6)), 1) * 10)
-    assert len(stream._late) == 11
-    assert sum(len(message) for _, message in list(stream._late)[1:]) < 16384
+    assert len(stream._deferred) == 11
+    assert sum(len(message) for _, message in list(stream._deferred)[1:]) < 16384
     client.hang_up()
 
 

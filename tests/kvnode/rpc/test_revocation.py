@@ -15,9 +15,7 @@ from grpc import aio
 from kvnode.api.port import RpcError, StreamCall, StreamMethod, UnaryCall, UnaryMethod
 from kvnode.config.settings import TlsConfig
 from kvnode.config.urls import parse_url
-from kvnode.net.tls import failures as tls_log
-from kvnode.net.tls import revocation as tls_revocation
-from kvnode.net.tls import trust as tls_trust
+from kvnode.net.tls import failures, revocation, trust
 from kvnode.rpc import grpcio
 from kvnode.rpc.grpcio import GrpcServer
 from kvnode.rpc.http2 import Http2Server
@@ -85,9 +83,9 @@ class Site:
 async def site(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Site]:
-    monkeypatch.setattr(tls_revocation, "POLL_S", 0.01)
-    monkeypatch.setattr(tls_trust, "POLL_S", 0.01)
-    tls_log._intervals.clear()
+    monkeypatch.setattr(revocation, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(trust, "POLL_INTERVAL_S", 0.01)
+    failures._intervals.clear()
     site = Site(tmp_path, request.param)
     site.port = await site.server.listen(parse_url("https://127.0.0.1:0"))
     await site.server.start(
@@ -160,7 +158,7 @@ async def test_a_client_below_a_revoked_ca_is_refused(
 
 
 async def test_only_the_calls_of_a_removed_ca_end(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tls_trust, "CLIENT_GRACE_S", 0.05)
+    monkeypatch.setattr(trust, "CLIENT_GRACE_S", 0.05)
     # The same name as the root's, where the transport can tell them apart.
     successor = authority() if isinstance(site.server, Http2Server) else authority("next")
     site.ca.write_bytes(joined(UPPER, successor))
@@ -186,9 +184,9 @@ async def test_only_the_calls_of_a_removed_ca_end(site: Site, monkeypatch: pytes
 async def test_a_ca_file_that_removes_no_ca_ends_nothing(
     site: Site, content: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    polls, poll = [], tls_trust.TrustedCas._poll
-    monkeypatch.setattr(tls_trust.TrustedCas, "_poll", lambda cas: polls.append(poll(cas)))
-    monkeypatch.setattr(tls_trust, "CLIENT_GRACE_S", 0.0)
+    polls, poll = [], trust.TrustedCas._poll
+    monkeypatch.setattr(trust.TrustedCas, "_poll", lambda cas: polls.append(poll(cas)))
+    monkeypatch.setattr(trust, "CLIENT_GRACE_S", 0.0)
     site.ca.write_bytes(UPPER.pem + b"\n" * 20)
     stream = await open_stream(site.connect(LEAF, LOWER))
     site.ca.write_bytes(content)
@@ -246,8 +244,8 @@ def test_grpcio_is_not_misled_by_the_sent_chain(tmp_path: Path, sent: list[Issue
 async def test_with_grpcio_an_untraceable_call_ends_when_any_ca_is_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tls_trust, "POLL_S", 0.01)
-    monkeypatch.setattr(tls_trust, "CLIENT_GRACE_S", 0.0)
+    monkeypatch.setattr(trust, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(trust, "CLIENT_GRACE_S", 0.0)
     kept, ca = authority("kept"), tmp_path / "ca"
     ca.write_bytes(kept.pem)
     check = CallerCheck(TlsConfig(cert_file=tmp_path, key_file=tmp_path, trusted_ca_file=ca))

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 from kvnode.api.load.fair_queue import FairQueue
 from kvnode.api.load.flow import Flow
-from kvnode.api.load.sizing import ALONE_TIMES, LEAST_US, MOST_US, Sizing, has_one_client
+from kvnode.api.load.sizing import LEAST_US, MOST_US, SINGLE_CLIENT_FACTOR, Sizing, has_one_client
 from kvnode.api.load.window import Slot, Window
 from kvnode.server.errors import RequestTimeoutError, TooManyRequestsError
 from kvnode.server.stats import MemberStats
@@ -19,10 +19,10 @@ LIMIT_US = 4000
 class World:
     """Does started requests in order, each in the time of its cost. A sender is ``client/connection``."""
 
-    def __init__(self, most_waiting: int = 10_000, most_bytes: int = 0, reserve_us: int = 0) -> None:
+    def __init__(self, max_waiting: int = 10_000, max_bytes: int = 0, reserve_us: int = 0) -> None:
         self.now_us = 0
         self._soon: deque[Callable[[], None]] = deque()
-        self.window = Window(self._soon.append, LIMIT_US, most_waiting, most_bytes, reserve_us)
+        self.window = Window(self._soon.append, LIMIT_US, max_waiting, max_bytes, reserve_us)
         self.started: deque[tuple[Slot, bool]] = deque()
         self.served_us: Counter[str] = Counter()
         self.longest_us: Counter[str] = Counter()
@@ -182,11 +182,15 @@ def test_the_window_grows_for_a_client_alone_and_for_a_slow_disk() -> None:
         )
 
     heavy = (b"a", 100_000)
-    assert limit_us(heavy, heavy) == ALONE_TIMES * LEAST_US
+    assert limit_us(heavy, heavy) == SINGLE_CLIENT_FACTOR * LEAST_US
     assert limit_us(heavy, (b"b", 100_000)) == limit_us(heavy, (b"a", 500)) == LEAST_US
     assert limit_us(heavy, foreign_writes=25, changes_us=110_000) == LEAST_US
-    assert limit_us(heavy, foreign_writes=25, changes_us=300_000) == ALONE_TIMES * LEAST_US, "large writes"
-    assert limit_us(*((b"a", 26 * puts) for puts in range(1, 12))) == ALONE_TIMES * LEAST_US, "chance"
+    assert limit_us(heavy, foreign_writes=25, changes_us=300_000) == SINGLE_CLIENT_FACTOR * LEAST_US, (
+        "large writes"
+    )
+    assert limit_us(*((b"a", 26 * puts) for puts in range(1, 12))) == SINGLE_CLIENT_FACTOR * LEAST_US, (
+        "chance"
+    )
     stats.wal_fsync_s.observe(0.01)
     assert limit_us() == limit_us() == LEAST_US + 32_000
     stats.wal_fsync_s.observe(0.0005)

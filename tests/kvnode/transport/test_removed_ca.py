@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from kvnode.config.settings import TlsConfig
-from kvnode.net.tls import trust as tls_trust
+from kvnode.net.tls import trust
 from kvnode.raft.messages import Propose
 from kvnode.raft.types import MemberId
 from kvnode.transport import hangs, link
@@ -34,8 +34,8 @@ async def test_a_ca_is_removed(
 ) -> None:
     monkeypatch.setattr(link, "SECOND_PING_S", 0.0)
     monkeypatch.setattr(hangs, "CHECK_S", 3600.0)
-    monkeypatch.setattr(tls_trust, "POLL_S", 0.01)
-    monkeypatch.setattr(tls_trust, "PEER_GRACE_S", 3600.0 if is_renewed else 0.0)
+    monkeypatch.setattr(trust, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(trust, "PEER_GRACE_S", 3600.0 if is_renewed else 0.0)
     one, two, url = Side(1), Side(2), f"https://127.0.0.1:{free_port()}"
     caller = Peers(one, peer_urls=[url], tls=write_files(tmp_path / "1", OLD, OLD, NEW))
     listener = Peers(two, peer_urls=[url], tls=write_files(tmp_path / "2", OLD, OLD, NEW))

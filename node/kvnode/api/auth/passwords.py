@@ -34,8 +34,8 @@ ResultT = TypeVar("ResultT")
 MAX_PASSWORD_BYTES: Final = 72
 
 #: This many comparisons may wait.  Refused clients would only try again at once.
-_LIMIT_COUNT: Final = 10_000
-#: How long a right password is remembered.  Whoever dumps the memory meanwhile can guess it quickly.
+_MAX_WAITING: Final = 10_000
+#: How long a correct password is remembered.  Meanwhile, a memory dump would allow fast guessing.
 REMEMBER_S = 60.0
 
 
@@ -55,30 +55,30 @@ class _Comparison:
 class Passwords:
     """Hashes passwords and compares them."""
 
-    def __init__(self, cost: int, pay: Callable[[bytes, int], None] = lambda *_: None) -> None:
+    def __init__(self, cost: int, charge: Callable[[bytes, int], None] = lambda *_: None) -> None:
         """``cost`` is the logarithm of the work: each step doubles it.
 
-        ``pay`` gets the host and the microseconds of each comparison.
+        ``charge`` is called after each comparison, with the client's host and the microseconds of CPU time.
         """
-        self._pay = pay
+        self._charge = charge
         self._cost = cost
         #: Created when first needed.
         self._threads: ThreadPoolExecutor | None = None
-        #: At most half of the cores, because other work needs the rest.  One more thread serves the
-        #: reserve: a login for each of a few hosts, under a name that has nothing waiting.
+        #: At most half of the cores, because other work needs the rest.  One more thread serves the window's
+        #: reserve, with which a few hosts can each skip the queue for a user who has no login waiting.
         self._workers = max(1, cpu_limit() // 2)
         self.window = Window(
-            asyncio.get_running_loop().call_soon, self._workers, _LIMIT_COUNT, reserve_us=RESERVE_PARTS
+            asyncio.get_running_loop().call_soon, self._workers, _MAX_WAITING, reserve_us=RESERVE_PARTS
         )
         #: The time of one hash: 60 ms at the default cost.
         self._cost_us = 60 << cost
         self._is_closed = False
         #: Stands in for the hash of users who don't exist: no password has it, and comparing takes as long.
-        self._impossible_hash = b"$2b$%02d$" % cost + b"." * 53
+        self._dummy_hash = b"$2b$%02d$" % cost + b"." * 53
         self._secret = secrets.token_bytes(32)
-        #: Unfinished comparisons, and recent logins that were right.  Both use the login's digest.
+        #: Unfinished comparisons, and recent correct logins.  The key of both is the login's digest.
         self._comparisons: dict[bytes, _Comparison] = {}
-        self._right: set[bytes] = set()
+        self._verified: set[bytes] = set()
 
     async def hashed(self, password: str, flow: Flow) -> bytes:
         """Return the hash of a new password.
@@ -103,12 +103,13 @@ class Passwords:
         Raises:
             TooManyRequestsError: Too many passwords are waiting already.
         """
-        data, stored = password.encode(), self._impossible_hash if password_hash is None else password_hash
+        data = password.encode()
+        stored = self._dummy_hash if password_hash is None else password_hash
         if not may_share:
             return await self._compare(name, data, stored, host)
         login = b"".join(b"%d:%b" % (len(part), part) for part in (name.encode(), stored, data))
         digest = hmac.digest(self._secret, login, "sha256")
-        if digest in self._right:
+        if digest in self._verified:
             return True
         if digest not in self._comparisons:
             self._comparisons[digest] = _Comparison(
@@ -125,16 +126,16 @@ class Passwords:
             is_over = comparison.task.done() or not comparison.waiters
             if is_over and self._comparisons.get(digest) is comparison:
                 del self._comparisons[digest]
-        if comparison.task.result() and digest not in self._right:
-            self._right.add(digest)
-            asyncio.get_running_loop().call_later(REMEMBER_S, self._right.discard, digest)
+        if comparison.task.result() and digest not in self._verified:
+            self._verified.add(digest)
+            asyncio.get_running_loop().call_later(REMEMBER_S, self._verified.discard, digest)
         return comparison.task.result()
 
     async def _compare(self, name: str, password: bytes, password_hash: bytes, host: bytes) -> bool:
         # Nobody is logged in yet, so all names from one host split its share.  Root gets a separate one.
         flow = Flow(host + b" root" if name == ROOT else host, name)
         is_same = await self._run(flow, lambda: _matches(password, password_hash))
-        self._pay(host, self._cost_us)
+        self._charge(host, self._cost_us)
         return is_same
 
     def close(self) -> None:

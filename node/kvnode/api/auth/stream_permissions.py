@@ -9,11 +9,11 @@ from kvnode.auth.caller import Caller
 from kvnode.auth.errors import AuthError, PasswordChangedError, PermissionDeniedError
 from kvnode.status import KvError
 
-__all__ = ["Reader"]
+__all__ = ["StreamPermissions"]
 
 
-class Reader:
-    """The user of one stream.
+class StreamPermissions:
+    """The permissions of the user who opened a stream.
 
     The token is checked only when the client sends a request.  After that, only the user's current
     permissions and password matter.  So neither an expired token nor a change for other users ends it.
@@ -26,7 +26,7 @@ class Reader:
         self._call = call
         #: None until the stream has been used while auth was on.
         self._user: str | None = None
-        #: That of the token; None with a certificate.
+        #: Identifies the password that the token was issued for.  None with a certificate.
         self._password_id: str | None = None
 
     def admit(self, key: bytes, range_end: bytes) -> None:
@@ -55,7 +55,7 @@ class Reader:
             raise PasswordChangedError
 
     def refusal(self, key: bytes, range_end: bytes, deleted: Container[str] = ()) -> AuthError | None:
-        """Return why the user may no longer read a range, or None."""
+        """Return why the user may no longer read a range, or None.  ``deleted`` has just deleted users."""
         auth = self._gate.member.applier.auth
         if self._user is not None and self._user in deleted and auth.is_enabled:
             return PermissionDeniedError()

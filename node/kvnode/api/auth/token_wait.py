@@ -102,7 +102,7 @@ def _unary(gate: Gate, token: Token, handler: UnaryHandler) -> UnaryHandler:
             # grpc-go's text
             call.fail(StatusCode.INTERNAL, f"grpc: error unmarshalling request: {error}")
         except KvError as error:
-            gate.turn_away(call, len(payload), error.without_frames())
+            gate.reject(call, len(payload), error.without_frames())
 
     return serve
 

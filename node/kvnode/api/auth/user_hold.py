@@ -1,7 +1,9 @@
-"""Refuses the operator's users until it has removed those whose KVUsers were deleted while no member ran.
+"""After a restore or a hibernation, refuses the operator's users until the operator has checked them.
 
-The operator names a role when it starts the members, and adds that role after the removals.  So each member
-applies the removals first, and one that restarts later finds the role in its data and needs no operator.
+A KVUser may have been deleted while no member ran, and its user must not get in.  So the operator starts the
+members with the name of a role that doesn't exist yet.  It removes the stale users, and then adds that role,
+which ends the hold.  Each member applies the removals first.  A member that restarts later finds the role in
+its data, and needs no operator.
 """
 
 from collections.abc import Callable
@@ -17,7 +19,8 @@ __all__ = ["AWAITED_ROLE_VARIABLE", "UserHold"]
 
 #: Not a flag, because older members would refuse to start.
 AWAITED_ROLE_VARIABLE: Final = "KVNODE_AWAITED_ROLE"
-_HELD_ROLES: Final = "kvuser:"
+#: The operator's users have a role with this prefix.
+_OPERATOR_ROLE_PREFIX: Final = "kvuser:"
 
 _CallT = TypeVar("_CallT", bound=Call)
 _ResultT = TypeVar("_ResultT")
@@ -32,7 +35,7 @@ class UserHeldError(KvError):
 
 
 class UserHold:
-    """Holds nobody if ``awaited_role`` is empty, or once that role has been seen."""
+    """Refuses the operator's users until ``awaited_role`` exists.  If that is empty, it refuses nobody."""
 
     def __init__(self, gate: Gate, awaited_role: str) -> None:
         self._gate = gate
@@ -49,7 +52,7 @@ class UserHold:
         # A standby has its source's users and roles, so nobody can add the role there.
         if not self._is_on() or user is None or user.is_root or applier.following.is_on:
             return
-        if any(role.startswith(_HELD_ROLES) for role in user.roles):
+        if any(role.startswith(_OPERATOR_ROLE_PREFIX) for role in user.roles):
             raise UserHeldError
 
     def _check(self, call: Call) -> None:

@@ -27,11 +27,13 @@ __all__ = [
     "walked_keys",
 ]
 
-#: A get, a put or a renewal, and any call that needs a task.
+#: The cost of a get, a put or a renewal.
 REQUEST_US: Final = 20
+#: The cost of any call that needs a task.
 CALL_US: Final = 100
-#: A key that is written or deleted, and a message to one watcher.
+#: The cost of a key that is written or deleted.
 KEY_US: Final = 6
+#: The cost of a message to one watcher.
 EVENT_US: Final = 2
 WRITTEN_BYTES_PER_US: Final = 256
 READ_BYTES_PER_US: Final = 1024
@@ -40,14 +42,15 @@ _SHARED_EVENT_BYTES: Final = 256
 #: A correction begins as if it had measured one such request, so that few of a first burst start at once.
 _ASSUMED_ESTIMATE_US: Final = 100.0
 _ASSUMED_COST_US: Final = 1600.0
-#: A comparison may fail at its first key a thousand times, and then hold for all keys.
+#: The lower limit of a correction.  A comparison may fail at its first key a thousand times, and then hold
+#: for all keys.
 _MIN_FACTOR: Final = 0.25
 #: The weight that measurements keep from one period to the next.
-_KEPT: Final = 0.75
+_DECAY: Final = 0.75
 
 
 class Correction:
-    """Compares what one kind of a client's recent requests has cost with what was estimated."""
+    """The ratio of measured to estimated cost, for a client's recent requests of one kind."""
 
     def __init__(self) -> None:
         self._estimated_us = 0.0
@@ -62,16 +65,16 @@ class Correction:
         self._measured_us += measured_us
 
     def age(self) -> bool:
-        """Return whether it is still worth keeping."""
-        self._estimated_us *= _KEPT
-        self._measured_us *= _KEPT
+        """Let the measurements decay by one period.  Return whether they are still worth keeping."""
+        self._estimated_us *= _DECAY
+        self._measured_us *= _DECAY
         return self._measured_us >= 1
 
 
 def keys_cost_us(
     hub: WatchHub, keys: list[bytes], size_bytes: int, shares_messages: Callable[[bytes], bool]
 ) -> int:
-    """Return the cost of changing keys in one revision.  Three of them stand for the watchers of all."""
+    """Return the cost of changing keys in one revision.  Watchers are counted for at most three keys."""
     watchers = hub.count_watchers(keys[0]) if keys else 0
     if len(keys) > 1:
         watchers = max(watchers, hub.count_watchers(keys[len(keys) // 2]), hub.count_watchers(keys[-1]))

@@ -1,4 +1,4 @@
-"""Who sends a request."""
+"""Identifies the client and the connection of a request: the "flow" of fair queueing."""
 
 from typing import Final
 from urllib.parse import unquote

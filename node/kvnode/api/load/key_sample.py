@@ -1,23 +1,24 @@
-"""A sample of the recent requests with their whole keys, from which ``top`` looks inside a prefix.
+"""A sample of the recent requests with their whole keys, with which `kvctl top` looks inside a prefix.
 
-The costlier a request, the more likely it is taken.  For example, with a mean gap of 1,000 us, one in 50 puts
-of 20 us is taken and stands for 50, and nearly every list of 5,000 us stands for itself.  The gap grows
-whenever the sample is full, so a member with little load keeps all requests.
+The costlier a request, the more likely it is sampled.  The gap is the mean cost between two samples.  For
+example, with a gap of 1,000 us, one in 50 puts of 20 us is sampled and stands for 50, and nearly every list
+of 5,000 us stands for itself.  The gap grows whenever the sample is full, so a member with little load keeps
+all requests.
 """
 
 from collections.abc import Callable
 from math import expm1, log1p
 from typing import Final
 
-__all__ = ["KEY_BYTES", "KeySample", "Taken"]
+__all__ = ["KEY_BYTES", "KeySample", "SampledRequest"]
 
-MAX_TAKEN: Final = 2000
+MAX_SAMPLES: Final = 2000
 KEY_BYTES: Final = 256
 _NO_GAP_US: Final = 0.01
 _FIRST_GAP_US: Final = 50.0
 
 
-class Taken:
+class SampledRequest:
     """One request.  Compiled, a class is made several times as fast as a named tuple."""
 
     __slots__ = ("chance", "cost_us", "key", "kind", "received_bytes", "sent_bytes")
@@ -33,40 +34,41 @@ class Taken:
 
 
 class KeySample:
-    """Of this period and the last.  ``draw`` returns a random number from 0 to below 1."""
+    """The sampled requests of this period and the last.  ``draw`` is a function like ``random.random``."""
 
     def __init__(self, draw: Callable[[], float]) -> None:
         self._draw = draw
-        self._taken: list[Taken] = []
+        self._current: list[SampledRequest] = []
         self._gap_us = _NO_GAP_US
-        self._last: list[Taken] = []
+        self._last: list[SampledRequest] = []
 
     def take(self, key: bytes, kind: int, cost_us: int, received_bytes: int, sent_bytes: int) -> int:
-        """Return how much cost to pass over before the next request is taken."""
-        taken = Taken(key[:KEY_BYTES], kind, cost_us, received_bytes, sent_bytes)
-        taken.chance = self._chance(taken)
-        self._taken.append(taken)
-        while len(self._taken) > MAX_TAKEN:
+        """Add a request.  Return how much cost to skip before the next one is sampled."""
+        request = SampledRequest(key[:KEY_BYTES], kind, cost_us, received_bytes, sent_bytes)
+        request.chance = self._chance(request)
+        self._current.append(request)
+        while len(self._current) > MAX_SAMPLES:
             self._widen_gap()
         return int(-log1p(-self._draw()) * self._gap_us)
 
     def _widen_gap(self) -> None:
         self._gap_us = max(2 * self._gap_us, _FIRST_GAP_US)
-        before, self._taken = self._taken, []
-        for taken in before:
-            chance = self._chance(taken)
-            if self._draw() * taken.chance < chance:
-                taken.chance = chance
-                self._taken.append(taken)
+        before, self._current = self._current, []
+        for request in before:
+            chance = self._chance(request)
+            if self._draw() * request.chance < chance:
+                request.chance = chance
+                self._current.append(request)
 
     def begin_period(self) -> None:
-        self._last, self._taken = self._taken, []
-        if len(self._last) < MAX_TAKEN // 4:
+        self._last, self._current = self._current, []
+        if len(self._last) < MAX_SAMPLES // 4:
             self._gap_us = _NO_GAP_US
 
-    def under(self, prefix: bytes) -> list[tuple[Taken, float]]:
+    def under(self, prefix: bytes) -> list[tuple[SampledRequest, float]]:
         """Return requests, each with the number of requests that it stands for."""
-        return [(each, 1 / each.chance) for each in self._last + self._taken if each.key.startswith(prefix)]
+        requests = self._last + self._current
+        return [(request, 1 / request.chance) for request in requests if request.key.startswith(prefix)]
 
-    def _chance(self, taken: Taken) -> float:
-        return -expm1(-taken.cost_us / self._gap_us)
+    def _chance(self, request: SampledRequest) -> float:
+        return -expm1(-request.cost_us / self._gap_us)

@@ -1,4 +1,8 @@
-"""Chooses the size of the windows for writes and reads.  ``make bench-neighbours`` shows the effect."""
+"""Chooses how much work of writes and reads may be in flight, in microseconds of estimated CPU time.
+
+A large window gives large batches, and so a high rate.  A small one keeps the wait short for a heavy client's
+neighbours: the other clients of its member.  ``make bench-neighbours`` shows the effect.
+"""
 
 import math
 from collections.abc import Iterable, Sequence
@@ -16,11 +20,11 @@ __all__ = ["LEAST_US", "MOST_US", "Sizing", "has_one_client"]
 LEAST_US: Final = 16_000
 MOST_US: Final = 200_000
 #: The window grows by this many times the delay of disk and network, so that the member isn't left idle.
-DELAY_TIMES: Final = 4
-#: A client without neighbours gets a window of at least this many times the size.
-ALONE_TIMES: Final = 3
+DELAY_FACTOR: Final = 4
+#: A client without neighbours gets at least this many times the usual window.
+SINGLE_CLIENT_FACTOR: Final = 3
 #: A connection counts as a neighbour if the average one has this many times its load.
-UNEVEN_TIMES: Final = 8
+UNEVEN_FACTOR: Final = 8
 #: The estimates of cost are corrected by at most this factor.
 MOST_SLOWNESS: Final = 8.0
 #: Larger syncs show the disk's bandwidth rather than its delay.  They grow with the window that they size.
@@ -48,15 +52,15 @@ class Sizing:
             self.slowness = (self.slowness + min(max(measured, 1.0), MOST_SLOWNESS)) / 2
 
     def limit_us(self, peak_us: int, *, is_alone: bool, has_idled: bool) -> int:
-        """``peak_us`` was under way here.
+        """Return the window for the next period.  ``peak_us`` is the highest cost in flight during the last.
 
-        Some delays can't be measured here, such as other members' disks.  So the window of a client alone
+        Some delays can't be measured here, such as other members' disks.  So the window of a single client
         doubles for as long as it leaves the member idle.
         """
-        limit_us = LEAST_US + int(DELAY_TIMES * self._delay_s() * 1e6)
+        limit_us = LEAST_US + int(DELAY_FACTOR * self._delay_s() * 1e6)
         if is_alone and peak_us >= limit_us:
             needed_us = 2 * peak_us if has_idled else min(self._limit_us, 2 * peak_us)
-            limit_us = max(limit_us * ALONE_TIMES, needed_us)
+            limit_us = max(limit_us * SINGLE_CLIENT_FACTOR, needed_us)
         self._limit_us = min(limit_us, MOST_US)
         return self._limit_us
 
@@ -78,7 +82,7 @@ class Sizing:
             are_small = self._log_bytes - before_bytes <= sum(counts) * SMALL_SYNC_BYTES
             self._sync_s = sync_s if are_small else min(sync_s, self._sync_s)
         trips = [peer.round_trip_s for peer in self._stats.peers.values() if peer.is_connected]
-        return self._sync_s + median_high([_fast_s(each.bounds, each.counts) for each in trips] or [0.0])
+        return self._sync_s + median_high([_fast_s(trip.bounds, trip.counts) for trip in trips] or [0.0])
 
 
 def _fast_s(bounds: Sequence[float], counts: Sequence[int]) -> float:
@@ -102,6 +106,6 @@ def has_one_client(flows: Iterable[Flow], foreign_writes: int, changes_us: int) 
     foreign_us = max(foreign_writes * REQUEST_US, changes_us - 5 * own_us // 4)
     return (
         len({flow.client for flow in used}) == 1
-        and min(flow.cost_us for flow in used) * UNEVEN_TIMES * len(used) >= own_us
-        and (foreign_writes <= 0 or foreign_us * UNEVEN_TIMES >= own_us)
+        and min(flow.cost_us for flow in used) * UNEVEN_FACTOR * len(used) >= own_us
+        and (foreign_writes <= 0 or foreign_us * UNEVEN_FACTOR >= own_us)
     )

@@ -14,8 +14,8 @@ from kvnode.base.prefixes import prefix_of
 from kvnode.mvcc.events import Change
 
 __all__ = [
+    "EXTRA_WORK",
     "OTHER",
-    "PART",
     "READ",
     "REFUSAL",
     "REST",
@@ -26,17 +26,18 @@ __all__ = [
     "Usage",
 ]
 
-#: Kinds of requests.  ``PART`` is further work for one that is counted elsewhere.
+#: Kinds of requests.  ``EXTRA_WORK`` belongs to a request that is counted elsewhere.
 READ: Final = 0
 WRITE: Final = 1
 OTHER: Final = 2
-PART: Final = 3
+EXTRA_WORK: Final = 3
 REFUSAL: Final = 4
 
-#: Rows for whoever comes first.  A quarter as many are kept for top folders, and again for costly requests.
+#: The first names of a period get this many rows.  A quarter as many more are reserved for top-level folders,
+#: and another quarter for costly requests.
 ROWS: Final = 1000
 COSTLY_US: Final = 1000
-#: The row for all that have none.  No client and no prefix has this name.
+#: The shared row for all names without their own.  No client and no prefix has this name.
 REST: Final = b"rest"
 
 
@@ -161,7 +162,7 @@ class Meter:
         _add_events(self.prefixes.row(prefix), events, cost_us, sent_bytes)
         self._unsampled_us -= cost_us
         if self._unsampled_us < 0:
-            self._unsampled_us = self.sample.take(key, PART, cost_us, 0, sent_bytes)
+            self._unsampled_us = self.sample.take(key, EXTRA_WORK, cost_us, 0, sent_bytes)
 
     def count_watches(self, client: bytes, prefix: bytes, change: int) -> None:
         self.clients.add_watches(client, change)

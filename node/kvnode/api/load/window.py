@@ -1,6 +1,7 @@
 """Limits the cost of the requests that are under way.  Further ones wait in a fair queue.
 
-Work that was started is done in order, so the window's size is how long a newcomer waits behind others.
+Started work is done in order, so the window's size is how long a new request waits behind others.  A cost is
+usually estimated CPU time in microseconds.  If each request costs 1, the window is a fair semaphore.
 """
 
 from __future__ import annotations
@@ -17,9 +18,10 @@ from kvnode.status import KvError
 
 __all__ = ["RESERVE_PARTS", "Slot", "Ticket", "Window"]
 
-#: One client may use this part of the reserve.
+#: One client may use the reserve divided by this number.
 RESERVE_PARTS: Final = 4
-#: A request waits until each other client has had its cost.  Without a limit, a huge one would time out.
+#: In the queue, a request counts with at most this cost.  It waits until each other client has been served as
+#: much, so a huge one would time out.
 MOST_QUEUED_US: Final = 100_000
 
 
@@ -47,7 +49,7 @@ class Ticket:
         self.cost_us = cost_us
         self.size_bytes = size_bytes
         self.arrived_s = arrived_s
-        #: Where its cost counts while it is under way.
+        #: The period in which it started.  None unless it is in flight.
         self.period: _Period | None = None
         self.is_reserved = False
         self._correction: Correction | None = None
@@ -114,13 +116,13 @@ class Slot(Ticket):
 
 
 class Window:
-    """The requests of one kind.
+    """Starts or queues the requests of one kind.
 
     Args:
         call_soon: Makes a call in the next turn of the event loop.
         limit_us: Requests start while less than this is under way, so one of any cost can start.
-        most_waiting: Above this number of waiting requests, the heaviest client's newest is refused.
-        most_bytes: The same for their size, if it is not 0.
+        max_waiting: Above this number of waiting requests, the heaviest client's newest is refused.
+        max_bytes: The same for their size, if it is not 0.
         reserve_us: Further room for cheap requests from connections that have nothing waiting.  Root has a
             part of its own.
     """
@@ -129,8 +131,8 @@ class Window:
         self,
         call_soon: Callable[[Callable[[], None]], object],
         limit_us: int,
-        most_waiting: int,
-        most_bytes: int = 0,
+        max_waiting: int,
+        max_bytes: int = 0,
         reserve_us: int = 0,
     ) -> None:
         self._call_soon = call_soon
@@ -145,13 +147,13 @@ class Window:
         self.refused = 0
         self._period = _Period(self)
         self._last_period = _Period(self)
-        self.limit_waiting(most_waiting, most_bytes)
+        self.limit_waiting(max_waiting, max_bytes)
 
-    def limit_waiting(self, most_waiting: int, most_bytes: int) -> None:
-        self._has_sizes = most_bytes > 0
+    def limit_waiting(self, max_waiting: int, max_bytes: int) -> None:
+        self._has_sizes = max_bytes > 0
         #: Each request weighs at least this much, so one sum enforces both limits.
-        self._least_weight = max(most_bytes // most_waiting, 1)
-        self._most_weight = self._least_weight * most_waiting
+        self._min_weight = max(max_bytes // max_waiting, 1)
+        self._max_weight = self._min_weight * max_waiting
 
     @property
     def used_us(self) -> int:
@@ -167,9 +169,9 @@ class Window:
             self._start(ticket)
         else:
             self.delayed += 1
-            weight = max(ticket.size_bytes, self._least_weight) if self._has_sizes else 1
+            weight = max(ticket.size_bytes, self._min_weight) if self._has_sizes else 1
             waiting.push(ticket.flow, ticket, min(ticket.cost_us, MOST_QUEUED_US), weight)
-            while waiting.weight > self._most_weight and waiting.count > 1:
+            while waiting.weight > self._max_weight and waiting.count > 1:
                 for dropped in waiting.drop_heaviest():
                     self.refused += 1
                     dropped.refuse(TooManyRequestsError())
@@ -181,7 +183,8 @@ class Window:
         They would block all others until they time out.  While the member ``is_working`` on a long
         request, they only wait for that.
         """
-        self.limit_us, self.peak_us = limit_us, 0
+        self.limit_us = limit_us
+        self.peak_us = 0
         if not is_working:
             self._last_period, self._period = self._period, _Period(self)
         self.wake()
@@ -189,7 +192,7 @@ class Window:
     def expire(self, arrived_s: float) -> None:
         """Fail the waiting requests that arrived before this time, or that nobody wants any more."""
         for ticket in self.waiting.drop_oldest(
-            lambda each: each.arrived_s < arrived_s or each.is_abandoned()
+            lambda queued: queued.arrived_s < arrived_s or queued.is_abandoned()
         ):
             self.refused += 1
             ticket.refuse(RequestTimeoutError())

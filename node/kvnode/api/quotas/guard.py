@@ -1,4 +1,9 @@
-"""Delays or refuses a write before its window: for a rate, its history, or the count after a restore."""
+"""Applies the quotas of prefixes to a write before it is admitted.  There are three checks:
+
+- A write waits, or is refused, while its prefix is over its bytes per second (see ``rates``).
+- In a nearly full store, a write is refused if its prefix has too much history (see ``history``).
+- After a restore, a write that adds data waits until the keys of its prefix are counted again.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from kvnode.api.load.cost import operations_in
 from kvnode.api.load.usage import Meter
 from kvnode.api.load.window import Slot, Ticket
-from kvnode.api.quotas.history import CROWDED_PART, FULL_PART, RECORD_BYTES, HistorySizes
+from kvnode.api.quotas.history import CROWDED_FRACTION, FULL_FRACTION, RECORD_BYTES, HistorySizes
 from kvnode.api.quotas.rates import BURST_S, Bucket
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.intent import Intent
@@ -30,11 +35,11 @@ from kvnode.status import KvError, StatusCode
 if TYPE_CHECKING:
     from kvnode.server.member import Member
 
-__all__ = ["Passage", "QuotaGuard"]
+__all__ = ["QuotaGuard", "RatePermit"]
 
 POLL_INTERVAL_S: Final = 0.02
-#: A prefix has little history if that is at most this part of the store's room.
-LITTLE_PART: Final = 1 / 16
+#: A prefix has little history if that is at most this fraction of the store's free space.
+SMALL_HISTORY_FRACTION: Final = 1 / 16
 #: The memory of a waiting write, besides its request.
 WAITING_BYTES: Final = 2000
 #: The memory of a bucket with a long prefix.
@@ -47,8 +52,12 @@ _Limit = tuple[Rule, bytes]
 
 
 class QuotaGuard:
+    """Keeps a member's token buckets, its sizes of history, and the writes that wait."""
+
     def __init__(self, member: Member, meter: Meter) -> None:
-        self._member, self._meter, self.memory = member, meter, member.memory.requests
+        self._member = member
+        self._meter = meter
+        self.memory = member.memory.requests
         self._loop = asyncio.get_running_loop()
         self.now_s: Callable[[], float] = self._loop.time
         #: The key includes the rate, so a new rate begins afresh.
@@ -58,31 +67,31 @@ class QuotaGuard:
         self._counting: Work | None = None
         #: The rules that this member has started with and that are not counted yet, as after a restore.
         self._uncounted = member.applier.quotas.uncounted
-        self._held: list[Passage] = []
+        self._held: list[RatePermit] = []
         self._poll: asyncio.TimerHandle | None = None
-        self._settling = Poller()
-        self._first_quota = self._await_quota()
+        self._sweeper = Poller()
+        self._first_rule = self._await_first_rule()
 
     def close(self) -> None:
-        self._first_quota.remove_done_callback(self._begin_settling)
-        self._settling.stop()
+        self._first_rule.remove_done_callback(self._start_sweeping)
+        self._sweeper.stop()
         self._forget_history()
 
     def awaits_count(self) -> bool:
-        """Whether writes need a ``passage`` even without rates."""
+        """Whether a rule's keys are being counted.  Writes then need a ``permit`` even without rates."""
         self._uncounted = [rule for rule in self._uncounted if self._will_be_counted(rule)]
         return bool(self._uncounted)
 
     def crowded_bytes(self) -> int:
-        """Return the size of the records from which writes need ``check_history``."""
+        """Return the store's ``retained_bytes`` above which writes need ``check_history``."""
         quota_bytes = self._member.state.quota_bytes if self._member.applier.quotas.is_on else None
         if quota_bytes is None:
             return sys.maxsize
         other_bytes = self._member.state.db_size_bytes - self._member.applier.store.retained_bytes
-        return int(CROWDED_PART * quota_bytes) - other_bytes
+        return int(CROWDED_FRACTION * quota_bytes) - other_bytes
 
-    def passage(self, write: Ticket, intent: Intent, caller: Caller | None) -> Passage | None:
-        """Return what a checked write has to pass, if anything."""
+    def permit(self, write: Ticket, intent: Intent, caller: Caller | None) -> RatePermit | None:
+        """Return the permit that a checked write must wait for, or None if it needs none."""
         applier = self._member.applier
         rules = {rule for key in intent.puts for rule in applier.quotas.table.covering(key)}
         uncounted = rules.intersection(self._uncounted)
@@ -90,24 +99,26 @@ class QuotaGuard:
             return None
         if (request := self._permitted(intent, caller)) is None:
             return None
-        passage = Passage(self, write, *self._sizes(request))
-        passage.is_never_refused = all(_may_precede_deletion(put, request) for put in _puts(request))
+        permit = RatePermit(self, write, *self._sizes(request))
+        permit.is_never_refused = all(_may_precede_deletion(put, request) for put in _puts(request))
         if uncounted and any(self._size_of(put) > self._stored_size(put.key) for put in _puts(request)):
-            passage.uncounted = list(uncounted)
-        return passage
+            permit.uncounted = list(uncounted)
+        return permit
 
     def check_history(self, intent: Intent, caller: Caller | None, pending_bytes: int) -> None:
-        """Raise ``QuotaExceededError``.  ``pending_bytes`` are on their way into the store."""
-        applier, quota_bytes = self._member.applier, self._member.state.quota_bytes or 0
+        """Refuse a prefix with too much history.  ``pending_bytes`` are on their way into the store."""
+        applier = self._member.applier
+        quota_bytes = self._member.state.quota_bytes or 0
         used_bytes = self._member.state.db_size_bytes + min(pending_bytes, quota_bytes // 10)
-        if not applier.quotas.is_on or not 0 < CROWDED_PART * quota_bytes < used_bytes:
+        if not applier.quotas.is_on or not 0 < CROWDED_FRACTION * quota_bytes < used_bytes:
             return
-        history, limiting = self._current_history(), applier.quotas.table.limiting
-        if used_bytes < FULL_PART * quota_bytes:
+        history = self._current_history()
+        limiting = applier.quotas.table.limiting
+        if used_bytes < FULL_FRACTION * quota_bytes:
             return
         # ``pending_bytes`` is a high estimate, so it must not refuse a prefix with little history.
-        least_bytes = int((quota_bytes - self._member.state.db_size_bytes) * LITTLE_PART)
-        room_bytes = max(quota_bytes - used_bytes, least_bytes, 0)
+        min_bytes = int((quota_bytes - self._member.state.db_size_bytes) * SMALL_HISTORY_FRACTION)
+        room_bytes = max(quota_bytes - used_bytes, min_bytes, 0)
         for rule, prefix in {limit for key in intent.puts for limit in limiting(key)}:
             if history.fits(prefix, room_bytes) or (request := self._permitted(intent, caller)) is None:
                 continue
@@ -128,7 +139,7 @@ class QuotaGuard:
         """Return the bucket of a rule that has a rate, with the writes of other members so far."""
         bucket = self._buckets.get((rule, prefix, rule.rate))
         if bucket is None:
-            self._make_room()
+            self._evict_buckets()
             bucket = self._buckets[rule, prefix, rule.rate] = Bucket(prefix, rule.rate)
         if remote_bytes := rule.remote_bytes.pop(prefix, 0):
             bucket.charge(None, remote_bytes, self.now_s())
@@ -136,19 +147,20 @@ class QuotaGuard:
             bucket.forgive(self.now_s())
         return bucket
 
-    def _make_room(self) -> None:
-        """A client may write to ever new children.  Forgive those that owe the least."""
-        buckets, most = self._buckets, self._member.memory.ceilings.table // BUCKET_BYTES
-        if len(buckets) >= most + len(self._with_queues):
-            kept = nlargest(most // 2, buckets, key=lambda name: buckets[name].debt_s(0))
+    def _evict_buckets(self) -> None:
+        """Drop the buckets with the least debt.  A wildcard rule may match any number of prefixes."""
+        buckets = self._buckets
+        max_buckets = self._member.memory.ceilings.table // BUCKET_BYTES
+        if len(buckets) >= max_buckets + len(self._with_queues):
+            kept = nlargest(max_buckets // 2, buckets, key=lambda name: buckets[name].debt_s(0))
             self._buckets = {name: buckets[name] for name in (*kept, *self._with_queues)}
 
     def note_queue(self, rule: Rule, prefix: bytes) -> None:
         self._with_queues.add((rule, prefix, rule.rate))
         self._poll_soon()
 
-    def hold(self, passage: Passage) -> None:
-        self._held.append(passage)
+    def hold(self, permit: RatePermit) -> None:
+        self._held.append(permit)
         self._poll_soon()
 
     def _poll_soon(self) -> None:
@@ -157,14 +169,16 @@ class QuotaGuard:
 
     def release(self) -> None:
         """Pass on the writes whose turn has come, and refuse those that have waited too long."""
-        now_s, held, self._held, self._poll = self.now_s(), self._held, [], None
-        for passage in held:
-            if not any(map(self._will_be_counted, passage.uncounted)):
-                passage.go_on()
-            elif now_s - passage.arrived_s > self._member.config.request_timeout_s:
-                passage.end(RequestTimeoutError())
+        now_s = self.now_s()
+        held, self._held = self._held, []
+        self._poll = None
+        for permit in held:
+            if not any(map(self._will_be_counted, permit.uncounted)):
+                permit.resume()
+            elif now_s - permit.arrived_s > self._member.config.request_timeout_s:
+                permit.end(RequestTimeoutError())
             else:
-                self._held.append(passage)
+                self._held.append(permit)
         for rule, prefix, rate in list(self._with_queues):
             bucket = self.bucket(rule, prefix) if rule.rate == rate else self._buckets[rule, prefix, rate]
             bucket.release(now_s)
@@ -172,17 +186,18 @@ class QuotaGuard:
                 self._with_queues.remove((rule, prefix, rate))
         self._poll_soon()
 
-    def _await_quota(self) -> asyncio.Future[None]:
+    def _await_first_rule(self) -> asyncio.Future[None]:
         future = self._member.state.until(lambda: bool(self._member.applier.quotas.table.by_pattern))
-        future.add_done_callback(self._begin_settling)
+        future.add_done_callback(self._start_sweeping)
         return future
 
-    def _begin_settling(self, _: object) -> None:
-        self._settling.start(BURST_S, self._settle)
+    def _start_sweeping(self, _: object) -> None:
+        self._sweeper.start(BURST_S, self._sweep)
 
-    def _settle(self) -> None:
+    def _sweep(self) -> None:
         """Charge the writes of other members, and forget what is no longer needed."""
-        applier, now_s = self._member.applier, self.now_s()
+        applier = self._member.applier
+        now_s = self.now_s()
         for rule in applier.quotas.table.by_pattern.values():
             for prefix in list(rule.remote_bytes) if rule.rate else ():
                 self.bucket(rule, prefix)
@@ -192,14 +207,15 @@ class QuotaGuard:
         else:
             self._forget_history()
         if not applier.quotas.table.by_pattern and not self._buckets:
-            self._settling.stop()
-            self._first_quota = self._await_quota()
+            self._sweeper.stop()
+            self._first_rule = self._await_first_rule()
 
     def _will_be_counted(self, rule: Rule) -> bool:
         applier = self._member.applier
         if rule.cursor is None or applier.quotas.table.by_pattern.get(rule.pattern) is not rule:
             return False
-        # A restored cluster gets its level before it serves, unless an older member or a flag holds it.
+        # Counting needs a feature level.  A restored cluster gets that before it serves, unless an older
+        # member or a flag prevents it.
         may_count = applier.features.allows(CommandKind.QUOTA_COUNT) or not self._member.is_published
         return may_count and not rule.message.report_only
 
@@ -255,21 +271,26 @@ class QuotaGuard:
         return applier.quotas.size_of(key, applier.store.index.latest(key))
 
 
-class Passage:
-    """Takes one write through its buckets, one after another."""
+class RatePermit:
+    """Acquires one write's bytes from the token buckets of its prefixes, one after another."""
 
     _done: Callable[[KvError | None], None]
 
     def __init__(
         self, guard: QuotaGuard, write: Ticket, success: Counter[_Limit], failure: Counter[_Limit]
     ) -> None:
-        self.flow, self.arrived_s = write.flow, guard.now_s()
-        self._guard, self._success, self._failure = guard, success, failure
+        self.flow = write.flow
+        self.arrived_s = guard.now_s()
+        self._guard = guard
+        self._success = success
+        self._failure = failure
         #: Nobody knows yet which branch will run, so the larger one counts.
         self._unpaid = list((success | failure).items())
         self._paid: list[tuple[_Limit, Bucket]] = []
         self._held_bytes = write.size_bytes + WAITING_BYTES
+        #: Set for an update that Kubernetes may need in order to delete an object.
         self.is_never_refused = False
+        #: The rules whose keys must be counted before the write goes on.
         self.uncounted: list[Rule] = []
 
     def begin(self, done: Callable[[KvError | None], None]) -> None:
@@ -279,10 +300,11 @@ class Passage:
         if self.uncounted:
             self._guard.hold(self)
         else:
-            self.go_on()
+            self.resume()
 
-    def go_on(self) -> None:
-        guard, now_s = self._guard, self._guard.now_s()
+    def resume(self) -> None:
+        guard = self._guard
+        now_s = self._guard.now_s()
         while self._unpaid:
             limit, size_bytes = self._unpaid.pop()
             rule = limit[0]
@@ -296,7 +318,7 @@ class Passage:
                 if bucket.debt_s(now_s) > 0:
                     guard.count("reported")
                 bucket.charge(self.flow.client, size_bytes, now_s)
-            elif not self.is_never_refused and bucket.is_hopeless(slot, now_s):
+            elif not self.is_never_refused and bucket.would_time_out(slot, now_s):
                 slot.refuse(bucket.refusal(size_bytes, now_s))
                 return
             elif not bucket.enter(slot, now_s):
@@ -314,23 +336,22 @@ class Passage:
                 return
             bucket.charge(self.flow.client, size_bytes, self._guard.now_s())
         self._paid.append((limit, bucket))
-        self.go_on()
+        self.resume()
 
     def end(self, error: KvError | None) -> None:
         self._guard.memory.add_for((self.flow.client,), -self._held_bytes)
         self._done(error)
 
     def close(self, result: object) -> None:
-        """Give back what the write has not stored.  None means that it was never proposed."""
+        """Refund the bytes that the write has not stored.  ``result`` is None if it was never proposed."""
         paid, self._paid = self._paid, []
         stored = Counter[_Limit]()
         if isinstance(result, KvError):
             if result.code is StatusCode.UNAVAILABLE:
                 return  # it may have been applied
         elif result is not None:
-            stored = (
-                self._failure if isinstance(result, TxnResponse) and not result.succeeded else self._success
-            )
+            has_failed = isinstance(result, TxnResponse) and not result.succeeded
+            stored = self._failure if has_failed else self._success
         for limit, bucket in paid:
             if unused_bytes := max(self._success[limit], self._failure[limit]) - stored[limit]:
                 bucket.charge(self.flow.client, -unused_bytes, self._guard.now_s())

@@ -2,7 +2,7 @@
 
 In a nearly full store, such a prefix may have no more history than the store has room left.  For example, at
 90 % a prefix is refused if its history takes over 10 %.  So the largest is refused first, and room remains.
-A member counts only while its store is crowded, and begins again after each compaction.
+A member counts history only above ``CROWDED_FRACTION`` of its quota, and begins again after each compaction.
 """
 
 from collections import Counter
@@ -19,24 +19,26 @@ from kvnode.mvcc.records import key_of_record
 from kvnode.mvcc.revision import is_tombstone, parse_key
 from kvnode.storage.keyspace import is_seal_key, revision_key
 
-__all__ = ["CROWDED_PART", "FULL_PART", "RECORD_BYTES", "HistorySizes"]
+__all__ = ["CROWDED_FRACTION", "FULL_FRACTION", "RECORD_BYTES", "HistorySizes"]
 
-#: Parts of the store's quota: where counting begins, and where refusals do.
-CROWDED_PART: Final = 0.7
-FULL_PART: Final = 0.85
+#: Counting begins at the first fraction of the store's quota, and refusals at the second.
+CROWDED_FRACTION: Final = 0.7
+FULL_FRACTION: Final = 0.85
 #: What a stored version takes besides its key and value.
 RECORD_BYTES: Final = 32
-#: The part of the room that a refused prefix may still use for new keys, and again for updates.
-ALLOWANCE_PART: Final = 1 / 16
-#: These take about a megabyte.  Only the largest can be refused.
+#: A refused prefix may still use this fraction of the free space for new keys, and as much for updates.
+ALLOWANCE_FRACTION: Final = 1 / 16
+#: The sizes of this many prefixes take about a megabyte.  Small ones are dropped: only the largest are
+#: refused.
 MAX_PREFIXES: Final = 2000
 
 
 class HistorySizes:
-    """The history of the prefixes with quotas, for as long as it ``is_current``."""
+    """The bytes of history under each prefix with a quota.  They are valid as long as ``is_current``."""
 
     def __init__(self, applier: Applier) -> None:
-        self._store, self._ledger = applier.store, applier.quotas
+        self._store = applier.store
+        self._ledger = applier.quotas
         self._basis = _basis_of(applier)
         self._sizes: Counter[bytes] = Counter()
         self._allowed: Counter[tuple[bytes, bool]] = Counter()
@@ -72,7 +74,7 @@ class HistorySizes:
 
     def allows(self, prefix: bytes, is_update: bool, size_bytes: int, room_bytes: int) -> bool:
         """Charge a write to the allowance, with which a rollback can put back what it has replaced."""
-        if self._allowed[prefix, is_update] + size_bytes > room_bytes * ALLOWANCE_PART:
+        if self._allowed[prefix, is_update] + size_bytes > room_bytes * ALLOWANCE_FRACTION:
             return False
         self._allowed[prefix, is_update] += size_bytes
         return True

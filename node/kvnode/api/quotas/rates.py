@@ -25,18 +25,25 @@ MAX_DELAY_S: Final = 3.0
 #: A bucket owes at most this much.  Otherwise the updates that are never refused could keep new keys out for
 #: days after they have stopped.
 MAX_DEBT_S: Final = 60.0
-#: A client is light if it uses less than the first part of the rate.  All such clients share the second.
-LIGHT_PART: Final = 1 / 8
-RESERVE_PART: Final = 1 / 4
+#: A client is light if it uses less than this fraction of the rate.
+LIGHT_FRACTION: Final = 1 / 8
+#: All light clients share this fraction.
+RESERVE_FRACTION: Final = 1 / 4
 
 
 class Bucket:
-    """One rate of one prefix.  A ticket's ``size_bytes`` is what it puts there."""
+    """The token bucket of one prefix.  A ticket's ``size_bytes`` is what its write puts under the prefix.
+
+    In place of a number of tokens, it keeps the time at which the rate will have paid for all writes so far.
+    The bucket is empty, or in debt, until then.
+    """
 
     def __init__(self, prefix: bytes, rate: int) -> None:
-        self._prefix, self.rate = prefix, rate
+        self._prefix = prefix
+        self.rate = rate
         self.waiting: FairQueue[Ticket] = FairQueue()
-        #: When the writes are paid for: all, those from the reserve, and each client's at a light rate.
+        #: That time for all writes, for those from the reserve, and for each client's at a light client's
+        #: rate.
         self._paid_s = self._reserve_paid_s = -BURST_S
         self._client_paid_s: dict[bytes, float] = {}
         #: The same for the writes that cost more than a bucket may owe.  Only the next such one waits.
@@ -55,12 +62,14 @@ class Bucket:
             if self.waiting.has(flow) or not self._fits_reserve(ticket, now_s):
                 self.waiting.push(flow, ticket, size_bytes, size_bytes)
                 return False
-            self._reserve_paid_s = self._later(self._reserve_paid_s, size_bytes / RESERVE_PART, now_s)
+            self._reserve_paid_s = self._paid_after(
+                self._reserve_paid_s, size_bytes / RESERVE_FRACTION, now_s
+            )
         self.charge(flow.client, size_bytes, now_s)
         return True
 
-    def is_hopeless(self, ticket: Ticket, now_s: float) -> bool:
-        """Whether a write need not wait for its refusal."""
+    def would_time_out(self, ticket: Ticket, now_s: float) -> bool:
+        """Whether a write would wait too long anyway, so that it can be refused at once."""
         if self._is_huge(ticket.size_bytes) and self._huge_paid_s > now_s:
             return True
         return self.debt_s(now_s) > MAX_DELAY_S and not self._fits_reserve(ticket, now_s)
@@ -76,18 +85,20 @@ class Bucket:
 
     def charge(self, client: bytes | None, size_bytes: int, now_s: float) -> None:
         """A client of None stands for other members.  A negative size gives a charge back."""
-        self._paid_s = self._later(self._paid_s, size_bytes, now_s)
+        self._paid_s = self._paid_after(self._paid_s, size_bytes, now_s)
         if self._is_huge(abs(size_bytes)):
             self._huge_paid_s = max(self._huge_paid_s, now_s) + size_bytes / self.rate
         if client is not None:
             paid_s = self._client_paid_s.get(client, -BURST_S)
-            self._client_paid_s[client] = self._later(paid_s, size_bytes / LIGHT_PART, now_s)
-            self._head_start_s = max(self._head_start_s - max(size_bytes, 0) / self.rate / RESERVE_PART, 0)
+            self._client_paid_s[client] = self._paid_after(paid_s, size_bytes / LIGHT_FRACTION, now_s)
+            self._head_start_s = max(
+                self._head_start_s - max(size_bytes, 0) / self.rate / RESERVE_FRACTION, 0
+            )
         elif self.waiting.count:
             self._head_start_s = min(self._head_start_s + size_bytes / self.rate, MAX_DELAY_S)
 
     def forgive(self, now_s: float) -> None:
-        """For a rule that only reports: nothing slows its writes, so it would report long after they stop."""
+        """Cap the debt of a report-only rule, which would otherwise report long after the writes stop."""
         self._paid_s = self._huge_paid_s = min(self._paid_s, now_s + MAX_DELAY_S)
 
     def sweep(self, now_s: float) -> bool:
@@ -110,7 +121,7 @@ class Bucket:
 
     def _fits_reserve(self, ticket: Ticket, now_s: float) -> bool:
         paid_s = max(self._reserve_paid_s, self._client_paid_s.get(ticket.flow.client, -BURST_S))
-        return paid_s <= now_s and ticket.size_bytes <= self.rate * RESERVE_PART * BURST_S
+        return paid_s <= now_s and ticket.size_bytes <= self.rate * RESERVE_FRACTION * BURST_S
 
-    def _later(self, paid_s: float, size_bytes: float, now_s: float) -> float:
+    def _paid_after(self, paid_s: float, size_bytes: float, now_s: float) -> float:
         return min(max(paid_s, now_s - BURST_S) + size_bytes / self.rate, now_s + MAX_DEBT_S)

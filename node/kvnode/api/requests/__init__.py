@@ -1,1 +1,1 @@
-"""The routes of reads and writes, which several services share."""
+"""How reads and writes are admitted, executed and answered.  Several services share this code."""

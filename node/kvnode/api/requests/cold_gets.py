@@ -33,9 +33,9 @@ class ColdGets:
     def _steps(self) -> Steps[None]:
         while batch := dict(islice(self._waiting.items(), PREFETCH_RECORDS)):
             yield self._gate.applier.store.prefetch(batch.values())
-            for place, retry in enumerate(batch):
+            for position, retry in enumerate(batch):
                 del self._waiting[retry]
-                retry(place == 0)
+                retry(position == 0)
                 yield None
 
     def _ended(self, _: object) -> None:

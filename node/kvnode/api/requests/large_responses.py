@@ -1,6 +1,7 @@
 """Serializes responses to writes in steps if they have many pairs.  At once, 100 MiB would take 0.3 s.
 
-A response may have stubs in place of previous pairs (``Store.previous_pair``).  Those are sent from disk.
+A response may have stubs in place of previous pairs (``Store.previous_pair``).  A stub has no key, and only
+says where its pair is stored.  Such pairs are sent from disk.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -25,7 +26,7 @@ __all__ = ["LargeResponses"]
 #: A response with at most this many pairs is serialized at once.  A pair takes up to 4 ms.
 FEW_PAIRS: Final = 8
 #: While this many responses are unfinished, others are serialized at once, so that they can't pile up.
-LIMIT_COUNT: Final = 2
+MAX_UNFINISHED: Final = 2
 #: Memory of a stub, and of its place in ``StoredPairs``.
 STUB_BYTES: Final = 100
 #: Smaller parts are joined, because each object needs extra memory.
@@ -33,7 +34,7 @@ SMALL_BYTES: Final = 4096
 
 
 class LargeResponses:
-    """The unfinished responses of one member."""
+    """Answers the writes whose responses contain key-value pairs."""
 
     def __init__(self, gate: Gate) -> None:
         self._unfinished = 0
@@ -53,7 +54,7 @@ class LargeResponses:
                 held_bytes,
                 response.header.revision,
             )
-        elif count <= FEW_PAIRS or self._unfinished >= LIMIT_COUNT:
+        elif count <= FEW_PAIRS or self._unfinished >= MAX_UNFINISHED:
             answer = response.SerializeToString()
             sent(len(answer))
             call.reply(answer)
@@ -96,16 +97,16 @@ def _serialize(message: Any, records: Records | None) -> Steps[list[Part]]:
             continue
         tag = varint(field.number << 3 | 2)
         stored = StoredPairs(tag)
-        for each in value if is_repeated(field) else (value,):
-            if isinstance(each, KeyValue) and not each.key:
-                stored.versions = extended(stored.versions, [pack(each.mod_revision, each.version)])
+        for item in value if is_repeated(field) else (value,):
+            if isinstance(item, KeyValue) and not item.key:
+                stored.versions = extended(stored.versions, [pack(item.mod_revision, item.version)])
                 yield None
-            elif isinstance(each, (KeyValue, ResponseHeader)):
-                data = each.SerializeToString()
+            elif isinstance(item, (KeyValue, ResponseHeader)):
+                data = item.SerializeToString()
                 _add(parts, tag + varint(len(data)) + data)
                 yield None
             else:
-                inner = yield from _serialize(each, records)
+                inner = yield from _serialize(item, records)
                 parts += (tag + varint(sum(map(len, inner))), *inner)
         if stored.versions:
             assert records is not None

@@ -1,11 +1,13 @@
-"""Answers ranges, also those of transactions.  One that needs more than one step waits in a queue.
+"""Answers ranges, also those of transactions.  A long one is read in short steps, from a fair queue.
 
-An answer shows the state at the moment when its reading began, and compactions wait for it.
+An answer shows the state at the moment when its read began, and compactions wait for it.
 
-Clients take turns while the unfinished answers are small enough to be held in memory.  Above that limit,
-one is read to its end before the next one goes on.  Readings of few keys have their own queue, so that they
-don't wait behind a huge one.  While the memory budget is tight, a range only notes where its pairs are, and
-they are sent from disk.  What can't be left there is refused once it no longer fits.
+Clients take turns while the unfinished answers are small enough to be held in memory.  Above that limit, one
+answer is finished before the next goes on.  Reads of few keys have their own queue, so that they don't wait
+behind a huge one.  So do "late" ranges: those of a write, which are read after it was applied.
+
+While the memory budget is tight, a range only notes where its pairs are, and they are sent from disk.  An
+answer that can't be sent that way is refused once it no longer fits.
 
 Large values that are not in the kernel's cache are prefetched in a thread.  The queue waits meanwhile, so
 that syncs of the log wait behind only a few reads.
@@ -24,7 +26,7 @@ from kvnode.api.gate import REQUEST_COPIES, Gate
 from kvnode.api.load.cost import READ_BYTES_PER_US, first_key
 from kvnode.api.load.fair_queue import FairQueue
 from kvnode.api.load.flow import Flow
-from kvnode.api.load.usage import PART
+from kvnode.api.load.usage import EXTRA_WORK
 from kvnode.api.port import UnaryCall, sender_in_parts
 from kvnode.apply.errors import ResponseTooLargeError
 from kvnode.apply.late_ranges import LateRanges
@@ -43,41 +45,41 @@ from kvnode.storage.values.files import LARGE_BYTES
 
 __all__ = ["LongRanges"]
 
-#: Readings that may wait in a queue; above this, the client with the most loses one.
+#: At most this many reads wait in a queue.  Then the client with the most has one refused.
 LIMIT_COUNT: Final = 10_000
-#: Memory of a queue's unfinished answers, and of pairs to be sorted for them, above which they no longer take
-#: turns.
+#: Reads stop taking turns once a queue's unfinished answers and unsorted pairs take this much memory.
 LIMIT_BYTES: Final = 64 * 2**20
 #: A larger answer with large values is always sent from disk.  Getting that much memory from the kernel takes
 #: longer than reading the values, and the client would have to wait for the last value to get the first.
 FROM_DISK_BYTES: Final = 16 * 2**20
-#: Memory of a reading that has not begun, besides its request.
-READING_BYTES: Final = 2000
+#: Memory of a read that has not begun, besides its request.
+PENDING_READ_BYTES: Final = 2000
 
 
 @dataclass(slots=True)
-class _Reading:
+class _PendingRead:
     call: UnaryCall
     #: Called after the last step.  It checks the caller's permission, or answers the write.
     done: Callable[[], None]
     read: RangeRead | TxnRead | LateRanges
     steps: Iterator[Step]
-    #: What its request and its unfinished answer are charged with.
+    #: The memory that is charged for its request.
     request_bytes: int
     flow: Flow
     key: bytes
     arrived_s: float
+    #: The memory that is charged for its unfinished answer.
     held_bytes: int = 0
-    #: What its last step took.
+    #: The CPU time of its last step.
     step_us: int = 1000
     has_begun: bool = False
 
 
 class _Queue:
     def __init__(self) -> None:
-        self.waiting: FairQueue[_Reading] = FairQueue()
-        #: The reading that takes the next step.  It is None only while none waits.
-        self.current: _Reading | None = None
+        self.waiting: FairQueue[_PendingRead] = FairQueue()
+        #: The read that takes the next step.  None only while the queue is empty.
+        self.current: _PendingRead | None = None
         self.held_bytes = 0
 
     def advance(self) -> None:
@@ -85,7 +87,7 @@ class _Queue:
 
 
 class LongRanges:
-    """The readings of one service."""
+    """Queues one service's reads of ranges, and runs their steps."""
 
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
@@ -116,25 +118,30 @@ class LongRanges:
         queue = self._short if read.is_short else self._long
         if queue.held_bytes > LIMIT_BYTES or self._member.memory.is_tight:
             # There is no room for what the first step has read.
-            (read, steps), step = self._begin(view, request), None
-        size_bytes, key = READING_BYTES + REQUEST_COPIES * request.ByteSize(), first_key(request)
-        reading = _Reading(
+            read, steps = self._begin(view, request)
+            step = None
+        size_bytes = PENDING_READ_BYTES + REQUEST_COPIES * request.ByteSize()
+        key = first_key(request)
+        pending = _PendingRead(
             call, check, read, steps, size_bytes, self._gate.flow(call), key, self._gate.now_s()
         )
-        self._member.memory.requests.take_for((reading.flow.client,), reading.request_bytes)
-        reading.steps = steps if step is None else chain([step], steps)
-        self._enter(queue, reading)
+        self._member.memory.requests.take_for((pending.flow.client,), pending.request_bytes)
+        pending.steps = steps if step is None else chain([step], steps)
+        self._enter(queue, pending)
         return None
 
     def complete(self, call: UnaryCall, late: LateRanges, answer: Callable[[], None]) -> None:
         """Read the missing ranges of a write, and then call ``answer``, or fail the call."""
-        requests = [each[0] for each in late.missing]
-        size_bytes = READING_BYTES + REQUEST_COPIES * sum(request.ByteSize() for request in requests)
-        flow, now_s = self._gate.flow(call), self._gate.now_s()
+        requests = [missing[0] for missing in late.missing]
+        size_bytes = PENDING_READ_BYTES + REQUEST_COPIES * sum(request.ByteSize() for request in requests)
+        flow = self._gate.flow(call)
+        now_s = self._gate.now_s()
         memory = self._member.memory
         memory.requests.add_for((flow.client,), size_bytes)  # it is too late to refuse the write
         steps = late.steps(memory.ceilings.writes)
-        self._enter(self._late, _Reading(call, answer, late, steps, size_bytes, flow, requests[0].key, now_s))
+        self._enter(
+            self._late, _PendingRead(call, answer, late, steps, size_bytes, flow, requests[0].key, now_s)
+        )
 
     def _begin(
         self, view: View, request: RangeRequest | TxnRequest
@@ -148,11 +155,11 @@ class LongRanges:
             steps = self._look_ahead.after(read, steps)
         return read, steps
 
-    def _enter(self, queue: _Queue, reading: _Reading) -> None:
-        if not reading.has_begun:
-            reading.read.view.hold()
-        self._charge(queue, reading, reading.read.held_bytes)
-        queue.waiting.push(reading.flow, reading)
+    def _enter(self, queue: _Queue, pending: _PendingRead) -> None:
+        if not pending.has_begun:
+            pending.read.view.hold()
+        self._charge(queue, pending, pending.read.held_bytes)
+        queue.waiting.push(pending.flow, pending)
         if queue.current is None:
             queue.advance()
             this_scheduler().start(self._steps(queue), Priority.CLIENT, partial(self._ended, queue))
@@ -166,88 +173,90 @@ class LongRanges:
             self._remove(queue, queue.current, result)
 
     def _steps(self, queue: _Queue) -> Steps[None]:
-        while (reading := queue.current) is not None:
+        while (pending := queue.current) is not None:
             step = None
-            if self._joins_line(queue, reading):
+            if self._joins_answer_queue(queue, pending):
                 continue
             # Not charged during its own step, because the transport charges a finished answer.
-            self._charge(queue, reading, 0)
+            self._charge(queue, pending, 0)
             begun_s = time.thread_time()
             try:
-                step = self._step(queue, reading)
+                step = self._step(queue, pending)
             except StopIteration:
-                self._remove(queue, reading)
-            except Exception as error:  # the other readings must go on
-                self._remove(queue, reading, error)
-            cost_us = reading.step_us = int((time.thread_time() - begun_s) * 1e6)
-            self._gate.meter.count(reading.flow.client, reading.key, PART, cost_us)
-            del reading
+                self._remove(queue, pending)
+            except Exception as error:  # the other reads must go on
+                self._remove(queue, pending, error)
+            cost_us = pending.step_us = int((time.thread_time() - begun_s) * 1e6)
+            self._gate.meter.count(pending.flow.client, pending.key, EXTRA_WORK, cost_us)
+            del pending
             if queue.current is None:
                 return
             yield step
 
-    def _joins_line(self, queue: _Queue, reading: _Reading) -> bool:
+    def _joins_answer_queue(self, queue: _Queue, pending: _PendingRead) -> bool:
         """Let a write's ranges wait before their first step while clients have many answers to read."""
-        is_first, reading.has_begun = not reading.has_begun, True
-        if not (is_first and queue is self._late and self._gate.answer_line.must_wait()):
+        is_first, pending.has_begun = not pending.has_begun, True
+        if not (is_first and queue is self._late and self._gate.answer_queue.must_wait()):
             return False
         queue.advance()
-        self._gate.answer_line.join(reading.call, partial(self._enter, queue, reading))
+        self._gate.answer_queue.join(pending.call, partial(self._enter, queue, pending))
         return True
 
-    def _step(self, queue: _Queue, reading: _Reading) -> Step:
-        """Take a step of the current reading.  Raise ``StopIteration`` once it is over."""
-        if reading.call.is_cancelled:
+    def _step(self, queue: _Queue, pending: _PendingRead) -> Step:
+        """Take a step of the current read.  Raise ``StopIteration`` once it is over."""
+        if pending.call.is_cancelled:
             raise StopIteration
         store = self._member.applier.store
-        if reading.read.view.store is not store and not isinstance(reading.read, LateRanges):
+        if pending.read.view.store is not store and not isinstance(pending.read, LateRanges):
             # A snapshot has replaced the state, and may lack the revision.
-            reading.read.view.release()
-            reading.read, reading.steps = self._begin(View(store), reading.read.request)
-            reading.read.view.hold()
+            pending.read.view.release()
+            pending.read, pending.steps = self._begin(View(store), pending.read.request)
+            pending.read.view.hold()
         try:
-            step = next(reading.steps)
+            step = next(pending.steps)
         except StopIteration:
-            self._answer(reading)
+            self._answer(pending)
             raise
-        read, memory = reading.read, self._member.memory
-        self._charge(queue, reading, read.held_bytes)
-        if isinstance(read, RangeRead) and (memory.is_tight or _is_faster_from_disk(read, reading.call)):
+        read = pending.read
+        memory = self._member.memory
+        self._charge(queue, pending, read.held_bytes)
+        if isinstance(read, RangeRead) and (memory.is_tight or _is_faster_from_disk(read, pending.call)):
             read.stored.looks_ahead = not memory.is_tight
             read.leave_on_disk()
-            self._charge(queue, reading, read.held_bytes)
-        self._check_room(queue, reading)
+            self._charge(queue, pending, read.held_bytes)
+        self._check_room(queue, pending)
         if queue.held_bytes <= LIMIT_BYTES:
-            # A connection's writes are completed in order.  In turns, they could fill the memory together.
-            queue.waiting.push(reading.flow, reading, is_first=queue is self._late)
+            # A connection's writes are completed in order.  If they took turns, their answers could fill the
+            # memory.
+            queue.waiting.push(pending.flow, pending, is_first=queue is self._late)
             queue.advance()
         return step
 
-    def _check_room(self, queue: _Queue, reading: _Reading) -> None:
+    def _check_room(self, queue: _Queue, pending: _PendingRead) -> None:
         memory, answers = self._member.memory, self._member.memory.answers
-        owner = (reading.flow.client,)
+        owner = (pending.flow.client,)
         # Most of what a write's ranges are charged with is only allocated at their end.
-        needed_bytes = reading.held_bytes if queue is self._late else range_read.STEP_BYTES
+        needed_bytes = pending.held_bytes if queue is self._late else range_read.STEP_BYTES
         if (
             queue.held_bytes > answers.reserve_bytes
             and (answers.room_bytes < 0 or not memory.process_has_room(needed_bytes))
             and answers.ledger.heaviest(owner) == owner
         ):
             answers.refusals += 1
-            raise answers.shortage(reading.held_bytes, "ask for fewer keys at a time", reading.held_bytes)
+            raise answers.shortage(pending.held_bytes, "ask for fewer keys at a time", pending.held_bytes)
 
-    def _answer(self, reading: _Reading) -> None:
-        reading.done()
-        read = reading.read
+    def _answer(self, pending: _PendingRead) -> None:
+        pending.done()
+        read = pending.read
         if isinstance(read, LateRanges):
             return
         header = self._gate.encoded_header(read.view.revision)
-        count = partial(self._count_answer, reading.flow.client, reading.key, reading.arrived_s)
+        count = partial(self._count_answer, pending.flow.client, pending.key, pending.arrived_s)
         if isinstance(read, RangeRead) and read.is_on_disk:
             records = self._from_disk.records()
             parts: list[Part] = [header, read.stored, *read.parts()]
             self._from_disk.reply(
-                reading.call,
+                pending.call,
                 counted(measured(parts, records), count),
                 records,
                 versions_bytes(read.stored.versions),
@@ -255,29 +264,31 @@ class LongRanges:
         else:
             rest = read.parts()
             count(len(header) + sum(map(len, rest)))
-            reading.call.reply(header, rest)
+            pending.call.reply(header, rest)
 
     def _count_answer(self, client: bytes, key: bytes, arrived_s: float, size_bytes: int) -> None:
         took_s = self._gate.now_s() - arrived_s
-        self._gate.meter.count(client, key, PART, size_bytes // READ_BYTES_PER_US, 0, size_bytes, took_s)
+        self._gate.meter.count(
+            client, key, EXTRA_WORK, size_bytes // READ_BYTES_PER_US, 0, size_bytes, took_s
+        )
 
-    def _remove(self, queue: _Queue, reading: _Reading, error: Exception | None = None) -> None:
+    def _remove(self, queue: _Queue, pending: _PendingRead, error: Exception | None = None) -> None:
         if error is not None:
             # The caller must not keep the error in a variable: its traceback holds the unfinished answer.
             refusal = refusal_for(error, "a long range")
-            if isinstance(reading.read, LateRanges) and not isinstance(refusal, ResponseTooLargeError):
-                refusal = after_write(refusal, reading.read.written_revision)
-            self._gate.fail(reading.call, reading.flow.client, reading.key, refusal)
-        if reading is queue.current:
+            if isinstance(pending.read, LateRanges) and not isinstance(refusal, ResponseTooLargeError):
+                refusal = after_write(refusal, pending.read.written_revision)
+            self._gate.fail(pending.call, pending.flow.client, pending.key, refusal)
+        if pending is queue.current:
             queue.advance()
-        self._charge(queue, reading, 0)
-        self._gate.release(reading.flow.client, reading.request_bytes)
-        reading.read.view.release()
+        self._charge(queue, pending, 0)
+        self._gate.release(pending.flow.client, pending.request_bytes)
+        pending.read.view.release()
 
-    def _charge(self, queue: _Queue, reading: _Reading, held_bytes: int) -> None:
-        change_bytes, reading.held_bytes = held_bytes - reading.held_bytes, held_bytes
+    def _charge(self, queue: _Queue, pending: _PendingRead, held_bytes: int) -> None:
+        change_bytes, pending.held_bytes = held_bytes - pending.held_bytes, held_bytes
         queue.held_bytes += change_bytes
-        self._member.memory.answers.add_for((reading.flow.client,), change_bytes)
+        self._member.memory.answers.add_for((pending.flow.client,), change_bytes)
 
 
 def _is_faster_from_disk(read: RangeRead, call: UnaryCall) -> bool:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, TypeVar, cast
 
 from kvnode.api.gate import Gate
 from kvnode.api.load.cost import CALL_US, READ_BYTES_PER_US
-from kvnode.api.load.usage import PART, READ
+from kvnode.api.load.usage import EXTRA_WORK, READ
 from kvnode.api.load.window import Window
 from kvnode.api.port import RpcError, StreamCall
 from kvnode.api.slots import slot_in
@@ -50,13 +50,13 @@ ResultT = TypeVar("ResultT")
 
 
 class RangeStreams:
-    """Serves the streams of one member."""
+    """Serves a member's RangeStream calls, and limits how many read at a time."""
 
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
         self._member: Member = gate.member
         self._answers = self._member.memory.answers
-        #: The most that a piece can have.  The number of readers limits this memory, so no list is refused.
+        #: The largest size of a piece.  The number of readers limits this memory, so no list is refused.
         self._piece_bytes = 3 * self._member.config.max_request_bytes
         # The memory for streams limits how many wait.
         self._readers = Window(asyncio.get_running_loop().call_soon, 1, sys.maxsize)
@@ -71,7 +71,8 @@ class RangeStreams:
     async def serve(self, call: StreamCall) -> None:
         """Answer the one request of a stream."""
         async for payload in call:
-            request, arrived_s = parse(RangeRequest, payload), self._gate.now_s()
+            request = parse(RangeRequest, payload)
+            arrived_s = self._gate.now_s()
             self._gate.check_service(call, allowed_on_learner=request.serializable)
             _check(request)
             if not request.serializable:
@@ -81,7 +82,7 @@ class RangeStreams:
                 self._member.applier.permissions.check_range(caller, request)
             meter = partial(self._gate.meter.count, self._gate.flow(call).client, request.key)
             try:
-                await self._answer(request, call, caller, partial(meter, PART))
+                await self._answer(request, call, caller, partial(meter, EXTRA_WORK))
             finally:
                 meter(READ, CALL_US, len(payload), 0, self._gate.now_s() - arrived_s)
             return
@@ -89,7 +90,8 @@ class RangeStreams:
     async def _answer(
         self, request: RangeRequest, call: StreamCall, caller: Caller | None, meter: Callable[..., None]
     ) -> None:
-        cursor, target_bytes = _Cursor(self._member, request), self._member.config.max_request_bytes
+        cursor = _Cursor(self._member, request)
+        target_bytes = self._member.config.max_request_bytes
         flow = self._gate.flow(call)
         fields: list[bytes] = []
 
@@ -110,10 +112,10 @@ class RangeStreams:
         wanted = FIRST_PIECE
         while cursor.left:
             if fields:
-                wanted = _adjusted(wanted, sum(map(len, fields)), target_bytes)
+                wanted = _next_piece_pairs(wanted, sum(map(len, fields)), target_bytes)
                 await write()
             async with slot_in(self._readers, flow):
-                await self._gate.answer_line.wait(call)
+                await self._gate.answer_queue.wait(call)
                 self._answers.add(self._piece_bytes)
                 try:
                     # ``wanted`` is estimated from earlier pairs.  The next may be far larger.
@@ -140,7 +142,7 @@ class RangeStreams:
 
 
 class _Cursor:
-    """Where a stream is.  It keeps no view, or a stalled client would keep a replaced store in memory."""
+    """A stream's position.  It keeps no view, or a stalled client would keep a replaced store in memory."""
 
     def __init__(self, member: Member, request: RangeRequest) -> None:
         self._member = member
@@ -185,14 +187,14 @@ class _Cursor:
         return read.fields
 
     def _advance(self, read: RangeRead) -> Steps[Versions]:
-        """Take the steps of a reading, and return the versions that it has found."""
+        """Take the steps of a read, and return the versions that it has found."""
         yield from read.steps()
         assert read.stored.versions, "the range has fewer keys than were counted"
         self._rest.key = read.last_key + b"\0"
         return read.stored.versions
 
     def _begin(self, pairs: int, room_bytes: int = sys.maxsize) -> RangeRead:
-        """Return a reading of the next pairs.  With 0, it only counts."""
+        """Return a read of the next pairs.  With 0, it only counts."""
         view = View(self._member.applier.store)
         view.revision = view.oldest_revision = self.revision
         view.compact_revision = self._compact_revision
@@ -210,7 +212,7 @@ def _check(request: RangeRequest) -> None:
         raise RpcError(StatusCode.UNIMPLEMENTED, "RangeStream does not support revision filters")
 
 
-def _adjusted(pairs: int, size_bytes: int, target_bytes: int) -> int:
+def _next_piece_pairs(pairs: int, size_bytes: int, target_bytes: int) -> int:
     """Return how many pairs the next piece should have."""
     if size_bytes < target_bytes // 2:
         return pairs * 2

@@ -107,9 +107,9 @@ class Read(Ticket):
                 return
             self._leave_window()
             is_large = response is not None and len(response) > SMALL_BYTES
-            if is_large and not self._has_room and gate.answer_line.must_wait():
+            if is_large and not self._has_room and gate.answer_queue.must_wait():
                 self._charged_bytes = gate.charge(self.flow.client, self._payload)
-                gate.answer_line.join(self._call, self._answer_large)
+                gate.answer_queue.join(self._call, self._answer_large)
             else:
                 self._end(response)
         except Exception as error:
@@ -135,7 +135,10 @@ class Read(Ticket):
 
     def _end(self, outcome: bytes | KvError | None) -> None:
         """Send the outcome if there is one, and count the request."""
-        gate, client, request, sent_bytes = self._gate, self.flow.client, self._request, 0
+        gate = self._gate
+        client = self.flow.client
+        request = self._request
+        sent_bytes = 0
         key = request if isinstance(request, bytes) else first_key(request)
         if isinstance(outcome, bytes):
             sent_bytes = len(outcome)
@@ -182,7 +185,8 @@ class Read(Ticket):
 
     def _check(self) -> None:
         """Raise unless the caller has permission."""
-        caller, request = self._gate.reader(self._call), self._request
+        caller = self._gate.reader(self._call)
+        request = self._request
         if caller is None:
             return
         applier = self._gate.applier

@@ -7,7 +7,7 @@
 5. The store's quota, and then the memory for what it adds.  It waits if a compaction may make room.
 6. The NOSPACE alarm.  Refused values would otherwise fill the rest of the disk with their log entries.
 
-A write that waits is an object rather than closures, for the same reason as a ``Read``.
+A write that waits is an object, because compiled closures form cycles that are slow to collect.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from google.protobuf.message import Message
 from kvnode.api.admission import COPY_US
 from kvnode.api.gate import Gate
 from kvnode.api.load.cost import READ_BYTES_PER_US, REQUEST_US, WRITTEN_BYTES_PER_US, keys_cost_us
-from kvnode.api.load.usage import PART, WRITE
+from kvnode.api.load.usage import EXTRA_WORK, WRITE
 from kvnode.api.load.window import Ticket
 from kvnode.api.port import Call, UnaryCall
-from kvnode.api.quotas.guard import WAITING_BYTES, Passage
+from kvnode.api.quotas.guard import WAITING_BYTES, RatePermit
 from kvnode.api.requests.large_writes import check_write_fits
 from kvnode.apply.errors import NoSpaceError
 from kvnode.apply.footprint import growth_of
@@ -58,14 +58,16 @@ def is_permitted(gate: Gate, call: Call, intent: Intent) -> bool:
 
 
 class Write(Ticket):
-    """One checked command.  Add the cost of the keys that it doesn't name to ``cost_us``."""
+    """One checked command.  The caller adds the keys of ranges, or of a revoked lease, to ``cost_us``."""
 
     def __init__(self, gate: Gate, call: Call, intent: Intent, caller: Caller | None) -> None:
-        keys, size_bytes = intent.keys, len(intent.payload)
+        keys = intent.keys
+        size_bytes = len(intent.payload)
         base_us = REQUEST_US + size_bytes // WRITTEN_BYTES_PER_US
         cost_us = base_us + keys_cost_us(gate.hub, keys, size_bytes, gate.admission.shares_messages)
         super().__init__(gate.flow(call), cost_us, size_bytes, gate.now_s())
         self._base_us = base_us
+        #: The cost with only the keys that the request names.
         self._named_us = cost_us
         self._gate = gate
         self._call = call
@@ -73,7 +75,7 @@ class Write(Ticket):
         self._caller = caller
         self._key = keys[0] if keys else None
         self._window = gate.admission.writes
-        self._passage: Passage | None = None
+        self._permit: RatePermit | None = None
         self._view: View | None = None
         #: The ranges that its response still lacks.
         self.late: LateRanges | None = None
@@ -82,23 +84,24 @@ class Write(Ticket):
         """Propose it when its turn comes."""
         admission, intent = self._gate.admission, self._intent
         if len(intent.copies):
-            self._window, self.cost_us = admission.copies, max(self.cost_us, len(intent.copies) * COPY_US)
+            self._window = admission.copies
+            self.cost_us = max(self.cost_us, len(intent.copies) * COPY_US)
         elif not intent.is_plain or intent.has_lease:  # checking the permission for a lease may take long
             # Writes with ranges have a correction of their own, so that many simple ones don't hide them.
             self.correct_by(
                 admission.correction(self.flow.client, (intent.kind, self.cost_us > self._named_us))
             )
         if self._gate.applier.quotas.has_rates or admission.awaits_count:
-            self._passage = admission.quotas.passage(self, intent, self._caller)
-        if self._passage is None:
+            self._permit = admission.quotas.permit(self, intent, self._caller)
+        if self._permit is None:
             admission.enter(self._window, self)
             return
         try:
-            self._passage.begin(self._passed)
+            self._permit.begin(self._enter_window)
         except KvError as error:
             self.refuse(error.without_frames())
 
-    def _passed(self, error: KvError | None) -> None:
+    def _enter_window(self, error: KvError | None) -> None:
         if error is None and not self.is_abandoned():
             self._gate.admission.enter(self._window, self)
         else:
@@ -132,7 +135,7 @@ class Write(Ticket):
 
     def _check_alarm(self, error: KvError | None) -> None:
         self.leave()
-        self._passed(error or (NoSpaceError() if self._gate.applier.is_out_of_space else None))
+        self._enter_window(error or (NoSpaceError() if self._gate.applier.is_out_of_space else None))
 
     def _check_fits(self) -> None:
         try:
@@ -145,14 +148,14 @@ class Write(Ticket):
         """Wait outside the window, so that the writes which fit go on."""
         gate = self._gate
         if lack is Lack.MEMORY and self._intent.puts and not is_permitted(gate, self._call, self._intent):
-            raise PermissionDeniedError  # or a stranger could make the member give up history
+            raise PermissionDeniedError  # or a caller without permission could cause a compaction
         self.leave()
         gate.member.memory.requests.take_for((self.flow.client,), self.size_bytes + WAITING_BYTES)
         gate.member.quota_compaction.wait_for_room(lack, self._intent, self.arrived_s, self._waited)
 
     def _waited(self, error: KvError | None) -> None:
         self._gate.release(self.flow.client, self.size_bytes + WAITING_BYTES)
-        self._passed(error)
+        self._enter_window(error)
 
     def _propose(self, caller: Caller | None) -> None:
         intent = self._intent
@@ -189,16 +192,16 @@ class Write(Ticket):
     def _close(self, result: object) -> None:
         if self._view is not None:
             self._view.release()
-        if self._passage is not None:
-            self._passage.close(result)
-            self._passage = None
+        if self._permit is not None:
+            self._permit.close(result)
+            self._permit = None
 
     def _answer(self, result: Any, cost_us: int) -> None:
         raise NotImplementedError  # abstract: implemented by each kind of write
 
 
 class UnaryWrite(Write):
-    """A write that is a whole call.  ``reply`` replaces ``send``."""
+    """A write that answers a unary call.  If ``reply`` is given, it is called in place of ``send``."""
 
     def __init__(
         self,
@@ -212,7 +215,9 @@ class UnaryWrite(Write):
         self.reply = reply
 
     def _answer(self, result: Any, cost_us: int) -> None:
-        gate, client, answer = self._gate, self.flow.client, b""
+        gate = self._gate
+        client = self.flow.client
+        answer = b""
         if isinstance(result, Written):
             answer = result.encoded(gate.encoded_header(result.revision))
             self.call.reply(answer)
@@ -233,7 +238,7 @@ class UnaryWrite(Write):
 
     def count_answer(self, size_bytes: int) -> None:
         self._gate.meter.count(
-            self.flow.client, self._key, PART, size_bytes // READ_BYTES_PER_US, 0, size_bytes
+            self.flow.client, self._key, EXTRA_WORK, size_bytes // READ_BYTES_PER_US, 0, size_bytes
         )
 
 
@@ -250,7 +255,7 @@ class AwaitedWrite(Write):
         return as_message(await result)
 
     def _answer(self, result: Any, cost_us: int) -> None:
-        self._gate.meter.count(self.flow.client, self._key, PART, cost_us)
+        self._gate.meter.count(self.flow.client, self._key, EXTRA_WORK, cost_us)
         try:
             # At once, because compactions no longer wait for its ranges.
             self._resolve(result if self.late is None else as_message(self.late))

@@ -72,10 +72,8 @@ class AuthService:
             return admin(name, partial(self._change, kind), audit=audit)
 
         # Cancellable, because otherwise anybody could fill the queue with logins and leave.
-        unary, anybody = (
-            partial(self._gate.unary, is_cancellable=True),
-            partial(Policy, Access.ANYBODY, Token.LOCAL),
-        )
+        unary = partial(self._gate.unary, is_cancellable=True)
+        anybody = partial(Policy, Access.ANYBODY, Token.LOCAL)
         return (
             unary(f"{_PATH}AuthStatus", self.status, anybody(audit="")),
             unary(f"{_PATH}Authenticate", self.authenticate, anybody(audit="name")),
@@ -155,14 +153,16 @@ class AuthService:
 
     async def user_add(self, request: pb.AuthUserAddRequest, call: Call) -> Message:
         """Add a user; only the password's hash enters the log."""
-        password, request.password, request.hashedPassword = request.password, "", ""
+        password = request.password
+        request.password = request.hashedPassword = ""
         if not request.options.no_password:
             request.hashedPassword = await self._hashed(password, call)
         return await self._change(CommandKind.USER_ADD, request, call)
 
     async def user_change_password(self, request: pb.AuthUserChangePasswordRequest, call: Call) -> Message:
         """Change a user's password; with an empty one, the user can no longer log in."""
-        password, request.password, request.hashedPassword = request.password, "", ""
+        password = request.password
+        request.password = request.hashedPassword = ""
         if password:
             request.hashedPassword = await self._hashed(password, call)
             await self._confirm_root(call)
@@ -180,11 +180,11 @@ class AuthService:
 
     async def user_get(self, request: pb.AuthUserGetRequest, call: Call) -> pb.AuthUserGetResponse:
         """Return a user's roles; only root and the user may ask."""
-        asker = self._gate.caller(call) or ANONYMOUS
+        caller = self._gate.caller(call) or ANONYMOUS
         await self._member.consensus.confirm_linearizable()
         auth = self._member.applier.auth
-        if asker.user != request.name:
-            auth.check_root(asker)
+        if caller.user != request.name:
+            auth.check_root(caller)
         user = auth.user(request.name)
         if user is None:
             raise UserNotFoundError
@@ -199,11 +199,11 @@ class AuthService:
 
     async def role_get(self, request: pb.AuthRoleGetRequest, call: Call) -> pb.AuthRoleGetResponse:
         """Return a role's permissions; only root and the role's users may ask."""
-        asker = self._gate.caller(call) or ANONYMOUS
+        caller = self._gate.caller(call) or ANONYMOUS
         await self._member.consensus.confirm_linearizable()
         auth = self._member.applier.auth
-        if not _has_role(auth.user(asker.user), request.role):
-            auth.check_root(asker)
+        if not _has_role(auth.user(caller.user), request.role):
+            auth.check_root(caller)
         role = auth.role(request.role)
         if role is None:
             raise RoleNotFoundError
@@ -216,10 +216,10 @@ class AuthService:
         return pb.AuthRoleListResponse(roles=self._member.applier.auth.role_names())
 
     async def _confirm_root(self, call: Call) -> None:
-        asker = self._gate.caller(call) or ANONYMOUS
+        caller = self._gate.caller(call) or ANONYMOUS
         await self._member.consensus.confirm_linearizable()
         # Auth may have been enabled in the meantime.
-        self._member.applier.auth.check_root(asker)
+        self._member.applier.auth.check_root(caller)
 
     async def _hashed(self, password: str, call: Call) -> str:
         return base64.b64encode(await self._passwords.hashed(password, self._gate.flow(call))).decode()

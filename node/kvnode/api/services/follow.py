@@ -1,4 +1,8 @@
-"""The Follow service, for the follower and for `kvctl migrate`."""
+"""The Follow service, with which this cluster becomes a live copy of another one, its source.
+
+Its clients are `kvctl migrate` and the follower.  That is not a Raft follower, but the process that copies
+the source's changes to here, and relays this cluster's calls to the source.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +36,8 @@ _PATH = "/kvcluster.Follow/"
 
 #: A message to the follower takes no more calls once it has this size.
 MESSAGE_BYTES: Final = 256 << 10
-_VERDICT: Final = FollowState.Verdict.Name(FollowState.OTHER_HISTORY)
-_RIVAL: Final = (
+_OTHER_HISTORY: Final = FollowState.Verdict.Name(FollowState.OTHER_HISTORY)
+_RIVAL_MESSAGE: Final = (
     "another cluster has stopped the source to take over, so both would take writes.  If that cluster is gone"
     " for good, first run `kvctl alarm disarm` at the source, or shut the source down"
 )
@@ -68,8 +72,10 @@ class FollowService:
         )
         if applier.following.is_on:
             relay = self._member.forwarder.relay
-            response.has_follower, response.problem = relay.link is not None, relay.problem
-            response.source_revision, response.lag_s = relay.source_revision, relay.lag_s
+            response.has_follower = relay.link is not None
+            response.problem = relay.problem
+            response.source_revision = relay.source_revision
+            response.lag_s = relay.lag_s
             response.is_lag_known = bool(relay.synced_ms or response.state.synced_ms)
             response.spares_probes = (link := relay.link) is not None and link.spares_probes
             response.has_rival = link is not None and link.has_rival
@@ -92,20 +98,23 @@ class FollowService:
             following.check_empty()
             await member.leveling.allow_in_empty_cluster(CommandKind.FOLLOW)
         elif request.step == FollowRequest.ATTACH:
-            # A follower of version 0.2.0 knows no verdict, and would erase it.
+            # The source was found to have another history.  A follower of 0.2.0 doesn't know that problem,
+            # and would erase it.
             is_given_up = request.revision == member.applier.store.current_revision
-            if following.state.problem.startswith(_VERDICT) and not is_given_up:
+            if following.state.problem.startswith(_OTHER_HISTORY) and not is_given_up:
                 raise FollowRefusedError(following.state.problem)
         elif request.step in (FollowRequest.NOTE, FollowRequest.PROMOTE, FollowRequest.FORCE_SWITCH):
             relay = member.forwarder.relay
             if request.step == FollowRequest.FORCE_SWITCH and (link := relay.link) and link.has_rival:
-                raise FollowRefusedError(_RIVAL)
-            request.synced_ms, request.source_revision = relay.synced_ms, relay.source_revision
+                raise FollowRefusedError(_RIVAL_MESSAGE)
+            request.synced_ms = relay.synced_ms
+            request.source_revision = relay.source_revision
         elif request.data:
             if following.is_filling or following.state.staged_steps:
                 self._check_quota(following.state.staged_bytes)
             self._check_memory()
-        caller, payload = self._gate.caller(call), request.SerializeToString()
+        caller = self._gate.caller(call)
+        payload = request.SerializeToString()
         return cast(
             FollowResponse, await member.consensus.propose_and_wait(CommandKind.FOLLOW, payload, caller)
         )
@@ -142,11 +151,12 @@ class FollowService:
 async def _send(link: Link, call: StreamCall) -> None:
     while True:
         await link.has_unsent.wait()
-        message, size_bytes = RelayResponse(), 0
+        message = RelayResponse()
+        size_bytes = 0
         while link.unsent and size_bytes < MESSAGE_BYTES:
-            if (one := link.unsent.popleft()).id in link.answers:  # otherwise it has timed out
-                message.calls.append(one)
-                size_bytes += len(one.request)
+            if (relayed := link.unsent.popleft()).id in link.answers:  # otherwise it has timed out
+                message.calls.append(relayed)
+                size_bytes += len(relayed.request)
         if not link.unsent:
             link.has_unsent.clear()
         await call.write(message.SerializeToString())

@@ -14,8 +14,8 @@ from kvnode.status import StatusCode
 
 __all__ = ["HealthService"]
 
-#: How often a stream looks whether its reader has fallen behind or caught up.
-CHECK_S = 0.5
+#: On a reader (a member that never votes), a stream checks this often whether it lags or has caught up.
+CHECK_INTERVAL_S = 0.5
 
 
 class HealthService:
@@ -26,9 +26,8 @@ class HealthService:
         self._streams = streams
 
     def rpcs(self) -> Sequence[Rpc]:
-        policy = Policy(
-            Access.ANYBODY, Token.LOCAL, audit=None
-        )  # probes call all the time, and touch no data
+        # Not audited: probes call all the time, and touch no data.
+        policy = Policy(Access.ANYBODY, Token.LOCAL, audit=None)
         return (
             self._gate.unary("/grpc.health.v1.Health/Check", self.check, policy, has_header=False),
             self._streams.rpc("/grpc.health.v1.Health/Watch", self.watch, policy),
@@ -46,7 +45,7 @@ class HealthService:
             status = HealthCheckResponse.SERVICE_UNKNOWN if request.service else self._status()
             await call.write(HealthCheckResponse(status=status).SerializeToString())
             while self._gate.member.state.is_reader and not request.service:
-                await asyncio.sleep(CHECK_S)
+                await asyncio.sleep(CHECK_INTERVAL_S)
                 if status != (status := self._status()):
                     await call.write(HealthCheckResponse(status=status).SerializeToString())
             await asyncio.Event().wait()

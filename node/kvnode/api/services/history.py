@@ -1,4 +1,7 @@
-"""The History service: the identity of the cluster's history, and the times of its revisions."""
+"""The History service: the identity of the cluster's history, and the times of its revisions.
+
+The leader writes its time into the log.  Such a stamp tells when the revisions after it were written.
+"""
 
 from collections.abc import Sequence
 from itertools import islice
@@ -31,7 +34,8 @@ class HistoryService:
         self._member = gate.member
 
     def rpcs(self) -> Sequence[Rpc]:
-        unary, policy = self._gate.unary, Policy(Access.ANY_USER, Token.LOCAL, audit="")
+        unary = self._gate.unary
+        policy = Policy(Access.ANY_USER, Token.LOCAL, audit="")
         return (
             unary(f"{_PATH}Status", self.status, policy),
             unary(f"{_PATH}RevisionAt", self.revision_at, policy),

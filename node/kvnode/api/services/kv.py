@@ -1,7 +1,8 @@
 """The KV service, which is the hot path.
 
 Handlers of writes parse and check a request, then pass the original bytes to the log.  The answer returns by
-callback with its revision set; the handler completes its header and sends it.  Reads go to ``reading``.
+callback with its revision set; the handler completes its header and sends it.
+Reads go to ``requests.reading``.
 """
 
 from __future__ import annotations

@@ -56,7 +56,8 @@ class LeaseService:
         self._streams = streams
 
     def rpcs(self) -> Sequence[Rpc]:
-        unary, user = self._gate.unary, partial(Policy, Access.ANY_USER, Token.LOCAL)
+        unary = self._gate.unary
+        user = partial(Policy, Access.ANY_USER, Token.LOCAL)
         return (
             unary(f"{_PATH}LeaseGrant", self.grant, user(audit="ID TTL")),
             unary(f"{_PATH}LeaseRevoke", self.revoke, Policy(Access.ANY_USER, Token.CONFIRMED, audit="ID")),
@@ -79,7 +80,8 @@ class LeaseService:
 
     async def revoke(self, request: LeaseRevokeRequest, call: Call) -> LeaseRevokeResponse:
         """Revoke a lease and delete its keys, in one revision."""
-        gate, payload = self._gate, request.SerializeToString()
+        gate = self._gate
+        payload = request.SerializeToString()
         write = AwaitedWrite(gate, call, Intent(CommandKind.LEASE_REVOKE, payload, []), gate.caller(call))
         if (lease := self._member.applier.lessor.get(request.ID)) is not None:
             write.cost_us += len(lease.keys) * KEY_US
@@ -118,10 +120,10 @@ class LeaseService:
         Its keys are returned only to callers who may read them all.
         """
         member = self._member
-        asker = self._gate.caller(call) or ANONYMOUS
+        caller = self._gate.caller(call) or ANONYMOUS
         auth_revision = member.applier.auth.revision
         if request.keys:
-            member.applier.permissions.check_lease_read(asker, [request.ID])
+            member.applier.permissions.check_lease_read(caller, [request.ID])
         self._gate.check_filled()
         leases = member.forwarder if member.applier.following.is_on else member.leases
         lease = member.applier.lessor.get(request.ID)
@@ -136,9 +138,9 @@ class LeaseService:
         if request.keys and auth.is_enabled:
             if auth.revision != auth_revision:
                 raise AuthRevisionOldError
-            if not auth.is_root(asker):
+            if not auth.is_root(caller):
                 # The leader may have returned keys that this member did not know when it checked the lease.
-                auth.check_read_keys(asker, response.keys)
+                auth.check_read_keys(caller, response.keys)
         return response
 
     async def leases(self, request: LeaseLeasesRequest, call: Call) -> LeaseLeasesResponse:
@@ -158,8 +160,8 @@ class LeaseService:
         self._gate.fill(response.header)
         for start in range(0, len(lease_ids), ITEMS_PER_STEP):
             yield None
-            some = lease_ids[start : start + ITEMS_PER_STEP]
+            batch = lease_ids[start : start + ITEMS_PER_STEP]
             if caller is not None:
-                self._member.applier.permissions.check_lease_read(caller, some)
-            response.leases.extend(LeaseStatus(ID=lease_id) for lease_id in some)
+                self._member.applier.permissions.check_lease_read(caller, batch)
+            response.leases.extend(LeaseStatus(ID=lease_id) for lease_id in batch)
         return response

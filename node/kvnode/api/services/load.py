@@ -10,7 +10,7 @@ from typing import Any, Final
 from kvnode.api.cpu_time import Shares
 from kvnode.api.gate import Gate
 from kvnode.api.load.flow import HOST, USER
-from kvnode.api.load.key_sample import KEY_BYTES, Taken
+from kvnode.api.load.key_sample import KEY_BYTES, SampledRequest
 from kvnode.api.load.usage import REST, ROWS, Table, Usage
 from kvnode.api.policy import Access, Policy, Rpc, Token
 from kvnode.api.port import Call
@@ -70,11 +70,14 @@ class LoadService:
             return await this_scheduler().run(_in_larger_steps(report), Priority.CLIENT)
 
     def _report(self, caller: Caller | None, limit: int, prefix: bytes) -> Steps[pb.TopResponse]:
-        member, meter, now_s = self._member, self._gate.meter, self._loop.time()
+        member = self._member
+        meter = self._gate.meter
+        now_s = self._loop.time()
         used_bytes = member.state.db_size_bytes
         quota_bytes = member.stats.file_quota_bytes or member.config.quota_backend_bytes or 0
         room_bytes = max(quota_bytes - used_bytes, 0) if quota_bytes else None
-        shares, sample = self._gate.cpu.shares(), meter.sample.under(prefix) if prefix else []
+        shares = self._gate.cpu.shares()
+        sample = meter.sample.under(prefix) if prefix else []
         response = pb.TopResponse(
             memory=self._memory(caller),
             cpu_us=shares.cpu_us,
@@ -102,14 +105,14 @@ class LoadService:
             for name, counts in (yield from sums.heaviest(limit)):
                 rows.add(**({"is_rest": True} if name == REST else naming(name)), **counts)
                 yield None
-        inside = yield from self._inside(caller, len(prefix), sample, shares)
-        for rows, found in zip((response.folders, response.keys), inside, strict=True):
+        estimates = yield from self._sum_sample(caller, len(prefix), sample, shares)
+        for rows, found in zip((response.folders, response.keys), estimates, strict=True):
             for name in sorted(found, key=lambda name: -found[name]["cost_us"])[:limit]:
                 rows.add(prefix=name, **{field: round(count) for field, count in found[name].items()})
         return response
 
-    def _inside(
-        self, caller: Caller | None, start: int, sample: list[tuple[Taken, float]], shares: Shares
+    def _sum_sample(
+        self, caller: Caller | None, start: int, sample: list[tuple[SampledRequest, float]], shares: Shares
     ) -> Steps[tuple[_Estimates, _Estimates]]:
         """Add up a sample by the folder after ``start``, and by key.
 
@@ -117,16 +120,17 @@ class LoadService:
         """
         folders: _Estimates = defaultdict(lambda: defaultdict(float))
         keys: _Estimates = defaultdict(lambda: defaultdict(float))
-        for taken, times in sample:
+        for request, weight in sample:
             yield None
-            if not self._may_read(caller, taken.key, is_key=len(taken.key) < KEY_BYTES):
+            if not self._may_read(caller, request.key, is_key=len(request.key) < KEY_BYTES):
                 continue
-            usage, folder = Usage(), taken.key[: taken.key.find(b"/", start) + 1]
-            usage.add(taken.kind, taken.cost_us, taken.received_bytes, taken.sent_bytes, 0)
+            usage = Usage()
+            folder = request.key[: request.key.find(b"/", start) + 1]
+            usage.add(request.kind, request.cost_us, request.received_bytes, request.sent_bytes, 0)
             for field, count in _counts(usage, _USAGE, shares.of(usage)).items():
-                keys[taken.key][field] += count * times
+                keys[request.key][field] += count * weight
                 if folder:
-                    folders[folder][field] += count * times
+                    folders[folder][field] += count * weight
         return folders, keys
 
     def _memory(self, caller: Caller | None) -> pb.StateMemory:
@@ -174,7 +178,8 @@ class LoadService:
         return self._loop.time(), self._member.applier.store.retained_bytes
 
     def _begin_period(self) -> None:
-        meter, now_s = self._gate.meter, self._loop.time()
+        meter = self._gate.meter
+        now_s = self._loop.time()
         self._sizes.append(self._size())
         self._periods += 1
         meter.clients.begin_period(now_s)
@@ -211,11 +216,11 @@ class _Sums:
         """Return at most ``limit`` rows, and then the rest if there is any."""
         sums: defaultdict[bytes, Counter[str]] = defaultdict(Counter)
         for name, usage, cost_us in self._rows:
-            sums[self._shown(name)].update(_counts(usage, self._fields, cost_us))
+            sums[self._visible_name(name)].update(_counts(usage, self._fields, cost_us))
             yield None
         unnamed = self._watches.total()
         for name, watches in self._watches.most_common(ROWS):
-            sums[self._shown(name)]["watches"] += watches
+            sums[self._visible_name(name)]["watches"] += watches
             unnamed -= watches
             yield None
         rest = sums.pop(REST, Counter()) + Counter(watches=unnamed)
@@ -225,7 +230,7 @@ class _Sums:
             yield None
         return ordered[:limit] + ([(REST, rest)] if rest else [])
 
-    def _shown(self, name: bytes) -> bytes:
+    def _visible_name(self, name: bytes) -> bytes:
         return name if self._is_visible(name) else REST
 
 

@@ -10,11 +10,11 @@ from contextlib import aclosing
 from functools import partial
 from typing import cast
 
-from kvnode.api.auth.stream_permissions import Reader
+from kvnode.api.auth.stream_permissions import StreamPermissions
 from kvnode.api.errors import WrongVersionFormatError
 from kvnode.api.gate import Gate
 from kvnode.api.load.cost import WRITTEN_BYTES_PER_US
-from kvnode.api.load.usage import PART
+from kvnode.api.load.usage import EXTRA_WORK
 from kvnode.api.policy import Access, Policy, Rpc, Token
 from kvnode.api.port import Call, RpcError, StreamCall
 from kvnode.api.streams import Streams, parse
@@ -70,7 +70,8 @@ class MaintenanceService:
         self._streams = streams
 
     def rpcs(self) -> Sequence[Rpc]:
-        unary, root = self._gate.unary, partial(Policy, Access.ROOT, Token.LOCAL)
+        unary = self._gate.unary
+        root = partial(Policy, Access.ROOT, Token.LOCAL)
         return (
             unary(
                 f"{_PATH}Alarm",
@@ -126,13 +127,16 @@ class MaintenanceService:
         return cast(AlarmResponse, response)
 
     def _fences(self, kind: AlarmType.ValueType) -> list[AlarmMember]:
-        """A switch's fence is listed as an alarm of its owner, so that any tool's `alarm disarm` lifts it."""
+        """Return the fence, which stops writes after a switch to another cluster, as an alarm of its owner.
+
+        So any tool's `alarm disarm` can lift it.
+        """
         owner = self._member.applier.following.state.fenced_by
         is_listed = owner and kind in (AlarmType.NONE, AlarmType.CORRUPT)
         return [AlarmMember(memberID=owner, alarm=AlarmType.CORRUPT)] if is_listed else []
 
     def _check_not_fenced(self) -> None:
-        """A follower of version 0.2.0 sees only alarms.  With one of its own, it would take over too."""
+        """Refuse an alarm behind a fence.  A follower of 0.2.0 sees only alarms, and would take over too."""
         if (following := self._member.applier.following).state.fenced_by:
             raise following.refusal()
 
@@ -189,18 +193,21 @@ class MaintenanceService:
 
     async def snapshot(self, call: StreamCall) -> None:
         """Stream the state, then the SHA-256 of everything that was streamed.  No part has a header."""
-        reader = Reader(self._gate, call)
-        reader.check_root()
+        permissions = StreamPermissions(self._gate, call)
+        permissions.check_root()
         async for payload in call:
             parse(SnapshotRequest, payload)
             break
-        digest, client = hashlib.sha256(), self._gate.flow(call).client
+        digest = hashlib.sha256()
+        client = self._gate.flow(call).client
         version = str(self._member.applier.cluster_version.version)
         async with aclosing(self._member.snapshots.stream(_wants_etcd_format(call))) as chunks:
             async for chunk, remaining_bytes in chunks:
-                reader.check_root()  # the user may have changed meanwhile
+                permissions.check_root()  # the user may have changed meanwhile
                 digest.update(chunk)
-                self._gate.meter.count(client, None, PART, len(chunk) // WRITTEN_BYTES_PER_US, 0, len(chunk))
+                self._gate.meter.count(
+                    client, None, EXTRA_WORK, len(chunk) // WRITTEN_BYTES_PER_US, 0, len(chunk)
+                )
                 part = SnapshotResponse(remaining_bytes=remaining_bytes, blob=chunk, version=version)
                 await _send_part(call, part)
         last = SnapshotResponse(remaining_bytes=0, blob=digest.digest(), version=version)

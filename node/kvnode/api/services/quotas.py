@@ -38,7 +38,8 @@ class QuotaService:
         self._member = gate.member
 
     def rpcs(self) -> Sequence[Rpc]:
-        unary, root = self._gate.unary, partial(Policy, Access.ROOT, Token.CONFIRMED)
+        unary = self._gate.unary
+        root = partial(Policy, Access.ROOT, Token.CONFIRMED)
         rule = "rule prefix max_keys max_bytes max_bytes_per_second report_only"
         return (
             unary(f"{_PATH}Set", self.set, root(audit=rule)),
@@ -106,7 +107,8 @@ class QuotaService:
 
     async def _propose(self, kind: CommandKind, request: Message, call: Call) -> Message:
         self._gate.check_filled()
-        member, level = self._member, COMMAND_LEVELS[kind]
+        member = self._member
+        level = COMMAND_LEVELS[kind]
         if member.applier.features.level < level and (obstacle := await member.leveling.obstacle(level)):
             raise LevelTooLowError(f"quotas need feature level {level}, but {obstacle}")
         request.DiscardUnknownFields()

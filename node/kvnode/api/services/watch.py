@@ -16,16 +16,16 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from kvnode.api.auth.stream_permissions import Reader
+from kvnode.api.auth.stream_permissions import StreamPermissions
 from kvnode.api.from_disk import FRAGMENT, FromDisk, KeptRecords
 from kvnode.api.gate import Gate
 from kvnode.api.load.cost import EVENT_US, READ_BYTES_PER_US, REQUEST_US
 from kvnode.api.load.flow import USER
-from kvnode.api.load.usage import OTHER, PART
+from kvnode.api.load.usage import EXTRA_WORK, OTHER
 from kvnode.api.policy import Access, Policy, Rpc, Token
 from kvnode.api.port import REQUEST_OVERHEAD_BYTES, StreamCall
 from kvnode.api.streams import Streams, parse
-from kvnode.api.watches.budget import STREAM_BYTES, WatchRoom, watch_bytes
+from kvnode.api.watches.budget import STREAM_BYTES, WatchBudget, watch_bytes
 from kvnode.api.watches.catch_up import CatchUp
 from kvnode.auth.errors import AuthError, InvalidTokenError, LoginNeededError, UserEmptyError
 from kvnode.base.beat import on_beat
@@ -80,7 +80,7 @@ class WatchService:
         self._chance = chance
         memory, hub = gate.member.memory, gate.member.hub
         hub.held = HeldEvents(memory.events)
-        self._room = WatchRoom(memory.watches)
+        self._budget = WatchBudget(memory.watches)
         self._from_disk = FromDisk(gate)
 
     def rpcs(self) -> Sequence[Rpc]:
@@ -91,12 +91,12 @@ class WatchService:
         """Serve one stream until the client cancels it."""
         flow = self._gate.flow(call)
         is_known = flow.client.startswith(USER) or not self._gate.member.applier.auth.is_enabled
-        self._room.take(flow, STREAM_BYTES, may_displace=is_known)
+        self._budget.take(flow, STREAM_BYTES, may_displace=is_known)
         stream = _WatchStream(
             self._gate,
             call,
             self.catch_up,
-            self._room,
+            self._budget,
             self._from_disk,
             self._chance,
             self._streams.ending(),
@@ -120,7 +120,7 @@ class WatchService:
             self.catch_up.stream_closed()
             writer.cancel()
             stream.drop_queued()
-            self._room.release(flow, STREAM_BYTES)
+            self._budget.release(flow, STREAM_BYTES)
 
 
 def _check_nothing(deleted: Container[str]) -> Iterator[None]:
@@ -178,16 +178,16 @@ class _WatchStream:
         gate: Gate,
         call: StreamCall,
         catch_up: CatchUp,
-        room: WatchRoom,
+        budget: WatchBudget,
         from_disk: FromDisk,
         chance: Callable[[], float],
         end: Callable[[KvError], None],
     ) -> None:
         self._end = end
         self._gate = gate
-        self._room = room
+        self._budget = budget
         self._from_disk = from_disk
-        self._reader = Reader(gate, call)
+        self._permissions = StreamPermissions(gate, call)
         self.flow = gate.flow(call)
         self._member = gate.member
         self._call = call
@@ -213,7 +213,7 @@ class _WatchStream:
         # Kept, because compiled code may not find two bound methods equal.
         self._listener: Callable[[Container[str]], Iterator[None]] = self._check_permissions
         self._member.state.auth_changes.listeners.add(self._listener)
-        room.add_stream(self.flow, self, self._shed)
+        budget.add_stream(self.flow, self, self._shed)
 
     # Called by the watch hub.
 
@@ -272,7 +272,7 @@ class _WatchStream:
 
     def charge(self, watcher: Watcher, cost_us: int) -> None:
         """Count the time in which the history was read for a watcher."""
-        self._gate.meter.count(self.flow.client, watcher.key, PART, cost_us)
+        self._gate.meter.count(self.flow.client, watcher.key, EXTRA_WORK, cost_us)
 
     # Reading requests and writing responses.
 
@@ -329,7 +329,7 @@ class _WatchStream:
     def close(self) -> None:
         """End all watches; the writer ends once the queue is empty."""
         self._is_closed = True
-        self._room.remove_stream(self.flow, self)
+        self._budget.remove_stream(self.flow, self)
         self._has_queued.set()
         watches, self._watches, self._watchers = self._watches, {}, {}
         this_scheduler().start(self._end_all(watches), Priority.CLIENT)
@@ -362,7 +362,7 @@ class _WatchStream:
         )
         try:
             if request.start_revision >= 0:
-                self._reader.admit(request.key or _SMALLEST_KEY, request.range_end)
+                self._permissions.admit(request.key or _SMALLEST_KEY, request.range_end)
             if request.watch_id and request.watch_id in self._watchers:
                 raise WatchIdInUseError
             watcher = self._new_watcher(spec)
@@ -370,7 +370,7 @@ class _WatchStream:
             self._gate.meter.count_refusal(self.flow.client, request.key)
             raise  # clients open a failed stream again, but give up a cancelled watch
         except AuthError as error:
-            reason = _as_in_go(error)
+            reason = _go_status_text(error)
             self._respond(WatchResponse(watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=reason))
             return
         except KvError as error:
@@ -392,17 +392,17 @@ class _WatchStream:
             self._start_progress_timer()
 
     def _new_watcher(self, spec: WatchSpec) -> Watcher:
-        self._room.take(self.flow, watch_bytes(spec))
+        self._budget.take(self.flow, watch_bytes(spec))
         try:
             return self._member.hub.create(spec, self)
         except KvError:
-            self._room.release(self.flow, watch_bytes(spec))
+            self._budget.release(self.flow, watch_bytes(spec))
             raise
 
     def _check_permissions(self, deleted: Container[str]) -> Iterator[None]:
         """End the watches whose keys the user may no longer read."""
         for watch_id, watcher in list(self._watchers.items()):
-            refusal = self._reader.refusal(watcher.key, watcher.range_end, deleted)
+            refusal = self._permissions.refusal(watcher.key, watcher.range_end, deleted)
             if isinstance(refusal, (UserEmptyError, InvalidTokenError)):  # it began while auth was off
                 refusal = LoginNeededError()
             if isinstance(refusal, LoginNeededError):
@@ -410,7 +410,7 @@ class _WatchStream:
                 self._end(refusal)
                 return
             if refusal is not None and self._watchers.get(watch_id) is watcher:
-                self._cancel(watch_id, _as_in_go(refusal))
+                self._cancel(watch_id, _go_status_text(refusal))
             yield None
 
     def _cancel(self, watch_id: int, reason: str = "") -> None:
@@ -421,9 +421,9 @@ class _WatchStream:
         self._respond(WatchResponse(watch_id=watch_id, canceled=True, cancel_reason=reason))
 
     def _shed(self, error: KvError) -> int:
-        """End the newest watch, or else the stream, for a lighter client.  Return the freed bytes."""
+        """Free memory for another client: end the newest watch, or else the stream.  Return the bytes."""
         if not self._watchers:
-            self._room.remove_stream(self.flow, self)
+            self._budget.remove_stream(self.flow, self)
             self._end(error)
             return STREAM_BYTES
         watch_id = next(reversed(self._watchers))
@@ -442,7 +442,7 @@ class _WatchStream:
         self._release(watcher, watch)
 
     def _release(self, watcher: Watcher, watch: _Watch) -> None:
-        self._room.release(self.flow, watch_bytes(watcher.spec))
+        self._budget.release(self.flow, watch_bytes(watcher.spec))
         self._gate.meter.count_watches(self.flow.client, watch.prefix, -1)
 
     def _report_progress(self) -> None:
@@ -477,7 +477,9 @@ class _WatchStream:
     def _notify_progress(self) -> None:
         self._start_progress_timer()  # even if this report can't be sent
         if len(self._queue) < QUEUE_RESPONSES:  # else the client has not even read what it was sent before
-            this_scheduler().start(_each(list(self._watches), self._report_if_quiet), Priority.CLIENT)
+            this_scheduler().start(
+                _for_each_in_steps(list(self._watches), self._report_if_quiet), Priority.CLIENT
+            )
 
     def _report_if_quiet(self, watcher: Watcher) -> None:
         watch = self._watches.get(watcher)
@@ -516,7 +518,7 @@ class _WatchStream:
         return QUEUE_RESPONSES + len(self._watches)
 
 
-def _as_in_go(error: AuthError) -> str:
+def _go_status_text(error: AuthError) -> str:
     """Clients parse these errors in the form in which Go prints a status."""
     return f"rpc error: code = {_GO_NAMES[error.code]} desc = {error.message}"
 
@@ -532,7 +534,7 @@ _GO_NAMES = {
 }
 
 
-def _each(watchers: Iterable[Watcher], handle: Callable[[Watcher], None]) -> Steps[None]:
+def _for_each_in_steps(watchers: Iterable[Watcher], handle: Callable[[Watcher], None]) -> Steps[None]:
     """Call ``handle`` for each watcher.  A stream may have 100,000."""
     for watcher in watchers:
         handle(watcher)

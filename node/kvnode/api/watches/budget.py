@@ -1,4 +1,4 @@
-"""Charges watches to the memory budget.  Once it is full, whoever holds the most makes room for others."""
+"""Charges watches to the memory budget.  Once it is full, the client that holds the most loses watches."""
 
 from collections.abc import Callable
 from typing import Final
@@ -9,7 +9,7 @@ from kvnode.server.memory.clients import Account
 from kvnode.server.memory.ledger import Owner
 from kvnode.status import KvError
 
-__all__ = ["STREAM_BYTES", "WatchRoom", "watch_bytes"]
+__all__ = ["STREAM_BYTES", "WatchBudget", "watch_bytes"]
 
 #: Memory of a watch on a key of its own, and of a stream's queue and writer.  To check them, run
 #: tests/system/integration/test_memory_loads.py, which prints the peak with as many watches as fit.
@@ -22,7 +22,7 @@ def watch_bytes(spec: WatchSpec) -> int:
     return WATCH_BYTES + len(spec.key) + len(spec.range_end)
 
 
-class WatchRoom:
+class WatchBudget:
     """The memory of watches, by client and connection."""
 
     def __init__(self, account: Account) -> None:
@@ -40,7 +40,8 @@ class WatchRoom:
 
     def take(self, flow: Flow, size_bytes: int, *, may_displace: bool = True) -> None:
         """Count memory, or raise ``MemoryBudgetError``."""
-        account, owner = self._account, (flow.client, flow.peer)
+        account = self._account
+        owner = (flow.client, flow.peer)
         if account.ledger.of(owner) + size_bytes > account.connection_bytes:
             account.refusals += 1
             raise account.refusal(_ADVICE)

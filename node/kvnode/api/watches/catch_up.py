@@ -27,20 +27,20 @@ class CatchUp:
         #: The number of open streams.
         self.streams = 0
         self._is_serving = False
-        self._later: asyncio.TimerHandle | None = None
-        member.hub.on_behind.append(self._plan)  # watches, locks and elections each have their own
+        self._retry_timer: asyncio.TimerHandle | None = None
+        member.hub.on_behind.append(self._schedule_retry)  # watches, locks and elections each have their own
 
     def stream_opened(self) -> None:
         """Count a stream.  Watchers are served only while there is one."""
         self.streams += 1
-        self._plan()
+        self._schedule_retry()
 
     def stream_closed(self) -> None:
         """Stop counting a stream; the last one ends the retries."""
         self.streams -= 1
-        if not self.streams and self._later is not None:
-            self._later.cancel()
-            self._later = None
+        if not self.streams and self._retry_timer is not None:
+            self._retry_timer.cancel()
+            self._retry_timer = None
 
     def kick(self) -> None:
         """Serve watchers that are behind."""
@@ -51,20 +51,21 @@ class CatchUp:
     def _is_needed(self) -> bool:
         return self.streams > 0 and self._member.hub.needs_catch_up
 
-    def _plan(self) -> None:
+    def _schedule_retry(self) -> None:
         """Keep a timer running for as long as any watcher is behind."""
-        if self._later is None and self._is_needed():
-            self._later = asyncio.get_running_loop().call_later(RETRY_S, self._retry)
+        if self._retry_timer is None and self._is_needed():
+            self._retry_timer = asyncio.get_running_loop().call_later(RETRY_S, self._retry)
 
     def _retry(self) -> None:
-        self._later = None
+        self._retry_timer = None
         if self._is_needed():
-            self._plan()
+            self._schedule_retry()
             self.kick()
 
     def _step(self) -> bool:
-        """One step may serve many watchers.  They take turns at being first, and the first one pays."""
-        hub, begun_s = self._member.hub, time.thread_time()
+        """Take one step, which may serve many watchers.  The first is charged, and they rotate."""
+        hub = self._member.hub
+        begun_s = time.thread_time()
         watcher = hub.next_behind
         has_more = hub.catch_up()
         if watcher is not None and (charge := getattr(watcher.sink, "charge", None)) is not None:

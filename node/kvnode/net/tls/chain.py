@@ -45,7 +45,7 @@ def checked_issuers(connection: ssl.SSLObject) -> Issuers:
     if connection.session_reused:
         raise ChainError("the session was resumed, so its certificate was not checked against today's CAs")
     chain = _verified_chain(connection)
-    issuers = [each.get_info() for each in chain[1:]]
+    issuers = [ca.get_info() for ca in chain[1:]]
     if len(issuers) > MAX_INTERMEDIATES + 1:
         raise ChainError(f"the chain has more than {MAX_INTERMEDIATES} intermediate CAs")
     if issuers and not _may_end_a_chain(chain[-1]):
@@ -90,12 +90,12 @@ def traced_chain(certificate: bytes, sent: frozenset[bytes], trusted: frozenset[
 
 def verified_chain(connection: ssl.SSLObject) -> list[bytes]:
     """Return the other side's certificate and its CAs up to the trusted one, as DER."""
-    return [ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in _verified_chain(connection)]
+    return [ssl.PEM_cert_to_DER_cert(link.public_bytes()) for link in _verified_chain(connection)]
 
 
 def is_anchored(chain: Sequence[bytes], trusted: frozenset[bytes]) -> bool:
     """Return whether a chain that was once verified still leads to a trusted name and key, at any date."""
-    return any(_is_trusted(each, trusted) for each in reversed(chain))
+    return any(_is_trusted(certificate, trusted) for certificate in reversed(chain))
 
 
 @lru_cache(maxsize=256)

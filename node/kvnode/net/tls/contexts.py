@@ -38,7 +38,7 @@ __all__ = [
 
 _VERSIONS = {TlsVersion.V1_2: ssl.TLSVersion.TLSv1_2, TlsVersion.V1_3: ssl.TLSVersion.TLSv1_3}
 
-_KEEPING = "keeping the old TLS files, because the new ones can't be used"
+_KEEPING_OLD_FILES = "keeping the old TLS files, because the new ones can't be used"
 _MISMATCH = "the key doesn't belong to the first certificate in the file"
 #: By OpenSSL's name for the error.
 _REASONS = {
@@ -211,7 +211,7 @@ def require_trusted(config: TlsConfig) -> None:
         raise CertificateError(f"the CA file {config.trusted_ca_file} has no certificate in PEM format")
 
 
-class _Entrance(ssl.SSLContext):
+class _HandshakeContext(ssl.SSLContext):
     """The context in which a server's handshakes begin.  OpenSSL keeps their TLS 1.2 sessions here.
 
     ``tls.chain`` refuses a resumed session that has a certificate, and ``ssl`` can't turn the cache off.  So
@@ -222,12 +222,12 @@ class _Entrance(ssl.SSLContext):
     _successor: ssl.SSLContext | None = None
 
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
-        entrance = self._successor or self
-        if self.verify_mode != ssl.CERT_NONE and entrance.session_stats()["number"]:
-            entrance = self._successor = self.renew()
-        connection = ssl.SSLContext.wrap_bio(entrance, *arguments, **options)
+        context = self._successor or self
+        if self.verify_mode != ssl.CERT_NONE and context.session_stats()["number"]:
+            context = self._successor = self.renew()
+        connection = ssl.SSLContext.wrap_bio(context, *arguments, **options)
         # A second ClientHello runs this context's callback again, so it must live as long as the connection.
-        vars(connection)["entrance"] = entrance
+        vars(connection)["handshake_context"] = context
         return connection
 
 
@@ -246,14 +246,14 @@ class ReloadingContext:
         self._stamp = file_stamp(self._files)
         self._current = server_context(config, protocols)
         #: Passed to the server once; each handshake switches to the context that is current then.
-        self.context = self._new_entrance()
+        self.context = self._new_handshake_context()
 
-    def _new_entrance(self) -> ssl.SSLContext:
-        entrance = _Entrance(ssl.PROTOCOL_TLS_SERVER)
-        _configure_server(entrance, self._config, self._protocols)
-        entrance.sni_callback = self._switch
-        entrance.renew = self._new_entrance
-        return entrance
+    def _new_handshake_context(self) -> ssl.SSLContext:
+        context = _HandshakeContext(ssl.PROTOCOL_TLS_SERVER)
+        _configure_server(context, self._config, self._protocols)
+        context.sni_callback = self._switch
+        context.renew = self._new_handshake_context
+        return context
 
     def refresh(self) -> None:
         """Reload changed files; existing connections keep their certificates."""
@@ -265,7 +265,7 @@ class ReloadingContext:
                 self._stamp = stamp
                 log.info("reloaded the TLS files", extra={"cert_file": str(self._config.cert_file)})
         except CertificateError as error:
-            warn(_KEEPING, str(error))
+            warn(_KEEPING_OLD_FILES, str(error))
 
     def _switch(self, connection: ssl.SSLObject, name: str | None, context: ssl.SSLContext) -> None:
         # Called in every handshake, even if the client sends no server name.
@@ -297,7 +297,7 @@ class ReloadingClientContext:
                 self._context = client_context(self._config)
                 self._stamp = stamp
         except CertificateError as error:
-            warn(_KEEPING, str(error))
+            warn(_KEEPING_OLD_FILES, str(error))
         return self._context
 
 

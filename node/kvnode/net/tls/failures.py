@@ -63,7 +63,8 @@ _intervals: defaultdict[str, _Interval] = defaultdict(_Interval)
 
 def warn(message: str, error: str, source: object = None, fields: dict[str, object] | None = None) -> None:
     """Log a warning, unless the same ``error`` of the same ``source``, or many others, were just logged."""
-    interval, now_s = _intervals[message], time.monotonic()
+    interval = _intervals[message]
+    now_s = time.monotonic()
     if now_s >= interval.ends_s:
         interval.ends_s = now_s + INTERVAL_S
         interval.logged.clear()

@@ -76,9 +76,9 @@ def read_revoked(path: Path) -> dict[int, list[set[str]]]:
         raise CertificateError(f"{path} is not a certificate revocation list: a PEM block is incomplete")
     revoked: dict[int, list[set[str]]] = {}
     try:
-        for each in map(x509.load_der_x509_crl, lists or [content]):
-            issuer = {str(attribute.value) for attribute in each.issuer}
-            for entry in each:
+        for crl in map(x509.load_der_x509_crl, lists or [content]):
+            issuer = {str(attribute.value) for attribute in crl.issuer}
+            for entry in crl:
                 revoked.setdefault(entry.serial_number, []).append(issuer)
     except (ValueError, x509.InvalidVersion) as error:
         raise CertificateError(f"{path} is not a certificate revocation list: {error}") from error

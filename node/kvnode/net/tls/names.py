@@ -101,7 +101,7 @@ def describe(pem: bytes) -> Mapping[str, Any]:
     with contextlib.suppress(x509.ExtensionNotFound):
         found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         names += [("DNS", name) for name in found.get_values_for_type(x509.DNSName)]
-        names += [("IP Address", str(each)) for each in found.get_values_for_type(x509.IPAddress)]
+        names += [("IP Address", str(address)) for address in found.get_values_for_type(x509.IPAddress)]
     common_names = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
     return {
         "serialNumber": f"{certificate.serial_number:X}",

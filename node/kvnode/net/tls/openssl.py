@@ -73,7 +73,8 @@ def accept_like_go(context: ssl.SSLContext) -> None:
     is_server = context.protocol == ssl.PROTOCOL_TLS_SERVER
     openssl.X509_STORE_set_verify_cb(store, _VERIFY_CLIENT if is_server else _VERIFY_SERVER)
     openssl.X509_STORE_set_check_issued(store, _HAS_ISSUED)
-    # These two only save work: callbacks for a chain that is too long, and new contexts in `tls._Entrance`.
+    # These two only save work: callbacks for a chain that is too long, and renewals of
+    # `contexts._HandshakeContext`.
     openssl.SSL_CTX_set_verify_depth(pointer, MAX_INTERMEDIATES)
     openssl.SSL_CTX_ctrl(pointer, _SET_SESSION_CACHE_MODE, 0, None)
 

@@ -11,7 +11,7 @@ from kvnode.net.tls.files import CertificateError, file_stamp, read_revoked
 __all__ = ["RevocationList"]
 
 #: How often to look for a new list while connections or calls are open.
-POLL_S = 1.0
+POLL_INTERVAL_S = 1.0
 
 
 class RevocationList:
@@ -48,7 +48,7 @@ class RevocationList:
     def watch(self, key: object, certificate: Mapping[str, Any], end: Callable[[str], None]) -> None:
         """Call ``end`` with the reason if a later list revokes the certificate before ``forget(key)``."""
         self._watched[key] = certificate, end
-        self._poller.start(POLL_S, self._poll)
+        self._poller.start(POLL_INTERVAL_S, self._poll)
 
     def forget(self, key: object) -> None:
         self._watched.pop(key, None)

@@ -101,7 +101,7 @@ class TlsStream:
         self._transport = transport
         self._peer = transport.get_extra_info("peername")
         self._timer = asyncio.get_running_loop().call_later(HANDSHAKE_TIMEOUT_S, self._timed_out)
-        self._shake_hands()
+        self._do_handshake()
 
     def connection_lost(self, error: Exception | None) -> None:
         if error is not None:
@@ -149,18 +149,18 @@ class TlsStream:
 
     # The handshake.
 
-    def _shake_hands(self) -> None:
+    def _do_handshake(self) -> None:
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
             self._send()
             return
         except ssl.SSLError as error:
-            self._break(error)
+            self._close_with_alert(error)
             return
         refusal = self._read_certificate()
         if refusal:
-            self._break(ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, refusal))
+            self._close_with_alert(ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, refusal))
             return
         self._stop_timer()
         self._send()
@@ -188,13 +188,15 @@ class TlsStream:
         except (ValueError, ssl.SSLError) as error:
             return f"the other side's certificate can't be read: {error}"
         self._certificate = certificate
-        context, name = self._context, self._server_name
+        context = self._context
+        name = self._server_name
         if name is not None and isinstance(context, DiallingContext):
             return context.refusal(certificate or {}, name)
         return ""
 
     def _log(self, reason: str) -> None:
-        name, peer = self._server_name, self._peer
+        name = self._server_name
+        peer = self._peer
         if name is None:
             log_rejected(self._endpoint, peer, reason)
         else:
@@ -258,7 +260,7 @@ class TlsStream:
     def _decrypt(self, parts: list[bytes]) -> bool:
         """Decrypt what has arrived and add it to ``parts``.  Return False if there will be no more."""
         if not self._is_open and not self._is_closing:
-            self._shake_hands()
+            self._do_handshake()
         if not self._is_open or self._is_reading_paused or self._is_closing:
             return not self._is_closing
         try:
@@ -279,7 +281,7 @@ class TlsStream:
             pass
         except ssl.SSLError as error:
             parts.clear()
-            self._break(error)
+            self._close_with_alert(error)
             return False
         self._send()
         return True
@@ -302,7 +304,7 @@ class TlsStream:
         if self._outgoing.pending:
             self._transport.write(self._outgoing.read())
 
-    def _break(self, error: ssl.SSLError) -> None:
+    def _close_with_alert(self, error: ssl.SSLError) -> None:
         """Close the connection because of a TLS error, after sending the alert."""
         # Also after the handshake: in TLS 1.3, a client learns only then that its certificate is refused.
         self._log(explain(error, take_refused()))
@@ -330,7 +332,7 @@ class TlsStream:
                         if outgoing.pending >= PORTION_BYTES:
                             parts.append(outgoing.read())
         except ssl.SSLError as error:
-            self._break(error)
+            self._close_with_alert(error)
             return
         if not parts:
             self._transport.write(outgoing.read())

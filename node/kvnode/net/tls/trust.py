@@ -1,4 +1,8 @@
-"""Retires the connections whose CA was removed from the CA file."""
+"""Ends the connections whose CA was removed from the CA file.
+
+A connection is first retired: its protocol asks the other side to connect again.  It is cut off if it is
+still open after a grace period.
+"""
 
 import re
 import time
@@ -13,7 +17,7 @@ from kvnode.net.tls.failures import warn
 __all__ = ["TrustedCas"]
 
 #: How often to read the file while connections are open.
-POLL_S = 1.0
+POLL_INTERVAL_S = 1.0
 #: The most connections to check each time.  Thousands of new handshakes at once would delay heartbeats.
 BATCH = 250
 #: How long a client's running calls may take.  By default, a write times out sooner.
@@ -37,7 +41,8 @@ class TrustedCas:
         self._path = path
         self._content = b""
         self._trusted: frozenset[bytes] = frozenset()
-        #: Each connection's grace.  The unchecked ones wait in line.
+        #: Each connection's grace period.  ``_unchecked`` has those that are still to be compared with the
+        #: file.
         self._watched: dict[Connection, float] = {}
         self._unchecked: dict[Connection, float] = {}
         self._deadlines_s: dict[Connection, float] = {}
@@ -46,7 +51,7 @@ class TrustedCas:
     def watch(self, connection: Connection, *, is_peer: bool) -> None:
         """While the connection's CA is missing, retire it at each poll.  Cut it off when its grace ends."""
         self._watched[connection] = self._unchecked[connection] = PEER_GRACE_S if is_peer else CLIENT_GRACE_S
-        self._poller.start(POLL_S, self._poll)
+        self._poller.start(POLL_INTERVAL_S, self._poll)
 
     def forget(self, connection: Connection) -> None:
         for known in self._watched, self._unchecked, self._deadlines_s:

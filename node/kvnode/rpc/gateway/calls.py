@@ -1,4 +1,4 @@
-"""Calls whose messages are JSON: the port's ``UnaryCall`` and ``StreamCall`` over HTTP."""
+"""Calls whose messages are JSON: ``UnaryCall`` and ``StreamCall`` of ``api.port``, over HTTP."""
 
 from __future__ import annotations
 
@@ -41,11 +41,11 @@ ResultT = TypeVar("ResultT")
 #: take 10 ms.
 LARGE_BYTES: Final = 16 * 1024
 #: Converting a message and framing it for a WebSocket takes this many times its size.
-CONVERSION_TIMES: Final = 8
+CONVERSION_FACTOR: Final = 8
 #: A message with one large value is converted even if the budget is full; there is only one at a time.
 UNCHARGED_BYTES: Final = 2 * 2**20
 #: Only one thread, because the event loop may have to wait 5 ms for the GIL for every thread that computes.
-_translator: Final = ThreadPoolExecutor(1, "kvnode-json")
+_json_thread: Final = ThreadPoolExecutor(1, "kvnode-json")
 
 
 class RequestLimits:
@@ -187,11 +187,13 @@ class Converter:
         wire.hold_answer(size_bytes)
         try:
             async with self._lock:
-                needed_bytes = CONVERSION_TIMES * size_bytes if size_bytes > UNCHARGED_BYTES else 0
+                needed_bytes = CONVERSION_FACTOR * size_bytes if size_bytes > UNCHARGED_BYTES else 0
                 if needed_bytes:
                     self._account.take(needed_bytes, "ask for less at a time, use gRPC")
                 try:
-                    text = await in_thread_if_large(size_bytes, lambda each: convert(b"".join(each)), parts)
+                    text = await in_thread_if_large(
+                        size_bytes, lambda chunks: convert(b"".join(chunks)), parts
+                    )
                 finally:
                     self._account.add(-needed_bytes)
             wire.hold_answer(size_bytes + len(text))
@@ -270,4 +272,4 @@ async def in_thread_if_large(
     """Return the result of ``work``, which runs in a thread if the data are large."""
     if size_bytes <= LARGE_BYTES:
         return work(argument)
-    return await asyncio.get_running_loop().run_in_executor(_translator, work, argument)
+    return await asyncio.get_running_loop().run_in_executor(_json_thread, work, argument)

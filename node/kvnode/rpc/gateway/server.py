@@ -210,7 +210,7 @@ class Gateway:
         now_s = asyncio.get_running_loop().time
         begun_s = now_s()
         try:
-            await counted(stats, _within(caller.timeout_s, call.made(method.handler, payload)))
+            await counted(stats, _within(caller.timeout_s, call.invoke(method.handler, payload)))
         finally:
             if (took_s := now_s() - begun_s) > self._stats.slow_s > 0:
                 self._stats.log_slow(method.path, method.client_of, call, payload, len(payload), took_s)

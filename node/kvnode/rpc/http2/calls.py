@@ -1,4 +1,4 @@
-"""gRPC calls over HTTP/2 streams: the port's ``UnaryCall`` and ``StreamCall``.
+"""gRPC calls over HTTP/2 streams: ``UnaryCall`` and ``StreamCall`` of ``api.port``.
 
 A message is a flag, its length in four bytes, and its payload (gRPC over HTTP/2, "Length-Prefixed-Message").
 """
@@ -100,7 +100,8 @@ class CallHost:
         """Return whether a message fits into this period's budget, and count it if so."""
         now_s = self.now_s()
         if now_s >= self._period_end_s:
-            self._compressed_bytes, self._period_end_s = 0, now_s + COMPRESSION_PERIOD_S
+            self._compressed_bytes = 0
+            self._period_end_s = now_s + COMPRESSION_PERIOD_S
         total_bytes = self._compressed_bytes + max(size_bytes, 1024)  # a smaller message takes just as long
         if total_bytes > COMPRESSED_BYTES:
             return False
@@ -151,10 +152,11 @@ class Call(Stream):
         self.is_cancelled = False
         #: Answered, failed or cancelled.
         self.is_over = False
-        # A message that is still arriving: its prefix, once complete; the bytes after the prefix, or of the
-        # prefix itself; how many there are, and how many are needed.
+        #: The prefix of a message that is still arriving; empty until that prefix is complete.
         self._prefix = b""
+        #: The bytes that have arrived after the prefix, or else of the prefix itself.
         self._pieces: list[bytes] = []
+        #: How many of those bytes there are, and how many are needed.
         self._held_bytes = 0
         self._wanted_bytes = 0
         self._deadline_s: float | None = None
@@ -297,7 +299,7 @@ class Call(Stream):
                 sender.send_data(self, part)
 
     async def _send_parts(self, head: bytes, size_bytes: int, rest: AsyncIterator[bytes]) -> None:
-        """Send a message as the port's ``SendInParts`` says, without compression."""
+        """Send a message as ``api.port.SendInParts`` describes, without compression."""
         sender = self.connection.sender
         if not self.has_begun:
             self._send_head()
@@ -424,7 +426,7 @@ class UnaryStream(Call):
         if self._deadline_s is not None and not is_watched and not self.is_over:
             host.deadlines.add(self, self._deadline_s)
 
-    # The port's `UnaryCall`.
+    # The methods of `api.port.UnaryCall`.
 
     def reply(self, payload: bytes, rest: Sequence[bytes] = ()) -> None:
         if self.is_over:
@@ -618,7 +620,7 @@ class MessageStream(Call):
             self.is_over = True
             self._route.stats.handled[StatusCode.CANCELLED] += 1
 
-    # The port's `StreamCall`.
+    # The methods of `api.port.StreamCall`.
 
     def __aiter__(self) -> AsyncIterator[bytes]:
         return self

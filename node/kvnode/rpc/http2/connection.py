@@ -20,10 +20,10 @@ from kvnode.net.tls.contexts import common_name
 from kvnode.rpc.held import MEASURE_BYTES, REQUESTS, STREAMS
 from kvnode.rpc.http2.errors import Http2ConnectionError
 from kvnode.rpc.http2.frames import (
+    GOAWAY_PING,
+    KEEPALIVE_PING,
     MAX_STREAM_ID,
     PING,
-    PING_OF_GOAWAY,
-    PING_OF_KEEPALIVE,
     ErrorCode,
     Setting,
     frame,
@@ -66,7 +66,7 @@ class ConnectionHost(Host):
         """A client has disconnected."""
 
     def finish_closing(self, transport: Any, active_s: float, has_listed: bool) -> None:
-        """Close a transport once its client has read everything; the arguments are those of ``Closing``."""
+        """Close a transport once its client has read everything; see ``LingeringClose``."""
         raise NotImplementedError  # abstract: implemented by the server
 
 
@@ -90,7 +90,7 @@ class Connection:
         self._keepalive = Keepalive(host.limits, host.now_s())
         self._goaway_timer: asyncio.TimerHandle | None = None
         #: When to send the client away.  Random, so that clients that came together don't leave together.
-        self._leaves_s = host.now_s() + host.limits.max_age_s * random.uniform(0.9, 1.1)
+        self._drain_at_s = host.now_s() + host.limits.max_age_s * random.uniform(0.9, 1.1)
         #: Common name of the client's verified certificate.
         self.common_name: str | None = None
         #: The client's address, as gRPC writes it.
@@ -284,7 +284,7 @@ class Connection:
             return
         sender.when_empty = self._drained
         # The client may have sent more requests already, so GOAWAY takes two steps (RFC 9113 section 6.8).
-        sender.send(goaway(MAX_STREAM_ID, ErrorCode.NO_ERROR) + frame(PING, 0, 0, PING_OF_GOAWAY))
+        sender.send(goaway(MAX_STREAM_ID, ErrorCode.NO_ERROR) + frame(PING, 0, 0, GOAWAY_PING))
         self._goaway_timer = self.loop.call_later(GOAWAY_ROUND_TRIP_S, self._goaway_acknowledged)
 
     def _goaway_acknowledged(self) -> None:
@@ -305,8 +305,8 @@ class Connection:
         if self._keepalive.is_dead(now_s):
             self.abort()
         elif self._keepalive.should_ping(now_s):
-            self.sender.send(frame(PING, 0, 0, PING_OF_KEEPALIVE))
-        if self.limits.max_age_s > 0 and self._leaves_s <= now_s:
+            self.sender.send(frame(PING, 0, 0, KEEPALIVE_PING))
+        if self.limits.max_age_s > 0 and self._drain_at_s <= now_s:
             self.drain()
         self.sender.report_memory(UNREPORTED_BYTES)
 

@@ -12,7 +12,7 @@ from kvnode.base.turn import Turn
 __all__ = ["Deadlines", "Waiting"]
 
 #: How late a deadline may be noticed, so that one timer can serve many.
-COARSENESS_S: Final = 0.01
+RESOLUTION_S: Final = 0.01
 
 
 class Waiting(Protocol):
@@ -43,7 +43,7 @@ class Deadlines:
         """Watch a call's deadline, a time by the event loop's clock."""
         heappush(self._heap, (deadline_s, next(self._order), waiting))
         if len(self._heap) > self._limit:
-            self._tidy()
+            self._drop_finished()
         if self._timer is None or deadline_s < self._timer_s:
             self._arm(deadline_s)
 
@@ -54,7 +54,7 @@ class Deadlines:
             self._timer.cancel()
             self._timer = None
 
-    def _tidy(self) -> None:
+    def _drop_finished(self) -> None:
         self._heap = [entry for entry in self._heap if not entry[2].is_over]
         heapify(self._heap)
         self._limit = max(1024, 2 * len(self._heap))
@@ -62,7 +62,7 @@ class Deadlines:
     def _arm(self, deadline_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer_s = deadline_s + COARSENESS_S
+        self._timer_s = deadline_s + RESOLUTION_S
         self._timer = self._loop.call_at(self._timer_s, self._check)
 
     def _check(self) -> None:

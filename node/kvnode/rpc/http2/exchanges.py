@@ -96,7 +96,7 @@ class HttpStream(Stream):
             if is_last:
                 self.connection.receiver.hold(self, stop - start)
             exchange.feed(data[start:stop])
-            self.regulate()
+            self.apply_backpressure()
         if is_last:
             self.receive_end()
 
@@ -123,7 +123,7 @@ class HttpStream(Stream):
         if self._exchange is not None:
             self._exchange.discard()
 
-    # The carrier.
+    # The methods of `exchange.Carrier`.
 
     @property
     def is_full(self) -> bool:
@@ -136,7 +136,7 @@ class HttpStream(Stream):
     def send_continue(self) -> None:
         """Do nothing: HTTP/2 clients have a window from the beginning."""
 
-    def regulate(self) -> None:
+    def apply_backpressure(self) -> None:
         exchange = self._exchange
         if exchange is None or self.is_local_closed or self.connection.transport is None:
             return

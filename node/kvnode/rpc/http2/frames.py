@@ -12,14 +12,14 @@ __all__ = [
     "FRAME_HEAD",
     "FRAME_HEAD_BYTES",
     "GOAWAY",
+    "GOAWAY_PING",
     "HEADERS",
+    "KEEPALIVE_PING",
     "MAX_STREAM_ID",
     "MAX_WINDOW_BYTES",
     "MIN_MAX_FRAME_BYTES",
     "PADDED",
     "PING",
-    "PING_OF_GOAWAY",
-    "PING_OF_KEEPALIVE",
     "PREFACE",
     "PRIORITY",
     "PRIORITY_FIELDS",
@@ -59,8 +59,8 @@ PADDED: Final = 0x8
 PRIORITY_FIELDS: Final = 0x20
 
 #: Payloads of this side's pings, by purpose.
-PING_OF_GOAWAY: Final = b"goodbye!"
-PING_OF_KEEPALIVE: Final = b"kvalive?"
+GOAWAY_PING: Final = b"goodbye!"
+KEEPALIVE_PING: Final = b"kvalive?"
 
 #: Length in two parts, type, flags, stream.
 FRAME_HEAD: Final = struct.Struct(">BHBBL")

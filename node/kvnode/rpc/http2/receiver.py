@@ -17,13 +17,13 @@ from kvnode.rpc.http2.frames import (
     END_STREAM,
     FRAME_HEAD_BYTES,
     GOAWAY,
+    GOAWAY_PING,
     HEADERS,
     MAX_STREAM_ID,
     MAX_WINDOW_BYTES,
     MIN_MAX_FRAME_BYTES,
     PADDED,
     PING,
-    PING_OF_GOAWAY,
     PREFACE,
     PRIORITY,
     PRIORITY_FIELDS,
@@ -469,14 +469,14 @@ class Receiver:
             raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "PING on a stream")
         self._allowance.charge(1)
         if flags & ACK:
-            if payload == PING_OF_GOAWAY:
+            if payload == GOAWAY_PING:
                 self._goaway_acknowledged()
             return
         acknowledgement = frame(PING, ACK, 0, payload)
         if self._sender.streams or self._sender.has_sent_since_ping:
             # gRPC clients measure their bandwidth with a ping for every answer that they read.  A packet for
             # each acknowledgement would cost two wake-ups, so it leaves together with the next answer.
-            self._sender.send_soon(acknowledgement)
+            self._sender.send_lazily(acknowledgement)
         else:
             self._sender.send(acknowledgement)
         self._ping_limit.check(self._now_s(), has_sent=self._sender.has_sent_since_ping)

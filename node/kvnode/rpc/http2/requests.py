@@ -13,7 +13,7 @@ from kvnode.rpc.stats import CLIENT_VERSION, ClientStats, RpcStats
 __all__ = ["HeadCache", "MalformedRequestError", "RequestHead", "check_trailers", "parse_timeout_s"]
 
 #: Headers that belong to HTTP/1.1 connections (RFC 9113 section 8.2.2).
-_OF_CONNECTION: Final = frozenset(
+_CONNECTION_HEADERS: Final = frozenset(
     (b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade")
 )
 #: RFC 9113 section 8.2.1: no control characters, no upper case, a colon only in front of pseudo-headers.
@@ -111,10 +111,10 @@ class RequestHead:
             content_type == _GRPC or content_type.startswith((_GRPC + b"+", _GRPC + b";"))
         )
         if timeout:
-            head._limit(timeout)
+            head._set_timeout(timeout)
         return head
 
-    def within(self, timeout: bytes) -> RequestHead:
+    def with_timeout(self, timeout: bytes) -> RequestHead:
         """Return the same head with a timeout."""
         head = RequestHead()
         head._base = self
@@ -130,10 +130,10 @@ class RequestHead:
         head.path = self.path
         head.size_bytes = self.size_bytes + 2 * len(timeout)
         head.fields = self.fields if self.is_grpc else [*self.fields, (_TIMEOUT, timeout)]
-        head._limit(timeout)
+        head._set_timeout(timeout)
         return head
 
-    def _limit(self, timeout: bytes) -> None:
+    def _set_timeout(self, timeout: bytes) -> None:
         self.timeout_s = None
         try:
             self.timeout_s = parse_timeout_s(timeout)
@@ -212,7 +212,7 @@ class HeadCache:
                     self.clear()
                 self.held_bytes += head.size_bytes
                 self._heads[key] = head
-        return head.within(timeout) if timeout else head
+        return head.with_timeout(timeout) if timeout else head
 
 
 def check_trailers(fields: Sequence[Field]) -> None:
@@ -224,7 +224,7 @@ def check_trailers(fields: Sequence[Field]) -> None:
 
 
 def _check_name(name: bytes) -> None:
-    if _NAME.fullmatch(name) is None or name in _OF_CONNECTION:
+    if _NAME.fullmatch(name) is None or name in _CONNECTION_HEADERS:
         raise MalformedRequestError(name)
 
 

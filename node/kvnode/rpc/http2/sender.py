@@ -1,4 +1,4 @@
-"""Sends for a connection: it collects frames and writes them once per turn."""
+"""The sending half of an HTTP/2 connection: collects frames, and writes them once per event loop turn."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from kvnode.rpc.stopping import is_list
 
 if TYPE_CHECKING:
     from kvnode.base.turn import Turn
-    from kvnode.rpc.held import HeldMemory, Share
+    from kvnode.rpc.held import ConnectionMemory, HeldMemory
     from kvnode.rpc.http2.settings import Limits
     from kvnode.rpc.http2.stream import Stream
 
@@ -82,7 +82,7 @@ class Host:
         """Call ``sender.flush`` at the end of this turn."""
         raise NotImplementedError  # abstract: implemented by the server
 
-    def flush_within(self, sender: Sender) -> None:
+    def flush_lazily(self, sender: Sender) -> None:
         """Call ``sender.flush`` soon, for frames that can wait for the next answer."""
         raise NotImplementedError  # abstract: implemented by the server
 
@@ -107,8 +107,8 @@ class Sender:
         self.partial_bytes = 0
         #: The memory of the streams themselves, and of remembered headers.
         self.open_bytes = 0
-        self.share: Share | None = None
-        #: What the share was last told.
+        self.share: ConnectionMemory | None = None
+        #: The sizes that were last reported to ``share``.
         self._reported_open_bytes = 0
         self._reported_request_bytes = 0
         self._reported_answer_bytes = 0
@@ -117,11 +117,11 @@ class Sender:
         #: Bytes of answers in ``_out``; limited, because requests may ask for more than the client reads.
         self._out_bytes = 0
         #: The stream whose DATA frame is the last of ``_out``, if it may still grow; its start, end and size.
-        self._open_stream: Stream | None = None
-        self._open_at = 0
-        self._open_end = 0
-        self._open_bytes = 0
-        #: Bytes written since the share was last told.
+        self._frame_stream: Stream | None = None
+        self._frame_start = 0
+        self._frame_end = 0
+        self._frame_bytes = 0
+        #: Bytes written since the last report to ``share``.
         self._written_bytes = 0
         self._is_dirty = False
         #: Whether the client is too slow to take more at the moment.
@@ -147,9 +147,9 @@ class Sender:
         """Send whole frames."""
         if self.transport is not None:
             self._out.append(octets)
-            self._touch()
+            self._schedule_flush()
 
-    def _touch(self) -> None:
+    def _schedule_flush(self) -> None:
         if not self._is_dirty:
             self._is_dirty = True
             self._host.flush_later(self)
@@ -173,10 +173,10 @@ class Sender:
         # All at once: no other frame may come between them (RFC 9113 section 6.10).
         self.send(b"".join(frames))
 
-    def send_soon(self, octets: bytes) -> None:
+    def send_lazily(self, octets: bytes) -> None:
         """Send whole frames that can wait for the next answer."""
         self._out.append(octets)
-        self._host.flush_within(self)
+        self._host.flush_lazily(self)
 
     # The client's windows for receiving.
 
@@ -186,14 +186,14 @@ class Sender:
         if self.send_window > MAX_WINDOW_BYTES:
             raise Http2ConnectionError(ErrorCode.FLOW_CONTROL_ERROR, "window larger than 2^31-1 bytes")
         if self._ready:
-            self._touch()
+            self._schedule_flush()
 
     def widen_stream(self, stream: Stream, size_bytes: int) -> None:
         """Count that the client can take more on a stream."""
         stream.send_window += size_bytes
         if stream.pending is not None and stream.send_window > 0:
             self._ready[stream] = None
-            self._touch()
+            self._schedule_flush()
 
     def change_windows(self, initial_bytes: int) -> None:
         """Change the initial window of streams, including those that are open."""
@@ -271,7 +271,7 @@ class Sender:
                 self._append_data(stream, data)
             else:
                 self._add_frames(stream, deque([data]), size_bytes)
-            self._touch()
+            self._schedule_flush()
             return
         if stream.pending is None:
             stream.pending = deque()
@@ -291,7 +291,7 @@ class Sender:
         """Count a change in a stream's memory that has no effect on its windows."""
         stream.held_bytes += change_bytes
         self.held_bytes += change_bytes
-        self._touch()
+        self._schedule_flush()
 
     def _append_data(self, stream: Stream, data: bytes) -> None:
         """Add data to the frame that the same stream has just sent, or begin a new one.
@@ -301,19 +301,19 @@ class Sender:
         out = self._out
         size_bytes = len(data)
         if (
-            self._open_stream is stream
-            and self._open_end == len(out)
-            and self._open_bytes + size_bytes <= self.max_frame_bytes
+            self._frame_stream is stream
+            and self._frame_end == len(out)
+            and self._frame_bytes + size_bytes <= self.max_frame_bytes
         ):
-            size_bytes += self._open_bytes
+            size_bytes += self._frame_bytes
         else:
-            self._open_stream = stream
-            self._open_at = len(out)
+            self._frame_stream = stream
+            self._frame_start = len(out)
             out.append(b"")
-        out[self._open_at] = size_bytes.to_bytes(3, "big") + b"\x00\x00" + stream.id_bytes
+        out[self._frame_start] = size_bytes.to_bytes(3, "big") + b"\x00\x00" + stream.id_bytes
         out.append(data)
-        self._open_bytes = size_bytes
-        self._open_end = len(out)
+        self._frame_bytes = size_bytes
+        self._frame_end = len(out)
 
     def finish(self, stream: Stream, trailers: Callable[[], bytes]) -> None:
         """End an answer after its data.
@@ -353,7 +353,7 @@ class Sender:
         if stream.held_bytes:
             self.drop(stream)
         if self.when_empty is not None and not self.streams:
-            self._touch()
+            self._schedule_flush()
 
     def drop(self, stream: Stream) -> None:
         """Release the memory held for a stream."""
@@ -383,7 +383,7 @@ class Sender:
         self._out.clear()
         for stream in streams:
             self.drop(stream)
-        self._open_stream = self.when_empty = None
+        self._frame_stream = self.when_empty = None
         if self.share is not None:
             self.share.release()
 
@@ -396,7 +396,7 @@ class Sender:
         """Go on, because the client reads again; return whether its requests may be read again."""
         was_stalled = self.is_stalled
         self.is_paused = self.is_stalled = False
-        self._touch()
+        self._schedule_flush()
         if self.share is not None:
             self.share.measure()
         return was_stalled and self.transport is not None and not self.transport.is_closing()
@@ -414,7 +414,7 @@ class Sender:
         portions = 0
         while self._ready and not self.is_paused and self.send_window > 0:
             if portions == TURN_PORTIONS:
-                self._touch()  # go on in the next turn
+                self._schedule_flush()  # go on in the next turn
                 break
             portions += 1
             self.write(self._pump() >= UNJOINED_BYTES)
@@ -434,7 +434,7 @@ class Sender:
         """Write the frames that are ready, if there are any."""
         out = self._out
         self._out_bytes = 0
-        self._open_stream = None
+        self._frame_stream = None
         if out and is_large:
             self._written_bytes += sum(map(len, out))
             write_parts(self.transport, out)
@@ -486,7 +486,8 @@ class Sender:
         """Move so many bytes to ``_out`` as DATA frames; return the size of the finished parts."""
         self.large_sent_s = self._host.now_s()
         self.has_listed = self.has_listed or is_list(stream.head.path)
-        out, freed_bytes = self._out, 0
+        out = self._out
+        freed_bytes = 0
         while size_bytes > 0:
             frame_bytes = min(size_bytes, self.max_frame_bytes)
             head = frame_bytes.to_bytes(3, "big") + b"\x00\x00" + stream.id_bytes

@@ -1,4 +1,4 @@
-"""Streams whose messages are answered one by one, like unary calls (``port.SeriesHandler``)."""
+"""Streams whose messages are answered one by one, such as lease renewals (``api.port.SeriesHandler``)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ WAITING_BYTES: Final = 256
 
 
 class _Message:
-    """One message, and its answer once it is known; the port's ``UnaryCall``."""
+    """One message, and its answer once it is known.  It implements ``api.port.UnaryCall``."""
 
     __slots__ = ("answer", "error", "on_cancelled", "size_bytes", "stream")
 
@@ -72,11 +72,11 @@ class SeriesStream(Call):
     """One stream.  Each message is processed when it arrives; the answers keep the messages' order."""
 
     __slots__ = (
+        "_deferred",
         "_handler",
         "_has_ended",
         "_is_stopping",
         "_is_unreadable",
-        "_late",
         "_owed_bytes",
         "_route",
         "_waiting",
@@ -99,7 +99,7 @@ class SeriesStream(Call):
         self._is_stopping = False
         #: Messages, errors and the end of the request that are processed in a later turn.  A compressed
         #: message stays compressed until then, and comes with its flag.
-        self._late: deque[bytes | tuple[int, bytes] | RpcError | None] = deque()
+        self._deferred: deque[bytes | tuple[int, bytes] | RpcError | None] = deque()
         #: Messages whose answers were not sent yet.
         self._waiting: deque[_Message] = deque()
 
@@ -132,8 +132,8 @@ class SeriesStream(Call):
         ):
             message = data[start + PREFIX_BYTES : stop]
             self.connection.receiver.hold(self, WAITING_BYTES)
-            if self._late:
-                self._late.append(message)
+            if self._deferred:
+                self._deferred.append(message)
             else:
                 self._process(message)
         else:
@@ -155,18 +155,19 @@ class SeriesStream(Call):
 
     def _enqueue(self, item: bytes | tuple[int, bytes] | RpcError | None) -> None:
         """Process a message, an error, or the end of the request (None), in order."""
-        self._late.append(item)
-        if len(self._late) == 1:
-            self._go_on()
+        self._deferred.append(item)
+        if len(self._deferred) == 1:
+            self._resume()
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         """Process what has arrived, over several turns: one frame may hold thousands of messages."""
-        late, turn = self._late, self.connection.host.turn
-        while late:
+        deferred = self._deferred
+        turn = self.connection.host.turn
+        while deferred:
             if turn.is_over(URGENT_SHARES):
-                turn.postpone(self._go_on)
+                turn.postpone(self._resume)
                 return
-            self._process(late.popleft())
+            self._process(deferred.popleft())
 
     def _process(self, item: bytes | tuple[int, bytes] | RpcError | None) -> None:
         handler = self._handler
@@ -230,7 +231,7 @@ class SeriesStream(Call):
 
     def discard(self) -> None:
         self._pieces = []
-        self._late.clear()
+        self._deferred.clear()
 
     def stop(self) -> None:
         self._is_stopping = True

@@ -28,7 +28,7 @@ from kvnode.net.tls.contexts import CertificateCheck, ReloadingContext
 from kvnode.net.tls.failures import log_rejected
 from kvnode.net.tls.stream import accepting
 from kvnode.rpc.arrivals import charged
-from kvnode.rpc.closing import Closing
+from kvnode.rpc.closing import LingeringClose
 from kvnode.rpc.exchange import Exchange
 from kvnode.rpc.held import HeldMemory
 from kvnode.rpc.http2.calls import CallHost, MessageStream, RefusedStream, Route, UnaryStream
@@ -51,7 +51,7 @@ from kvnode.status import StatusCode
 __all__ = ["Http2Server"]
 
 #: How often to check all connections for silence and age.
-UPKEEP_S: Final = 1.0
+UPKEEP_INTERVAL_S: Final = 1.0
 #: How long the reply to a ping may wait to be sent together with an answer.
 PING_ANSWER_S: Final = 0.005
 #: How long to write answers before the event loop can do other work.
@@ -105,7 +105,7 @@ class Http2Server(ConnectionHost):
         self._opened = dict(opened or {})
         self._listeners: list[asyncio.Server] = []
         self._connections: set[Connection] = set()
-        self._closing: set[Closing] = set()
+        self._closing: set[LingeringClose] = set()
         self.undecided: set[_UndecidedConnection] = set()
         self._dirty: list[Sender] = []
         self._waiting: set[Sender] = set()
@@ -204,7 +204,7 @@ class Http2Server(ConnectionHost):
         self._connections.discard(connection)
 
     def finish_closing(self, transport: Any, active_s: float, has_listed: bool) -> None:
-        Closing(transport, self.memory, self._closing, active_s=active_s, has_listed=has_listed)
+        LingeringClose(transport, self.memory, self._closing, active_s=active_s, has_listed=has_listed)
 
     def flush_later(self, sender: Sender) -> None:
         dirty = self._dirty
@@ -212,7 +212,7 @@ class Http2Server(ConnectionHost):
             self._loop.call_soon(self._flush)
         dirty.append(sender)
 
-    def flush_within(self, sender: Sender) -> None:
+    def flush_lazily(self, sender: Sender) -> None:
         if not self._waiting:
             self._loop.call_later(self._ping_answer_s, self._flush_waiting)
         self._waiting.add(sender)
@@ -243,7 +243,7 @@ class Http2Server(ConnectionHost):
             sender.abort()
 
     def _upkeep_regularly(self) -> None:
-        self._upkeep_timer = self._loop.call_later(on_beat(UPKEEP_S), self._upkeep_regularly)
+        self._upkeep_timer = self._loop.call_later(on_beat(UPKEEP_INTERVAL_S), self._upkeep_regularly)
         self.do_upkeep()
 
     def do_upkeep(self) -> None:

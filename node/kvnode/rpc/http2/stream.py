@@ -55,9 +55,10 @@ class Stream:
         self.is_local_closed = False
         #: Whether the answer's headers were sent.
         self.has_begun = False
-        #: Data that wait for the client's windows, and what returns the trailers (None while more may come).
+        #: Data that wait for the client's windows.
         self.pending: deque[bytes | memoryview] | None = None
         self.pending_bytes = 0
+        #: Returns the trailers.  None while more data may come.
         self.ends_with: Callable[[], bytes] | None = None
         self._writable: asyncio.Future[None] | None = None
         #: This stream's part of its connection's ``held_bytes``.

@@ -69,7 +69,7 @@ def json_pieces(descriptor: Descriptor, parts: Parts, size_bytes: int) -> Iterat
         tag, number = parts.take_number(), parts.take_number()
         field = descriptor.fields_by_number[tag >> 3]
         inner = field.message_type
-        if inner is not None and number > PIECE_BYTES and any(each.message_type for each in inner.fields):
+        if inner is not None and number > PIECE_BYTES and any(child.message_type for child in inner.fields):
             yield fields.flush() + fields.begin(field.name, is_list=is_repeated(field))
             yield from json_pieces(inner, parts, number)
             continue
@@ -95,7 +95,7 @@ class _Fields:
         message = self._type.FromString(bytes(self.unwritten))
         self.unwritten = bytearray()
         # A list that has begun must go on before any other field.
-        found = sorted(message.ListFields(), key=lambda each: each[0].name != self._last)
+        found = sorted(message.ListFields(), key=lambda item: item[0].name != self._last)
         return b"".join(
             self.begin(field.name, is_list=is_repeated(field)) + write_field(field, value).encode()
             for field, value in found

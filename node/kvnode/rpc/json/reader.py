@@ -37,7 +37,7 @@ _NAME: Final = re.compile(rf"({_STRING})[ \t\r\n]*:[ \t\r\n]*")
 _SCALAR: Final = re.compile(rf"({_STRING})|({_NUMBER}){_DELIMITED}|(true|false|null){_DELIMITED}")
 _INTEGER: Final = re.compile(rf"(-?)(0|[1-9][0-9]*)(?:\.([0-9]+))?(?:[eE]([-+]?)0*([0-9]+))?{_DELIMITED}")
 #: Bytes that are not valid UTF-8, although JSON's grammar lets them pass.
-_NO_TEXT: Final = re.compile("[\udc80-\udcff]")
+_INVALID_UTF8: Final = re.compile("[\udc80-\udcff]")
 
 _BYTES: Final = FieldDescriptor.TYPE_BYTES
 _TEXT: Final = FieldDescriptor.TYPE_STRING
@@ -313,7 +313,7 @@ class _Reader:
         """Refuse text that JSON allows, but protobuf's strings don't."""
         if raw.isascii() and "\\u" not in raw:
             return
-        if _NO_TEXT.search(raw):
+        if _INVALID_UTF8.search(raw):
             raise _MismatchError(f"syntax error {self._place(at)}: invalid UTF-8 in string")
         pair_end = 0
         for match in _ESCAPE.finditer(raw):
@@ -329,8 +329,8 @@ class _Reader:
         match = _ESCAPE.fullmatch(following)
         second = int(match[1], 16) if match is not None and match[1] else 0
         if first >= 0xDC00 or not 0xDC00 <= second < 0xE000:
-            shown = json.dumps(following, ensure_ascii=False)
-            raise _MismatchError(f"syntax error {self._place(at)}: invalid escape code {shown} in string")
+            quoted = json.dumps(following, ensure_ascii=False)
+            raise _MismatchError(f"syntax error {self._place(at)}: invalid escape code {quoted} in string")
 
     def _unexpected(self) -> _MismatchError:
         at = self._position

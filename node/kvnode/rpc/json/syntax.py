@@ -20,7 +20,7 @@ _GOOD_TEXT: Final = re.compile(r'(?:[^"\\\x00-\x1f]++|\\(?:["\\/bfnrt]|u[0-9a-fA
 _HEX: Final = "0123456789abcdefABCDEF"
 
 
-class _FaultError(Exception):
+class _SyntaxError(Exception):
     """Ends the search; the argument is the complete error text."""
 
 
@@ -31,7 +31,7 @@ def syntax_error(text: str, position: int = 0) -> str | None:
     """
     try:
         _Scanner(text, position).value()
-    except _FaultError as fault:
+    except _SyntaxError as fault:
         return str(fault)
     return None
 
@@ -47,9 +47,9 @@ class _Scanner:
         self._begin_value(open_brackets)
         while open_brackets:
             if open_brackets[-1] == "{":
-                self._go_on_in_object(open_brackets)
+                self._continue_object(open_brackets)
             else:
-                self._go_on_in_array(open_brackets)
+                self._continue_array(open_brackets)
 
     def _begin_value(self, open_brackets: list[str]) -> None:
         """Read a scalar, an empty object or array, or the beginning of another one."""
@@ -70,7 +70,7 @@ class _Scanner:
                 self._scalar(char)
                 return
 
-    def _go_on_in_object(self, open_brackets: list[str]) -> None:
+    def _continue_object(self, open_brackets: list[str]) -> None:
         char = self._next_token()
         if char == "}":
             open_brackets.pop()
@@ -80,7 +80,7 @@ class _Scanner:
         else:
             raise self._fault(char, "after object key:value pair")
 
-    def _go_on_in_array(self, open_brackets: list[str]) -> None:
+    def _continue_array(self, open_brackets: list[str]) -> None:
         char = self._next_token()
         if char == "]":
             open_brackets.pop()
@@ -162,7 +162,7 @@ class _Scanner:
     def _next(self) -> str:
         char = self._peek()
         if not char:
-            raise _FaultError(UNEXPECTED_END)
+            raise _SyntaxError(UNEXPECTED_END)
         self._position += 1
         return char
 
@@ -174,8 +174,8 @@ class _Scanner:
         self._peek_token()
         return self._next()
 
-    def _fault(self, char: str, context: str) -> _FaultError:
-        return _FaultError(f"invalid character {_quoted(char)} {context}")
+    def _fault(self, char: str, context: str) -> _SyntaxError:
+        return _SyntaxError(f"invalid character {_quoted(char)} {context}")
 
 
 def _quoted(char: str) -> str:

@@ -26,7 +26,7 @@ def write_message(message: Message) -> str:
     """Return the JSON of a message."""
     parts = []
     for field, value in message.ListFields():
-        key, write, is_list = _known.get(field.full_name) or _learn(field)
+        key, write, is_list = _field_writers.get(field.full_name) or _add_field_writer(field)
         if is_list:
             parts.append(f"{key}[{','.join([write(item) for item in value])}]")
         else:
@@ -36,7 +36,7 @@ def write_message(message: Message) -> str:
 
 def write_field(field: FieldDescriptor, value: Any) -> str:
     """Return the JSON of a field's value; for a repeated field, that of its items without the brackets."""
-    _, write, is_list = _known.get(field.full_name) or _learn(field)
+    _, write, is_list = _field_writers.get(field.full_name) or _add_field_writer(field)
     return ",".join([write(item) for item in value]) if is_list else write(value)
 
 
@@ -87,10 +87,10 @@ _WRITERS: Final[dict[int, _Writer]] = {
 }
 
 #: By field: its name with the colon, the function that writes a value, and whether the field is repeated.
-_known: dict[str, tuple[str, _Writer, bool]] = {}
+_field_writers: dict[str, tuple[str, _Writer, bool]] = {}
 
 
-def _learn(field: FieldDescriptor) -> tuple[str, _Writer, bool]:
+def _add_field_writer(field: FieldDescriptor) -> tuple[str, _Writer, bool]:
     write = _enum(field.enum_type) if field.enum_type is not None else _WRITERS[field.type]
-    _known[field.full_name] = learned = (f'"{field.name}":', write, is_repeated(field))
-    return learned
+    _field_writers[field.full_name] = entry = (f'"{field.name}":', write, is_repeated(field))
+    return entry

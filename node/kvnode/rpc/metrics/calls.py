@@ -37,7 +37,7 @@ def call_metrics(stats: RpcStats, *, is_extensive: bool) -> Iterator[Family]:
         "counter",
         "grpc_server_started_total",
         "RPCs started.",
-        [(on, method.started) for on, method in methods],
+        [(labels, method.started) for labels, method in methods],
     )
     # Labels are sorted by name, as in Go's library.
     yield labelled(
@@ -45,8 +45,8 @@ def call_metrics(stats: RpcStats, *, is_extensive: bool) -> Iterator[Family]:
         "grpc_server_handled_total",
         "RPCs completed, by status code.",
         [
-            ((("grpc_code", _CODE_NAMES[code]), *on), count)
-            for on, method in methods
+            ((("grpc_code", _CODE_NAMES[code]), *labels), count)
+            for labels, method in methods
             for code, count in enumerate(method.handled)
         ],
     )
@@ -54,15 +54,18 @@ def call_metrics(stats: RpcStats, *, is_extensive: bool) -> Iterator[Family]:
         "counter",
         "grpc_server_msg_received_total",
         "Messages received.",
-        [(on, method.started if method.kind == "unary" else method.received) for on, method in methods],
+        [
+            (labels, method.started if method.kind == "unary" else method.received)
+            for labels, method in methods
+        ],
     )
     yield labelled(
         "counter",
         "grpc_server_msg_sent_total",
         "Messages sent.",
         [
-            (on, method.handled[StatusCode.OK] if method.kind == "unary" else method.sent)
-            for on, method in methods
+            (labels, method.handled[StatusCode.OK] if method.kind == "unary" else method.sent)
+            for labels, method in methods
         ],
     )
     yield labelled(
@@ -80,7 +83,7 @@ def call_metrics(stats: RpcStats, *, is_extensive: bool) -> Iterator[Family]:
         yield histograms(
             "grpc_server_handling_seconds",
             "Time from a request to the end of its answer.",
-            {on: method.duration_s for on, method in methods},
+            {labels: method.duration_s for labels, method in methods},
         )
 
 

@@ -1,4 +1,4 @@
-"""Metrics of a cluster that follows a source."""
+"""Metrics of a standby or a migration: this cluster follows another one, its source."""
 
 from collections.abc import Iterator
 

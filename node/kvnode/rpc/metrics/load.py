@@ -15,7 +15,9 @@ RANKS: Final = 3
 
 
 def load_metrics(gate: Gate) -> Iterator[Family]:
-    meter, now_s, shares = gate.meter, gate.now_s(), gate.cpu.shares()
+    meter = gate.meter
+    now_s = gate.now_s()
+    shares = gate.cpu.shares()
     for name, plural, table in (("client", "clients", meter.clients), ("prefix", "prefixes", meter.prefixes)):
         yield labelled(
             "gauge",
@@ -43,7 +45,8 @@ def _ranked(table: Table, value_of: Callable[[Usage], int], now_s: float) -> lis
     sums: Counter[bytes] = Counter()
     for name, usage in table.rows():
         sums[name] += value_of(usage)
-    total, period_s = sums.total(), max(now_s - table.since_s, 1.0)
+    total = sums.total()
+    period_s = max(now_s - table.since_s, 1.0)
     del sums[REST]
     highest = sorted([*sums.values(), *[0] * RANKS], reverse=True)[:RANKS]
     ranks = [*enumerate(highest, 1), ("rest", total - sum(highest))]

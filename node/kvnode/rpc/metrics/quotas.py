@@ -11,7 +11,8 @@ __all__ = ["quota_metrics"]
 
 
 def quota_metrics(member: Member) -> Iterator[Family]:
-    ledger, operations = member.applier.quotas, member.applier.store.operations
+    ledger = member.applier.quotas
+    operations = member.applier.store.operations
     yield gauge("kvnode_prefix_quota_rules", "Rules of quotas for prefixes.", len(ledger.table.by_pattern))
     yield gauge(
         "kvnode_prefix_quota_rules_counting",

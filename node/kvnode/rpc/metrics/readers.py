@@ -1,4 +1,4 @@
-"""Metrics of readers."""
+"""Metrics of readers: members that serve all requests, but never vote."""
 
 from collections.abc import Iterator
 
@@ -9,7 +9,8 @@ __all__ = ["reader_metrics"]
 
 
 def reader_metrics(member: Member) -> Iterator[Family]:
-    is_reader, readers = member.state.is_reader, member.readers
+    is_reader = member.state.is_reader
+    readers = member.readers
     yield gauge("kvnode_readers", "Readers in the cluster.", len(member.applier.membership.readers))
     yield gauge("kvnode_is_reader", "Whether this member is a reader.", is_reader)
     yield gauge(

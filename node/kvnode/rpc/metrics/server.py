@@ -19,7 +19,7 @@ def server_metrics(member: Member, probes: Probes) -> Iterator[Family]:
     yield from _raft(member)
     yield from _requests(member)
     yield from _health(member, probes)
-    yield from _facts(member, probes)
+    yield from _info_metrics(member, probes)
 
 
 def _raft(member: Member) -> Iterator[Family]:
@@ -166,16 +166,16 @@ def _health(member: Member, probes: Probes) -> Iterator[Family]:
     )
 
 
-def _facts(member: Member, probes: Probes) -> Iterator[Family]:
-    def fact(name: str, text: str, label: str, value: str) -> Family:
+def _info_metrics(member: Member, probes: Probes) -> Iterator[Family]:
+    def info(name: str, text: str, label: str, value: str) -> Family:
         return labelled("gauge", name, text, [(((label, value),), 1)])
 
     # As in etcd, only the major and minor version.
     cluster_version = ".".join(probes.cluster_version.split(".")[:2])
-    yield fact("etcd_server_version", "Version of etcd whose API is served.", "server_version", ETCD_VERSION)
-    yield fact("etcd_cluster_version", "API version of the cluster.", "cluster_version", cluster_version)
-    yield fact("etcd_server_id", "This member's ID in hex.", "server_id", f"{member.member_id:x}")
-    yield fact("kvnode_version", "This program's version.", "version", __version__)
+    yield info("etcd_server_version", "Version of etcd whose API is served.", "server_version", ETCD_VERSION)
+    yield info("etcd_cluster_version", "API version of the cluster.", "cluster_version", cluster_version)
+    yield info("etcd_server_id", "This member's ID in hex.", "server_id", f"{member.member_id:x}")
+    yield info("kvnode_version", "This program's version.", "version", __version__)
     yield gauge("kvnode_feature_level", "Highest feature level that this program understands.", FEATURE_LEVEL)
     yield gauge(
         "kvnode_cluster_feature_level",

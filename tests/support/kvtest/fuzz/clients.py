@@ -10,7 +10,7 @@ from kvnode.api.port import StreamCall, StreamMethod, UnaryCall, UnaryMethod
 from kvnode.api.server import Services
 from kvnode.base.scheduler import this_scheduler
 from kvnode.base.turn import Turn
-from kvnode.rpc.closing import Closing
+from kvnode.rpc.closing import LingeringClose
 from kvnode.rpc.gateway.routes import message_types
 from kvnode.rpc.gateway.server import Gateway
 from kvnode.rpc.http import HttpServer
@@ -59,7 +59,7 @@ async def _http2_session(pieces: list[bytes], *, is_slow: bool = False) -> Any:
         result = answers, client.goaways, client.transport.is_closed
         if not client.transport.is_closed:
             client.hang_up()
-        elif isinstance(client.transport.protocol, Closing):
+        elif isinstance(client.transport.protocol, LingeringClose):
             client.transport.protocol.connection_lost(None)  # it holds what the client hasn't read
         await turns()
         assert server.memory.held_bytes == client.connection.sender.held_bytes == 0

@@ -89,10 +89,11 @@ class _Queue:
 
     def __init__(self, member: Member, prefix: bytes, client: bytes) -> None:
         self._member = member
-        watches, owner = member.memory.watches, (client, "locks")
+        watches = member.memory.watches
+        owner = (client, "locks")
         self._charge = partial(watches.add_for, owner)
-        #: How many keys are paid for.
-        self._paid_keys = FEW_KEYS
+        #: How many keys are charged to the memory budget.
+        self._charged_keys = FEW_KEYS
         self._own_bytes = QUEUE_BYTES + 2 * len(prefix)
         watches.take_for(owner, self._own_bytes + FEW_KEYS * KEY_BYTES, "wait for fewer locks at a time")
         self._prefix = prefix
@@ -122,7 +123,7 @@ class _Queue:
             try:
                 self._check_exists(key)
             except UnloadedError:
-                self._begin()
+                self._reload()
             self._grant()
         return waiter
 
@@ -135,7 +136,7 @@ class _Queue:
             del self._by_key[key]
 
     def close(self) -> None:
-        self._charge(-self._own_bytes - self._paid_keys * KEY_BYTES)
+        self._charge(-self._own_bytes - self._charged_keys * KEY_BYTES)
         self._loading.cancel()
         if self._watcher is not None:
             self._member.hub.cancel(self._watcher)
@@ -147,15 +148,15 @@ class _Queue:
         if watcher is not self._watcher:
             return True
         if batch.versions is not None:  # too many for memory
-            self._begin()
+            self._reload()
             return True
         for event in batch.events:
-            key = _short(event.key)
+            key = _key_or_digest(event.key)
             if event.is_deletion:
                 self._created.pop(key, None)
-                self._lose(event.key, event.mod_revision)
+                self._fail_waiters(event.key, event.mod_revision)
             elif key not in self._created and not self._has_more:
-                self._has_more = len(self._created) >= self._most_keys()
+                self._has_more = len(self._created) >= self._max_keys()
                 if not self._has_more:
                     self._created[key] = event.mod_revision
                     heappush(self._order, (event.mod_revision, key))
@@ -166,22 +167,22 @@ class _Queue:
         """Load the keys again, because changes were missed."""
         if watcher is self._watcher:
             self._watcher = None
-            self._begin()
+            self._reload()
 
-    def _begin(self) -> None:
+    def _reload(self) -> None:
         if self._watcher is not None:
             self._loop.call_soon(self._member.hub.cancel, self._watcher)
         self._watcher = None
         self._loading = this_scheduler().start(self._load(), Priority.CLIENT)
 
-    def _most_keys(self) -> int:
-        return max(self._paid_keys, 2 * len(self._waiters))  # a waiting call pays for its two
+    def _max_keys(self) -> int:
+        return max(self._charged_keys, 2 * len(self._waiters))  # a waiting call's own charge covers two
 
-    def _pay_for(self, count: int) -> None:
+    def _reserve_keys(self, count: int) -> None:
         """Keep more of a long queue, as far as memory allows."""
         room_keys = self._member.memory.watches.room_bytes // LIGHT_PARTS // KEY_BYTES
-        more = max(0, min(count // KEPT_ONE_IN - self._paid_keys, room_keys))
-        self._paid_keys += more
+        more = max(0, min(count // KEPT_ONE_IN - self._charged_keys, room_keys))
+        self._charged_keys += more
         self._charge(more * KEY_BYTES)
 
     def _load(self) -> Steps[None]:
@@ -189,27 +190,29 @@ class _Queue:
         self._created, self._order = {}, []
         start, end = self._prefix, prefix_end(self._prefix)
         oldest: list[tuple[int, bytes]] = []
-        found = most = 0
+        found = limit = 0
         with View(self._member.applier.store) as view:
             while True:
                 try:
                     store = view.check()
-                    self._pay_for(0 if most else store.index.count(self._prefix, end))
+                    self._reserve_keys(0 if limit else store.index.count(self._prefix, end))
                 except (CompactedError, UnloadedError):
-                    self._loading = self._loop.call_later(RETRY_S, self._begin)
+                    self._loading = self._loop.call_later(RETRY_S, self._reload)
                     return
                 versions, last = store.index.slice_at(start, end, view.revision, RECORDS_PER_STEP)
-                oldest += [(facts_of(store, key, packed)[0], _short(key)) for key, packed in versions]
+                oldest += [(facts_of(store, key, packed)[0], _key_or_digest(key)) for key, packed in versions]
                 found += len(versions)
                 del versions  # many queues may be loading
-                most = most or self._most_keys()  # if it grew, a dropped key could be older than a kept one
-                if last is None or len(oldest) > 2 * most:
-                    oldest = sorted(oldest)[:most]
+                # Set only once: if the limit grew, a dropped key could be older than a kept one.
+                limit = limit or self._max_keys()
+                if last is None or len(oldest) > 2 * limit:
+                    oldest = sorted(oldest)[:limit]
                 if last is None:
                     break
                 start = last + b"\0"
                 yield None
-        self._order, self._has_more = oldest, found > len(oldest)  # a sorted list is a heap
+        self._order = oldest  # a sorted list is a heap
+        self._has_more = found > len(oldest)
         self._created = {key: created for created, key in oldest}
         spec = WatchSpec(self._prefix, end or b"\0", start_revision=view.revision + 1, reads_disk=True)
         self._watcher = self._member.hub.create(spec, self)
@@ -221,9 +224,9 @@ class _Queue:
         """Tell a key's waiters if it was deleted before now."""
         store = self._member.applier.store
         packed = store.index.at(key, store.current_revision)
-        self._lose(key, facts_of(store, key, packed)[0] if packed else store.current_revision + 1)
+        self._fail_waiters(key, facts_of(store, key, packed)[0] if packed else store.current_revision + 1)
 
-    def _lose(self, key: bytes, revision: int) -> None:
+    def _fail_waiters(self, key: bytes, revision: int) -> None:
         """Tell the waiters whose key was created before ``revision`` that it is gone."""
         for waiter, created in self._by_key.get(key, {}).items():
             if created < revision and not waiter.done():
@@ -245,8 +248,8 @@ class _Queue:
                 if not waiter.done():
                     waiter.set_result(True)
         elif self._has_more:
-            self._begin()
+            self._reload()
 
 
-def _short(key: bytes) -> bytes:
+def _key_or_digest(key: bytes) -> bytes:
     return key if len(key) < 64 else blake2b(key).digest()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from kvnode.api.auth.stream_permissions import Reader
+from kvnode.api.auth.stream_permissions import StreamPermissions
 from kvnode.api.gate import REQUEST_COPIES, Gate
 from kvnode.api.policy import Access, Policy, Rpc, Token
 from kvnode.api.port import Call, RpcError, StreamCall
@@ -96,10 +96,8 @@ class ElectionService:
         """Send each leader and each value that it proclaims; one that leads only briefly may be missed."""
         async for payload in call:
             prefix = parse(LeaderRequest, payload).name + b"/"
-            watches, size_bytes = (
-                self._gate.member.memory.watches,
-                STREAM_BYTES + 2 * REQUEST_COPIES * len(prefix),
-            )
+            watches = self._gate.member.memory.watches
+            size_bytes = STREAM_BYTES + 2 * REQUEST_COPIES * len(prefix)
             watches.take(size_bytes)
             try:
                 await self._observe(prefix, call)
@@ -107,13 +105,14 @@ class ElectionService:
                 watches.add(-size_bytes)
 
     async def _observe(self, prefix: bytes, call: StreamCall) -> None:
-        reader = Reader(self._gate, call)
-        with reader.guarding(prefix, prefix_end(prefix) or b"\0", self._streams.ending()) as check:
+        permissions = StreamPermissions(self._gate, call)
+        with permissions.guarding(prefix, prefix_end(prefix) or b"\0", self._streams.ending()) as check:
             while True:
                 leader, revision = await self._next_leader(prefix, call, check)
                 check()
-                key, sending = leader.key, call.write(self._leader(leader, revision).SerializeToString())
-                del leader  # a value may be large, and no account counts it here
+                key = leader.key
+                sending = call.write(self._leader(leader, revision).SerializeToString())
+                del leader  # a value may be large, and the memory budget doesn't count it here
                 await sending
                 await self._send_values(key, revision, call, check)
 

@@ -80,7 +80,7 @@ class Place:
 
 
 class Queueing:
-    """Takes the steps for the callers of one member."""
+    """Makes the reads and writes with which a caller joins a queue, waits in it, and leaves it."""
 
     def __init__(self, gate: Gate, leases: LeaseService) -> None:
         self._gate = gate
@@ -89,7 +89,7 @@ class Queueing:
         self.contenders = Contenders(gate.member)
         self._long_ranges = LongRanges(gate)
         #: By key, the tasks that leave a queue after their call has ended.
-        self._remaining: dict[bytes, set[asyncio.Task[object]]] = {}
+        self._leaving: dict[bytes, set[asyncio.Task[object]]] = {}
         #: Set once they have all ended.  If each call waited for each task, memory would grow quadratically.
         self._left: dict[bytes, asyncio.Event] = {}
 
@@ -97,7 +97,7 @@ class Queueing:
         """Return the lease that the request names, or a new one."""
         if lease_id:
             return lease_id
-        return await _step(self._grant(call))
+        return await _with_unknown_code(self._grant(call))
 
     async def enqueue(self, prefix: bytes, lease_id: int, value: bytes | None, call: Call) -> Place:
         """Take a place in the queue, or find the one that the lease already has.
@@ -122,19 +122,20 @@ class Queueing:
 
     async def _take(self, prefix: bytes, key: bytes, request: TxnRequest, call: Call) -> Place:
         # Otherwise this call could find the place of a cancelled one, and fail when that is deleted.
-        while key in self._remaining:
+        while key in self._leaving:
             await self._left[key].wait()
         taking = asyncio.create_task(self.txn(request, call))
         try:
             return Place(prefix, key, await asyncio.shield(taking))
         except asyncio.CancelledError:
-            self._begin(key, self._leave_when_taken(prefix, key, taking))
+            self._start_leaving(key, self._leave_when_taken(prefix, key, taking))
             raise
 
     async def _adopt(self, place: Place, value: bytes | None, call: Call) -> bool:
         """Take over an earlier call's key.  Return False if it has changed since it was found."""
         found = place.response.responses[0].response_range.kvs[0]
-        place.response = TxnResponse(header=place.response.header)  # no account counts a waiting call's copy
+        # Drop the value, because the memory budget doesn't count a waiting call's copy.
+        place.response = TxnResponse(header=place.response.header)
         if found.version > 1 and value in (None, found.value):
             return True
         put = PutRequest(key=place.key, value=value or b"", ignore_value=value is None, lease=found.lease)
@@ -157,7 +158,9 @@ class Queueing:
             return True
         client = self._gate.flow(call).client
         try:
-            if not await _step(self.contenders.turn(place.prefix, place.key, place.create_revision, client)):
+            if not await _with_unknown_code(
+                self.contenders.turn(place.prefix, place.key, place.create_revision, client)
+            ):
                 return False
             found = await self.read(RangeRequest(key=place.key, keys_only=True), call)
         except (asyncio.CancelledError, RpcError):
@@ -167,7 +170,7 @@ class Queueing:
 
     def _give_up(self, place: Place) -> None:
         """Leave the queue in the background, as the member itself: the caller's token may have expired."""
-        self._begin(place.key, self.txn(_withdrawal(place), None))
+        self._start_leaving(place.key, self.txn(_withdrawal(place), None))
 
     async def leave(self, key: bytes, create_revision: int, call: Call) -> TxnResponse:
         """Delete a key if it was created at this revision."""
@@ -178,7 +181,7 @@ class Queueing:
 
     async def txn(self, request: TxnRequest, call: Call | None) -> TxnResponse:
         """Run a transaction, as the member itself if ``call`` is None.  The header has only the revision."""
-        return cast(TxnResponse, await _step(self._propose(request, call)))
+        return cast(TxnResponse, await _with_unknown_code(self._propose(request, call)))
 
     async def read(
         self, request: RangeRequest, call: Call, check: Callable[[], None] | None = None
@@ -187,7 +190,9 @@ class Queueing:
 
         ``check`` replaces the check of the call's credentials.
         """
-        return await _step(self._read(request, call, check or partial(self._check_read, request, call)))
+        return await _with_unknown_code(
+            self._read(request, call, check or partial(self._check_read, request, call))
+        )
 
     async def _propose(self, request: TxnRequest, call: Call | None) -> object:
         check_txn(request, self._member.config.max_txn_ops)
@@ -221,7 +226,8 @@ class Queueing:
             await this_scheduler().turn.next()
         check()
         # The name may be a prefix of all keys, and finding the oldest of 100,000 takes a second.
-        reading, begun_s = AwaitedCall(call), time.thread_time()
+        reading = AwaitedCall(call)
+        begun_s = time.thread_time()
         answer = self._long_ranges.read(reading, request, check)
         if correction is not None:
             correction.add(0, int((time.thread_time() - begun_s) * 1e6))
@@ -237,16 +243,16 @@ class Queueing:
         if place.is_new:
             self._give_up(place)
 
-    def _begin(self, key: bytes, leaving: Coroutine[object, object, object]) -> None:
+    def _start_leaving(self, key: bytes, leaving: Coroutine[object, object, object]) -> None:
         task = asyncio.create_task(leaving)
-        self._remaining.setdefault(key, set()).add(task)
+        self._leaving.setdefault(key, set()).add(task)
         self._left.setdefault(key, asyncio.Event())
         task.add_done_callback(partial(self._ended, key))
 
     def _ended(self, key: bytes, task: asyncio.Task[object]) -> None:
-        self._remaining[key].remove(task)
-        if not self._remaining[key]:
-            del self._remaining[key]
+        self._leaving[key].remove(task)
+        if not self._leaving[key]:
+            del self._leaving[key]
             self._left.pop(key).set()
         error = None if task.cancelled() else task.exception()
         if isinstance(error, RpcError):
@@ -280,7 +286,7 @@ def _withdrawal(place: Place) -> TxnRequest:
     return TxnRequest(compare=[is_created_at(place.key, place.create_revision)], success=[unless_first])
 
 
-async def _step(step: Coroutine[object, object, ResultT]) -> ResultT:
+async def _with_unknown_code(step: Coroutine[object, object, ResultT]) -> ResultT:
     try:
         return await step
     except KvError as error:
