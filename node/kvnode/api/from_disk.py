@@ -5,7 +5,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import aclosing, asynccontextmanager, closing
 from typing import Final
 
-from kvnode.api.answer_line import SMALL_BYTES
+from kvnode.api.answer_queue import SMALL_BYTES
 from kvnode.api.errors import after_write
 from kvnode.api.gate import Gate
 from kvnode.api.port import RpcError, StreamCall, UnaryCall, sender_in_parts

@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from kvnode.api.admission import Admission
-from kvnode.api.answer_line import AnswerQueue
+from kvnode.api.answer_queue import AnswerQueue
 from kvnode.api.cpu_time import CpuTime
 from kvnode.api.errors import LearnerNotSupportedError
 from kvnode.api.load.cost import CALL_US, READ_BYTES_PER_US, REQUEST_US, Correction

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 
-from kvnode.api.answer_line import SMALL_BYTES
+from kvnode.api.answer_queue import SMALL_BYTES
 from kvnode.api.gate import Gate
 from kvnode.api.load.cost import CALL_US, READ_BYTES_PER_US, REQUEST_US, first_key
 from kvnode.api.load.usage import READ

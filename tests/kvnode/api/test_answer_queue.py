@@ -4,7 +4,7 @@ import asyncio
 import gc
 
 import pytest
-from kvnode.api import answer_line
+from kvnode.api import answer_queue
 from kvnode.pb import rpc_pb2 as pb
 from kvtest.members.served_member import ServedMember
 from kvtest.waiting import until
@@ -50,7 +50,7 @@ async def test_a_burst_of_large_reads_keeps_its_connection(
 async def test_memory_that_nobody_frees_stops_no_answer(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(answer_line, "MAX_STALL_S", 600)
+    monkeypatch.setattr(answer_queue, "MAX_STALL_S", 600)
     await served.put(b"large", VALUE)
     answers = served.member.memory.answers
     answers.add(answers.limit_bytes * 2 // 3)
@@ -58,7 +58,7 @@ async def test_memory_that_nobody_frees_stops_no_answer(
     for _ in range(3):
         assert not (await served.client.kv("KV/Range", pb.RangeRequest(key=b"small"))).kvs
     assert not large.done()
-    monkeypatch.setattr(answer_line, "MAX_STALL_S", 0)
+    monkeypatch.setattr(answer_queue, "MAX_STALL_S", 0)
     assert (await large).kvs[0].value == VALUE
     answers.add(-(answers.limit_bytes * 2 // 3))
 
