@@ -3,9 +3,11 @@
 Texts and codes are etcd's (its ``rpctypes`` error table): clients compare them byte by byte.
 """
 
-from collections.abc import Collection
+from collections.abc import Awaitable, Collection
+from typing import TypeVar
 
 from kvnode.api.port import RpcError
+from kvnode.server.errors import OverloadedError, TooManyRequestsError
 from kvnode.server.memory.limit import MemoryBudgetError
 from kvnode.status import KvError, StatusCode
 
@@ -16,8 +18,11 @@ __all__ = [
     "WrongVersionFormatError",
     "after_write",
     "malformed_message",
+    "retryable_if_overloaded",
     "unknown_method",
 ]
+
+ResultT = TypeVar("ResultT")
 
 
 class LearnerNotSupportedError(KvError):
@@ -59,6 +64,14 @@ def unknown_method(path: str, services: Collection[str]) -> str:
 def malformed_message(error: Exception) -> RpcError:
     """Return grpc-go's error for a stream's message that can't be parsed."""
     return RpcError(StatusCode.INTERNAL, f"grpc: failed to unmarshal the received message: {error}")
+
+
+async def retryable_if_overloaded(work: Awaitable[ResultT]) -> ResultT:
+    """Await work on which a watch depends.  If a queue is full, raise the error that etcd's clients retry."""
+    try:
+        return await work
+    except TooManyRequestsError:
+        raise OverloadedError from None
 
 
 def after_write(error: KvError, revision: int) -> KvError:

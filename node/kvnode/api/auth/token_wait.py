@@ -15,10 +15,10 @@ from functools import lru_cache, partial
 
 from google.protobuf.message import DecodeError
 
+from kvnode.api.errors import retryable_if_overloaded
 from kvnode.api.gate import ANONYMOUS_BYTES, Gate, token_of
 from kvnode.api.policy import Token
 from kvnode.api.port import Call, Method, StreamCall, StreamHandler, UnaryCall, UnaryHandler, UnaryMethod
-from kvnode.server.errors import OverloadedError, TooManyRequestsError
 from kvnode.status import KvError, StatusCode
 
 __all__ = ["once_token_is_known", "refusal_of", "waiting_for_token"]
@@ -110,10 +110,7 @@ def _unary(gate: Gate, token: Token, handler: UnaryHandler) -> UnaryHandler:
 def _stream(gate: Gate, handler: StreamHandler) -> StreamHandler:
     async def serve(call: StreamCall) -> None:
         if _is_ahead(gate, call):
-            try:
-                await gate.member.consensus.confirm_linearizable()
-            except TooManyRequestsError:
-                raise OverloadedError from None
+            await retryable_if_overloaded(gate.member.consensus.confirm_linearizable())
         await handler(call)
 
     return serve

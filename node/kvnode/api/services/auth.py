@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 from kvnode.api.admission import MOST_WAITING
 from kvnode.api.auth.passwords import Passwords
 from kvnode.api.auth.user_hold import UserHold
-from kvnode.api.errors import RequestTooLargeError
+from kvnode.api.errors import RequestTooLargeError, retryable_if_overloaded
 from kvnode.api.gate import Gate
 from kvnode.api.load.flow import Flow, host_of
 from kvnode.api.load.window import Window
@@ -35,7 +35,6 @@ from kvnode.auth.errors import (
 )
 from kvnode.auth.records import ROOT, ROOT_PERMISSION, User
 from kvnode.pb import rpc_pb2 as pb
-from kvnode.server.errors import OverloadedError, TooManyRequestsError
 
 __all__ = ["AuthService"]
 
@@ -110,10 +109,7 @@ class AuthService:
         The password is compared here and never enters the log.  The user's record may change before the token
         is assigned; if so, the password is compared again.
         """
-        try:
-            return await self._authenticate(request, call)
-        except TooManyRequestsError:
-            raise OverloadedError from None
+        return await retryable_if_overloaded(self._authenticate(request, call))
 
     async def _authenticate(self, request: pb.AuthenticateRequest, call: Call) -> pb.AuthenticateResponse:
         member = self._member
