@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING
 
 from kvnode.api.audit import audited
 from kvnode.api.auth.passwords import Passwords
-from kvnode.api.auth.token_wait import refusal_of, waiting_for_token
+from kvnode.api.auth.token_wait import is_token_ahead
 from kvnode.api.auth.user_hold import UserHold
+from kvnode.api.dispatch import dispatched
 from kvnode.api.gate import Gate
 from kvnode.api.load.usage import EXTRA_WORK
 from kvnode.api.policy import Rpc
@@ -71,7 +72,7 @@ class Services:
         self.audit = audit
         self.methods: list[Method] = []
         for bare, policy in self.rpcs:
-            method = waiting_for_token(gate, hold.guard(bare), policy.token)
+            method = dispatched(gate, hold.guard(bare), policy.token)
             if audit is not None and policy.audit is not None:
                 audit.logged_fields[method.path] = frozenset(policy.audit.split())
                 method = audited(gate, audit, method)
@@ -79,7 +80,13 @@ class Services:
 
     async def refusal_of(self, call: Call) -> KvError | None:
         """Return why a caller is not accepted, or None if it is accepted or auth is off."""
-        return await refusal_of(self.gate, call)
+        try:
+            if is_token_ahead(self.gate, call):
+                await self.gate.member.consensus.confirm_linearizable()
+            self.gate.caller(call)
+        except KvError as error:
+            return error.without_frames()
+        return None
 
     @property
     def watch_streams(self) -> int:

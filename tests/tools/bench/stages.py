@@ -37,7 +37,7 @@ _INNER = {
         "http2 calls receiver sender header_blocks requests series deadlines exchanges stream"
     ),
     "events": _modules("watch watch_batches watchers events catch_up"),
-    "services, reads": _modules("kv reading writing gate range_read token_wait"),
+    "services, reads": _modules("kv reading writing gate range_read dispatch token_wait"),
     "LevelDB's write": re.compile("LevelDbEngine___write"),
     "applying": _modules("applier key_commands updates applying long_deletions"),
     "peer framing": _modules("transport codec link listener peers"),

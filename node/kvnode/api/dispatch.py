@@ -1,0 +1,80 @@
+"""Passes a call to its handler, and answers a unary call whose handler raises.
+
+While auth is on, a unary call takes these steps first.  A stream takes only the first one.
+
+1. If its token may be newer than this member's state, the member catches up (see ``auth.token_wait``).
+2. A large request is authenticated before it is parsed, because parsing may take tens of milliseconds.
+3. If the method's policy asks for it, the member catches up to see whether the credentials are still valid.
+
+One wrapper does all this, because each further one would add a function call to every request.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache, partial
+
+from google.protobuf.message import DecodeError
+
+from kvnode.api.auth.token_wait import is_token_ahead, needs_confirmation
+from kvnode.api.errors import retryable_if_overloaded
+from kvnode.api.gate import ANONYMOUS_BYTES, Gate
+from kvnode.api.policy import Token
+from kvnode.api.port import Method, StreamCall, StreamHandler, UnaryCall, UnaryHandler, UnaryMethod
+from kvnode.status import KvError, StatusCode
+
+__all__ = ["dispatched"]
+
+
+def dispatched(gate: Gate, method: Method, token: Token) -> Method:
+    """Return the method with its handlers wrapped."""
+    if isinstance(method, UnaryMethod):
+        return method._replace(handler=_unary(gate, token, method.handler), client_of=gate.client_of)
+    if token is not Token.LOCAL:
+        raise ValueError(f"{method.path} is a stream, whose token can't be confirmed")
+    series = method.series
+    if series is not None:
+        # All streams share one handler.  A wrapper for each would leave a cycle behind.
+        wrap = lru_cache(maxsize=1)(partial(_unary, gate, token))
+        method = method._replace(series=lambda call: wrap(series(call)))
+    return method._replace(handler=_stream(gate, method.handler))
+
+
+def _unary(gate: Gate, token: Token, handler: UnaryHandler) -> UnaryHandler:
+    member = gate.member
+    is_admin = token is not Token.LOCAL
+
+    def caught_up(payload: bytes, call: UnaryCall, error: KvError | None) -> None:
+        if error is None:
+            serve(payload, call, has_caught_up=True)
+        else:
+            call.fail(error.code, error.message)
+
+    def serve(payload: bytes, call: UnaryCall, *, has_caught_up: bool = False) -> None:
+        try:
+            if gate.applier.auth.is_enabled:
+                if not has_caught_up and is_token_ahead(gate, call):
+                    member.consensus.linearizable(partial(caught_up, payload, call), is_urgent=is_admin)
+                    return
+                if len(payload) > ANONYMOUS_BYTES:
+                    gate.caller(call)  # raises without valid credentials
+                if is_admin and not has_caught_up and needs_confirmation(call, token):
+                    gate.check_service(call)
+                    member.consensus.linearizable(partial(caught_up, payload, call), is_urgent=True)
+                    return
+            handler(payload, call)
+        except DecodeError as error:
+            # grpc-go's text
+            call.fail(StatusCode.INTERNAL, f"grpc: error unmarshalling request: {error}")
+        except KvError as error:
+            gate.reject(call, len(payload), error.without_frames())
+
+    return serve
+
+
+def _stream(gate: Gate, handler: StreamHandler) -> StreamHandler:
+    async def serve(call: StreamCall) -> None:
+        if is_token_ahead(gate, call):
+            await retryable_if_overloaded(gate.member.consensus.confirm_linearizable())
+        await handler(call)
+
+    return serve
