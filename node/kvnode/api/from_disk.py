@@ -21,7 +21,7 @@ from kvnode.status import StatusCode
 from kvnode.storage.engine import Engine
 from kvnode.storage.errors import StorageClosedError
 
-__all__ = ["FRAGMENT", "FromDisk", "KeptRecords", "Part", "counted", "measured"]
+__all__ = ["FRAGMENT", "FromDisk", "Part", "QueuedEvents", "counted", "measured"]
 
 Part = bytes | StoredPairs | StoredEvents
 
@@ -44,14 +44,20 @@ ROOM_POLL_S: Final = 0.05
 QUEUED_S = 60
 
 
-class KeptRecords:
-    """Keeps a compaction from overtaking events that wait in a stream's queue."""
+class QueuedEvents:
+    """Watch events that wait in a stream's queue, and are read from disk when their turn comes.
 
-    def __init__(self, engine: Engine) -> None:
+    For ``QUEUED_S``, their records stay readable even if they are compacted.
+    """
+
+    def __init__(self, engine: Engine, versions: EventList, fragment_bytes: int) -> None:
+        self.versions = versions
+        #: The largest size of a fragment; 0 if the watch doesn't allow fragments.
+        self.fragment_bytes = fragment_bytes
         self._records: Records | None = Records(engine)
         self._timer = asyncio.get_running_loop().call_later(QUEUED_S, self.close)
 
-    def take(self, engine: Engine) -> Records:
+    def take_records(self, engine: Engine) -> Records:
         """Return the kept records, or else those that the current engine still has."""
         records = None
         if self._records is not None and self._records.engine is engine:
@@ -124,16 +130,15 @@ class FromDisk:
             refusal = after_write(refusal_for(error, "a large answer"), revision)
             call.fail(refusal.code, refusal.message)
 
-    async def write_events(
-        self, call: StreamCall, head: bytes, versions: EventList, fragment_bytes: int, kept: KeptRecords
-    ) -> None:
-        """Send events as one response, or as fragments of ``fragment_bytes`` unless that is 0.
+    async def write_events(self, call: StreamCall, head: bytes, queued: QueuedEvents) -> None:
+        """Send events as one response, or as fragments if their watch allows that.
 
         Raises:
             KvError: The stream must end, perhaps in the middle of a message.
         """
-        events = StoredEvents(versions)
-        with closing(kept.take(self._member.applier.engine)) as records:
+        events = StoredEvents(queued.versions)
+        fragment_bytes = queued.fragment_bytes
+        with closing(queued.take_records(self._member.applier.engine)) as records:
             async with (
                 _reading() as timer,
                 aclosing(self._pieces([events], records, timer, fragment_bytes or PIECE_BYTES)) as pieces,

@@ -17,7 +17,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from kvnode.api.auth.stream_permissions import StreamPermissions
-from kvnode.api.from_disk import FRAGMENT, FromDisk, KeptRecords
+from kvnode.api.from_disk import FRAGMENT, FromDisk, QueuedEvents
 from kvnode.api.gate import Gate
 from kvnode.api.load.cost import EVENT_US, READ_BYTES_PER_US, REQUEST_US
 from kvnode.api.load.flow import USER
@@ -33,7 +33,6 @@ from kvnode.base.prefixes import prefix_of
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import Steps
 from kvnode.mvcc.errors import CompactedError, WatchIdInUseError
-from kvnode.mvcc.event_list import EventList
 from kvnode.mvcc.held import HeldEvents
 from kvnode.mvcc.watch import Watcher, WatchSpec
 from kvnode.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
@@ -144,30 +143,22 @@ class _Watch:
 
 
 class _Response:
-    """A response in a stream's queue: ``payload``, and then ``shared`` or the events in ``versions``."""
+    """A response in a stream's queue: ``payload``, and then ``shared`` or the events ``on_disk``."""
 
-    __slots__ = ("fragment_bytes", "kept", "payload", "shared", "size_bytes", "versions")
+    __slots__ = ("on_disk", "payload", "shared", "size_bytes")
 
-    def __init__(
-        self,
-        payload: bytes,
-        shared: bytes,
-        versions: EventList | None = None,
-        fragment_bytes: int = 0,
-        kept: KeptRecords | None = None,
-    ) -> None:
+    def __init__(self, payload: bytes, shared: bytes, on_disk: QueuedEvents | None = None) -> None:
         self.payload = payload
         self.shared = shared
-        self.versions = versions
-        self.kept = kept
-        #: Limit for the fragments of ``versions``; 0 if the watch doesn't allow fragments.
-        self.fragment_bytes = fragment_bytes
-        self.size_bytes = len(payload) + (len(shared) if versions is None else versions.memory_bytes)
+        self.on_disk = on_disk
+        self.size_bytes = len(payload) + (len(shared) if on_disk is None else on_disk.versions.memory_bytes)
 
     @property
     def events(self) -> object:
         """The part that other streams may have in their queues too."""
-        return self.versions or self.shared or self.payload
+        if self.on_disk is not None:
+            return self.on_disk.versions
+        return self.shared or self.payload
 
 
 class _WatchStream:
@@ -243,8 +234,8 @@ class _WatchStream:
                 batch = batch.left_on_disk()
             if batch.versions is not None:
                 fragment_bytes = self._fragment_bytes if watch.allows_fragments else 0
-                kept = KeptRecords(self._member.applier.engine)
-                self._enqueue(_Response(head, b"", batch.versions, fragment_bytes, kept))
+                on_disk = QueuedEvents(self._member.applier.engine, batch.versions, fragment_bytes)
+                self._enqueue(_Response(head, b"", on_disk))
                 return True
             if not watch.allows_fragments or size_bytes <= self._fragment_bytes or count == 1:
                 self._send(head, batch.encoded)
@@ -315,14 +306,12 @@ class _WatchStream:
         response = self._queue.popleft()
         self._queued_bytes -= response.size_bytes
         held = self._member.hub.held
-        if response.versions is None or response.kept is None:
+        if response.on_disk is None:
             held.release(response.events)  # the transport charges it from now on
             await self._call.write(response.payload, response.shared)
             return
         try:
-            await self._from_disk.write_events(
-                self._call, response.payload, response.versions, response.fragment_bytes, response.kept
-            )
+            await self._from_disk.write_events(self._call, response.payload, response.on_disk)
         finally:
             held.release(response.events)
 
@@ -343,8 +332,8 @@ class _WatchStream:
         while self._queue:
             response = self._queue.pop()
             self._member.hub.held.release(response.events)
-            if response.kept is not None:
-                response.kept.close()
+            if response.on_disk is not None:
+                response.on_disk.close()
         self._queued_bytes = 0
 
     # Requests.
