@@ -56,6 +56,8 @@ class Account:
         self.ledger = Ledger()
         #: How often it had no room.
         self.refusals = 0
+        #: How many answers have found no room, and wait for it.
+        self.waiters = 0
 
     @property
     def room_bytes(self) -> int:
@@ -90,11 +92,15 @@ class Account:
         self.add(change_bytes)
         self.ledger.add(owner, change_bytes)
 
+    def fits(self, size_bytes: int) -> bool:
+        """Whether there is room now.  Asking doesn't count as a refusal."""
+        return self.held_bytes + size_bytes <= self.reserve_bytes or (
+            size_bytes <= self.room_bytes and self._budget.process_has_room(size_bytes)
+        )
+
     def try_take(self, size_bytes: int) -> bool:
         """Count memory if it fits; return whether it did."""
-        if self.held_bytes + size_bytes > self.reserve_bytes and (
-            size_bytes > self.room_bytes or not self._budget.process_has_room(size_bytes)
-        ):
+        if not self.fits(size_bytes):
             self.refusals += 1
             return False
         self.add(size_bytes)
