@@ -15,6 +15,7 @@ from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.event_list import EventList
 from kvnode.mvcc.stored import Records, StoredEvents, StoredPairs
 from kvnode.pb.rpc_pb2 import WatchResponse
+from kvnode.server.memory.clients import Account
 from kvnode.server.memory.limit import MemoryBusyError
 from kvnode.server.unexpected import refusal_for
 from kvnode.status import StatusCode
@@ -177,11 +178,10 @@ class FromDisk:
         """Read all pieces if the budget has room.  The transport charges them from then on."""
         answers = self._member.memory.answers
         size_bytes = copies * sum(map(len, parts))
-        while not answers.try_take(size_bytes):
-            shortage = answers.shortage(size_bytes, advice)
-            if not (may_wait and isinstance(shortage, MemoryBusyError)):
-                raise shortage
-            await asyncio.sleep(ROOM_POLL_S)
+        if not answers.try_take(size_bytes):
+            if not may_wait:
+                raise answers.shortage(size_bytes, advice)
+            await _take_when_free(answers, size_bytes, advice)
         try:
             return [piece async for piece in pieces]
         finally:
@@ -253,6 +253,20 @@ async def _reading() -> AsyncIterator[asyncio.Timeout]:
     except (CompactedError, StorageClosedError):
         text = "the data of a large message were compacted or replaced before the client read them"
         raise RpcError(StatusCode.UNAVAILABLE, text) from None
+
+
+async def _take_when_free(account: Account, size_bytes: int, advice: str) -> None:
+    """Wait for memory that others hold, or raise ``MemoryBudgetError`` if waiting can't help."""
+    account.waiters += 1  # so that the transport closes stalled connections
+    try:
+        while isinstance(shortage := account.shortage(size_bytes, advice), MemoryBusyError):
+            await asyncio.sleep(ROOM_POLL_S)
+            if account.fits(size_bytes):
+                account.add(size_bytes)
+                return
+        raise shortage
+    finally:
+        account.waiters -= 1
 
 
 async def _write_fragments(call: StreamCall, head: bytes, pieces: AsyncIterator[bytes]) -> None:

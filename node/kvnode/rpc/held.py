@@ -234,7 +234,7 @@ class HeldMemory:
                 self.measure_soon(share)
 
     def check(self) -> None:
-        """Find the stalled connections, and close them if the budget has refused somebody."""
+        """Find the stalled connections, and close them if somebody was refused memory or waits for it."""
         self._checks.stop()
         if self.held_bytes or any(share.shed is None for share in self.shares.values()):
             self.keep_checking()
@@ -242,7 +242,7 @@ class HeldMemory:
             share.refresh()
             share.check_progress()
         before, self._refusals = self._refusals, sum(account.refusals for account in self.budget.accounts)
-        if self._refusals > before:
+        if self._refusals > before or self.budget.answers.waiters:
             for kind in (ANSWERS, REQUESTS):
                 self._free(kind, self.held[kind] - self._slack_bytes, STALLED_CHECKS)
         self.enforce()

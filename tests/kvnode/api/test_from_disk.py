@@ -106,6 +106,27 @@ async def test_an_answer_that_fails_says_that_the_write_was_applied(
     assert MemoryBudgetError.text in message
 
 
+async def test_events_that_wait_for_memory_count_as_one_refusal(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(from_disk, "sender_in_parts", lambda call: None)  # as with JSON
+    served.member.hub.encoded_limit_bytes = 0
+    memory, answers = served.member.memory, served.member.memory.answers
+    await fill(served)
+    stream = served.watch()
+    await stream.create(**ALL, prev_kv=True)
+    polls, fits = [], answers.fits
+    monkeypatch.setattr(answers, "fits", lambda size_bytes: polls.append(size_bytes) or fits(size_bytes))
+    answers.reserve_bytes = 0
+    memory.requests.add(memory.total_bytes)
+    await served.delete(b"k", range_end=b"k05")
+    await until(lambda: len(polls) > 3)
+    assert (answers.refusals, answers.waiters) == (1, 1)
+    memory.requests.add(-memory.total_bytes)
+    assert len((await stream.next()).events) == 500
+    assert (answers.refusals, answers.waiters) == (1, 0)
+
+
 async def test_one_connection_cannot_take_all_room_for_watches(served: ServedMember) -> None:
     served.member.memory.watches.limit_bytes = 100_000
     stream = served.watch()

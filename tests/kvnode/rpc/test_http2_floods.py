@@ -362,8 +362,9 @@ async def test_the_host_that_holds_most_pays_even_if_its_connections_are_small(
     assert small_server.memory.budget.held_bytes == 0
 
 
+@pytest.mark.parametrize("is_waiting", [False, True])
 async def test_a_stalled_client_makes_room_for_refused_ones_but_a_reader_stays(
-    small_server: Http2Server,
+    small_server: Http2Server, is_waiting: bool
 ) -> None:
     memory = small_server.memory
     stalled, reader = await greeted(small_server, 2)
@@ -374,7 +375,9 @@ async def test_a_stalled_client_makes_room_for_refused_ones_but_a_reader_stays(
         assert not stalled.transport.is_closed, "nobody needs the memory"
         reader.grant(reading[number], 2**20)
         await turns()
-        if number == 2 * STALLED_CHECKS:
+        if number == 2 * STALLED_CHECKS and is_waiting:
+            memory.budget.answers.waiters += 1
+        elif number == 2 * STALLED_CHECKS:
             assert not memory.budget.answers.try_take(HELD_BYTES)
         memory.check()
     assert stalled.transport.is_aborted
