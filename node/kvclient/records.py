@@ -103,7 +103,9 @@ def records_of(messages: Iterable[kv_pb2.KeyValue]) -> list[Record]:
 
 def changes_of(events: Iterable[kv_pb2.Event]) -> list[Change]:
     """Leaves out the receipts that updates put among a user's keys."""
-    events, changes, deletion = list(events), [], kv_pb2.Event.DELETE
+    events = list(events)
+    deletion = kv_pb2.Event.DELETE
+    changes = []
     for event, record in zip(events, records_of([event.kv for event in events]), strict=True):
         if NESTED_RECEIPTS not in record.key:
             change: Any = _OpenChange()

@@ -8,6 +8,7 @@ import pytest
 from kvclient import KvClientError, connection
 from kvclient._transport.connection import ConnectionOptions, Connections
 from kvclient._transport.endpoints import parse_endpoints
+from kvclient._transport.hedge import Hedge, HedgeTimer
 from kvclient.methods import RANGE
 from kvnode.pb import rpc_pb2
 from kvnode.status import StatusCode
@@ -65,3 +66,20 @@ async def test_an_answer_takes_precedence_over_simultaneous_failures() -> None:
     for answering in URLS:
         connections = TogetherConnections({url: right if url == answering else late() for url in URLS})
         assert await connections.unary(RANGE, rpc_pb2.RangeRequest(key=b"k")) == right
+
+
+async def test_reads_that_share_a_timer_each_wait_for_their_own_delay() -> None:
+    loop, timer = asyncio.get_running_loop(), HedgeTimer(0.05)
+
+    async def waited_s(start_after_s: float) -> float:
+        async def backup() -> float:
+            return loop.time() - begun_s
+
+        await asyncio.sleep(start_after_s)
+        begun_s = loop.time()
+        with Hedge(backup) as hedge:
+            return await hedge.race(loop.create_future(), timer)
+
+    async with asyncio.timeout(DEADLINE_S):
+        assert min(await asyncio.gather(waited_s(0), waited_s(0.02))) >= 0.05
+        assert await waited_s(0) >= 0.05, "the timer starts again after it was idle"

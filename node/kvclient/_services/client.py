@@ -185,10 +185,12 @@ class Client:
         timeout_s: float | None = None,
     ) -> KeyValue | None:
         """Return the key's record now, at ``revision`` or ``at`` a time; None if the key doesn't exist."""
-        response = await self.range(
-            as_bytes(key), revision=revision, at=at, is_serializable=is_serializable, timeout_s=timeout_s
-        )
-        return cast(KeyValue, response.kvs[0]) if response.kvs else None
+        key = as_bytes(key)
+        if at is not None:
+            revision = await self._revision_at(at, revision, timeout_s)
+        request = rpc_pb2.RangeRequest(key=key, revision=revision, serializable=is_serializable)
+        pairs = (await self._connections.unary(methods.RANGE, request, timeout_s=timeout_s)).kvs
+        return cast(KeyValue, pairs[0]) if pairs else None
 
     async def range(
         self,
@@ -215,9 +217,7 @@ class Client:
         """
         wanted = key_range(keys)
         if at is not None:
-            if revision:
-                raise ValueError("give either revision or at, not both")
-            revision = await self.history.revision_at(at, timeout_s=timeout_s)
+            revision = await self._revision_at(at, revision, timeout_s)
         request = rpc_pb2.RangeRequest(
             key=wanted.key,
             range_end=wanted.range_end,
@@ -474,6 +474,11 @@ class Client:
 
     # -- private ---------------------------------------------------------------
 
+    async def _revision_at(self, at: When, revision: int, timeout_s: float | None) -> int:
+        if revision:
+            raise ValueError("give either revision or at, not both")
+        return await self.history.revision_at(at, timeout_s=timeout_s)
+
     async def _list(self, keys: KeyRange, *, limit: int, **options: Any) -> list[Record]:
         """Return records without the receipts that updates have put among them."""
         asked = limit
@@ -482,10 +487,10 @@ class Client:
             records = records_of(response.kvs)
             if NESTED_RECEIPTS[:-1] in as_text(keys.key):
                 return records
-            shown = [record for record in records if NESTED_RECEIPTS not in record.key]
-            if not response.more or len(shown) >= min(limit, len(records)):
-                return shown[:limit] if limit > 0 else shown
-            asked += 2 * (len(records) - len(shown))
+            visible = [record for record in records if NESTED_RECEIPTS not in record.key]
+            if not response.more or len(visible) >= min(limit, len(records)):
+                return visible[:limit] if limit > 0 else visible
+            asked += 2 * (len(records) - len(visible))
 
     async def _delete_prefix(self, start: str | bytes) -> int:
         receipts = await self._count_receipts(start)

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 import grpc
 from grpc import aio
@@ -73,6 +73,8 @@ class Connection:
         self._options = options
         self._dial_timeout_s = options.dial_timeout_s
         self._channel: aio.Channel | None = None
+        #: The stubs of ``_channel``, by their path.  A program may call one path with several decoders.
+        self._stubs: dict[str, tuple[object, aio.UnaryUnaryMultiCallable[Any, Any]]] = {}
         self._choosing = asyncio.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         #: The uses of each channel.  A replaced one stays open until its last use has ended.
@@ -103,7 +105,11 @@ class Connection:
         channel = self._channel
         self._users[channel] = self._users.get(channel, 0) + 1
         try:
-            return await call_once(channel, method, request, deadline_s - loop.time(), token)
+            cached = self._stubs.get(method.path)
+            if cached is None or cached[0] is not method:
+                cached = self._stubs[method.path] = method, _stub(channel, method)
+            response: Resp = await _invoke(cached[1], request, deadline_s - loop.time(), token)
+            return response
         except (Exception, asyncio.CancelledError):
             self._raise_if_closed()
             raise
@@ -169,6 +175,7 @@ class Connection:
         """Close the channel.  The next use opens a new one."""
         if not FORKS.is_broken:
             current, self._channel = self._channel, None
+            self._stubs.clear()
             for channel in {current, *self._users}:
                 await _close(channel)
 
@@ -204,6 +211,7 @@ class Connection:
                 if not self._should_replace(channel):
                     return channel
                 self._channel = None
+                self._stubs.clear()
                 if channel not in self._users:
                     await _close(channel)
             check_real_threads()
@@ -333,10 +341,20 @@ async def call_once(
     channel: aio.Channel, method: Method[Req, Resp], request: Req, timeout_s: float, token: str = ""
 ) -> Resp:
     """Send one request.  Raises AioRpcError."""
+    return await _invoke(_stub(channel, method), request, timeout_s, token)
+
+
+def _stub(channel: aio.Channel, method: Method[Req, Resp]) -> "aio.UnaryUnaryMultiCallable[Req, Resp]":
+    return channel.unary_unary(method.path, method.serialize, method.deserialize)
+
+
+async def _invoke(
+    stub: "aio.UnaryUnaryMultiCallable[Req, Resp]", request: Req, timeout_s: float, token: str
+) -> Resp:
     limit_s = None if timeout_s == inf else max(timeout_s, 0.001)
     # grpc computes its deadline with `time.time`, and compares it with the real time.
     own_limit_s, grpc_limit_s = (limit_s, None) if may_be_faked() else (None, limit_s)
-    call = channel.unary_unary(method.path, method.serialize, method.deserialize)(
+    call = stub(
         request, timeout=grpc_limit_s, metadata=aio.Metadata(*token_metadata(token)) if token else None
     )
     try:
@@ -345,10 +363,12 @@ async def call_once(
         async with asyncio.timeout(own_limit_s):
             return await result_of(call)
     except TimeoutError:
+        call.cancel()
         code = grpc.StatusCode.DEADLINE_EXCEEDED
         raise aio.AioRpcError(code, aio.Metadata(), aio.Metadata(), "Deadline Exceeded", None) from None
-    finally:
+    except BaseException:
         call.cancel()
+        raise
 
 
 async def _close(channel: aio.Channel | None) -> None:
@@ -362,7 +382,7 @@ def _stamp(tls: TlsConfig | None) -> object:
     """Return a value that changes when one of the files is replaced."""
     paths = [path for path in (tls.ca_file, tls.cert_file, tls.key_file) if path] if tls else []
     try:
-        return [(each.st_mtime_ns, each.st_size, each.st_ino) for each in map(os.stat, paths)]
+        return [(file.st_mtime_ns, file.st_size, file.st_ino) for file in map(os.stat, paths)]
     except OSError:
         return None
 

@@ -26,7 +26,7 @@ from kvclient._transport.endpoints import Endpoint, parse_endpoint
 from kvclient._transport.environment import FollowedSecret
 from kvclient._transport.forking.gate import DropStream, Gate
 from kvclient._transport.grpc_errors import error_from_rpc, may_be_starting
-from kvclient._transport.hedge import Hedge
+from kvclient._transport.hedge import Hedge, HedgeTimer
 from kvclient._transport.relocation import LOOK_S, StreamMover, is_fenced
 from kvclient.errors import ConnectionFailedError, KvClientError, was_refused, without_frames
 from kvclient.methods import AUTHENTICATE, HISTORY_STATUS, Method
@@ -74,7 +74,7 @@ class Connections:
         self._options = options
         self._current = 0
         self._secret: FollowedSecret | None = None
-        self._look_at_s = -inf
+        self._next_poll_s = -inf
         self.reset()
 
     def follow(self, secret: FollowedSecret) -> None:
@@ -86,14 +86,15 @@ class Connections:
         """Forget all that belongs to an event loop, as a forked child must."""
         self.gate = Gate()
         self.releases = Releases()
+        self._hedge_timer: HedgeTimer | None = None
         #: For each key that this client has registered: its lease, and the callback for a new value.
         self.registered: dict[bytes, tuple[int, Callable[[bytes], None]]] = {}
-        self._starts: set[asyncio.Future[None]] = set()
+        self._watch_starts: set[asyncio.Future[None]] = set()
         latest = None if self._secret is None else self._secret.credentials
         self.tokens = Tokens(self._credentials, lambda request: self.unary(AUTHENTICATE, request), latest)
         self.tokens.has_certificate = self._may_use_certificate()
         self._connections = [
-            Connection(each, self._tls, self._options, self.gate) for each in self._endpoints
+            Connection(endpoint, self._tls, self._options, self.gate) for endpoint in self._endpoints
         ]
         # Other endpoints, named by single calls.  Calls without an endpoint never use them.
         self._others: dict[str, Connection] = {}
@@ -149,8 +150,8 @@ class Connections:
 
     def call_after(self, start: asyncio.Future[None]) -> None:
         """Make calls wait for the start of a watch, so that it misses nothing after them."""
-        self._starts.add(start)
-        start.add_done_callback(self._starts.discard)
+        self._watch_starts.add(start)
+        start.add_done_callback(self._watch_starts.discard)
 
     async def unary(
         self,
@@ -170,8 +171,8 @@ class Connections:
         Raises:
             KvClientError: The server's error, or the last failure before the timeout.
         """
-        if self._starts and method.path not in _CALLS_OF_A_STARTING_WATCH:
-            await asyncio.wait(self._starts)
+        if self._watch_starts and method.path not in _CALLS_OF_A_STARTING_WATCH:
+            await asyncio.wait(self._watch_starts)
         loop = asyncio.get_running_loop()
         timeout_s = self.timeout_s if timeout_s is None else timeout_s
         deadline_s = loop.time() + timeout_s
@@ -191,7 +192,7 @@ class Connections:
             except KvClientError as error:
                 if (
                     endpoint is None
-                    and self._may_move
+                    and self._follows_secret
                     and is_fenced(error)
                     and loop.time() + LOOK_S < deadline_s
                 ):
@@ -235,9 +236,9 @@ class Connections:
             for connection in order:
                 try:
                     channel = await stack.enter_async_context(connection.use(drop=drop))
-                    if drop is not None and endpoint is None and self._may_move:
+                    if drop is not None and endpoint is None and self._follows_secret:
                         stack.callback(
-                            StreamMover(partial(self._is_left, connection), drop, self.gate).cancel
+                            StreamMover(partial(self._is_obsolete, connection), drop, self.gate).cancel
                         )
                     return channel, connection.endpoint.text
                 except ConnectionFailedError as error:
@@ -256,8 +257,8 @@ class Connections:
 
     def would_repeat(self, error: KvClientError, token: str, *, is_read: bool) -> bool:
         """Whether `unary` makes another attempt after this error."""
-        is_moving = self._may_move and is_fenced(error)
-        return is_moving or _may_repeat(error, is_read=is_read) or self.tokens.is_refused(error, token)
+        is_switching = self._follows_secret and is_fenced(error)
+        return is_switching or _may_repeat(error, is_read=is_read) or self.tokens.is_refused(error, token)
 
     def prefer(self, endpoint: str) -> None:
         """Start the next call with ``endpoint``, if it is one of the client's own."""
@@ -275,19 +276,19 @@ class Connections:
         return bool(self._secret and self._secret.may_be_late and self._tls and self._tls.cert_file)
 
     @property
-    def _may_move(self) -> bool:
+    def _follows_secret(self) -> bool:
         return self._secret is not None and self._secret.has_endpoints and not self._connections[0].is_closed
 
-    def _look_for_move(self) -> None:
+    def _poll_secret(self) -> None:
         """Adopt other addresses from the Secret.  Other TLS settings wait until the present ones fail."""
-        if self._may_move and (now_s := asyncio.get_running_loop().time()) >= self._look_at_s:
-            self._look_at_s = now_s + LOOK_S
+        if self._follows_secret and (now_s := asyncio.get_running_loop().time()) >= self._next_poll_s:
+            self._next_poll_s = now_s + LOOK_S
             route = self._secret and self._secret.route()
             if route and _targets(route[0]) != _targets(self._endpoints):
                 self._adopt(*route)
 
-    def _is_left(self, connection: Connection) -> bool:
-        self._look_for_move()
+    def _is_obsolete(self, connection: Connection) -> bool:
+        self._poll_secret()
         return connection.is_closed or connection.endpoint.target not in _targets(self._endpoints)
 
     def _has_moved(self, tried: Sequence[Connection]) -> bool:
@@ -299,10 +300,10 @@ class Connections:
 
     def _adopt(self, endpoints: Sequence[Endpoint], tls: TlsConfig | None) -> None:
         # Calls may still use the former connections.  They are closed with the client.
-        self._others.update({f"former {id(each)}": each for each in self._connections})
+        self._others.update({f"former {id(connection)}": connection for connection in self._connections})
         self.tokens.expire()
         self._endpoints, self._tls, self._current = endpoints, tls, 0
-        self._connections = [Connection(each, tls, self._options, self.gate) for each in endpoints]
+        self._connections = [Connection(endpoint, tls, self._options, self.gate) for endpoint in endpoints]
         self.tokens.has_certificate = self._may_use_certificate()
 
     def _start_deadline_s(self) -> float:
@@ -311,7 +312,7 @@ class Connections:
         return asyncio.get_running_loop().time() + options.dial_timeout_s if options.waits_for_start else 0.0
 
     def _order(self) -> list[Connection]:
-        self._look_for_move()
+        self._poll_secret()
         return self._connections[self._current :] + self._connections[: self._current]
 
     async def _plain_round(
@@ -345,10 +346,12 @@ class Connections:
     ) -> Resp | None:
         """Try the endpoints one by one, without waiting long for slow ones; return the first answer."""
         loop = asyncio.get_running_loop()
+        if self._hedge_timer is None or self._hedge_timer.loop is not loop:
+            self._hedge_timer = HedgeTimer(_HEDGE_AFTER_S)
         with Hedge(partial(self._ask_others, order, method, request, deadline_s, failures)) as hedge:
             try:
                 return await hedge.race(
-                    self._attempt(order[0], method, request, deadline_s, True), _HEDGE_AFTER_S
+                    self._attempt(order[0], method, request, deadline_s, True), self._hedge_timer
                 )
             except KvClientError as error:
                 without_frames(error)
@@ -389,7 +392,8 @@ class Connections:
         """Call one endpoint, and repeat the call with a new token if the server requires one."""
         if method.path == AUTHENTICATE.path:
             return await self._send(connection, method, request, deadline_s, is_read, "")
-        token = await self.tokens.current()
+        if (token := self.tokens.known) is None:
+            token = await self.tokens.current()
         for _ in range(_TOKEN_RENEWALS):
             try:
                 return await self._send(connection, method, request, deadline_s, is_read, token)
@@ -426,7 +430,7 @@ def blames_endpoint(error: KvClientError) -> bool:
 
 
 def _targets(endpoints: Sequence[Endpoint]) -> set[str]:
-    return {each.target for each in endpoints}
+    return {endpoint.target for endpoint in endpoints}
 
 
 def _may_repeat(error: KvClientError, *, is_read: bool) -> bool:

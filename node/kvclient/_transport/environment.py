@@ -67,7 +67,7 @@ class Access:
         if endpoints and list(self.endpoints) in ([], _split(os.environ.get("ETCDCTL_ENDPOINTS"))):
             found = replace(found, endpoints=endpoints)
         # While a password changes, the Secret may name the user's stand-in.
-        names = {one.removesuffix(STAND_IN_SUFFIX) for one in ((self.user or "").partition(":")[0], name)}
+        names = {user.removesuffix(STAND_IN_SUFFIX) for user in ((self.user or "").partition(":")[0], name)}
         is_own = self.user == os.environ.get("ETCDCTL_USER") and len(names) == 1
         if name and password and not self.password and (is_own or self.user in (None, name)):
             found = replace(found, user=name, password=password)

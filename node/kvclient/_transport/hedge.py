@@ -2,19 +2,50 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import copy_context
 from typing import Any, Generic, Self, TypeVar
 
 from kvclient._base.tasks import in_background
 
-__all__ = ["Hedge"]
+__all__ = ["Hedge", "HedgeTimer"]
 
 T = TypeVar("T")
+
+
+class HedgeTimer:
+    """Starts the backups that are due.  A timer for each read would add a twentieth to its CPU time."""
+
+    def __init__(self, delay_s: float) -> None:
+        self.loop = asyncio.get_running_loop()
+        self._delay_s = delay_s
+        #: The earliest comes first, because all have the same delay.
+        self._due_s: dict[Hedge[Any], float] = {}
+        self._is_set = False
+
+    def add(self, hedge: "Hedge[Any]") -> None:
+        self._due_s[hedge] = self.loop.time() + self._delay_s
+        if not self._is_set:
+            self._is_set = True
+            self.loop.call_later(self._delay_s, self._expire)
+
+    def discard(self, hedge: "Hedge[Any]") -> None:
+        self._due_s.pop(hedge, None)
+
+    def _expire(self) -> None:
+        for hedge, due_s in list(self._due_s.items()):
+            if due_s > self.loop.time():
+                self.loop.call_at(due_s, self._expire)
+                return
+            del self._due_s[hedge]
+            hedge.context.run(hedge.backup)
+        self._is_set = False
 
 
 class Hedge(Generic[T]):
     """The backup returns None if it has no answer.  The end of the ``with`` block cancels it."""
 
     def __init__(self, backup: Callable[[], Coroutine[Any, Any, T | None]]) -> None:
+        self.context = copy_context()
         self._start_backup = backup
         self._backup: asyncio.Task[T | None] | None = None
         self._racer: asyncio.Task[Any] | None = None
@@ -24,19 +55,19 @@ class Hedge(Generic[T]):
     def has_started(self) -> bool:
         return self._backup is not None
 
-    async def race(self, attempt: Awaitable[T], delay_s: float) -> T | None:
+    async def race(self, attempt: Awaitable[T], timer: HedgeTimer) -> T | None:
         """Return the result of ``attempt``, unless the backup answers or raises first."""
-        racer = self._racer = asyncio.current_task()
+        racer = self._racer = asyncio.current_task(timer.loop)
         assert racer is not None
         cancellations = racer.cancelling()
-        timer = racer.get_loop().call_later(delay_s, self.backup)
+        timer.add(self)
         try:
             return await attempt
         except asyncio.CancelledError:
             if not self._has_interrupted or racer.cancelling() > cancellations + 1:
                 raise
         finally:
-            timer.cancel()
+            timer.discard(self)
             self._racer = None
             if self._has_interrupted:
                 racer.uncancel()

@@ -28,22 +28,22 @@ class StreamMover:
     """Drops a stream once the client has left its cluster.  The stream's owner then opens a new one."""
 
     def __init__(self, is_left: Callable[[], bool], drop: DropStream, gate: Gate) -> None:
-        self._is_left = is_left
+        self._is_obsolete = is_left
         self._drop = drop
         self._gate = gate
-        self._next: asyncio.TimerHandle | asyncio.Task[None] = self._look_later()
+        self._next: asyncio.TimerHandle | asyncio.Task[None] = self._schedule_poll()
 
     def cancel(self) -> None:
         self._next.cancel()
 
-    def _look_later(self) -> asyncio.TimerHandle:
-        return asyncio.get_running_loop().call_later(LOOK_S, self._look)
+    def _schedule_poll(self) -> asyncio.TimerHandle:
+        return asyncio.get_running_loop().call_later(LOOK_S, self._poll)
 
-    def _look(self) -> None:
-        self._next = asyncio.create_task(self._move()) if self._is_left() else self._look_later()
+    def _poll(self) -> None:
+        self._next = asyncio.create_task(self._move()) if self._is_obsolete() else self._schedule_poll()
 
     async def _move(self) -> None:
         while self._gate.exchanges:
             await asyncio.sleep(_RETRY_S)
-        self._next = self._look_later()  # dropping calls `cancel`, which must not interrupt this task
+        self._next = self._schedule_poll()  # dropping calls `cancel`, which must not interrupt this task
         await self._drop()
