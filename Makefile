@@ -82,14 +82,15 @@ smoke: $(VENV)/.installed ## run a few tests, to see that a new environment work
 	$(BIN)/python -m pytest -q -m 'not slow and not nightly' tests/kvnode/api/test_kv_service.py tests/kvnode/cli/test_node.py
 
 NIGHTLY := $(BIN)/python -m nightly
-nightly: $(VENV)/.installed ## run the tests and hunts that are too long for CI, for hours; PART=sim or PART=sim/2 runs a part or a slice, RECORD=1 records passes
-	@$(NIGHTLY) run $(PART) $(if $(SEED),--seed $(SEED)) $(if $(RECORD),--record)
+nightly: $(VENV)/.installed ## run the tests and hunts that are too long for CI, for hours; PART=sim or PART=sim/2 runs a part or a slice
+	@$(NIGHTLY) run $(PART) $(if $(SEED),--seed $(SEED))
 
-nightly-list: $(VENV)/.members ## list the slices of `make nightly`, and when each last passed
+nightly-due: MINUTES = 60
+nightly-due: $(VENV)/.installed ## run the slices of `make nightly` with the oldest results; MINUTES=60
+	@$(NIGHTLY) due $(PART) --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
+
+nightly-list: $(VENV)/.members ## list the slices of `make nightly`, each with its last result
 	@$(NIGHTLY) list
-
-nightly-slice: $(VENV)/.installed ## run about five minutes of `make nightly`: the commit's hash chooses among the slices that have passed
-	@$(NIGHTLY) draw
 
 fresh: ## run `make demo` and `make test` in a clone of the last commit, on a new Debian 13; needs root
 	tests/tools/fresh-debian 'make demo' 'make test'
@@ -170,6 +171,7 @@ bench: ## compare the speed with etcd's; NAME=rows runs one benchmark. BENCH=ful
 # Earlier names.
 sim mutants requests fuzz careless chaos moves bad-days failpoints administrator: %: hunt-% ;
 clusters overload outsiders: %: bench-% ;
+nightly-slice: ; @$(MAKE) nightly-due MINUTES=5 PART='mutants simulation sim'
 pass-source: test
 pass-compiled patched: test-compiled
 
@@ -192,6 +194,7 @@ pictures: $(VENV)/.installed ## draw docs/pictures from what kvnode and kvctl pr
 RELEASE := $(BIN)/python -m release
 release: $(VENV)/.members ## build packages, images, charts and the plugin into dist/; REGISTRY=HOST/PATH, PARTS='packages charts'
 	@$(RELEASE) build
+	@$(NIGHTLY) unproven
 
 publish: $(VENV)/.members ## push the images and charts in dist/ to a registry; REGISTRY=HOST/PATH
 	@$(RELEASE) publish

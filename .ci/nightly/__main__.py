@@ -1,10 +1,9 @@
-"""Runs parts and slices of `make nightly`, and records in passed.json which have passed."""
+"""Runs the slices of `make nightly`, and records their results."""
 
 import argparse
 import contextlib
 import json
 import os
-import random
 import re
 import signal
 import subprocess
@@ -12,88 +11,76 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
-from itertools import groupby
+from math import inf
 from pathlib import Path
-from typing import TypedDict
 
 from nightly.parts import ROOT, Slice, read_parts, select
+from nightly.results import Result, Results
 
-PART_LIMIT_S = 20 * 60
-#: The most that the recorded runs of the slices in one draw may add up to.
-DRAW_LIMIT_S = 5 * 60
+SLICE_LIMIT_S = 20 * 60
 #: How long an interrupted command may take to stop its members or its Kubernetes.
 STOP_S = 120
 #: With one of these variables, a part runs fewer tests, or tests something other than this commit.
 NARROWING = re.compile(
-    r"APPS|ARGS|FORMER|KUBECONFIG|MARKS|MEMBERS|ONLY|PYTEST_ADDOPTS|REPLAY|REQUESTS|STORY"
+    r"APPS|ARGS|E2E_STORE|FORMER|KUBECONFIG|KVNODE_PURE|MARKS|MEMBERS|ONLY|PYTEST_ADDOPTS|REPLAY|REQUESTS|STORY"
     r"|KVTEST_(DIST|FORM|SEED|SERVER)|(KVOPERATOR|RAFT)_(REWRITE|SEEDS)"
 )
 
 
-class Pass(TypedDict):
-    commit: str
-    date: str
-    seconds: int
-    seed: int
-
-
 class Runner:
-    """Runs slices at one commit. ``record`` is the file of earlier passes."""
+    """Runs slices at one commit. Without a commit, it records nothing."""
 
-    def __init__(self, record: Path, commit: str, limit_s: float = PART_LIMIT_S) -> None:
-        self._record = record
+    def __init__(self, results: Results, commit: str | None, limit_s: float = SLICE_LIMIT_S) -> None:
+        self._results = results
         self._commit = commit
         self._limit_s = limit_s
-        self.passed: dict[str, Pass] = json.loads(record.read_text())
+        #: For each preparation that has run: whether it succeeded.
+        self._prepared: dict[str, bool] = {}
 
-    def draw(self, slices: Sequence[Slice]) -> list[Slice]:
-        """The slices for this commit: as many as fit, in an order that the commit's hash decides."""
-        candidates = [each for each in slices if each.part.drawn and each.name in self.passed]
-        random.Random(self._commit).shuffle(candidates)
-        drawn, left_s = [], DRAW_LIMIT_S
-        for each in candidates:
-            if (seconds := self.passed[each.name]["seconds"]) <= left_s:
-                drawn.append(each)
-                left_s -= seconds
-        return drawn
+    def run(self, slices: Sequence[Slice], seed: int | None = None, budget_s: float = inf) -> bool:
+        """Run slices, even after a failure. Return whether all that ran have passed.
 
-    def run(self, slices: Sequence[Slice], seed: int | None = None, *, records: bool = False) -> bool:
-        """Run all slices, even after a failure. Return whether all passed."""
-        lines, failures = [], []
-        for part, its_slices in groupby(slices, lambda each: each.part):
-            unprepared = _shell(part.preparation, {}, None) and "could not be prepared"
-            deadline_s = time.monotonic() + self._limit_s
-            for each in its_slices:
-                used = self._seed_of(each) if seed is None else seed
-                repeat = f"make nightly PART={each.name} SEED={used}"
-                print(f"=== {repeat}", flush=True)
-                begun_s = time.monotonic()
-                failure = unprepared or _shell(part.command, _variables(each, used), deadline_s - begun_s)
-                seconds = round(time.monotonic() - begun_s)
-                if records and not failure:
-                    self._write(each, seconds, used)
-                failures.append(failure)
-                lines.append(f"{seconds:5} s  {repeat}: {failure or 'passed'}")
-        print(*lines, sep="\n")
-        return not any(failures)
+        The first slice always runs. The run ends before one that took longer than the rest of the budget.
+        """
+        deadline_s = time.monotonic() + budget_s
+        done: dict[str, Result] = {}
+        for slice_ in slices:
+            last = self._results.of(slice_)
+            if done and time.monotonic() + (last.seconds if last else 0) > deadline_s:
+                break
+            # With the last seed, a new failure comes from a change, and an old one can't vanish by chance.
+            last_seed = last.seed if last else 0
+            done[slice_.name] = self._run_slice(slice_, last_seed if seed is None else seed)
+        for name, result in done.items():
+            print(
+                f"{result.seconds:5} s  make nightly PART={name} SEED={result.seed}:",
+                result.failure or "passed",
+            )
+        return not any(result.failure for result in done.values())
 
-    def _seed_of(self, chosen: Slice) -> int:
-        """A slice repeats the seed that it passed with, so a failure comes from a change."""
-        return self.passed[chosen.name]["seed"] if chosen.name in self.passed else 0
-
-    def _write(self, chosen: Slice, seconds: int, seed: int) -> None:
-        today = str(datetime.now(UTC).date())
-        self.passed = json.loads(self._record.read_text())  # another run may have added to it
-        self.passed[chosen.name] = Pass(commit=self._commit, date=today, seconds=seconds, seed=seed)
-        self._record.write_text(json.dumps(self.passed, indent=2, sort_keys=True) + "\n")
+    def _run_slice(self, slice_: Slice, seed: int) -> Result:
+        print(f"=== make nightly PART={slice_.name} SEED={seed}", flush=True)
+        preparation = slice_.part.preparation
+        if preparation not in self._prepared:
+            self._prepared[preparation] = not _shell(preparation, {}, None)
+        begun_s = time.monotonic()
+        if self._prepared[preparation]:
+            failure = _shell(slice_.part.command, _variables(slice_, seed), self._limit_s)
+        else:
+            failure = "could not be prepared"
+        ended = datetime.now(UTC).isoformat(timespec="seconds")
+        result = Result(self._commit or "", failure, round(time.monotonic() - begun_s), seed, ended)
+        if self._commit:
+            self._results.record(slice_, result)
+        return result
 
 
-def _variables(chosen: Slice, seed: int) -> dict[str, str]:
+def _variables(slice_: Slice, seed: int) -> dict[str, str]:
     return {
-        "SEED": str(seed * chosen.part.slices + chosen.number),
-        "SLICE": str(chosen.number),
-        "SLICES": str(chosen.part.slices),
-        "TESTS": " ".join(chosen.part.files),
+        "SEED": str(seed * slice_.part.slices + slice_.number),
+        "SLICE": str(slice_.number),
+        "SLICES": str(slice_.part.slices),
+        "TESTS": " ".join(slice_.part.files),
         "VENV_PYTHON": sys.executable,
     }
 
@@ -106,7 +93,7 @@ def _shell(command: str, variables: Mapping[str, str], limit_s: float | None) ->
     try:
         return "failed" if process.wait(limit_s) else ""
     except subprocess.TimeoutExpired:
-        return "ran past the time limit of its part"
+        return "ran past the time limit"
     finally:
         for number in (signal.SIGINT, signal.SIGKILL):
             if process.poll() is None:
@@ -115,49 +102,62 @@ def _shell(command: str, variables: Mapping[str, str], limit_s: float | None) ->
                     process.wait(STOP_S)
 
 
-def _departures() -> list[str]:
-    """What makes this run differ from a whole run of the last commit."""
-    if names := sorted(name for name, value in os.environ.items() if value and NARROWING.fullmatch(name)):
-        return names
-    changes = subprocess.check_output(["git", "status", "--porcelain", ":!.ci/nightly/passed.json"], cwd=ROOT)
-    return ["uncommitted changes"] if changes else []
+def _git(*arguments: str) -> str:
+    """Return the output, which is empty after an error."""
+    return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, text=True).stdout.strip()
+
+
+def _tested_commit() -> str | None:
+    """Return the last commit, unless this run tests less than all of it, or something else."""
+    differences = sorted(name for name, value in os.environ.items() if value and NARROWING.fullmatch(name))
+    if _git("status", "--porcelain", ":!.ci/nightly/results.json"):
+        differences.append("uncommitted changes")
+    if differences:
+        print(f"A run with {', '.join(differences)} is not recorded.", file=sys.stderr)
+        return None
+    return _git("log", "-1", "--format=%H")[:8] or None
+
+
+def _print_unproven(slices: Sequence[Slice], results: Results) -> None:
+    from kvtest.released import RELEASES  # not at the top: other actions run without an environment
+
+    if not (released := _git("log", "-1", "--format=%cI", RELEASES[-1])):
+        print("Without the git history, it is unknown which slices have passed since the last release.")
+        return
+    since = datetime.fromisoformat(released)
+    if names := [slice_.name for slice_ in slices if not results.has_passed(slice_, since)]:
+        print(f"These slices of `make nightly` haven't passed since the release {RELEASES[-1]}:", *names)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m nightly", description=__doc__)
-    parser.add_argument("action", choices=["run", "draw", "list", "matrix", "packages"])
+    parser.add_argument("action", choices=["run", "due", "list", "unproven", "matrix", "packages"])
     parser.add_argument("names", nargs="*", help="parts or slices; the default is all (PART=)")
-    parser.add_argument("--seed", type=int, help="the default is that of the recorded pass (SEED=)")
-    parser.add_argument("--record", action="store_true", help="record the slices that pass (RECORD=1)")
+    parser.add_argument("--seed", type=int, help="the default is that of the last run (SEED=)")
+    parser.add_argument("--minutes", type=float, default=inf, help="the time for all slices (MINUTES=)")
     parser.add_argument("--release", action="store_true", help="only the parts that a release waits for")
     options = parser.parse_args()
-    if options.record and (names := _departures()):
-        parser.error(f"a run with {', '.join(names)} can't be recorded")
     slices = select(read_parts(Path(__file__).with_name("parts.toml")), options.names)
-    slices = [each for each in slices if each.part.gates_release or not options.release]
-    commit = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=ROOT, text=True)[:8]
-    runner = Runner(Path(__file__).with_name("passed.json"), commit)
+    slices = [slice_ for slice_ in slices if slice_.part.gates_release or not options.release]
+    results = Results(Path(__file__).with_name("results.json"))
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     # The commands of a background job would ignore it.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
     if options.action == "matrix":
-        print(json.dumps(sorted({each.part.name for each in slices})))
+        print(json.dumps(sorted({slice_.part.name for slice_ in slices})))
     elif options.action == "packages":
-        print(*sorted({package for each in slices for package in each.part.packages}))
+        print(*sorted({package for slice_ in slices for package in slice_.part.packages}))
     elif options.action == "list":
-        for each in slices:
-            last = runner.passed.get(each.name)
-            said = (
-                "passed on {date} at {commit}, in {seconds} s".format(**last) if last else "no recorded pass"
-            )
-            print(f"{each.name:22}{said}")
-    elif chosen := runner.draw(slices) if options.action == "draw" else slices:
-        return 0 if runner.run(chosen, options.seed, records=options.record) else 1
+        for slice_ in slices:
+            print(f"{slice_.name:22}{results.of(slice_) or 'no recorded run'}")
+        seconds = sum(result.seconds for result in map(results.of, slices) if result)
+        print(f"These runs took {seconds // 60} minutes.")
+    elif options.action == "unproven":
+        _print_unproven(slices, results)
     else:
-        sys.exit(
-            "No slice ran, because none has a recorded pass: `make nightly PART=NAME RECORD=1` records one."
-        )
+        ordered = results.oldest_first(slices) if options.action == "due" else slices
+        return 0 if Runner(results, _tested_commit()).run(ordered, options.seed, 60 * options.minutes) else 1
     return 0
 
 

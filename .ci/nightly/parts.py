@@ -26,7 +26,7 @@ class Part:
     prepare: str = ""
     packages: Sequence[str] = ()
     compiled: bool = True
-    drawn: bool = False
+    deterministic: bool = False
 
     @property
     def is_on_kubernetes(self) -> bool:
@@ -35,7 +35,7 @@ class Part:
     @property
     def gates_release(self) -> bool:
         """Whether a release waits for the part. What the other hunts find depends on chance."""
-        return self.drawn or "make hunt " not in self.run
+        return self.deterministic or "make hunt " not in self.run
 
     @property
     def command(self) -> str:
@@ -66,7 +66,8 @@ def read_parts(table: Path) -> list[Part]:
     left = {str(path.relative_to(ROOT)) for path in ROOT.glob("tests/**/test_*.py")}
     parts = []
     for name, fields in tomllib.loads(table.read_text()).items():
-        files = {file for each in fields.pop("tests", ()) for file in left if fnmatch(file, f"tests/{each}")}
+        patterns = fields.pop("tests", ())
+        files = {file for pattern in patterns for file in left if fnmatch(file, f"tests/{pattern}")}
         left -= files
         parts.append(Part(name, sorted(files), **fields))
     return parts
@@ -75,6 +76,6 @@ def read_parts(table: Path) -> list[Part]:
 def select(parts: Sequence[Part], names: Sequence[str] = ()) -> list[Slice]:
     """The slices with these names and those of the parts with these names; without names, all."""
     slices = [Slice(part, number + 1) for part in parts for number in range(part.slices)]
-    if unknown := set(names) - {each.name for each in (*parts, *slices)}:
+    if unknown := set(names) - {named.name for named in (*parts, *slices)}:
         raise SystemExit(f"there is no part or slice {min(unknown)}: see `make nightly-list`")
-    return [each for each in slices if not names or each.name in names or each.part.name in names]
+    return [slice_ for slice_ in slices if not names or slice_.name in names or slice_.part.name in names]

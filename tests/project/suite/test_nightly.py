@@ -1,24 +1,27 @@
-"""`make nightly` leaves no test out, and draws only slices that have passed."""
+"""`make nightly` leaves no test out, and records what has run."""
 
 import json
 import re
 import shutil
 import subprocess
 import sys
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 from kvtest.documents import ROOT, called_targets, make_targets
+from kvtest.released import RELEASES
 from nightly.__main__ import Runner
 from nightly.parts import Part, read_parts, select
+from nightly.results import Result, Results
 
 PARTS = read_parts(ROOT / ".ci/nightly/parts.toml")
 
 
 @pytest.fixture
-def record(tmp_path: Path) -> Path:
-    (tmp_path / "passed.json").write_text("{}")
-    return tmp_path / "passed.json"
+def record(tmp_path: Path) -> Results:
+    (tmp_path / "results.json").write_text("{}")
+    return Results(tmp_path / "results.json")
 
 
 def part(name: str, run: str, **fields: object) -> Part:
@@ -35,7 +38,7 @@ def test_every_test_file_is_in_one_part_that_can_run_it(pytestconfig: pytest.Con
         assert all(("/e2e/" in file) == each.is_on_kubernetes for file in each.files)
         is_filtered = re.search(r"pytest.* -(k|m(?! nightly )) ", each.command)
         assert not (each.files and is_filtered), "that would leave out tests that CI doesn't run"
-        assert not each.drawn or not (each.prepare or each.packages or each.is_on_kubernetes)
+        assert not each.deterministic or not (each.prepare or each.packages or each.is_on_kubernetes)
         assert each.slices == 1 or not each.files or "--slice" in each.command
 
 
@@ -52,77 +55,66 @@ def test_a_release_waits_for_no_hunt_that_depends_on_chance() -> None:
     assert awaited.isdisjoint({"chaos", "fuzz", "careless"})
 
 
-def test_a_slice_without_a_recorded_pass_has_the_same_seed_at_every_commit(
-    record: Path, tmp_path: Path
-) -> None:
-    slices = select([part("hunt", f"echo $SEED >> {tmp_path}/seeds")])
-    assert all(Runner(record, commit).run(slices) for commit in "ab")
-    first, second = (tmp_path / "seeds").read_text().split()
-    assert first == second
-
-
 def test_the_recorded_slices_exist() -> None:
-    recorded = json.loads((ROOT / ".ci/nightly/passed.json").read_text())
+    recorded = json.loads((ROOT / ".ci/nightly/results.json").read_text())
     assert set(recorded) <= {each.name for each in select(PARTS)}
 
 
-def test_only_passes_are_recorded_and_drawn(record: Path) -> None:
-    slices = select(
-        [
-            part("unprepared", "true", prepare="false"),
-            part("some", "[ $SLICE != 2 ]", slices=3, drawn=True),
-            part("timed", "true"),
-        ]
-    )
-    assert Runner(record, "a").run(slices[-1:])
-    assert not Runner(record, "a").passed
-    assert not Runner(record, "a").draw(slices)
-    assert not Runner(record, "a").run(slices, records=True)
-    assert set(Runner(record, "a").passed) == {"some/1", "some/3", "timed/1"}
-    assert {each.name for each in Runner(record, "a").draw(slices)} == {"some/1", "some/3"}
+def test_failures_are_recorded_too_and_replace_a_pass(record):
+    before = datetime.now(UTC) - timedelta(minutes=1)
+    assert Runner(record, "a").run(select([part("some", "true", slices=3)]))
+    slices = select([part("unprepared", "true", prepare="false"), part("some", "[ $SLICE != 2 ]", slices=3)])
+    assert not Runner(record, "b").run(slices)
+    assert [record.of(each).failure for each in slices] == ["could not be prepared", "", "failed", ""]
+    assert [record.has_passed(each, before) for each in slices] == [False, True, False, True]
+    assert not record.has_passed(slices[1], before + timedelta(days=1))
 
 
-def test_a_commit_draws_as_many_slices_as_fit(record: Path) -> None:
-    seconds = {"hunt/1": 100, "hunt/2": 200, "hunt/3": 300, "hunt/4": 400}
-    record.write_text(json.dumps({name: {"seconds": each} for name, each in seconds.items()}))
-    slices = select([part("hunt", "true", slices=4, drawn=True)])
-
-    def draws():
-        return [
-            tuple(sorted(each.number for each in Runner(record, f"{n:x}").draw(slices))) for n in range(20)
-        ]
-
-    assert set(draws()) == {(1, 2), (3,)}
-    assert draws() == draws()
+def test_the_oldest_slices_run_until_the_next_does_not_fit(record, tmp_path):
+    slices = select([part("hunt", f"echo $SLICE >> {tmp_path}/order", slices=4)])
+    for each, year, seconds in zip(slices, (2003, 2002, 2001), (1, 5000, 1), strict=False):
+        record.record(each, Result("a", "", seconds, 0, f"{year}-01-01T00:00:00+00:00"))
+    for budget_s, order in (3600, "4 3"), (0, "4 3 2"):
+        assert Runner(record, "b").run(record.oldest_first(slices), budget_s=budget_s)
+        assert (tmp_path / "order").read_text().split() == order.split()
 
 
-def test_a_slice_repeats_the_seed_of_its_pass(record: Path, tmp_path: Path) -> None:
+def test_a_slice_repeats_the_seed_of_its_last_run(record: Results, tmp_path: Path) -> None:
     parts = [part("hunt", f"echo $SEED >> {tmp_path}/seeds", slices=2)]
-    assert Runner(record, "a").run(select(parts, ["hunt"]), seed=7, records=True)
+    assert Runner(record, "a").run(select(parts, ["hunt"]), seed=7)
     assert Runner(record, "b").run(select(parts, ["hunt/2"]))
     assert Runner(record, "b").run(select(parts, ["hunt/2"]), seed=0)
     first, second, repeated, given = (tmp_path / "seeds").read_text().split()
     assert first != second == repeated != given
 
 
-@pytest.mark.parametrize("name", ["ONLY", "FORMER", "RAFT_SEEDS"])
-def test_a_narrowed_run_is_not_recorded(name: str) -> None:
-    command = [sys.executable, "-m", "nightly", "run", "setups", "--record"]
-    done = subprocess.run(command, cwd=ROOT / ".ci", env={name: "1"}, capture_output=True, text=True)
-    assert done.returncode == 2
-    assert f"a run with {name} can't be recorded" in done.stderr
-
-
 @pytest.mark.outside
-def test_a_run_of_uncommitted_code_is_not_recorded(tmp_path: Path) -> None:
-    shutil.copytree(ROOT / ".ci/nightly", tmp_path / ".ci/nightly")
-    subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
-    command = [sys.executable, "-m", "nightly", "run", "--record"]
-    done = subprocess.run(command, cwd=tmp_path / ".ci", env={}, capture_output=True, text=True)
-    assert "a run with uncommitted changes can't be recorded" in done.stderr
+def test_only_a_whole_run_of_a_commit_counts_for_a_release(tmp_path):
+    folder = shutil.copytree(ROOT / ".ci/nightly", tmp_path / ".ci/nightly")
+    (folder / "parts.toml").write_text('[quick]\nrun = "true"\ncompiled = false\nslices = 2')
+    (folder / "results.json").write_text("{}")
+
+    def run(command, **variables):
+        done = subprocess.run(
+            command, shell=True, cwd=folder.parent, env=variables, capture_output=True, text=True
+        )
+        assert done.returncode == 0, done
+        return done.stdout + done.stderr
+
+    nightly = f"{sys.executable} -B -m nightly"
+    run("git init .. && git add .")
+    assert "with uncommitted changes is not recorded" in run(f"{nightly} run")
+    assert "Without the git history" in run(f"{nightly} unproven")
+    commit = f"git -c user.name=test -c user.email=test@localhost commit -m release && git tag {RELEASES[-1]}"
+    run(commit, GIT_COMMITTER_DATE="2020-01-01T00:00:00Z")
+    for name in "ONLY", "FORMER", "RAFT_SEEDS":
+        assert f"with {name} is not recorded" in run(f"{nightly} run", **{name: "1"})
+    assert run(f"{nightly} unproven").endswith(": quick/1 quick/2\n")
+    run(f"{nightly} due --minutes 0")
+    assert run(f"{nightly} unproven").endswith(": quick/2\n")
 
 
-def test_a_part_that_takes_too_long_fails(record: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_slice_that_takes_too_long_fails(record: Results, capsys: pytest.CaptureFixture[str]) -> None:
     assert not Runner(record, "a", limit_s=0.1).run(select([part("endless", "exec sleep 1000")]))
     assert "ran past the time limit" in capsys.readouterr().out
 

@@ -7,13 +7,9 @@ from pathlib import Path
 
 import pytest
 from kvtest.documents import ROOT
+from kvtest.released import RELEASES, RELEASES_0_1
 
 __all__ = ["RELEASES", "RELEASES_0_1", "released_kvnode", "unpack"]
-
-#: Both call themselves 0.1.0. They have no feature levels, no readers and no following.
-RELEASES_0_1 = ("d518baa", "a700486")
-#: The oldest first.
-RELEASES = (*RELEASES_0_1, "2184b70", "b4ff4e1e", "fceea2f9", "52eba8b2")
 
 
 def unpack(release: str, directory: Path) -> Path:

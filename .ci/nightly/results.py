@@ -1,0 +1,45 @@
+"""The last result of each slice, in results.json."""
+
+import json
+from collections.abc import Sequence
+from datetime import datetime
+from pathlib import Path
+from typing import NamedTuple
+
+from nightly.parts import Slice
+
+
+class Result(NamedTuple):
+    commit: str
+    #: Why the slice failed; empty if it passed.
+    failure: str
+    seconds: int
+    seed: int
+    #: When it ended, in ISO 8601 and UTC.
+    time: str
+
+    def __str__(self) -> str:
+        return f"{self.failure or 'passed'} on {self.time[:10]} at {self.commit}, in {self.seconds} s"
+
+
+class Results:
+    """Reads the file at each use, because another run may write to it."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def of(self, slice_: Slice) -> Result | None:
+        fields = json.loads(self._path.read_text()).get(slice_.name)
+        return Result(**fields) if fields else None
+
+    def record(self, slice_: Slice, result: Result) -> None:
+        results = json.loads(self._path.read_text()) | {slice_.name: result._asdict()}
+        self._path.write_text(json.dumps(results, indent=2, sort_keys=True) + "\n")
+
+    def oldest_first(self, slices: Sequence[Slice]) -> list[Slice]:
+        """Slices that have never run come before all others."""
+        return sorted(slices, key=lambda slice_: result.time if (result := self.of(slice_)) else "")
+
+    def has_passed(self, slice_: Slice, since: datetime) -> bool:
+        result = self.of(slice_)
+        return result is not None and not result.failure and datetime.fromisoformat(result.time) > since
