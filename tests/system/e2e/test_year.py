@@ -55,6 +55,11 @@ class Year:
     def edit(self, **spec: object) -> None:
         self.prod.kubernetes.patch("kvcluster", "prod", {"spec": spec})
 
+    def user(self) -> tuple[object, object]:
+        """The KVUser's spec, and its whole Secret."""
+        get = self.prod.kubernetes.get
+        return get("kvuser", "orders")["spec"], get("secret", "orders")
+
     def volumes(self) -> list[tuple[str, str]]:
         claims = (self.prod.kubernetes.find("pvc", f"data-{name}") for name in MEMBERS)
         specs = (claim["spec"] for claim in claims if claim)
@@ -125,11 +130,13 @@ def test_a_year(release: Release, released: Release, bucket, timeline: Timeline,
             install_production(kubernetes, bucket, tmp_path, size="300Mi")
             application.start()
             kubernetes.execute(POD, "python", "-c", FILL, timeout_s=STEP_S)
+        user = year.user()
         with year.step("upgrade the operator and the members"):
             release.upgrade()
             year.edit(version=release.node_image.rpartition(":")[2])
         images = {kubernetes.get("pod", name)["spec"]["containers"][0]["image"] for name in MEMBERS}
         assert images == {release.node_image}
+        assert year.user() == user
         year.change_storage()
         for node in nodes:
             with year.step(f"drain {node}"):
