@@ -50,6 +50,9 @@ class _InThread(Leased):
 class Lease(_InThread, BaseLease):
     """A lease.  The keys that were put with it are deleted when it ends.
 
+        with kv.lease(ttl_s=10) as lease:
+            kv.put("workers/a", "busy", lease=lease)
+
     A ``with`` block renews it in the background, and revokes it at the end.  Without ``with``, it is granted
     at its first use, and expires ``ttl_s`` after that or after the last ``refresh``.
 
@@ -105,6 +108,9 @@ class Lease(_InThread, BaseLease):
 
 class Lock(_InThread, BaseLock):
     """A lock that one thread of one process holds at a time, with the methods of ``threading.Lock``.
+
+        with kv.lock("billing") as lock:
+            kv.txn([lock.held_condition], [op_put("invoices/7", "sent")])
 
     While it is held, the client renews it in the background.  It is not reentrant.
     """
@@ -188,7 +194,12 @@ class Lock(_InThread, BaseLock):
 
 
 class Election(_InThread, BaseElection):
-    """One candidate in an election.  It leads until it resigns, its ``with`` block ends, or it is lost."""
+    """One candidate in an election.  It leads until it resigns, its ``with`` block ends, or it is lost.
+
+        with kv.election("scheduler") as election:
+            election.campaign("host-a")
+            kv.txn([election.held_condition], [op_put("plan", "v2")])
+    """
 
     def __init__(
         self, thread: Runner, client: Client, name: str, ttl_s: int, on_lost: OnLost | None = None
