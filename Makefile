@@ -146,8 +146,8 @@ fire: $(VENV)/.installed ## kill the operator, nodes and a quorum in a Kubernete
 
 same-plans: $(VENV)/.installed ## check that the operator decides as that of another commit does; SINCE=HEAD, SEEDS=30
 	rm -rf build/plans && mkdir -p build/plans
-	git archive $(or $(SINCE),HEAD) operator tests/support | tar -x -C build/plans
-	PYTHONPATH=build/plans/operator:build/plans/tests/support $(BIN)/python -P tests/support/kvtest/operator/plans.py $(SEEDS) > build/plans/old
+	git archive $(or $(SINCE),HEAD) docs/examples node operator tests/support | tar -x -C build/plans
+	PYTHONPATH=build/plans/node:build/plans/operator:build/plans/tests/support $(BIN)/python -P tests/support/kvtest/operator/plans.py $(SEEDS) > build/plans/old
 	$(BIN)/python -m kvtest.operator.plans $(SEEDS) > build/plans/new
 	@diff build/plans/old build/plans/new > build/plans/differences || { head build/plans/differences; exit 1; }
 	@echo "$$(wc -l < build/plans/new) plans are equal"
