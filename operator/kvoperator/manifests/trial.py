@@ -39,7 +39,9 @@ def trial_job(cluster: Observed, spec: ClusterSpec, images: Images, size: str) -
     if spec.image.pull_policy:
         container["imagePullPolicy"] = spec.image.pull_policy
     volume = {"name": TRIAL, "ephemeral": {"volumeClaimTemplate": {"spec": claim}}}
-    pod = agent_pod(spec, container, [], cluster.account_name or cluster.name)
+    # The members' account may have the pull secrets for their image, or a policy's consent.
+    given_account = spec.pod.extras.service_account if spec.pod.extras else None
+    pod = agent_pod(spec, container, [], given_account or cluster.account_name or cluster.name)
     pod |= {"restartPolicy": "OnFailure", "volumes": [volume]}
     if isinstance(spec.pod.affinity, Mapping) and (nodes := spec.pod.affinity.get("nodeAffinity")):
         pod["affinity"] = {"nodeAffinity": nodes}

@@ -16,7 +16,7 @@ REMOVED: Final = "(removed)"
 
 OWN_CONTAINERS: Final = frozenset(
     {names.CONTAINER, names.DETACH_CONTAINER, ARCHIVER_CONTAINER, FOLLOWER_CONTAINER}
-    | {"restore", "snapshot", "operator"}
+    | {"restore", "snapshot", "operator", "trial"}
 )
 """Other containers are the user's, so their commands and logs may have anything."""
 _FREE_TEXT: Final = frozenset({"httpHeaders", "exec", "volumeAttributes", "options"})

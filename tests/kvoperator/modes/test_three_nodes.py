@@ -187,3 +187,26 @@ async def test_a_member_that_is_only_away_keeps_its_volume() -> None:
     world.set_replicas(1)  # which needs a spare again
     await world.settle()
     assert classes(world) == ["fast"]
+
+
+@pytest.mark.parametrize("field", ["hibernated", "paused"])
+async def test_a_growth_that_waits_for_a_suspended_cluster_has_not_failed(field: str) -> None:
+    world = await cluster()
+    world.change_spec({field: True})
+    await turns(world, 10)
+    edit(world, size="100Gi")
+    await turns(world, 12, seconds=60)
+    reasons = [world.condition("StorageReady")["reason"]]
+    world.change_spec({field: False})
+    while reasons[-1] == "Resizing" and len(reasons) < 100:
+        await turns(world, 1)
+        reasons.append(world.condition("StorageReady")["reason"])
+    assert (reasons[0], reasons[-1]) == ("Resizing", "Bound")
+
+
+async def test_the_trial_has_the_account_of_the_members() -> None:
+    world = await cluster(podTemplate={"spec": {"serviceAccountName": "given"}})
+    edit(world, storageClassName="fast")
+    await run(world, lambda: list(world.kube.all(JOBS, NAMESPACE)))
+    (job,) = world.kube.all(JOBS, NAMESPACE)
+    assert job["spec"]["template"]["spec"]["serviceAccountName"] == "given"

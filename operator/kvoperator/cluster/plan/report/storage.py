@@ -7,7 +7,7 @@ from kvoperator.cluster.plan.facts.volume_change import Treatment
 from kvoperator.cluster.plan.remedies import by_patch, by_request
 from kvoperator.model.advice import Verdict, advise
 from kvoperator.model.causes import is_about_fixed_size, is_about_missing_class, is_about_quota
-from kvoperator.model.conditions import Condition, ConditionType, Reason
+from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
 from kvoperator.model.observed import Observed, ObservedClaim
 from kvoperator.model.quantity import quantity_text
@@ -20,7 +20,17 @@ _STORAGE_REASONS = frozenset({Reason.FOREIGN_VOLUME, Reason.RETAINED_VOLUME, Rea
 
 def storage_ready(context: Context, decision: Decision) -> Condition:
     verdict = _judge(context, decision)
+    if verdict.reason is Reason.RESIZING and _is_suspended(context):
+        # The later change to False starts the time that a volume may take to grow.
+        message = "the volumes will be changed once the cluster is neither paused nor hibernated"
+        return context.condition(
+            ConditionType.STORAGE_READY, ConditionStatus.UNKNOWN, verdict.reason, message
+        )
     return context.condition(ConditionType.STORAGE_READY, verdict.reason in _READY, *verdict)
+
+
+def _is_suspended(context: Context) -> bool:
+    return context.spec.is_paused or context.spec.is_hibernated
 
 
 def _judge(context: Context, decision: Decision) -> Verdict:
@@ -124,7 +134,9 @@ def _why_stuck(context: Context, claim: ObservedClaim) -> str:
     deadline_s = context.spec.progress_deadline_s
     if claim.resize_refusal or claim.is_growth_infeasible:
         return claim.resize_refusal or claim.warning or "its driver has given up"
-    if context.unmet_for_s(ConditionType.STORAGE_READY) < deadline_s or context.operation:
+    last = context.observed.status.condition(ConditionType.STORAGE_READY)
+    is_running = last is not None and last.status == ConditionStatus.FALSE and not _is_suspended(context)
+    if not is_running or context.operation or context.unmet_for_s(ConditionType.STORAGE_READY) < deadline_s:
         return ""
     silence = f"it hasn't grown in {deadline_s:.0f} s. Its driver may lack a resizer, or need a new pod"
     return claim.warning or silence
