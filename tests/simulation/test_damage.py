@@ -83,4 +83,4 @@ async def test_a_member_that_finds_damage_stops_with_status_13(
     await member.stop()
     assert explain(error).exit_code == ExitCode.DAMAGED
     # A snapshot that stays open can crash the process when the garbage collector frees it.
-    assert not member.applier.engine._values._readings
+    assert not member.applier.engine._values._pins

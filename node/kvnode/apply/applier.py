@@ -166,9 +166,9 @@ class Applier:
         self._first_work: Step = None
         #: When the current step should end, and whether that time has passed.
         self._step_until_s = 0.0
-        self._is_late = False
+        self._is_step_over = False
         #: Whether the open batch has a FOLLOW command.
-        self._has_followed = False
+        self._has_follow_command = False
         #: Whether FOLLOW commands were applied.  ``State`` resets it.
         self.is_follow_news = False
         self.is_local = is_local
@@ -250,7 +250,8 @@ class Applier:
         store.operations.stopwatch.begin_batch()
         results: list[tuple[int, ApplyResult]] = []
         conf_changes: list[ConfChange] = []
-        self._step_until_s, self._is_late = store.operations.clock() + STEP_S, False
+        self._step_until_s = store.operations.clock() + STEP_S
+        self._is_step_over = False
         index, term = self.applied_index, self.applied_term
         before_bytes = store.retained_bytes
         for entry in entries:
@@ -262,7 +263,8 @@ class Applier:
                 break  # watchers read these changes from disk, so no compaction may come first
             if entry.term != term:
                 self.history.begin_term(store.writer_revision, batch)
-            index, term = self._index, _ = entry.index, entry.term
+            index = self._index = entry.index
+            term = entry.term
             if entry.kind is EntryKind.CONF_CHANGE:
                 answers: list[tuple[int, Message | KvError]] = []
                 try:
@@ -275,7 +277,7 @@ class Applier:
             elif entry.data:
                 batch.begin_entry(index, entry.data)
                 position = self._commands(entry.data, 0, results)
-                while position < len(entry.data) or self._is_late:
+                while position < len(entry.data) or self._is_step_over:
                     if self._unfinished is not None:
                         position = yield from self._finish_command(entry.data, position, results)
                     else:
@@ -294,8 +296,8 @@ class Applier:
         else:
             self.engine.write(batch, sync=sync)
         store.end()
-        if self._has_followed:
-            self._has_followed = False
+        if self._has_follow_command:
+            self._has_follow_command = False
             self.following.end()
         self.applied_index, self.applied_term = index, term
         if self._cluster.membership_changed:
@@ -346,7 +348,7 @@ class Applier:
         yield work or self.store.write_ahead(is_last=False)
         self.store.operations.stopwatch.resume()
         self._step_until_s = self.store.operations.clock() + STEP_S
-        self._is_late = False
+        self._is_step_over = False
 
     def _in_steps(self, steps: Steps[ApplyResult | None]) -> ApplyResult | None:
         """Take a command's first step.  Most commands have no other; ``_finish_command`` takes the rest."""
@@ -365,7 +367,9 @@ class Applier:
         now ``_unfinished``.
         """
         # decode_commands inlined, as this loop runs for every write on every member.
-        handlers, keys, quotas = self._handlers, self._keys, self.quotas
+        handlers = self._handlers
+        keys = self._keys
+        quotas = self.quotas
         is_local = self.is_local
         operations = self.store.operations
         clock = operations.clock
@@ -410,7 +414,7 @@ class Applier:
             succeeded = result is None or isinstance(result, Written) or not isinstance(result, KvError)
             operations.applied(kind, succeeded, ended_s - begun_s)
             if ended_s > until_s:
-                self._is_late = True
+                self._is_step_over = True
                 return position
             begun_s = ended_s
         return end
@@ -421,16 +425,17 @@ class Applier:
         return fault
 
     def _follow(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
-        self._has_followed = self.is_follow_news = True
+        self._has_follow_command = self.is_follow_news = True
         return self._in_steps(self._history_commands.follow(payload, self._batch))
 
     def _change_quotas(self, handler: QuotaHandler, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         return self._in_steps(handler(payload, self._batch))
 
     def _replace_users(self, source: AuthStore) -> None:
-        auth_revision, was_enabled = self.auth.revision, self.auth.is_enabled
+        auth_revision = self.auth.revision
+        was_enabled = self.auth.is_enabled
         self._auth_commands.replace(source)
-        self._history_commands.note_users(auth_revision, was_enabled, self._batch)
+        self._history_commands.record_auth_change(auth_revision, was_enabled, self._batch)
 
     def _gate(
         self, kind: int, handler: Callable[[bytes, bool], ApplyResult | None]
@@ -452,9 +457,10 @@ class Applier:
         is_exempt = kind in REVOKING_ACCESS and self.following.writer_is_fenced
         if self._cluster.is_following_or_fenced and not is_exempt:
             return self.following.refusal()
-        auth_revision, was_enabled = self.auth.revision, self.auth.is_enabled
+        auth_revision = self.auth.revision
+        was_enabled = self.auth.is_enabled
         result = handler(payload, wants_answer)
-        self._history_commands.note_users(auth_revision, was_enabled, self._batch)
+        self._history_commands.record_auth_change(auth_revision, was_enabled, self._batch)
         return result
 
     @property

@@ -46,7 +46,8 @@ _Handler: TypeAlias = Callable[[bytes, bool], _Result]
 CHANGING_USERS: Final = frozenset(
     kind for kind in CommandKind if kind.name.startswith(("AUTH_", "USER_", "ROLE_"))
 )
-#: Those that only take access away.  A fenced cluster accepts them, because its data can still be read.
+#: Those that only take access away.  A cluster that is fenced, so that a standby can take over, accepts them,
+#: because its data can still be read.
 REVOKING_ACCESS: Final = frozenset(
     (
         CommandKind.USER_DELETE,
@@ -140,7 +141,9 @@ class AuthCommands:
             self._checks[kind] = self._check_root
         ungated: dict[int, _Handler] = handlers | admin | {CommandKind.AUTHENTICATE: self._authenticate}
         #: The handlers without permission checks.
-        self._unguarded: Mapping[int, _Handler] = {kind: gate(kind, one) for kind, one in ungated.items()}
+        self._unguarded: Mapping[int, _Handler] = {
+            kind: gate(kind, handler) for kind, handler in ungated.items()
+        }
         self._handlers = handlers
         handlers.update(self._unguarded)
         handlers[CommandKind.AS_USER] = self._as_user

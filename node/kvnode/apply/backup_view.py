@@ -35,7 +35,8 @@ class BackupView:
     def __init__(
         self, view: ReadView, scan: Callable[[], Iterator[tuple[bytes, bytes]]] | None = None
     ) -> None:
-        self._view, self._scan = view, scan or view.iterate
+        self._view = view
+        self._scan = scan or view.iterate
 
     def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
         edits = _Edits({LEVEL_KEY: None})

@@ -1,4 +1,4 @@
-"""The stream of changes: revisions with their events, and what a watch doesn't tell.
+"""The stream of changes: revisions with their events, and the leases, users and quotas.
 
 `kvtools.changes.reader` makes the stream.  `copying` applies it to a running cluster, and `backup.replay` to
 a snapshot.  docs/reference/backup-archive.md describes its encoding.
@@ -35,7 +35,7 @@ _HASH: Final = struct.Struct(">qqI")
 
 
 class Kind(IntEnum):
-    """What the data of a change are."""
+    """The type of a change's data."""
 
     #: The events of one revision.
     EVENTS = 1
@@ -45,7 +45,7 @@ class Kind(IntEnum):
     ALL_LEASES = 3
     #: All records about users and roles.
     USERS = 4
-    #: The compaction mark, as a signed 64-bit number.
+    #: The compact revision, as a signed 64-bit number.
     COMPACTION = 5
     #: A `Hash` that the cluster has computed.
     HASH = 6

@@ -82,7 +82,7 @@ class ClusterCommands:
         self.is_corrupt = False
         #: Whether only FOLLOW commands may change keys, leases and users.
         self.is_following_or_fenced = False
-        #: Either of the two.
+        #: ``is_corrupt`` or ``is_following_or_fenced``.
         self.refuses_writes = False
         #: What has changed since ``begin``.
         self.membership_changed = False

@@ -108,7 +108,8 @@ class ClusterVersion:
     @classmethod
     def open(cls, engine: ReadView) -> "ClusterVersion":
         """Read both from the state database; a new cluster has this program's version."""
-        version, target = engine.get(VERSION_KEY), engine.get(DOWNGRADE_KEY)
+        version = engine.get(VERSION_KEY)
+        target = engine.get(DOWNGRADE_KEY)
         return cls(
             CLUSTER_VERSION if version is None else decode_version(version),
             None if target is None else decode_version(target),

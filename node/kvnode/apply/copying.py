@@ -1,5 +1,8 @@
 """Writes another cluster's records and changes into the state, at their own revisions.
 
+That cluster is the *source*.  A *fill* loads its snapshot, and a stream of changes follows.  A *refill*
+catches up from a newer snapshot, if the source has compacted changes that this cluster still lacks.
+
 Each method checks a revision before it changes anything of it, so a refusal leaves only whole revisions.
 """
 
@@ -35,7 +38,7 @@ __all__ = ["Copying", "DivergedError"]
 #: Leaves room for the versions and changes of users that follow, in signed 64-bit numbers.
 _MAX_NUMBER: Final = 1 << 62
 #: Deletions that the source has compacted away get sub-revisions from here on, after all real ones.
-_MADE_UP_SUB: Final = (MAX_SUB + 1) // 2
+_SYNTHETIC_SUB: Final = (MAX_SUB + 1) // 2
 _KEPT: Final = struct.Struct(">QQ")
 
 
@@ -64,12 +67,15 @@ class Copying:
         features: ClusterLevel,
         replace_users: Callable[[AuthStore], None],
     ) -> None:
-        self._store, self._lessor, self._replace_users = store, lessor, replace_users
-        self._quotas, self._features = quotas, features
+        self._store = store
+        self._lessor = lessor
+        self._replace_users = replace_users
+        self._quotas = quotas
+        self._features = features
         self._writer = KeyWriter(store, lessor, quotas.ledger)
         self._work = 0
 
-    def _count(self) -> Sequence[None]:
+    def _pause_if_due(self) -> Sequence[None]:
         """Count a key or lease.  Return what to yield from: the end of a step, once in a while."""
         self._work += 1
         return () if self._work % RECORDS_PER_STEP else (None,)
@@ -107,7 +113,8 @@ class Copying:
 
         The source has compacted their deletions.  They get the next revision, which ends up compacted too.
         """
-        store, main = self._store, self._store.writer_revision + 1
+        store = self._store
+        main = self._store.writer_revision + 1
         records = yield from self._checked_records(data)
         if any(record.main != main for record in records) or len(kept) % _KEPT.size:
             raise MalformedCommandError("a refill with other revisions than the next")
@@ -115,7 +122,7 @@ class Copying:
         for kept_main, kept_sub in _KEPT.iter_unpack(kept):
             mains.append(kept_main)
             subs.append(kept_sub)
-            yield from self._count()
+            yield from self._pause_if_due()
         gone: list[bytes] = []
         start: bytes | None = b""
         while start is not None:
@@ -128,18 +135,18 @@ class Copying:
             yield None
         if must_have_kept and len(store) - len(gone) != len(mains):
             raise DivergedError("its snapshot has old versions of keys that were changed or deleted since")
-        if len(gone) >= _MADE_UP_SUB:
+        if len(gone) >= _SYNTHETIC_SUB:
             raise MalformedCommandError(f"a refill that deletes {len(gone)} keys")
         yield from self._adopt(records)
-        store.move_to(main, _MADE_UP_SUB)
+        store.move_to(main, _SYNTHETIC_SUB)
         for key in gone:
             if 0 < store.index.latest(key) >> MAIN_SHIFT < main:
                 store.delete(key)
-            yield from self._count()
+            yield from self._pause_if_due()
         store.commit()
 
     def end_fill(self, revision: int, data: bytes, batch: WriteBatch) -> Steps[None]:
-        """Go to the snapshot's revision, and take its leases, users and compaction mark."""
+        """Go to the snapshot's revision, and take its leases, users and compact revision."""
         store = self._store
         changes = self._decoded(data)
         if not store.writer_revision <= revision <= MAX_COPIED_REVISION:
@@ -149,18 +156,18 @@ class Copying:
             store.commit()
         for lease_id in self._lessor.ids():
             self._lessor.detach_all(lease_id)
-            yield from self._count()
+            yield from self._pause_if_due()
         try:
             for change in changes:
-                yield from self._take(change, batch)
+                yield from self._apply_change(change, batch)
         except ApplyError as error:
             refusal: ApplyError | None = error
         else:
             refusal = None
         for key, lease_id in list(store.leases.items()):
-            self._have_lease(lease_id, batch)
+            self._ensure_lease(lease_id, batch)
             self._lessor.attach(key, lease_id)
-            yield from self._count()
+            yield from self._pause_if_due()
         if refusal is not None:
             raise refusal
 
@@ -171,14 +178,14 @@ class Copying:
             encoded = [(split_revision_key(key), value) for key, value in decode_records(data).items()]
         for (main, sub, is_deletion), value in encoded:
             pair = parse(KeyValue, value)
-            if (main, sub) <= last or main > MAX_COPIED_REVISION or sub >= _MADE_UP_SUB:
+            if (main, sub) <= last or main > MAX_COPIED_REVISION or sub >= _SYNTHETIC_SUB:
                 raise MalformedCommandError(f"a record of revision {main} after revision {last[0]}")
             is_put = 0 < pair.create_revision <= pair.mod_revision == main and 0 < pair.version < _MAX_NUMBER
             if not pair.key or not (is_deletion or is_put):
                 raise MalformedCommandError(f"the record of revision {main} contradicts itself")
             last = (main, sub)
             records.append(_Record(main, sub, is_deletion, pair))
-            yield from self._count()
+            yield from self._pause_if_due()
         return records
 
     def _adopt(self, records: Sequence[_Record]) -> Steps[None]:
@@ -190,15 +197,15 @@ class Copying:
                 open_main = main
             store.move_to(main, sub)
             store.adopt(pair, is_deletion=is_deletion)
-            yield from self._count()
+            yield from self._pause_if_due()
 
     # The stream of changes.
 
     def changes(self, data: bytes, batch: WriteBatch) -> Steps[None]:
         for change in self._decoded(data):
-            yield from self._take(change, batch)
+            yield from self._apply_change(change, batch)
 
-    def _take(self, change: Change, batch: WriteBatch) -> Steps[None]:
+    def _apply_change(self, change: Change, batch: WriteBatch) -> Steps[None]:
         store = self._store
         match change.kind:
             case Kind.EVENTS:
@@ -210,12 +217,13 @@ class Copying:
             case Kind.QUOTAS:
                 yield from self._quotas.replace(change.data, batch)
             case Kind.COMPACTION:
-                mark = int.from_bytes(change.data, "big", signed=True)
-                if store.writer_compact_revision < mark <= store.writer_revision:
-                    store.compact(mark)
+                compact_revision = int.from_bytes(change.data, "big", signed=True)
+                if store.writer_compact_revision < compact_revision <= store.writer_revision:
+                    store.compact(compact_revision)
 
     def _events(self, change: Change, batch: WriteBatch) -> Steps[None]:
-        store, main = self._store, self._store.writer_revision + 1
+        store = self._store
+        main = self._store.writer_revision + 1
         events = parse(WatchResponse, change.data).events
         if change.revision != main or not 0 < len(events) <= MAX_SUB:
             raise MalformedCommandError(f"{len(events)} events of revision {change.revision}, not of {main}")
@@ -224,15 +232,16 @@ class Copying:
         for event in events:
             pair = event.kv
             key = pair.key
-            created, version = changed.get(key) or store.index.facts(key)[1:]
+            created, version = changed.get(key) or store.index.meta(key)[1:]
             if event.type == Event.DELETE:
-                fits, changed[key] = version > 0, (0, 0)
+                fits = version > 0
+                changed[key] = (0, 0)
             else:
                 changed[key] = (created or main, version + 1)
                 fits = bool(key) and changed[key] == (pair.create_revision, pair.version)
             if not fits:
                 raise DivergedError(f"its revision {main} changes a version of a key that isn't here")
-            yield from self._count()
+            yield from self._pause_if_due()
         for event in events:
             pair = event.kv
             if event.type == Event.DELETE:
@@ -240,9 +249,9 @@ class Copying:
                 store.operations.deletes += 1
             else:
                 if pair.lease:
-                    self._have_lease(pair.lease, batch)
+                    self._ensure_lease(pair.lease, batch)
                 self._writer.set(pair.key, pair.value, pair.lease)
-            yield from self._count()
+            yield from self._pause_if_due()
         store.commit()
 
     def _leases(self, change: Change, batch: WriteBatch) -> Steps[None]:
@@ -264,9 +273,9 @@ class Copying:
             elif ttl_s != lease.ttl_s:
                 lease.ttl_s = ttl_s
                 lessor.checkpoint(lease_id, 0, batch)
-            yield from self._count()
+            yield from self._pause_if_due()
 
-    def _have_lease(self, lease_id: int, batch: WriteBatch) -> None:
+    def _ensure_lease(self, lease_id: int, batch: WriteBatch) -> None:
         if lease_id not in self._lessor:
             self._lessor.grant(lease_id, UNKNOWN_TTL_S, batch)
 

@@ -1,9 +1,13 @@
 """The replicated state of a cluster that follows a source, and the steps of the FOLLOW command.
 
-``follow.proto`` describes the steps.  Only the follower that attached last may change data, and only in its
-current attempt.  So neither a second follower nor a delayed request applies anything twice.
+The *source* is another cluster.  A *replicator* (``kvctl migrate``, called follower in the protocol) first
+*fills* this cluster from a snapshot of the source, and then sends its changes.  At the *switch*, a *fence*
+stops the source's writes, and this cluster takes over.
 
-The cluster's revision is the follower's position, so a step with changes writes nothing else.
+``follow.proto`` describes the steps.  Only the replicator that attached last may change data, and only in its
+current attempt.  So neither a second replicator nor a delayed request applies anything twice.
+
+The cluster's revision is the replicator's position, so a step with changes writes nothing else.
 """
 
 from typing import Final
@@ -44,7 +48,7 @@ _STAGED_PREFIX: Final = FOLLOW_KEY + b"-staged/"
 #: Enough for a revision that deletes millions of keys.
 _MAX_PARTS_BYTES: Final = 1 << 30
 _MAX_TEXT_CHARACTERS: Final = 2000
-_ON: Final = (FollowState.FILLING, FollowState.FOLLOWING)
+_ACTIVE_PHASES: Final = (FollowState.FILLING, FollowState.FOLLOWING)
 #: The steps that a cluster takes as another one's source.
 FENCE_STEPS: Final = (FollowRequest.STOP_WRITES, FollowRequest.RESUME_WRITES)
 
@@ -70,7 +74,7 @@ class FollowRefusedError(ApplyError):
     prefix = ""
 
 
-class _OvertakenError(ApplyError):
+class _StaleStepError(ApplyError):
     code = StatusCode.ABORTED
     prefix = ""
     text = "the step is out of date"
@@ -86,8 +90,11 @@ class Following:
     def __init__(
         self, store: Store, lessor: Lessor, auth: AuthStore, cluster: ClusterCommands, copying: Copying
     ) -> None:
-        self._store, self._lessor, self._auth = store, lessor, auth
-        self._cluster, self._copying = cluster, copying
+        self._store = store
+        self._lessor = lessor
+        self._auth = auth
+        self._cluster = cluster
+        self._copying = copying
         self._state = read_state(store.engine)
         self._parts = [part for _, part in store.engine.iterate(_PART_PREFIX, prefix_end(_PART_PREFIX))]
         self._staged = StagedRefill(store.engine, _STAGED_PREFIX, self._state)
@@ -100,15 +107,16 @@ class Following:
         self.end()
 
     def end(self) -> None:
-        """Show the results of a batch that was written."""
+        """Publish the results of a batch that was written."""
         self._staged.end_batch()
         self.state = FollowState()
         self.state.CopyFrom(self._state)
-        self.is_on, self.is_filling = self.state.phase in _ON, self.state.phase == FollowState.FILLING
+        self.is_on = self.state.phase in _ACTIVE_PHASES
+        self.is_filling = self.state.phase == FollowState.FILLING
 
     @property
     def has_level_2(self) -> bool:
-        """Below that level, its steps and fields must change nothing, as on members that don't know them."""
+        """Below feature level 2, newer steps and fields must change nothing, as on older members."""
         return self._cluster.features.level >= HISTORY_LEVEL
 
     @property
@@ -125,7 +133,8 @@ class Following:
     @property
     def has_no_source_yet(self) -> bool:
         """Like ``is_empty``, for clients: it stays true until the batch that attaches a source has ended."""
-        return self.is_empty or self.state.phase == FollowState.NONE != self._state.phase
+        is_attaching = self.state.phase == FollowState.NONE and self._state.phase != FollowState.NONE
+        return self.is_empty or is_attaching
 
     @property
     def is_whole(self) -> bool:
@@ -174,7 +183,9 @@ class Following:
         return result
 
     def _guard_writes(self) -> None:
-        self._cluster.set_following_or_fenced(is_on=self._state.phase in _ON or bool(self._state.fenced_by))
+        self._cluster.set_following_or_fenced(
+            is_on=self._state.phase in _ACTIVE_PHASES or bool(self._state.fenced_by)
+        )
 
     def _step(self, request: FollowRequest, batch: WriteBatch) -> Steps[None]:
         state = self._state
@@ -189,10 +200,13 @@ class Following:
         elif request.step == FollowRequest.ASK_SWITCH:
             self._check_filled()
             if not state.switch_id:
-                state.switch_id, state.skips_hash, state.refusal = request.switch_id, request.skips_hash, ""
+                state.switch_id = request.switch_id
+                state.skips_hash = request.skips_hash
+                state.refusal = ""
         elif request.step == FollowRequest.REFUSE_SWITCH:
             if state.switch_id == request.switch_id != 0:
-                state.switch_id, state.refusal = 0, request.text[:_MAX_TEXT_CHARACTERS]
+                state.switch_id = 0
+                state.refusal = request.text[:_MAX_TEXT_CHARACTERS]
         elif request.step == FollowRequest.FORCE_SWITCH:
             self._check_filled()
             state.was_forced = True
@@ -204,30 +218,30 @@ class Following:
 
     def _step_of_attempt(self, request: FollowRequest, batch: WriteBatch) -> Steps[None]:
         if request.attempt != self._state.attempt:
-            raise _OvertakenError
+            raise _StaleStepError
         if request.step != FollowRequest.PART:
-            yield from self._followers_step(request, batch)
+            yield from self._replicator_step(request, batch)
         elif request.is_last:
             whole = b"".join((*self._parts, request.data))
             self._drop_parts(batch)
-            yield from self._followers_step(parse(FollowRequest, whole), batch)
+            yield from self._replicator_step(parse(FollowRequest, whole), batch)
         elif sum(map(len, self._parts)) + len(request.data) > _MAX_PARTS_BYTES:
             raise FollowRefusedError(f"one revision of the source has more than {_MAX_PARTS_BYTES} bytes")
         else:
             batch.put(_part_key(len(self._parts)), request.data)
             self._parts.append(request.data)
 
-    def _followers_step(self, request: FollowRequest, batch: WriteBatch) -> Steps[None]:
+    def _replicator_step(self, request: FollowRequest, batch: WriteBatch) -> Steps[None]:
         state = self._state
         if request.step == FollowRequest.GIVE_UP:
             state.problem = request.text[:_MAX_TEXT_CHARACTERS]
         elif request.step == FollowRequest.FENCE:
             if request.switch_id not in (0, state.switch_id):
-                raise _OvertakenError
+                raise _StaleStepError
             state.fence_id = request.switch_id
         elif request.step == FollowRequest.NOTE and self.has_level_2:
             state.alarm_id = request.switch_id or state.alarm_id
-            self._note(request)
+            self._record_progress(request)
         else:
             yield from self._data_step(request, batch)
             if request.step in FILL_STEPS:  # the stored steps no longer fit the copy
@@ -236,9 +250,9 @@ class Following:
     def _unstage(self, attempt: int, batch: WriteBatch) -> Steps[None]:
         state = self._state
         if state.staged_steps:
-            # Only the follower knows that it has stored all steps.
+            # Only the replicator knows that it has stored all steps.
             if state.phase == FollowState.FOLLOWING and attempt != state.attempt:
-                raise _OvertakenError
+                raise _StaleStepError
             yield from self._data_step(self._staged.first(), batch)
             self._staged.drop_first(batch)
 
@@ -259,9 +273,10 @@ class Following:
                 is_whole = state.phase == FollowState.FOLLOWING
                 yield from copying.refill(request.data, request.kept, must_have_kept=is_whole)
             if state.switch_id:
-                state.switch_id, state.refusal = 0, "the cluster had to be filled again"
+                state.switch_id = 0
+                state.refusal = "the cluster had to be filled again"
             state.phase = FollowState.FILLING
-            self._note(request)
+            self._record_progress(request)
         elif request.step == FollowRequest.END_FILL and state.phase == FollowState.FILLING:
             self.has_filled = True
             yield from copying.end_fill(request.revision, request.data, batch)
@@ -273,7 +288,7 @@ class Following:
         elif request.step == FollowRequest.PROMOTE:
             is_asked = state.switch_id == state.fence_id == request.switch_id != 0
             if not is_asked or request.revision != self._store.writer_revision:
-                raise _OvertakenError
+                raise _StaleStepError
             state.pause_ms = request.pause_ms
             self._promote(request, batch)
         else:
@@ -286,7 +301,7 @@ class Following:
         if not (wanted.attempt and wanted.follower and wanted.source_id):
             raise MalformedCommandError("a follower without its IDs")
         if request.attempt != state.attempt:
-            raise _OvertakenError
+            raise _StaleStepError
         if state.phase == FollowState.NONE:
             self.check_empty()
             state.phase = FollowState.FILLING
@@ -297,17 +312,21 @@ class Following:
                 f"this cluster follows cluster {state.source_id:x}, but the source is {wanted.source_id:x}:"
                 f" the endpoints are wrong, or the source was restored {ReasonCode.OTHER_SOURCE.tag()}"
             )
-        state.follower, state.attempt, state.passes_on = wanted.follower, wanted.attempt, wanted.passes_on
-        state.source, state.problem = wanted.source[:_MAX_TEXT_CHARACTERS], ""
+        state.follower = wanted.follower
+        state.attempt = wanted.attempt
+        state.passes_on = wanted.passes_on
+        state.source = wanted.source[:_MAX_TEXT_CHARACTERS]
+        state.problem = ""
         self._drop_parts(batch)
         if state.phase == FollowState.FOLLOWING:
             self._staged.clear(batch)
 
-    def _note(self, request: FollowRequest) -> None:
+    def _record_progress(self, request: FollowRequest) -> None:
         if self.has_level_2:
             state = self._state
             if request.source_mark:
-                state.source_mark, state.is_unchecked = request.source_mark, request.is_unchecked
+                state.source_mark = request.source_mark
+                state.is_unchecked = request.is_unchecked
             state.synced_ms = request.synced_ms or state.synced_ms
             state.source_revision = request.source_revision or state.source_revision
 
@@ -319,14 +338,15 @@ class Following:
                 state.fenced_by, state.replaced_by = 0, ""
         elif state.fenced_by not in (0, owner):
             raise FollowRefusedError(f"the source was already switched to {state.replaced_by}")
-        elif self._cluster.alarms.corrupt_members:  # perhaps the fence of an older follower
+        elif self._cluster.alarms.corrupt_members:  # perhaps the fence of an older replicator
             raise FollowRefusedError("the source has a CORRUPT alarm")
-        elif state.phase in _ON:
+        elif state.phase in _ACTIVE_PHASES:
             raise FollowRefusedError(f"the source itself follows {state.source}")
         elif owner in (0, state.lifted_id):
             raise FollowRefusedError("the fence of this switch was lifted")
         else:
-            state.fenced_by, state.replaced_by = owner, request.text[:_MAX_TEXT_CHARACTERS]
+            state.fenced_by = owner
+            state.replaced_by = request.text[:_MAX_TEXT_CHARACTERS]
 
     def _check_filled(self) -> None:
         if self._state.phase == FollowState.FILLING:
@@ -336,9 +356,12 @@ class Following:
 
     def _promote(self, request: FollowRequest, batch: WriteBatch) -> None:
         state = self._state
-        state.phase, state.switched_revision = FollowState.SWITCHED, self._store.writer_revision
-        state.switch_id, state.refusal, state.problem = 0, "", ""
-        self._note(request)
+        state.phase = FollowState.SWITCHED
+        state.switched_revision = self._store.writer_revision
+        state.switch_id = 0
+        state.refusal = ""
+        state.problem = ""
+        self._record_progress(request)
         self._staged.clear(batch)
         self._drop_parts(batch)
 

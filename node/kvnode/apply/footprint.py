@@ -26,7 +26,7 @@ __all__ = ["Footprint", "Growth", "Part", "estimate_bytes", "footprint_of", "gro
 
 #: These are in addition to the bytes of the key or name.
 KEY_BYTES: Final = 38
-#: This part of it is kept free, at any revision.  A deletion needs it for its event, or for wider numbers.
+#: This part of ``KEY_BYTES`` is kept free.  A deletion needs it for its event, or for wider revision numbers.
 _DELETION_BYTES: Final = 8
 LEASED_KEY_BYTES: Final = 180
 ACCOUNT_BYTES: Final = 250
@@ -76,7 +76,8 @@ class Footprint(NamedTuple):
 
 def footprint_of(applier: Applier) -> Footprint:
     store, ledger = applier.store, applier.quotas
-    index, revision = store.index, store.current_revision
+    index = store.index
+    revision = store.current_revision
     leased_bytes = len(store.leases) * LEASED_KEY_BYTES + applier.lessor.key_bytes
     counters = sum(len(rule.accounts) for rule in ledger.table.by_pattern.values())
     counters += sum(map(len, ledger.obsolete.values())) + len(ledger.overdrafts.bytes_by_key)
@@ -115,7 +116,8 @@ def growth_of(applier: Applier, intent: Intent) -> list[Growth]:
     if intent.kind in _ADDING_ACCESS:
         return [Growth(Part.ACCESS, b"", RECORD_BYTES + len(intent.payload))]
     store, growth = applier.store, []
-    index, revision = store.index, store.current_revision
+    index = store.index
+    revision = store.current_revision
     for key in intent.puts:
         key_bytes = LEASED_KEY_BYTES + len(key) if intent.has_lease and key not in store.leases else 0
         if index.next_change(key, 1):  # it is live, or deleted and not compacted yet
@@ -129,7 +131,7 @@ def growth_of(applier: Applier, intent: Intent) -> list[Growth]:
 
 
 def held_bytes(applier: Applier, part: Part, name: bytes) -> int:
-    """Return the most that can be left of a ``Growth``."""
+    """Return an upper bound for the memory that an earlier ``Growth`` still takes."""
     store = applier.store
     if part is Part.LEASE:
         return LEASE_BYTES if int(name) in applier.lessor else 0

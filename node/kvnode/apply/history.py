@@ -1,5 +1,8 @@
 """The identity of a cluster's history: a random ID, its parent, and a random ID for each leader's term.
 
+A history is one timeline of revisions.  Backups and standbys compare these IDs, the *lineage*, to notice that
+a cluster was restored or rolled back, and now uses the same revisions for other changes.
+
 A history begins with a STAMP command, because only the leader can draw an ID on which all members agree.
 A restore, a recovery or a standby's switch only ends the history.  The next stamp begins its child.
 """
@@ -68,7 +71,8 @@ class History:
             id=stamp.history_id, parent_id=parent.lineage.id, branch_revision=parent.end_revision
         )
         lineage.terms.add(id=stamp.term_id)
-        self._record, self.is_open = HistoryRecord(lineage=lineage, cluster_id=cluster_id), True
+        self._record = HistoryRecord(lineage=lineage, cluster_id=cluster_id)
+        self.is_open = True
         self.users_changed(revision, auth_revision, batch)
 
     def end(self, revision: int, batch: Writes) -> None:
@@ -79,7 +83,7 @@ class History:
             self._save(batch)
 
     def begin_term(self, revision: int, batch: Writes) -> None:
-        """Note a new leader, so that no write before its first stamp gets the last leader's ID or time."""
+        """Record a new leader, so that no write before its first stamp gets the last leader's ID or time."""
         if self.is_open:
             terms = self._record.lineage.terms
             if terms[-1].first_revision > revision:
@@ -126,7 +130,7 @@ def read_lineage(head: Mapping[bytes, bytes], header: SnapshotHeader) -> Lineage
 
 
 def move_branch(head: MutableMapping[bytes, bytes], header: SnapshotHeader, revision: int) -> None:
-    """Note in a backup's records that its history is replayed up to ``revision``."""
+    """Record in a backup's records that its history is replayed up to ``revision``."""
     if (lineage := read_lineage(head, header)) is not None:
         record = HistoryRecord(lineage=lineage, cluster_id=header.cluster_id, end_revision=revision)
         head[_KEY] = record.SerializeToString()

@@ -1,4 +1,7 @@
-"""Applies the commands that begin, stamp and end a history."""
+"""Applies the commands that begin, stamp and end a history: one timeline of revisions (``history``).
+
+A *stamp* is a log entry with the leader's time.  FOLLOW commands replicate another cluster, the source.
+"""
 
 from google.protobuf.message import Message
 
@@ -19,34 +22,42 @@ class HistoryCommands:
     def __init__(
         self, history: History, store: Store, auth: AuthStore, following: Following, cluster_id: int
     ) -> None:
-        self._history, self._store, self._auth = history, store, auth
-        self._following, self._cluster_id = following, cluster_id
+        self._history = history
+        self._store = store
+        self._auth = auth
+        self._following = following
+        self._cluster_id = cluster_id
 
-    def note_users(self, auth_revision: int, was_enabled: bool, batch: WriteBatch) -> None:
+    def record_auth_change(self, auth_revision: int, was_enabled: bool, batch: WriteBatch) -> None:
         """Tell the history if users have changed.  Turning auth on doesn't raise the auth revision."""
         if self._auth.revision != auth_revision or self._auth.is_enabled != was_enabled:
             self._history.users_changed(self._store.writer_revision, self._auth.revision, batch)
 
     def follow(self, payload: bytes, batch: WriteBatch) -> Steps[Message | KvError | None]:
         """Carry out a FOLLOW command.  Each phase of following has a history of its own."""
-        following, store, history = self._following, self._store, self._history
-        phase, revision = following.writer_phase, store.writer_revision
+        following = self._following
+        store = self._store
+        history = self._history
+        phase = following.writer_phase
+        revision = store.writer_revision
         result = yield from following.steps(payload, batch)
         if following.writer_phase != phase:
             history.end(revision, batch)
             if phase == FollowState.NONE and following.has_level_2:
-                # The source's past becomes this cluster's, and it wasn't empty while this cluster was.
+                # This cluster takes over the source's revisions, so the times at which it was empty are void.
                 history.times.forget_runs(batch)
         history.compacted(store.writer_compact_revision, batch)
         return result
 
     def stamp(self, payload: bytes, batch: WriteBatch) -> Message:
-        stamp, history = parse_stamp(payload), self._history
-        phase, revision = self._following.writer_phase, self._store.writer_revision
+        stamp = parse_stamp(payload)
+        history = self._history
+        phase = self._following.writer_phase
+        revision = self._store.writer_revision
         if phase != FollowState.FILLING:
             if phase != FollowState.FOLLOWING:  # a copied change may be much older than its stamp
                 history.times.add(stamp, revision, batch, begins_history=not history.is_open)
-                self._store.note_stamp()
+                self._store.record_stamp()
             if not history.is_open:
                 history.begin(stamp, self._cluster_id, revision, self._auth.revision, batch)
             elif not history.is_stamped:

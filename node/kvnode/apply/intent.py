@@ -19,7 +19,7 @@ class Intent:
         self.kind = kind
         self.payload = payload
         self.puts = puts
-        #: Also the keys that it reads or deletes, and of a range the first.
+        #: All keys that it puts, reads or deletes.  A range counts with its first key.
         self.keys = puts
         #: Whether ``apply.updates`` has recognized it.  It then has no long key, ``copies`` or ``deletions``.
         self.is_plain = False

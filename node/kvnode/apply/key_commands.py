@@ -82,8 +82,12 @@ class KeyCommands:
         history: History,
         in_steps: Callable[[Steps[ApplyResult | None]], ApplyResult | None],
     ) -> None:
-        self._store, self._lessor, self._quotas = store, lessor, quotas
-        self._cluster, self._following, self._history = cluster, following, history
+        self._store = store
+        self._lessor = lessor
+        self._quotas = quotas
+        self._cluster = cluster
+        self._following = following
+        self._history = history
         self._in_steps = in_steps
         self._writer = KeyWriter(store, lessor, quotas)
         self._limits = Limits(store, quotas)

@@ -25,7 +25,7 @@ _COPIES: Final = 5
 class LateRanges:
     """The response to a transaction, and the ranges that it still lacks.
 
-    Whoever calls ``steps`` must have kept compactions waiting since before the transaction.
+    The caller of ``steps`` must have held compactions back since before the transaction.
     """
 
     def __init__(self, store: Store, room_bytes: int) -> None:
@@ -35,7 +35,7 @@ class LateRanges:
         #: Each with its place in the response, and the number of changes that came before it.
         self.missing: list[tuple[RangeRequest, RangeResponse, int]] = []
         #: How many more keys may be read while the transaction is applied.
-        self._keys = range_read.STEP_KEYS
+        self._keys_left = range_read.STEP_KEYS
         self._changes = 0
         #: What the ranges may return, and whether one has exceeded that while the transaction was applied.
         self._limit_bytes = room_bytes
@@ -54,7 +54,7 @@ class LateRanges:
         """The revision that the transaction has made, or 0 if it has changed nothing."""
         return self.response.header.revision if self._changes else 0
 
-    def read_or_note(self, request: RangeRequest, answer: RangeResponse) -> Steps[None]:
+    def read_or_defer(self, request: RangeRequest, answer: RangeResponse) -> Steps[None]:
         """Read a range of the open transaction if it is short and fits.  Otherwise leave it to ``steps``."""
         reader = self.reader
         if not self._is_full and self._is_short(request):
@@ -63,7 +63,8 @@ class LateRanges:
             if reader.room_bytes >= 0:
                 yield from _fill(answer, parts)
                 return
-            reader.room_bytes, self._is_full = room_bytes, True
+            reader.room_bytes = room_bytes
+            self._is_full = True
         self.missing.append((request, answer, self.view.store.open_changes))
         if request.revision > 0:
             self.view.oldest_revision = min(self.view.oldest_revision, request.revision)
@@ -75,9 +76,9 @@ class LateRanges:
         if request.revision > 0 or request.sort_target == RangeRequest.VALUE:
             return False
         keys = range_read.keys_to_walk(self.view.store, request)
-        if keys > self._keys:
+        if keys > self._keys_left:
             return False
-        self._keys -= keys
+        self._keys_left -= keys
         return True
 
     def commit(self) -> None:

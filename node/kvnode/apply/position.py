@@ -42,7 +42,8 @@ def read_snapshot_header(view: ReadView, member_id: int) -> SnapshotHeader:
         view: a consistent view of a state database.
         member_id: the member that sends it.
     """
-    seal, membership = read_seal(view), Membership.open(view)
+    seal = read_seal(view)
+    membership = Membership.open(view)
     return SnapshotHeader(
         cluster_id=membership.cluster_id,
         member_id=member_id,

@@ -1,6 +1,7 @@
-"""Keeps all steps of a refill on disk before the first one changes the copy.
+"""Stores all steps of a refill before the first one is applied.
 
-A copy is incomplete in the middle of a refill.  With these steps, it can be completed without its source.
+In a *refill*, a standby that has fallen too far behind catches up from a new snapshot of its source cluster.
+Its data is incomplete meanwhile.  With the stored steps, it can finish even if the source is lost.
 """
 
 from typing import Final
@@ -19,7 +20,9 @@ class StagedRefill:
     """A queue of encoded requests under ``prefix``.  Its counters are part of ``state``."""
 
     def __init__(self, engine: ReadView, prefix: bytes, state: FollowState) -> None:
-        self._engine, self._prefix, self._state = engine, prefix, state
+        self._engine = engine
+        self._prefix = prefix
+        self._state = state
         #: The requests of the open batch, which the engine doesn't show yet.
         self._unwritten: dict[bytes, bytes] = {}
 

@@ -1,4 +1,4 @@
-"""Stores the leader's stamps, each with the store's revision when it was applied: its base.
+"""Stores the leader's timestamps, each with the store's revision when it was applied: its base.
 
 A meta record for each stamp would make all tables of LevelDB overlap (see ``storage.seal``).  So a new stamp
 is a record among the revisions, which names the base of the stamp before it.  This chain leads back to the
@@ -97,7 +97,8 @@ class StampStore:
         if not self.chain or revision <= self.chain[0].base:
             for number in range(max(bisect_left(self._blocks, revision) - 1, 0), len(self._blocks)):
                 block = StampBlock.FromString(self._read(_block_key(self._blocks[number])))
-                bases, times_ms = list(accumulate(block.base_revisions)), list(accumulate(block.times_ms))
+                bases = list(accumulate(block.base_revisions))
+                times_ms = list(accumulate(block.times_ms))
                 first = max(bisect_left(bases, revision) - 1, 0)
                 yield from map(StoredStamp, bases[first:], times_ms[first:])
         yield from self.chain[max(bisect_left(self.chain, (revision, 0)) - 1, 0) :]

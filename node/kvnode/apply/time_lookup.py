@@ -1,4 +1,9 @@
-"""Finds the revision of a time, and the times of revisions."""
+"""Finds the revision of a time, and the times of revisions.
+
+The leaders' timestamps form *runs*, in each of which one clock ran steadily; ``time_map`` decides which runs
+to trust.  An *overlap* is a period that occurred twice, because a clock was set back.  If a time has no known
+revision, the answer is a ``Hole`` with the reason and the nearest known points.
+"""
 
 from bisect import bisect_left
 from collections.abc import Iterator
@@ -57,7 +62,8 @@ class TimeLookup:
     def stamps(self, first: int, last: int) -> Iterator[Stamp]:
         """Yield the times of these revisions, without gaps."""
         for run in self._runs:
-            start, end = max(first, run.base_revision + 1, self._compact_revision), min(last, self._end(run))
+            start = max(first, run.base_revision + 1, self._compact_revision)
+            end = min(last, self._end(run))
             if start > end:
                 continue
             if first < start:
@@ -110,7 +116,7 @@ class TimeLookup:
         if after == len(self._runs):
             return not previous.end_revision
         run = self._runs[after]
-        has_branched = any(each.begins_history for each in (*self._untrusted(after), run))
+        has_branched = any(other.begins_history for other in (*self._untrusted(after), run))
         return previous.end_revision == run.base_revision and not has_branched
 
     def _begins_empty(self, after: int) -> bool:

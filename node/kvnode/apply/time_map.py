@@ -1,8 +1,8 @@
 """Records when revisions were made, and decides which of these times to trust.
 
-Stamps are grouped into runs: one leader with a clock that nobody has set.  Times never go back within a run.
-If they go back between runs, a clock was wrong.  All stamps are kept, because only a later leader may show
-which clock that was.
+The leaders' timestamps are grouped into runs: one leader with a clock that nobody has set.  Times never go
+back within a run. If they go back between runs, a clock was wrong.  All stamps are kept, because only a later
+leader may show which clock that was.
 
 A small step back, as NTP makes, costs only the overlap.  If one run lasts from 09:00:00 to 12:00:02 and the
 next begins at 12:00:00, both are trusted except for those two seconds.  If the next begins at 11:00:00, one
@@ -65,7 +65,8 @@ class TimeMap:
             time_ms = max(time_ms, self.runs[-1].last_ms)
         if not self.time_ms:
             run = ClockRun(base_revision=revision, first_ms=time_ms)
-            run.begins_history, run.clock_was_set = begins_history, was_set
+            run.begins_history = begins_history
+            run.clock_was_set = was_set
             self.runs = [*self.runs, run][-MAX_RUNS:]
             self._save(batch)
         self.runs[-1].last_ms = time_ms

@@ -46,18 +46,18 @@ def execute_branch(
     Args:
         store: where to read.
         branch: from ``choose_branch``, checked.
-        ranges: reads the short ranges, and notes the others.
+        ranges: reads the short ranges, and defers the others.
         writer: runs the puts and deletions.
         response: an empty message.
     """
     response.succeeded = branch.succeeded
-    for place, op in enumerate(branch.ops):
-        if place and _needs_own_step(op):
+    for position, op in enumerate(branch.ops):
+        if position and _needs_own_step(op):
             yield None
         answer = response.responses.add()
         if isinstance(op, RangeRequest):
             answer.response_range.header.revision = store.read_revision
-            yield from ranges.read_or_note(op, answer.response_range)
+            yield from ranges.read_or_defer(op, answer.response_range)
         elif isinstance(op, Branch):
             # Present but empty: only the outer transaction has a full header.
             answer.response_txn.header.SetInParent()
@@ -72,8 +72,8 @@ def execute_branch(
 
 def write_branch(branch: Branch, writer: KeyWriter) -> Steps[None]:
     """Run only the writes of a checked branch, for members where no client waits for the response."""
-    for place, op in enumerate(branch.ops):
-        if place and _needs_own_step(op):
+    for position, op in enumerate(branch.ops):
+        if position and _needs_own_step(op):
             yield None
         if isinstance(op, PutRequest):
             if op.ignore_value:

@@ -49,7 +49,7 @@ class Update:
         """Whether its comparison is true."""
         if not self.compared_key:
             return True
-        packed, create_revision, version = index.facts(self.compared_key)
+        packed, create_revision, version = index.meta(self.compared_key)
         if self.target == _MOD:
             return self.number == packed >> MAIN_SHIFT
         return self.number == (create_revision if self.target == _CREATE else version)

@@ -1,4 +1,4 @@
-"""A queue by time, in 56 bytes an item.  A heap of tuples would take 136.
+"""A priority queue of deadlines that takes 56 bytes for each item.  A heap of tuples would take 136.
 
 It is not part of ``lessor``, because mypyc can't compile a subclass of ``float``.
 """

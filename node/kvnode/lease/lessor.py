@@ -48,9 +48,9 @@ CHECKPOINT_INTERVAL_S: Final = 300.0
 _FEW_KEYS: Final = 8
 #: A set never shrinks, so it is copied once it takes this much for each key.
 _SPARSE_SET_BYTES: Final = 200
-#: A detached key stays a bound of its lease's keys with at most this size.
+#: ``first_key`` and ``last_key`` are cut to this size once their key is detached, to free its memory.
 _BOUND_BYTES: Final = 256
-#: What a lease needs more once this member leads.
+#: The extra memory that a lease needs once this member leads.
 _CLOCK_BYTES: Final = 160
 
 _VALUE: Final = struct.Struct(">qq")
@@ -138,7 +138,8 @@ class Lessor:
 
     def unload(self) -> None:
         self.demote()
-        self._leases, self.key_bytes = {}, 0
+        self._leases = {}
+        self.key_bytes = 0
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -199,7 +200,7 @@ class Lessor:
         lease = self._leases.pop(lease_id, None)
         if lease is None:
             raise LeaseNotFoundError
-        batch.delete(self._changing(lease_id))
+        batch.delete(self._notify_change(lease_id))
         keys = self._take_keys(lease)
         lease.expiry_s = None
         # Otherwise revoked leases would stay in memory for as long as their TTL.
@@ -240,7 +241,8 @@ class Lessor:
                 lease.last_key = prefix_end(lease.last_key[:_BOUND_BYTES]) or max(keys)
         else:
             lease.keys = tuple([other for other in keys if other != key])
-            lease.first_key, lease.last_key = min(lease.keys, default=b""), max(lease.keys, default=b"")
+            lease.first_key = min(lease.keys, default=b"")
+            lease.last_key = max(lease.keys, default=b"")
         self.key_bytes -= len(key)
 
     def detach_all(self, lease_id: int) -> None:
@@ -276,10 +278,10 @@ class Lessor:
         ordered = sorted(self._leases.values(), key=lambda lease: lease.id)
         ordered.sort(key=lambda lease: lease.remaining_s or lease.ttl_s)
         expiries: list[float] = []
-        for place, lease in enumerate(ordered):
+        for position, lease in enumerate(ordered):
             expiry_s = now_s + extend_s + (lease.remaining_s or lease.ttl_s)
-            if place >= EXPIRIES_PER_S:
-                expiry_s = max(expiry_s, expiries[place - EXPIRIES_PER_S] + 1.0)
+            if position >= EXPIRIES_PER_S:
+                expiry_s = max(expiry_s, expiries[position - EXPIRIES_PER_S] + 1.0)
             expiries.append(expiry_s)
             lease.expiry_s = expiry_s
         self._expiries, self._checkpoints = Deadlines(), Deadlines()
@@ -378,14 +380,14 @@ class Lessor:
         if not self.is_primary:
             return []
         self._start_fresh(now_s)
-        some = (
+        leases = (
             self._leases.values()
             if lease_ids is None
             else [self._leases[lease_id] for lease_id in lease_ids if lease_id in self._leases]
         )
         left = [
             (lease.id, math.ceil(lease.expiry_s - now_s), lease.ttl_s)
-            for lease in some
+            for lease in leases
             if lease.expiry_s is not None and lease.expiry_s > now_s
         ]
         return [(lease_id, remaining_s) for lease_id, remaining_s, ttl_s in left if remaining_s < ttl_s]
@@ -439,12 +441,12 @@ class Lessor:
                 self._checkpoints.add(now_s + CHECKPOINT_INTERVAL_S, lease)
 
     def _write(self, lease: Lease, batch: WriteBatch) -> None:
-        batch.put(self._changing(lease.id), _VALUE.pack(lease.ttl_s, lease.remaining_s))
+        batch.put(self._notify_change(lease.id), _VALUE.pack(lease.ttl_s, lease.remaining_s))
 
-    def _changing(self, lease_id: int) -> bytes:
+    def _notify_change(self, lease_id: int) -> bytes:
         key = lease_key(lease_id & _UINT64_MASK)
-        for tell in self.on_change:
-            tell(key)
+        for listener in self.on_change:
+            listener(key)
         return key
 
 

@@ -1,73 +1,78 @@
-"""Keeps what a write knows about its key, for the key's next write, its events, reads and the compaction.
+"""Caches recent records, so that updates of hot keys, their events and reads need no look-up in LevelDB.
 
-Each *busy* key, one that was updated lately, has one object with its latest record.  The next write passes
-that record on to its event and the record's sizes to the ``journal``, so neither has to read the engine.  New
-keys and records that were read have no such object, only the record.
+A record is the serialized ``KeyValue`` of one put or deletion.  The cache finds it by its *packed* revision:
+main and sub-revision in one integer.  There are two queues, and each evicts its oldest records first:
 
-A record is *held* either whole, or as the engine has stored it, with a reference in place of its value (see
-``storage.values.references``).  A reference takes little memory, and saves the look-up in LevelDB.
+- The latest record of each *busy* key, which is a key that was updated lately.  The next update takes it for
+  the event's ``prev_kv``, and passes its size to the journal, a list of changes for the next compaction.
+- Other records: those of new keys, and those that were read.
 
-All of this is a cache: no answer, event, hash or stored byte depends on what it has.
+Large values are kept in files outside LevelDB, so the *stored* form of their records has a reference in place
+of the value, and begins with a zero byte.  The cache has either form.  A reference takes little memory, and
+still saves the look-up.
+
+No answer, event, hash or stored byte depends on what is cached.
 """
 
+from collections.abc import Collection
 from itertools import islice
 from typing import Final, TypeAlias
 
 from kvnode.base.dictionaries import shrunk
-from kvnode.mvcc.journal import NEW_KEY, Journal, sizes_of
+from kvnode.mvcc.journal import NEW_KEY, Journal, pack_sizes
 from kvnode.mvcc.revision import scattered
 from kvnode.storage.values.references import outline_size
 
 __all__ = ["MOST_BYTES", "BusyKeys"]
 
-#: The memory for the keys and the journal, however much the member has.  The Leases of 5,000 nodes take
-#: 7 MiB of it.
+#: The upper limit for the cache and its journal.  The Leases of 5,000 Kubernetes nodes take 7 MiB.
 MOST_BYTES: Final = 16 * 2**20
-#: A smaller record is held whole.  A larger one is only if its key is written very often.
+#: Smaller records are cached with their value.  Larger ones are cached in their stored form, unless their key
+#: is written very often.
 _SMALL_BYTES: Final = 2048
 #: The memory of a busy key and of another record besides their bytes, in dictionaries that have just grown.
-_BUSY_BYTES: Final = 340
-_OTHER_BYTES: Final = 170
-#: A key is no longer busy once records of this many times the limit were written or read since its update.
-_IDLE_LIMITS: Final = 16
-#: So many are dropped together, because it takes long to find a dictionary's oldest after many deletions.
-_DROPPED_TOGETHER: Final = 256
+_BUSY_OVERHEAD_BYTES: Final = 340
+_OTHER_OVERHEAD_BYTES: Final = 170
+#: A key is idle once ``limit_bytes`` times this factor were written or read since its last update.
+_IDLE_FACTOR: Final = 16
+#: Evict up to this many records at once, because finding a dictionary's first item is slow after deletions.
+_EVICTION_BATCH: Final = 256
 
 #: A record's key in the dictionaries.  With ``int``, compiled code would make a new object for each look-up.
-_Name: TypeAlias = object
+_CacheKey: TypeAlias = object
 
 
 class BusyKey:
     """A key, and its latest record."""
 
-    __slots__ = ("held", "key", "sizes", "written_at")
+    __slots__ = ("cached", "key", "sizes", "written_at")
 
     def __init__(self, key: bytes) -> None:
         self.key = key
-        self.held = b""
-        #: See ``journal.sizes_of``.
+        self.cached = b""
+        #: The record's sizes with and without a large value, from ``pack_sizes``.
         self.sizes = 0
-        #: ``BusyKeys._passed_bytes`` at its last write.
+        #: ``BusyKeys._clock_bytes`` at its last write.
         self.written_at = 0
 
 
 class BusyKeys:
-    """The cache of one store.  Records are named by their packed revisions.
+    """The record cache of one store.
 
-    It drops nothing except in ``trim``, because it has the only copy of an open batch's records.
+    Only ``trim`` evicts.  While a write batch is open, the cache has the only readable copy of its records.
     """
 
     def __init__(self) -> None:
         self.journal = Journal()
         self.limit_bytes = 0
-        #: By their latest version, and the other records.  Both are in order of age.
-        self._busy: dict[_Name, BusyKey] = {}
-        self._others: dict[_Name, bytes] = {}
+        #: The two queues, oldest first.  A busy key is filed under the revision of its latest record.
+        self._busy: dict[_CacheKey, BusyKey] = {}
+        self._others: dict[_CacheKey, bytes] = {}
         self._busy_bytes = self._other_bytes = 0
-        #: What the open batch has replaced or deleted.  Its transactions may still read that.
-        self._replaced: dict[_Name, bytes] = {}
+        #: The records that the open batch has replaced or deleted.  Its transactions may still read them.
+        self._replaced: dict[_CacheKey, bytes] = {}
         #: The size of all records that were ever written or read.  It serves as a clock.
-        self._passed_bytes = 0
+        self._clock_bytes = 0
         self.resize(MOST_BYTES)
 
     @property
@@ -79,72 +84,76 @@ class BusyKeys:
         self.limit_bytes = min(limit_bytes, MOST_BYTES)
         self.journal.resize(self.limit_bytes // 4)
 
-    def held(self, packed: int) -> bytes:
-        """Return a record as it is held, or nothing."""
-        name = _name_of(packed)
-        busy = self._busy.get(name)
+    def get(self, packed: int) -> bytes:
+        """Return a record, whole or in its stored form.  The result is empty if the record isn't cached."""
+        cache_key = _cache_key(packed)
+        busy = self._busy.get(cache_key)
         if busy is not None:
-            return busy.held
-        return self._others.get(name) or self._replaced.get(name) or b""
+            return busy.cached
+        return self._others.get(cache_key) or self._replaced.get(cache_key) or b""
 
-    def all_held(self, versions: list[int]) -> list[bytes]:
-        return [self.held(packed) for packed in versions]
+    def get_many(self, versions: list[int]) -> list[bytes]:
+        return [self.get(packed) for packed in versions]
 
-    def keep(self, packed: int, held: bytes) -> None:
-        """Hold a record that was read, or that no put has written."""
-        self._passed_bytes += len(held)
-        name = _name_of(packed)
-        busy = self._busy.get(name)
+    def add(self, packed: int, cached: bytes) -> None:
+        """Cache a record that was read, or copied from a snapshot."""
+        self._clock_bytes += len(cached)
+        cache_key = _cache_key(packed)
+        busy = self._busy.get(cache_key)
         if busy is not None:
-            self._busy_bytes += len(held) - len(busy.held)
-            busy.held = held
+            self._busy_bytes += len(cached) - len(busy.cached)
+            busy.cached = cached
         else:
-            self._take_other(name)
-            self._add_other(name, held)
+            self._pop_other(cache_key)
+            self._add_other(cache_key, cached)
 
     def create(self, key: bytes, packed: int, record: bytes, stored: bytes, has_history: bool) -> None:
-        """Take the record of a put that has replaced nothing, and what the engine stores for it."""
-        self._passed_bytes += len(record)
-        self._add_other(_name_of(packed), record if len(record) < _SMALL_BYTES else stored)
-        self.journal.add(key, packed, _sizes(record, stored), 0 if has_history else NEW_KEY, False)
+        """Cache the put of a new key.  ``has_history``: it was deleted, but isn't compacted yet."""
+        self._clock_bytes += len(record)
+        self._add_other(_cache_key(packed), record if len(record) < _SMALL_BYTES else stored)
+        replaced_sizes = 0 if has_history else NEW_KEY
+        self.journal.add(key, packed, _sizes(record, stored), replaced_sizes, is_key_shared=False)
 
     def update(self, key: bytes, packed: int, previous: int, record: bytes, stored: bytes) -> bytes:
-        """Like ``create``, for a put that has replaced a version.  Return that record if it is held."""
-        self._passed_bytes += len(record)
-        held, sizes = record if len(record) < _SMALL_BYTES else stored, _sizes(record, stored)
-        former = _name_of(previous)
-        busy = self._busy.pop(former, None)
+        """Cache a put that replaces the revision ``previous``.  Return the replaced record, as ``get``."""
+        self._clock_bytes += len(record)
+        cached = record if len(record) < _SMALL_BYTES else stored
+        sizes = _sizes(record, stored)
+        previous_key = _cache_key(previous)
+        busy = self._busy.pop(previous_key, None)
         if busy is None:
-            replaced = self._take_other(former)
+            replaced = self._pop_other(previous_key)
             busy = BusyKey(key)
-            self._busy_bytes += _BUSY_BYTES + len(key)
-            self.journal.add(key, packed, sizes, 0, False)
+            self._busy_bytes += _BUSY_OVERHEAD_BYTES + len(key)
+            self.journal.add(key, packed, sizes, 0, is_key_shared=False)
         else:
-            replaced = busy.held
-            if self._passed_bytes - busy.written_at < self.limit_bytes // 4:
-                held = record
-            self.journal.add(busy.key, packed, sizes, busy.sizes, True)
-        self._busy_bytes += len(held) - len(busy.held)
-        busy.held, busy.sizes, busy.written_at = held, sizes, self._passed_bytes
-        self._busy[_name_of(packed)] = busy
+            replaced = busy.cached
+            if self._clock_bytes - busy.written_at < self.limit_bytes // 4:
+                cached = record  # written so often that its value is worth the memory
+            self.journal.add(busy.key, packed, sizes, busy.sizes, is_key_shared=True)
+        self._busy_bytes += len(cached) - len(busy.cached)
+        busy.cached = cached
+        busy.sizes = sizes
+        busy.written_at = self._clock_bytes
+        self._busy[_cache_key(packed)] = busy
         if replaced:
-            self._replaced[former] = replaced
+            self._replaced[previous_key] = replaced
         return replaced
 
     def delete(self, key: bytes, packed: int, previous: int, tombstone: bytes) -> bytes:
-        """Take a deletion.  Return the deleted record if it is held."""
+        """Record the deletion of the revision ``previous``.  Return the deleted record, as ``get``."""
         sizes = _sizes(tombstone, tombstone)
-        former = _name_of(previous)
-        busy = self._busy.pop(former, None)
+        previous_key = _cache_key(previous)
+        busy = self._busy.pop(previous_key, None)
         if busy is None:
-            deleted = self._take_other(former)
-            self.journal.add(key, packed, sizes, 0, False)
+            deleted = self._pop_other(previous_key)
+            self.journal.add(key, packed, sizes, 0, is_key_shared=False)
         else:
-            deleted = busy.held
-            self._busy_bytes -= _BUSY_BYTES + len(key) + len(deleted)
-            self.journal.add(busy.key, packed, sizes, busy.sizes, False)
+            deleted = busy.cached
+            self._busy_bytes -= _BUSY_OVERHEAD_BYTES + len(key) + len(deleted)
+            self.journal.add(busy.key, packed, sizes, busy.sizes, is_key_shared=False)
         if deleted:
-            self._replaced[former] = deleted
+            self._replaced[previous_key] = deleted
         return deleted
 
     def trim(self) -> None:
@@ -154,14 +163,16 @@ class BusyKeys:
         limit_bytes = self.limit_bytes
         if self.memory_bytes <= limit_bytes:
             return
+        # Free a little more than necessary, so that the next batches need not evict.
         while self.memory_bytes > limit_bytes - limit_bytes // 64:
+            # Other records go first, but they keep an eighth of the cache, and outlast idle keys.
             if self._busy and (self._other_bytes <= limit_bytes // 8 or self._has_idle_key()):
-                for name in list(islice(self._busy, min(len(self._busy) // 64 + 1, _DROPPED_TOGETHER))):
-                    busy = self._busy.pop(name)
-                    self._busy_bytes -= _BUSY_BYTES + len(busy.key) + len(busy.held)
+                for cache_key in _oldest(self._busy):
+                    busy = self._busy.pop(cache_key)
+                    self._busy_bytes -= _BUSY_OVERHEAD_BYTES + len(busy.key) + len(busy.cached)
             else:
-                for name in list(islice(self._others, min(len(self._others) // 64 + 1, _DROPPED_TOGETHER))):
-                    self._take_other(name)
+                for cache_key in _oldest(self._others):
+                    self._pop_other(cache_key)
         self._busy, self._others = shrunk(self._busy), shrunk(self._others)
 
     def clear(self) -> None:
@@ -172,22 +183,27 @@ class BusyKeys:
 
     def _has_idle_key(self) -> bool:
         oldest = next(iter(self._busy.values()))
-        return self._passed_bytes - oldest.written_at > _IDLE_LIMITS * self.limit_bytes
+        return self._clock_bytes - oldest.written_at > _IDLE_FACTOR * self.limit_bytes
 
-    def _add_other(self, name: _Name, held: bytes) -> None:
-        self._others[name] = held
-        self._other_bytes += _OTHER_BYTES + len(held)
+    def _add_other(self, cache_key: _CacheKey, cached: bytes) -> None:
+        self._others[cache_key] = cached
+        self._other_bytes += _OTHER_OVERHEAD_BYTES + len(cached)
 
-    def _take_other(self, name: _Name) -> bytes:
-        held = self._others.pop(name, b"")
-        if held:
-            self._other_bytes -= _OTHER_BYTES + len(held)
-        return held
+    def _pop_other(self, cache_key: _CacheKey) -> bytes:
+        cached = self._others.pop(cache_key, b"")
+        if cached:
+            self._other_bytes -= _OTHER_OVERHEAD_BYTES + len(cached)
+        return cached
 
 
-def _name_of(packed: int) -> _Name:
+def _oldest(queue: Collection[_CacheKey]) -> list[_CacheKey]:
+    """Return the next keys to evict: a small share of the queue, but at least one."""
+    return list(islice(queue, min(len(queue) // 64 + 1, _EVICTION_BATCH)))
+
+
+def _cache_key(packed: int) -> _CacheKey:
     return scattered(packed)
 
 
 def _sizes(record: bytes, stored: bytes) -> int:
-    return sizes_of(len(record), len(stored) if stored[0] else outline_size(stored))
+    return pack_sizes(len(record), len(stored) if stored[0] else outline_size(stored))

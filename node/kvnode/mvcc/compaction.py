@@ -3,6 +3,8 @@
 Applying a compaction only moves the compact revision.  Each member then deletes the records in slices, at its
 own pace, and waits for readers that still need them.  It walks the changes in the ``journal``, and reads only
 those from the engine that the journal lacks.
+
+It also deletes the *trailers* of old revisions: seals, which end a write batch, and stamps with the time.
 """
 
 from typing import Final
@@ -51,11 +53,11 @@ NEVER_COMPACTED: Final = -1
 #: large values would block the event loop for as long as a slow disk needs to read hundreds of megabytes.
 STEP_RECORD_BYTES: Final = 32 * 2**10
 #: About the size of a seal or a stamp.  It only tells the engine how much garbage there is.
-_FOLLOWER_BYTES: Final = 28
+_TRAILER_BYTES: Final = 28
 
 
 class Hold:
-    """What a reader needs.  Compactions wait for it while it is in ``Compactor.held``."""
+    """A reader's claim on a revision.  No compaction passes it while the hold is in ``Compactor.held``."""
 
     oldest_revision: int
 
@@ -63,14 +65,16 @@ class Hold:
 class _Slice:
     """The work of one step."""
 
-    def __init__(self, batch: WriteBatch, room: int, current_revision: int, moved_revision: int) -> None:
+    def __init__(
+        self, batch: WriteBatch, records_left: int, current_revision: int, moved_revision: int
+    ) -> None:
         self.batch = batch
         #: How many more records it may check.
-        self.room = room
+        self.records_left = records_left
         self.current_revision = current_revision
         self.moved_revision = moved_revision
         #: Unreadable versions from before the start of the walk, whose sizes only the engine knows.
-        self.passed: list[int] = []
+        self.earlier: list[int] = []
 
 
 class Compactor:
@@ -86,7 +90,7 @@ class Compactor:
         #: The compact revision of the running or last compaction.  Records of older revisions may be gone.
         self.intact_revision = read_mark(engine, COMPACT_KEY)
         self.held: set[Hold] = set()
-        #: The compact revision that waits for holds.  Later ones can't be older, so it gets its turn.
+        #: The compact revision that waits for holds.  New holds can't be older, so it never starves.
         self._awaited_revision = self.intact_revision
         #: Where the running compaction continues, as a packed revision, and where it began.
         self._cursor = self._start = max(0, self.compacted_revision) << MAIN_SHIFT
@@ -106,21 +110,22 @@ class Compactor:
             return
         target = self.intact_revision
         work = _Slice(self._engine.batch(), limit, current_revision, self._engine.moved_revision)
-        cursor, stop = self._cursor, (max(target, 0) + 1) << MAIN_SHIFT
+        cursor = self._cursor
+        stop = (max(target, 0) + 1) << MAIN_SHIFT
         while cursor < stop:
             page = self._journal.first_page(work.moved_revision)
-            noted = stop if page is None else page.packed
-            if page is not None and noted <= cursor:
-                if work.room <= 0:
+            journal_start = stop if page is None else page.packed
+            if page is not None and journal_start <= cursor:
+                if work.records_left <= 0:
                     break
                 cursor = self._walk_page(work, page, stop)
             else:
-                end = min(noted, stop)
+                end = min(journal_start, stop)
                 cursor = self._walk_engine(work, cursor, end)
                 if cursor < end:
                     break
-        if work.passed:
-            self._drop_passed(work.batch, sorted(work.passed))
+        if work.earlier:
+            self._drop_earlier(work.batch, sorted(work.earlier))
         is_done = cursor >= stop
         if is_done:
             work.batch.put(COMPACTED_KEY, encode_mark(target))
@@ -138,42 +143,42 @@ class Compactor:
         """Check the stored records between two packed revisions.  Return where to continue."""
         for db_key, outline, size in self._engine.outlines(key_of(start), key_of(stop)):
             if is_stamp_key(db_key):
-                self._check_follower(work, STAMP, split_stamp_key(db_key))
+                self._check_trailer(work, STAMP, split_stamp_key(db_key))
             elif is_seal_key(db_key):
-                self._check_follower(work, SEAL, split_seal_key(db_key))
-            elif work.room <= 0:
+                self._check_trailer(work, SEAL, split_seal_key(db_key))
+            elif work.records_left <= 0:
                 return parse_key(db_key)
             else:
                 self._check(work, key_of_record(outline), parse_key(db_key), len(outline), size, 0)
         return stop
 
     def _walk_page(self, work: _Slice, page: Page, stop: int) -> int:
-        """Like ``_walk_engine``, for the rest of a page.  No later walk gets the same notes again."""
-        while page.at < len(page.keys):
+        """Like ``_walk_engine``, for the rest of a page.  No later walk gets the same entries again."""
+        while page.cursor < len(page.keys):
             packed = page.packed
-            if packed >= stop or work.room <= 0:
+            if packed >= stop or work.records_left <= 0:
                 return packed
-            key = page.keys[page.at]
-            sizes, replaced_sizes, followers = page.note()
-            page.at += 1
+            key = page.keys[page.cursor]
+            sizes, replaced_sizes, trailers = page.entry()
+            page.cursor += 1
             self._check(work, key, packed, outline_bytes_of(sizes), record_bytes_of(sizes), replaced_sizes)
-            if followers & STAMP:
-                self._check_follower(work, STAMP, packed >> MAIN_SHIFT)
-            if followers & SEAL:
-                self._check_follower(work, SEAL, packed >> MAIN_SHIFT)
+            if trailers & STAMP:
+                self._check_trailer(work, STAMP, packed >> MAIN_SHIFT)
+            if trailers & SEAL:
+                self._check_trailer(work, SEAL, packed >> MAIN_SHIFT)
         return page.stop or stop
 
-    def _check_follower(self, work: _Slice, kind: int, revision: int) -> None:
-        work.room -= 1
+    def _check_trailer(self, work: _Slice, kind: int, revision: int) -> None:
+        work.records_left -= 1
         if revision < (self.intact_revision if kind == STAMP else work.current_revision):
             db_key = stamp_key(revision) if kind == STAMP else seal_key(revision)
-            work.batch.delete_record(db_key, revision, _FOLLOWER_BYTES, _FOLLOWER_BYTES)
+            work.batch.delete_record(db_key, revision, _TRAILER_BYTES, _TRAILER_BYTES)
 
     def _check(
         self, work: _Slice, key: bytes, packed: int, outline_bytes: int, size: int, replaced_sizes: int
     ) -> None:
         """Delete a change's record if it is unreadable.  ``replaced_sizes`` is 0 if it is unknown."""
-        work.room -= 1 + outline_bytes // STEP_RECORD_BYTES
+        work.records_left -= 1 + outline_bytes // STEP_RECORD_BYTES
         # A key's history is pruned at its first record.  Its other unreadable records skip ``_prune``.
         is_retained = replaced_sizes == NEW_KEY or self._index.retains(key, packed)
         if is_retained and self._prune(work, key, packed, replaced_sizes) < packed:
@@ -212,13 +217,14 @@ class Compactor:
                     work.batch, packed, outline_bytes_of(replaced_sizes), record_bytes_of(replaced_sizes)
                 )
             else:
-                work.passed.append(packed)
+                work.earlier.append(packed)
         return unreadable[-1] if count else 0
 
-    def _drop_passed(self, batch: WriteBatch, passed: list[int]) -> None:
-        engine, keys = self._engine, [key_of(packed) for packed in passed]
+    def _drop_earlier(self, batch: WriteBatch, earlier: list[int]) -> None:
+        engine = self._engine
+        keys = [key_of(packed) for packed in earlier]
         found = [engine.outline(key) for key in keys] if self._is_resumed else engine.outlines_at(keys)
-        for packed, (outline, size) in zip(passed, found, strict=True):
+        for packed, (outline, size) in zip(earlier, found, strict=True):
             self._drop(batch, packed, len(outline), size)
 
     def _drop(self, batch: WriteBatch, packed: int, outline_bytes: int, size: int) -> None:

@@ -45,7 +45,7 @@ class WatchIdInUseError(MvccError):
 
 
 class UnloadedError(KvError):
-    """The state has given up its memory for the one that replaces it."""
+    """The state was unloaded, to free its memory for the snapshot that replaces it."""
 
     code = StatusCode.UNAVAILABLE
     text = "this member is loading a snapshot"

@@ -1,4 +1,4 @@
-"""Names the events that stay on disk, in little memory.
+"""A compressed list of the revisions of watch events, whose records stay on disk until they are sent.
 
 One revision may delete all keys.  A plain list of its events could then take more memory than the keys do.
 """
@@ -44,6 +44,6 @@ class EventList:
         self._previous.append(previous)
         if len(self._own) == _CHUNK_EVENTS:
             # The differences between neighbours are small or repeat, however high the revisions are.
-            differences = [list(map(sub, each, [0, *each])) for each in (self._own, self._previous)]
+            differences = [list(map(sub, column, [0, *column])) for column in (self._own, self._previous)]
             self._chunks.append(zlib.compress(marshal.dumps(differences), 1))
             self._own, self._previous = [], []

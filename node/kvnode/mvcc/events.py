@@ -42,7 +42,7 @@ class Change:
         self.record = record
         #: Packed revision of the replaced version; 0 if the key was created.
         self.previous = previous
-        #: Its record as the cache has held it (see ``busy_keys``), or nothing.
+        #: That version's record from the cache (see ``busy_keys``); empty if it wasn't cached.
         self.replaced = replaced
 
     @property

@@ -100,7 +100,8 @@ def _hash(
 ) -> Steps[int]:
     """Hash each record after its ``hashed_key``.  Leave it out if that is empty."""
     value: int = google_crc32c.value(seed)
-    timer, work = StepTimer(store.operations.clock), 0
+    timer = StepTimer(store.operations.clock)
+    work = 0
     for found in records:
         if not isinstance(found, tuple):
             yield from timer.pause(found)

@@ -2,10 +2,10 @@
 
 from typing import Protocol
 
-__all__ = ["HeldEvents", "Room"]
+__all__ = ["HeldEvents", "MemoryAccount"]
 
 
-class Room(Protocol):
+class MemoryAccount(Protocol):
     """An account of the member's memory budget."""
 
     def add(self, change_bytes: int) -> None: ...
@@ -14,30 +14,30 @@ class Room(Protocol):
 
 
 class HeldEvents:
-    """Charges each object once, no matter how many watchers wait for it.  Without a room, everything fits."""
+    """Charges each object once, however many watchers wait for it.  Without an account, all fits."""
 
-    def __init__(self, room: Room | None = None) -> None:
-        self._room = room
+    def __init__(self, account: MemoryAccount | None = None) -> None:
+        self._account = account
         #: By the object's ID: the number of its holders, and its size.
         self._held: dict[int, tuple[int, int]] = {}
 
     def hold(self, item: object, size_bytes: int, *, may_refuse: bool = False) -> bool:
         """Count one more holder, who must keep ``item`` until ``release``.  Return False if it is refused."""
-        if self._room is None:
+        if self._account is None:
             return True
         holders, size_bytes = self._held.get(id(item), (0, size_bytes))
         if not holders:
             if not may_refuse:
-                self._room.add(size_bytes)
-            elif not self._room.try_take(size_bytes):
+                self._account.add(size_bytes)
+            elif not self._account.try_take(size_bytes):
                 return False
         self._held[id(item)] = (holders + 1, size_bytes)
         return True
 
     def release(self, item: object) -> None:
-        if self._room is not None:
+        if self._account is not None:
             holders, size_bytes = self._held.pop(id(item))
             if holders > 1:
                 self._held[id(item)] = (holders - 1, size_bytes)
             else:
-                self._room.add(-size_bytes)
+                self._account.add(-size_bytes)

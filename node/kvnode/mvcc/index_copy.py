@@ -8,6 +8,8 @@ The copy is made in pieces, while the store goes on changing.  It shows every ke
 copying began.  If the key has changed since, the copy lacks its version number and create revision.
 The later record has the new ones.
 
+A *flip* is the creation or deletion of a key.  The index keeps recent ones, to count keys at past revisions.
+
 Pieces::
 
     first     format, the numbers of ``FirstPiece``, and the flips: keys with ``main << 1 | appeared``
@@ -38,7 +40,7 @@ class FirstPiece(NamedTuple):
 
     revision: int
     retained_bytes: int
-    #: Bytes that compactions had deleted by then; see ``store.DROPPED_KEY``.
+    #: Bytes that compactions had deleted by then; see ``compaction.DROPPED_KEY``.
     dropped_bytes: int
     flips_complete_since: int
     #: See ``KeyIndex``.

@@ -26,10 +26,10 @@ from typing import Final, TypeAlias
 from kvnode.mvcc.errors import UnloadedError
 from kvnode.mvcc.revision import MAIN_SHIFT, WIDE_REVISION
 
-__all__ = ["Facts", "KeyBlocks", "Unloaded", "items_of"]
+__all__ = ["KeyBlocks", "KeyMeta", "UnloadedBlocks", "items_of"]
 
 #: Packed revision, create revision and version; zeroes for a key that isn't there.
-Facts: TypeAlias = tuple[int, int, int]
+KeyMeta: TypeAlias = tuple[int, int, int]
 
 #: A block with more keys is split; at most 64.  Larger blocks make new keys slower, smaller ones need more
 #: memory.  Not ``Final``, so that tests can have small blocks.
@@ -64,12 +64,12 @@ _OFFSETS: Final = [struct.Struct(f"<{size}I") for size in range(256)]
 class _Group:
     """Some successive blocks."""
 
-    __slots__ = ("blocks", "count", "firsts", "hints")
+    __slots__ = ("blocks", "count", "first_keys", "hints")
 
-    def __init__(self, blocks: list[bytes], firsts: list[bytes]) -> None:
+    def __init__(self, blocks: list[bytes], first_keys: list[bytes]) -> None:
         self.blocks = blocks
         #: The first key of each block, except for the first block of the first group.
-        self.firsts = firsts
+        self.first_keys = first_keys
         #: How many keys the blocks have.
         self.count = sum([block[0] for block in blocks])
         #: A hint may be wrong, because keys move.
@@ -77,16 +77,16 @@ class _Group:
 
 
 class KeyBlocks:
-    """Maps keys to their facts, in order."""
+    """A sorted map from keys to their ``KeyMeta``."""
 
-    __slots__ = ("_count", "_firsts", "_groups", "_missed", "_missed_at", "_record_bytes")
+    __slots__ = ("_count", "_first_keys", "_groups", "_missed", "_missed_at", "_record_bytes")
 
     def __init__(self) -> None:
         self._groups = [_Group([_SIZES[0]], [b""])]
-        #: For each group, the same as ``_Group.firsts`` for each block.
-        self._firsts = [b""]
+        #: The first key of each group, except for the first group.
+        self._first_keys = [b""]
         self._count = self._record_bytes = 0
-        #: The key that ``facts`` has last missed, unless keys have come or gone since, and its block and
+        #: The key that ``meta`` has last missed, unless keys have come or gone since, and its block and
         #: position.  A transaction often checks that a key is missing, and then adds it.
         self._missed: bytes | None = None
         self._missed_at = 0
@@ -95,7 +95,11 @@ class KeyBlocks:
         return self._count
 
     def memory_bytes(self, long_key_bytes: int = 0) -> int:
-        """A block's first key is held twice.  It counts as an average one, but most long keys are first."""
+        """Estimate the memory of all blocks.
+
+        Each block's first key is held twice.  The estimate takes it for a key of average size, unless long
+        keys (``long_key_bytes``) add up to more: most of those are the first of their block.
+        """
         if not self._count:
             return 0
         blocks = sum([len(group.blocks) for group in self._groups])
@@ -108,27 +112,28 @@ class KeyBlocks:
         )
 
     @staticmethod
-    def can_hold(facts: Facts) -> bool:
+    def can_hold(meta: KeyMeta) -> bool:
         """Whether the numbers fit into a record."""
-        return facts[2] < _VERSIONS
+        return meta[2] < _VERSIONS
 
-    def facts(self, key: bytes) -> Facts:
+    def meta(self, key: bytes) -> KeyMeta:
         group = self._groups[self._group_at(key)]
-        known = _remembered(group, key)
+        known = _find_by_hint(group, key)
         if known[0]:
             return known
-        block_at = bisect_right(group.firsts, key, 1) - 1
+        block_at = bisect_right(group.first_keys, key, 1) - 1
         block = group.blocks[block_at]
         position = _position(block, key)
         at = _find(block, position, key)
         if not at:
-            self._missed, self._missed_at = key, block_at * 256 + position
+            self._missed = key
+            self._missed_at = block_at * 256 + position
             return 0, 0, 0
         group.hints[hash(key) & (_HINTS - 1)] = block_at << 6 | position
-        return _facts(block, at)
+        return _decode_meta(block, at)
 
-    def add(self, key: bytes, facts: Facts) -> Facts:
-        """Add a key.  If it is there already, change nothing and return its facts."""
+    def add(self, key: bytes, meta: KeyMeta) -> KeyMeta:
+        """Add a key.  If it is there already, change nothing and return its metadata."""
         group_at = self._group_at(key)
         group = self._groups[group_at]
         missed, self._missed = self._missed, None
@@ -136,20 +141,20 @@ class KeyBlocks:
             block_at, position = self._missed_at // 256, self._missed_at % 256
             block = group.blocks[block_at]
         else:
-            known = _remembered(group, key)
+            known = _find_by_hint(group, key)
             if known[0]:
                 return known
-            block_at = bisect_right(group.firsts, key, 1) - 1
+            block_at = bisect_right(group.first_keys, key, 1) - 1
             block = group.blocks[block_at]
             position = _position(block, key)
             at = _find(block, position, key)
             if at:
-                return _facts(block, at)
+                return _decode_meta(block, at)
         size = block[0]
         offset_at = 1 + 4 * position
         offset: bytes = _pack_offset(len(block) - 1 - 4 * size)
         before, after = block[1:offset_at], block[offset_at:]
-        record = _encode(key, facts)
+        record = _encode(key, meta)
         block = b"%b%b%b%b%b" % (_SIZES[size + 1], before, offset, after, record)
         self._record_bytes += len(record)
         group.blocks[block_at] = block
@@ -160,18 +165,18 @@ class KeyBlocks:
             self._split(group_at, block_at, position)
         return 0, 0, 0
 
-    def replace(self, key: bytes, facts: Facts) -> None:
-        """Change the facts of a key that is there."""
+    def replace(self, key: bytes, meta: KeyMeta) -> None:
+        """Change the metadata of a key that is there."""
         group = self._groups[self._group_at(key)]
-        block_at = bisect_right(group.firsts, key, 1) - 1
+        block_at = bisect_right(group.first_keys, key, 1) - 1
         block = group.blocks[block_at]
         at = _find(block, _position(block, key), key)
-        record = _encode(key, facts)
+        record = _encode(key, meta)
         if at + len(record) == _end(block, at):
             group.blocks[block_at] = b"".join((block[:at], record, block[at + len(record) :]))
         else:
             self.remove(key)
-            self.add(key, facts)
+            self.add(key, meta)
 
     def has(self, key: bytes) -> bool:
         group_at, block_at = self._place(key)
@@ -201,7 +206,8 @@ class KeyBlocks:
             block = self._groups[group_at].blocks[block_at]
             kept: list[bytes] = []
             for position in range(block[0]):
-                at, key = _record(block, position), _key(block, position)
+                at = _record(block, position)
+                key = _key(block, position)
                 while len(found) < end and keys[len(found)] != key and keys[len(found)] < key:
                     found.append(0)
                 if len(found) < end and keys[len(found)] == key:
@@ -212,7 +218,7 @@ class KeyBlocks:
             self._shrink(group_at, block_at, _pack(kept))
         return found
 
-    def add_many(self, keys: list[bytes], facts: list[Facts]) -> None:
+    def add_many(self, keys: list[bytes], metas: list[KeyMeta]) -> None:
         """Add new keys that are in order.  This rebuilds each block once, not once per key."""
         self._missed = None
         done = 0
@@ -220,38 +226,40 @@ class KeyBlocks:
             group_at, block_at = self._place(keys[done])
             end = self._end_in(group_at, block_at, keys)
             if end - done < _REBUILT_KEYS:
-                self.add(keys[done], facts[done])
+                self.add(keys[done], metas[done])
                 done += 1
                 continue
             group = self._groups[group_at]
             block = group.blocks[block_at]
-            records = [_encode(keys[at], facts[at]) for at in range(done, end)]
+            records = [_encode(keys[at], metas[at]) for at in range(done, end)]
             self._record_bytes += sum(map(len, records))
             for position, record in enumerate(_records(block, 0, block[0])):
                 records.insert(bisect_left(keys, _key(block, position), done, end) - done + position, record)
             blocks = _pack_all(records)
             group.blocks[block_at : block_at + 1] = blocks
-            group.firsts[block_at + 1 : block_at + 1] = [_key(each, 0) for each in blocks[1:]]
+            group.first_keys[block_at + 1 : block_at + 1] = [_key(new_block, 0) for new_block in blocks[1:]]
             group.count += end - done
             self._count += end - done
             self._split_group(group_at, block_at + len(blocks) - 1)
             done = end
 
     def _group_at(self, key: bytes) -> int:
-        return bisect_right(self._firsts, key, 1) - 1 if len(self._firsts) > 1 else 0
+        return bisect_right(self._first_keys, key, 1) - 1 if len(self._first_keys) > 1 else 0
 
     def _place(self, key: bytes) -> tuple[int, int]:
         """Return the group that a key belongs to, and the block in it."""
         group_at = self._group_at(key)
-        return group_at, bisect_right(self._groups[group_at].firsts, key, 1) - 1
+        return group_at, bisect_right(self._groups[group_at].first_keys, key, 1) - 1
 
     def _end_in(self, group_at: int, block_at: int, keys: list[bytes]) -> int:
         """Return how many of these sorted keys belong to a block or to earlier ones."""
-        firsts = self._groups[group_at].firsts
-        if block_at + 1 < len(firsts):
-            return bisect_left(keys, firsts[block_at + 1])
+        first_keys = self._groups[group_at].first_keys
+        if block_at + 1 < len(first_keys):
+            return bisect_left(keys, first_keys[block_at + 1])
         return (
-            bisect_left(keys, self._firsts[group_at + 1]) if group_at + 1 < len(self._firsts) else len(keys)
+            bisect_left(keys, self._first_keys[group_at + 1])
+            if group_at + 1 < len(self._first_keys)
+            else len(keys)
         )
 
     def _shrink(self, group_at: int, block_at: int, rest: bytes) -> None:
@@ -266,16 +274,16 @@ class KeyBlocks:
         if not group.count:
             if len(self._groups) > 1:
                 del self._groups[group_at]
-                del self._firsts[group_at or 1]  # the first one isn't used
-            del group.blocks[1:], group.firsts[1:]
+                del self._first_keys[group_at or 1]  # the first one isn't used
+            del group.blocks[1:], group.first_keys[1:]
             return
-        # The removed key must not stay in ``firsts``: it may be large, and no quota counts it there.
+        # The removed key must not stay in ``first_keys``: it may be large, and no quota counts it there.
         if not rest[0]:
-            del group.blocks[block_at], group.firsts[block_at]
+            del group.blocks[block_at], group.first_keys[block_at]
         else:
-            group.firsts[block_at] = _key(rest, 0)
+            group.first_keys[block_at] = _key(rest, 0)
         if group_at:
-            self._firsts[group_at] = group.firsts[0]
+            self._first_keys[group_at] = group.first_keys[0]
         _merge(group, block_at + 1)
         _merge(group, block_at)
         self._merge_groups(group_at + 1)
@@ -283,12 +291,12 @@ class KeyBlocks:
 
     def count_before(self, key: bytes) -> int:
         """Return how many keys are below ``key``."""
-        group_at = bisect_right(self._firsts, key, 1) - 1
+        group_at = bisect_right(self._first_keys, key, 1) - 1
         group = self._groups[group_at]
-        block_at = bisect_right(group.firsts, key, 1) - 1
+        block_at = bisect_right(group.first_keys, key, 1) - 1
         count = _position(group.blocks[block_at], key)
-        for each in self._groups[:group_at]:
-            count += each.count
+        for earlier_group in self._groups[:group_at]:
+            count += earlier_group.count
         for block in group.blocks[:block_at]:
             count += block[0]
         return count
@@ -302,12 +310,12 @@ class KeyBlocks:
         """
         return chain.from_iterable(self._slices(start, stop, reverse))
 
-    def facts_from(self, start: bytes, count: int) -> list[Facts]:
-        """Return the facts of the first ``count`` keys from ``start`` on."""
-        found: list[Facts] = []
+    def meta_from(self, start: bytes, count: int) -> list[KeyMeta]:
+        """Return the metadata of the first ``count`` keys from ``start`` on."""
+        found: list[KeyMeta] = []
         for block, low, high in self._parts(start, None, False):
             for position in range(low, min(high, low + count - len(found))):
-                found.append(_facts(block, _record(block, position)))
+                found.append(_decode_meta(block, _record(block, position)))
             if len(found) == count:
                 break
         return found
@@ -325,10 +333,10 @@ class KeyBlocks:
         group = self._groups[-1]
         if len(group.blocks) >= GROUP_BLOCKS:
             self._groups.append(_Group([block], [first]))
-            self._firsts.append(first)
+            self._first_keys.append(first)
         else:
             group.blocks.append(block)
-            group.firsts.append(first)
+            group.first_keys.append(first)
             group.count += block[0]
         self._count += block[0]
         self._record_bytes += len(block) - 1 - 4 * block[0]
@@ -342,13 +350,13 @@ class KeyBlocks:
 
     def _parts(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[tuple[bytes, int, int]]:
         """Yield the blocks that may have keys of the range, and the positions where these begin and end."""
-        groups_end = len(self._groups) if stop is None else bisect_right(self._firsts, stop, 1)
-        groups = self._groups[bisect_right(self._firsts, start, 1) - 1 : groups_end]
+        groups_end = len(self._groups) if stop is None else bisect_right(self._first_keys, stop, 1)
+        groups = self._groups[bisect_right(self._first_keys, start, 1) - 1 : groups_end]
         if reverse:
             groups.reverse()
         for group in groups:
-            end = len(group.blocks) if stop is None else bisect_right(group.firsts, stop, 1)
-            blocks = group.blocks[bisect_right(group.firsts, start, 1) - 1 : end]
+            end = len(group.blocks) if stop is None else bisect_right(group.first_keys, stop, 1)
+            blocks = group.blocks[bisect_right(group.first_keys, start, 1) - 1 : end]
             if reverse:
                 blocks.reverse()
             for block in blocks:
@@ -361,9 +369,9 @@ class KeyBlocks:
         left, right = self._groups[at - 1], self._groups[at]
         if len(left.blocks) + len(right.blocks) <= GROUP_BLOCKS // 2:
             left.blocks += right.blocks
-            left.firsts += [self._firsts[at], *right.firsts[1:]]
+            left.first_keys += [self._first_keys[at], *right.first_keys[1:]]
             left.count += right.count
-            del self._groups[at], self._firsts[at]
+            del self._groups[at], self._first_keys[at]
 
     def _split(self, group_at: int, block_at: int, position: int) -> None:
         """Split a block after a key was added at ``position``, and its group if that becomes too large."""
@@ -372,7 +380,7 @@ class KeyBlocks:
         middle = _middle(block[0], position)
         right = _pack(_records(block, middle, block[0]))
         group.blocks[block_at : block_at + 1] = (_without(block, middle, right[0]), right)
-        group.firsts.insert(block_at + 1, _key(right, 0))
+        group.first_keys.insert(block_at + 1, _key(right, 0))
         self._split_group(group_at, block_at + 1)
 
     def _split_group(self, group_at: int, added_at: int) -> None:
@@ -380,19 +388,19 @@ class KeyBlocks:
         while len(self._groups[group_at].blocks) > GROUP_BLOCKS:
             group = self._groups[group_at]
             middle = min(_middle(len(group.blocks), added_at), GROUP_BLOCKS)
-            other = _Group(group.blocks[middle:], group.firsts[middle:])
+            other = _Group(group.blocks[middle:], group.first_keys[middle:])
             del group.blocks[middle:]
-            del group.firsts[middle:]
+            del group.first_keys[middle:]
             group.count -= other.count
             self._groups.insert(group_at + 1, other)
-            self._firsts.insert(group_at + 1, other.firsts[0])
+            self._first_keys.insert(group_at + 1, other.first_keys[0])
             group_at, added_at = group_at + 1, added_at - middle
 
 
-class Unloaded(KeyBlocks):
+class UnloadedBlocks(KeyBlocks):
     """Replaces blocks that were freed, so that no reader takes them for empty."""
 
-    def facts(self, key: bytes) -> Facts:
+    def meta(self, key: bytes) -> KeyMeta:
         raise UnloadedError
 
     def count_before(self, key: bytes) -> int:
@@ -419,8 +427,8 @@ def items_of(block: bytes, low: int, high: int) -> list[tuple[bytes, int]]:
     return items
 
 
-def _remembered(group: _Group, key: bytes) -> Facts:
-    """Return the facts of a key if it is still where it was found last, else zeroes.
+def _find_by_hint(group: _Group, key: bytes) -> KeyMeta:
+    """Return the metadata of a key if it is still where it was found last, else zeroes.
 
     The hashes differ from process to process.  That changes only how long a look-up takes.
     """
@@ -430,7 +438,7 @@ def _remembered(group: _Group, key: bytes) -> Facts:
         block = group.blocks[block_at]
         at = _find(block, hint & 63, key)
         if at:
-            return _facts(block, at)
+            return _decode_meta(block, at)
     return 0, 0, 0
 
 
@@ -443,7 +451,7 @@ def _merge(group: _Group, block_at: int) -> None:
     if left[0] + right[0] <= BLOCK_KEYS // 2 and len(left) + len(right) <= _BLOCK_BYTES:
         blocks[block_at - 1] = _pack(_records(left, 0, left[0]) + _records(right, 0, right[0]))
         del blocks[block_at]
-        del group.firsts[block_at]
+        del group.first_keys[block_at]
 
 
 def _pack(records: list[bytes]) -> bytes:
@@ -460,11 +468,11 @@ def _pack(records: list[bytes]) -> bytes:
 def _pack_all(records: list[bytes]) -> list[bytes]:
     """Return as few blocks as can hold the records, about equally full."""
     count = -(-len(records) // BLOCK_KEYS)
-    most = -(-len(records) // count)
+    max_records = -(-len(records) // count)
     blocks = []
     first = size_bytes = 0
     for at, record in enumerate(records):
-        if at - first == most or (at > first and size_bytes + len(record) > _BLOCK_BYTES):
+        if at - first == max_records or (at > first and size_bytes + len(record) > _BLOCK_BYTES):
             blocks.append(_pack(records[first:at]))
             first, size_bytes = at, 0
         size_bytes += len(record)
@@ -529,8 +537,8 @@ def _find(block: bytes, position: int, key: bytes) -> int:
     return _record(block, position) if is_there else 0
 
 
-def _encode(key: bytes, facts: Facts) -> bytes:
-    packed, create_revision, version = facts
+def _encode(key: bytes, meta: KeyMeta) -> bytes:
+    packed, create_revision, version = meta
     second = create_revision << _VERSION_BITS | version
     if packed >> MAIN_SHIFT < WIDE_REVISION:
         return _pack_head(packed, second, len(key)) + key
@@ -538,7 +546,7 @@ def _encode(key: bytes, facts: Facts) -> bytes:
     return b"%b%b%b" % (head, key, _pack_high_bits(packed >> 64, second >> 64))
 
 
-def _facts(block: bytes, at: int) -> Facts:
+def _decode_meta(block: bytes, at: int) -> KeyMeta:
     second = _number(block, at, 1)
     return _number(block, at, 0), second >> _VERSION_BITS, second & (_VERSIONS - 1)
 

@@ -25,7 +25,7 @@ from typing import Any, Final, TypeAlias
 from kvnode.base.dictionaries import shrunk
 from kvnode.base.steps import RECORDS_PER_STEP, STEP_KEY_BYTES, finish, one_by_one, slices_of, sort_in_steps
 from kvnode.mvcc.index_copy import KeysPiece
-from kvnode.mvcc.key_blocks import BLOCK_KEYS, Facts, KeyBlocks, Unloaded, items_of
+from kvnode.mvcc.key_blocks import BLOCK_KEYS, KeyBlocks, KeyMeta, UnloadedBlocks, items_of
 from kvnode.mvcc.revision import (
     MAIN_SHIFT,
     NO_REVISION,
@@ -36,7 +36,7 @@ from kvnode.mvcc.revision import (
     versions_of,
 )
 
-__all__ = ["FLIPS_KEPT", "HISTORY_BYTES", "LONG_KEY_BYTES", "Flip", "KeyIndex", "Replay"]
+__all__ = ["FLIPS_KEPT", "HISTORY_BYTES", "LONG_KEY_BYTES", "BatchLoader", "Flip", "KeyIndex"]
 
 History: TypeAlias = Versions
 
@@ -52,9 +52,9 @@ _Item: TypeAlias = tuple[Any, ...]
 #: Where a history's revisions begin.
 _FIRST: Final = 2
 
-#: Stands in the blocks for the facts of a key that has a history.  A key that gets a history later keeps its
-#: old facts in the block, and nobody reads them.
-_HAS_HISTORY: Final[Facts] = (0, 0, 0)
+#: The placeholder in the blocks for a key that has a history.  A key that gets a history later keeps its old
+#: metadata in the block, which is never read.
+_HAS_HISTORY: Final[KeyMeta] = (0, 0, 0)
 
 #: How many flips are kept, to count the keys at recent revisions without walking the range.  A client that
 #: lists keys in pages at a fixed revision needs the count on each page.
@@ -79,7 +79,7 @@ class KeyIndex:
     """The sorted index.
 
     Methods that return a version of a key return its packed revision (see ``revision``), or 0 for none.  Only
-    in ``Facts`` and histories, ``version`` is the number of puts since the key was created.
+    in ``KeyMeta`` and histories, ``version`` is the number of puts since the key was created.
     """
 
     __slots__ = (
@@ -97,7 +97,8 @@ class KeyIndex:
     def __init__(self) -> None:
         self._live = KeyBlocks()
         self._histories: dict[bytes, History] = {}
-        #: The facts here are the deletion, and the main revision and the rest of the deleted version.
+        #: Deleted keys.  Their three numbers are the deletion's packed revision, and the deleted version's,
+        #: split into its main revision and its low bits.
         self._dead = KeyBlocks()
         #: The size of the keys of all histories, and their total length.
         self._history_key_bytes = self._numbers = 0
@@ -141,9 +142,9 @@ class KeyIndex:
             previous, create_revision, version = self._live.add(key, (packed, main, 1))
             version += 1
             if previous:
-                self._keep(key, versions_of([version, create_revision, previous, packed]))
+                self._set_history(key, versions_of([version, create_revision, previous, packed]))
                 return create_revision, version, previous
-            self._appeared(key, (packed, main, 1))
+            self._finish_creation(key, (packed, main, 1))
             return main, 1, NO_REVISION
         previous = entry[-1]
         if previous & 1:
@@ -160,22 +161,22 @@ class KeyIndex:
         self._append(key, entry, packed)
         return create_revision, version, previous
 
-    def _appeared(self, key: bytes, facts: Facts) -> None:
+    def _finish_creation(self, key: bytes, meta: KeyMeta) -> None:
         """Finish adding a live key that had no history."""
         # Most new keys were never deleted, and ``has`` tells that sooner.
-        deleted = self._deleted(key) if len(self._dead) and self._dead.has(key) else None
+        deleted = self._deleted_history(key) if len(self._dead) and self._dead.has(key) else None
         if deleted is not None:
             self._dead.remove(key)
-            self._keep(key, versions_of([facts[2], facts[1], deleted[-2], deleted[-1], facts[0]]))
+            self._set_history(key, versions_of([meta[2], meta[1], deleted[-2], deleted[-1], meta[0]]))
         elif len(key) > LONG_KEY_BYTES:
             self.long_key_bytes += len(key)
-        self._record_flip(facts[0] >> MAIN_SHIFT, key, 1)
+        self._record_flip(meta[0] >> MAIN_SHIFT, key, 1)
 
     def delete(self, key: bytes, main: int, packed: int) -> int:
         """Record the deletion of a key.  Return its last version, or 0 if it isn't live."""
         previous = self._end_history(key, packed, self._live.remove(key))
         if previous:
-            self._dead.add(key, _dead_facts(previous, packed))
+            self._dead.add(key, _dead_meta(previous, packed))
             self._record_flip(main, key, -1)
         return previous
 
@@ -186,14 +187,14 @@ class KeyIndex:
             return [self.delete(keys[0], main, first)]
         versions = self._live.remove_many(keys)
         deleted: list[bytes] = []
-        facts: list[Facts] = []
+        metas: list[KeyMeta] = []
         for at, key in enumerate(keys):
             if self._histories:
                 versions[at] = self._end_history(key, first + 2 * at, versions[at])
             if versions[at]:
                 deleted.append(key)
-                facts.append(_dead_facts(versions[at], first + 2 * at))
-        self._dead.add_many(deleted, facts)
+                metas.append(_dead_meta(versions[at], first + 2 * at))
+        self._dead.add_many(deleted, metas)
         if main > self._flips_complete_since:  # else this revision has too many flips already
             for key in deleted:
                 self._record_flip(main, key, -1)
@@ -217,35 +218,35 @@ class KeyIndex:
         if packed & 1:
             self.delete(key, main, packed)
             return
-        facts = packed, create_revision, version
-        if key not in self._histories and KeyBlocks.can_hold(facts):
-            previous = self._live.add(key, facts)[0]
+        meta = packed, create_revision, version
+        if key not in self._histories and KeyBlocks.can_hold(meta):
+            previous = self._live.add(key, meta)[0]
             if previous:
-                self._keep(key, versions_of([version, create_revision, previous, packed]))
+                self._set_history(key, versions_of([version, create_revision, previous, packed]))
             else:
-                self._appeared(key, facts)
+                self._finish_creation(key, meta)
             return
         self.put(key, main, packed)
         entry = self._histories.get(key)
         if entry is None:
-            self._keep(key, versions_of([version, create_revision, packed]))
+            self._set_history(key, versions_of([version, create_revision, packed]))
         else:
             entry[0] = version
             entry[1] = create_revision
 
-    def adopt_many(self, keys: list[bytes], facts: list[Facts]) -> None:
+    def adopt_many(self, keys: list[bytes], metas: list[KeyMeta]) -> None:
         """``adopt`` puts of sorted keys.  That is faster if no known key lies among them, as in an import."""
         if (
             len(keys) >= BLOCK_KEYS
             and self._is_unused(keys[0], keys[-1] + b"\0")
-            and all(map(_is_plain, facts))
+            and all(map(_is_plain, metas))
         ):
-            self._live.add_many(keys, facts)
+            self._live.add_many(keys, metas)
             for at, key in enumerate(keys):
-                self._appeared(key, facts[at])
+                self._finish_creation(key, metas[at])
         else:
             for at, key in enumerate(keys):
-                packed, create_revision, version = facts[at]
+                packed, create_revision, version = metas[at]
                 self.adopt(key, packed >> MAIN_SHIFT, packed, create_revision, version)
 
     def _is_unused(self, start: bytes, stop: bytes) -> bool:
@@ -255,13 +256,13 @@ class KeyIndex:
 
     def latest(self, key: bytes) -> int:
         """Return the live version of ``key``."""
-        return self.facts(key)[0]
+        return self.meta(key)[0]
 
-    def facts(self, key: bytes) -> Facts:
+    def meta(self, key: bytes) -> KeyMeta:
         """Return (packed revision, create revision, version) of a key; zeroes if it isn't live."""
         entry = self._histories.get(key)
         if entry is None:
-            return self._live.facts(key)
+            return self._live.meta(key)
         packed = entry[-1]
         return (0, 0, 0) if packed & 1 else (packed, entry[1], entry[0])
 
@@ -275,15 +276,15 @@ class KeyIndex:
                 items[at] = (items[at][0], entry[-1])
         return items, last
 
-    def slice_facts(
+    def slice_with_meta(
         self, start: bytes, stop: bytes | None, limit: int
     ) -> tuple[list[tuple[bytes, int, int, int]], bytes | None]:
-        """Like ``slice``, with all facts after each key."""
+        """Like ``slice``, with the whole ``KeyMeta`` after each key."""
         items, last = _take(self._live.items(start, stop), limit)
         rows = []
-        for at, facts in enumerate(self._live.facts_from(start, len(items))):
+        for at, meta in enumerate(self._live.meta_from(start, len(items))):
             key: bytes = items[at][0]
-            packed, create_revision, version = self.facts(key) if key in self._histories else facts
+            packed, create_revision, version = self.meta(key) if key in self._histories else meta
             rows.append((key, packed, create_revision, version))
         return rows, last
 
@@ -296,7 +297,7 @@ class KeyIndex:
 
     def at(self, key: bytes, revision: int) -> int:
         """Return the version of ``key`` that was live at ``revision``."""
-        packed = NO_REVISION if key in self._histories else self._live.facts(key)[0]
+        packed = NO_REVISION if key in self._histories else self._live.meta(key)[0]
         return self._before(key, packed, (revision + 1) << MAIN_SHIFT)
 
     def slice_at(
@@ -340,7 +341,7 @@ class KeyIndex:
 
     def previous(self, key: bytes, packed: int) -> int:
         """Return the version that the change ``packed`` of ``key`` replaced, or 0 if that isn't retained."""
-        entry = self._histories.get(key) or (self._deleted(key) if packed & 1 else None)
+        entry = self._histories.get(key) or (self._deleted_history(key) if packed & 1 else None)
         if entry is None:
             return NO_REVISION
         position = bisect_left(entry, packed, _FIRST)
@@ -351,7 +352,7 @@ class KeyIndex:
 
     def next_change(self, key: bytes, revision: int) -> int:
         """Return the key's first change from ``revision`` on, which must be above the compact revision."""
-        entry = self._histories.get(key) or self._deleted(key) or [0, 0, self._live.facts(key)[0]]
+        entry = self._histories.get(key) or self._deleted_history(key) or [0, 0, self._live.meta(key)[0]]
         position = bisect_left(entry, revision << MAIN_SHIFT, _FIRST)
         return entry[position] if position < len(entry) else NO_REVISION
 
@@ -362,9 +363,9 @@ class KeyIndex:
         """Whether a change is still retained.  ``packed`` must be a change of this key."""
         entry = self._histories.get(key)
         if entry is None:
-            if latest := self._live.facts(key)[0]:
+            if latest := self._live.meta(key)[0]:
                 return latest == packed
-            entry = self._deleted(key)
+            entry = self._deleted_history(key)
         return entry is not None and packed >= entry[_FIRST]  # compactions remove only the oldest changes
 
     # Compaction.
@@ -376,7 +377,7 @@ class KeyIndex:
 
         The last change up to the compact revision is kept, unless it is a deletion.
         """
-        entry = self._histories.get(key) or self._deleted(key)
+        entry = self._histories.get(key) or self._deleted_history(key)
         if entry is None:
             return []
         kept_from = _kept_from(entry, compact_revision)
@@ -390,28 +391,28 @@ class KeyIndex:
             if len(key) > LONG_KEY_BYTES:
                 self.long_key_bytes = max(0, self.long_key_bytes - len(key))
         else:
-            self._keep_from(key, entry, kept_from)
+            self._set_history_from(key, entry, kept_from)
         return entry[_FIRST:kept_from]  # as it is: a list of millions would take seconds
 
-    def _keep_from(self, key: bytes, entry: History, kept_from: int) -> None:
+    def _set_history_from(self, key: bytes, entry: History, kept_from: int) -> None:
         """Store the end of a history in the smallest form.  The key must be in the right blocks."""
-        facts = entry[-1], entry[1], entry[0]
+        meta = entry[-1], entry[1], entry[0]
         count = len(entry) - kept_from
-        if not facts[0] & 1 and count == 1 and KeyBlocks.can_hold(facts):
-            self._live.replace(key, facts)
-        elif not facts[0] & 1 or count != 2:
+        if not meta[0] & 1 and count == 1 and KeyBlocks.can_hold(meta):
+            self._live.replace(key, meta)
+        elif not meta[0] & 1 or count != 2:
             # A new array, because deleting from the old one would not free its memory.
             kept = entry[kept_from - _FIRST :]
             kept[0], kept[1] = entry[0], entry[1]
-            self._keep(key, kept)
+            self._set_history(key, kept)
 
     def shrink(self) -> None:
-        """Free the places of pruned histories."""
+        """Free the dictionary's slots of pruned histories."""
         self._histories = shrunk(self._histories)
 
     def unload(self) -> None:
         """Free all keys.  Reads then raise ``UnloadedError``."""
-        self._live = self._dead = Unloaded()
+        self._live = self._dead = UnloadedBlocks()
         self._histories = {}
         self._history_key_bytes = self._numbers = self._flip_bytes = 0
         self._flips.clear()
@@ -439,7 +440,7 @@ class KeyIndex:
         stop: bytes | None = None
         size = 0
         for key, _ in self._dead.items(start, None):
-            history = histories.get(key) or self._deleted(key) or []
+            history = histories.get(key) or self._deleted_history(key) or []
             size += len(history) + len(key) * _KEY_COST_NUMBERS // KEY_COST_BYTES
             if dead and size > _KEY_COST_NUMBERS * limit:
                 stop = key
@@ -480,7 +481,7 @@ class KeyIndex:
         numbers, counts = piece.numbers, piece.counts
         gone: list[bytes] = []
         dead: list[bytes] = []
-        dead_facts: list[Facts] = []
+        dead_meta: list[KeyMeta] = []
         at = 0
         for position, key in enumerate(piece.keys):
             count = counts[position]
@@ -490,7 +491,7 @@ class KeyIndex:
                 entry = versions_of(entry)
             # Most are live keys whose versions no compaction has reached.
             if position < listed and count > _FIRST + 1 and entry[_FIRST + 1] >= bound and not entry[-1] & 1:
-                self._keep(key, entry)
+                self._set_history(key, entry)
                 continue
             kept_from = _kept_from(entry, compacted_revision)
             is_live = kept_from < count and not entry[-1] & 1
@@ -502,32 +503,32 @@ class KeyIndex:
                 continue
             if position >= listed and not is_live:
                 dead.append(key)
-                dead_facts.append(_dead_facts(entry[-2], entry[-1]))
+                dead_meta.append(_dead_meta(entry[-2], entry[-1]))
             elif not is_live:
-                self._dead.add(key, _dead_facts(entry[-2], entry[-1]))
-            self._keep_from(key, entry, kept_from)
+                self._dead.add(key, _dead_meta(entry[-2], entry[-1]))
+            self._set_history_from(key, entry, kept_from)
         self._live.remove_many(gone)
-        self._dead.add_many(dead, dead_facts)
+        self._dead.add_many(dead, dead_meta)
 
     def _is_unlisted(self, key: bytes) -> bool:
         return not self._live.has(key)
 
-    def restore_changes(self, changes: list[tuple[bytes, Facts]]) -> None:
+    def restore_changes(self, changes: list[tuple[bytes, KeyMeta]]) -> None:
         """``adopt`` changes into an empty index, and clear the list.  Sorting their keys first is faster."""
-        firsts: dict[bytes, Facts] = {}
+        firsts: dict[bytes, KeyMeta] = {}
         sorted_count = max(0, len(changes) - _UNSORTED_CHANGES)
-        for key, facts in one_by_one(changes[:sorted_count]):
-            firsts.setdefault(key, facts)
-        for some in slices_of(finish(sort_in_steps(firsts)), 100 * BLOCK_KEYS):
-            plain = [key for key in some if _is_plain(firsts[key])]
+        for key, meta in one_by_one(changes[:sorted_count]):
+            firsts.setdefault(key, meta)
+        for chunk in slices_of(finish(sort_in_steps(firsts)), 100 * BLOCK_KEYS):
+            plain = [key for key in chunk if _is_plain(firsts[key])]
             self._live.add_many(plain, [firsts[key] for key in plain])
         if sorted_count:
             self.restored((), max(self._flips_complete_since, changes[sorted_count - 1][1][0] >> MAIN_SHIFT))
-        replay = Replay(self)
-        for key, facts in one_by_one(changes):
-            if firsts.pop(key, None) is None or not _is_plain(facts):
-                replay.add(key, facts)
-        replay.flush()
+        loader = BatchLoader(self)
+        for key, meta in one_by_one(changes):
+            if firsts.pop(key, None) is None or not _is_plain(meta):
+                loader.add(key, meta)
+        loader.flush()
         changes.clear()
 
     def restored(self, flips: Iterable[Flip], flips_complete_since: int) -> None:
@@ -542,7 +543,8 @@ class KeyIndex:
                 sizes = [len(key) for key, _ in items_of(block, 0, block[0])]
                 self.long_key_bytes += sum([size for size in sizes if size > LONG_KEY_BYTES])
         self._flips.clear()
-        self._flip_bytes, self._flips_complete_since = 0, flips_complete_since
+        self._flip_bytes = 0
+        self._flips_complete_since = flips_complete_since
         for main, key, step in flips:
             self._record_flip(main, key, step)
 
@@ -555,17 +557,17 @@ class KeyIndex:
             self._flip_bytes -= len(key)
             self._flips_complete_since = max(self._flips_complete_since, main)
 
-    def _keep(self, key: bytes, entry: History) -> None:
+    def _set_history(self, key: bytes, entry: History) -> None:
         """Give a history to a key that has none."""
         self._histories[key] = entry
         self._history_key_bytes += len(key)
         self._numbers += len(entry)
 
-    def _deleted(self, key: bytes) -> History | None:
-        """Return what a deleted key without a history would have as one.  None if it isn't deleted."""
+    def _deleted_history(self, key: bytes) -> History | None:
+        """Build a history for a deleted key from its block.  Return None if the key isn't deleted."""
         if not len(self._dead):
             return None
-        packed, main, rest = self._dead.facts(key)
+        packed, main, rest = self._dead.meta(key)
         return [0, 0, main << MAIN_SHIFT | rest, packed] if packed else None
 
     def _items(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[tuple[bytes, int]]:
@@ -579,7 +581,7 @@ class KeyIndex:
         if entry is None:
             if packed and not packed & 1:
                 return packed if packed < bound else NO_REVISION
-            entry = None if 0 < packed < bound else self._deleted(key)
+            entry = None if 0 < packed < bound else self._deleted_history(key)
             if entry is None:
                 return NO_REVISION
         position = bisect_left(entry, bound, _FIRST)
@@ -596,31 +598,31 @@ class KeyIndex:
             self._histories[key] = extended(entry, [packed])
 
 
-class Replay:
-    """Lets an index ``adopt`` changes by slices of sorted keys.  Call ``flush`` before using it."""
+class BatchLoader:
+    """Loads stored changes into an index, in slices of sorted keys.  ``flush`` before using the index."""
 
     def __init__(self, index: KeyIndex) -> None:
         self._index = index
         self._keys: list[bytes] = []
-        #: Those of a slice of puts.  A slice of deletions has successive revisions, and needs only the first.
-        self._facts: list[Facts] = []
+        #: Only for a slice of puts.  A slice of deletions has successive revisions from ``_first`` on.
+        self._metas: list[KeyMeta] = []
         self._first = self._key_bytes = 0
 
-    def add(self, key: bytes, facts: Facts) -> None:
-        count, packed = len(self._keys), facts[0]
-        if facts[2] > 1:  # an update gains nothing from a slice
+    def add(self, key: bytes, meta: KeyMeta) -> None:
+        count, packed = len(self._keys), meta[0]
+        if meta[2] > 1:  # an update gains nothing from a slice
             self.flush()
-            self._index.adopt(key, packed >> MAIN_SHIFT, packed, facts[1], facts[2])
+            self._index.adopt(key, packed >> MAIN_SHIFT, packed, meta[1], meta[2])
             return
-        is_alike = packed == self._first + 2 * count if packed & 1 else not self._first & 1
+        continues_slice = packed == self._first + 2 * count if packed & 1 else not self._first & 1
         has_room = 0 < count < RECORDS_PER_STEP and self._key_bytes < STEP_KEY_BYTES
-        if not (is_alike and has_room and key > self._keys[-1]):
+        if not (continues_slice and has_room and key > self._keys[-1]):
             self.flush()
             self._first = packed
         self._keys.append(key)
         self._key_bytes += len(key)
         if not packed & 1:
-            self._facts.append(facts)
+            self._metas.append(meta)
 
     def flush(self) -> None:
         if not self._keys:
@@ -628,8 +630,10 @@ class Replay:
         if self._first & 1:
             self._index.delete_many(self._keys, self._first)
         else:
-            self._index.adopt_many(self._keys, self._facts)
-        self._keys, self._facts, self._key_bytes = [], [], 0
+            self._index.adopt_many(self._keys, self._metas)
+        self._keys = []
+        self._metas = []
+        self._key_bytes = 0
 
 
 def _take(items: Iterable[_Item], limit: int) -> tuple[list[_Item], bytes | None]:
@@ -644,11 +648,11 @@ def _take(items: Iterable[_Item], limit: int) -> tuple[list[_Item], bytes | None
     return taken, None
 
 
-def _is_plain(facts: Facts) -> bool:
-    return not facts[0] & 1 and KeyBlocks.can_hold(facts)
+def _is_plain(meta: KeyMeta) -> bool:
+    return not meta[0] & 1 and KeyBlocks.can_hold(meta)
 
 
-def _dead_facts(previous: int, deletion: int) -> Facts:
+def _dead_meta(previous: int, deletion: int) -> KeyMeta:
     return deletion, previous >> MAIN_SHIFT, previous & ((1 << MAIN_SHIFT) - 1)
 
 

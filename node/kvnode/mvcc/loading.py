@@ -1,7 +1,7 @@
-"""Rebuilds at a start what the store keeps in memory.
+"""Rebuilds the store's index of keys, and each key's lease, when a member starts.
 
 It reads a saved copy of the index (see ``index_copy``) and the later records, or else all records.
-If memory is short, it needs no more than the result.
+If memory is short, it takes a slower way that needs no temporary memory.
 """
 
 import struct
@@ -10,8 +10,8 @@ from typing import Final
 
 from kvnode.mvcc.compaction import COMPACTED_KEY, read_dropped_bytes, read_mark
 from kvnode.mvcc.index_copy import FirstPiece, decode_first, decode_keys
-from kvnode.mvcc.key_blocks import Facts
-from kvnode.mvcc.key_index import KeyIndex, Replay
+from kvnode.mvcc.key_blocks import KeyMeta
+from kvnode.mvcc.key_index import BatchLoader, KeyIndex
 from kvnode.mvcc.records import index_fields
 from kvnode.mvcc.revision import REVISIONS_END, parse_key
 from kvnode.storage.engine import Engine
@@ -60,9 +60,9 @@ class Loaded:
             retained = saved.retained_bytes - (read_dropped_bytes(engine) - saved.dropped_bytes)
             start = revision_key(saved.revision + 1, 0)
         unsaved = checked = key_bytes = 0
-        collected: list[tuple[bytes, Facts]] | None = [] if saved is None else None
+        collected: list[tuple[bytes, KeyMeta]] | None = [] if saved is None else None
         leases = self.leases
-        replay = Replay(index)
+        loader = BatchLoader(index)
         for db_key, record, size in engine.outlines(start, REVISIONS_END):
             if is_seal_key(db_key):
                 continue
@@ -80,12 +80,12 @@ class Loaded:
                 collected.append((key, (packed, create_revision, version)))
                 key_bytes += len(key)
             else:
-                replay.add(key, (packed, create_revision, version))
+                loader.add(key, (packed, create_revision, version))
             if lease:
                 leases[key] = lease
             elif leases:
                 leases.pop(key, None)
-        replay.flush()
+        loader.flush()
         if collected:
             index.restore_changes(collected)
         self.retained_bytes = retained

@@ -92,7 +92,8 @@ def keys_of(versions: list[int]) -> list[bytes]:
     keys: list[bytes] = []
     beginning, known = b"", -1
     for packed in versions:
-        main, rest = packed >> MAIN_SHIFT, packed & (2 * MAX_SUB + 1)
+        main = packed >> MAIN_SHIFT
+        rest = packed & (2 * MAX_SUB + 1)
         if main >> 8 == known and rest < 256:
             keys.append(b"%b%b%b" % (beginning, _LAST_BYTES[main & 255], _ENDINGS[rest]))
         else:

@@ -80,4 +80,4 @@ class RollingHash:
 
     def at(self, index: int) -> Checkpoint | None:
         """Return the checkpoint of a log index, or None if it was never taken or is no longer kept."""
-        return next((each for each in reversed(self.checkpoints) if each.index == index), None)
+        return next((point for point in reversed(self.checkpoints) if point.index == index), None)

@@ -131,7 +131,7 @@ class Store:
         #: Whether a batch is open.  Others see that only between its steps, or if it has failed.
         self.is_open = False
         self._unsaved_before_bytes = 0
-        #: The batch's own methods.
+        #: The open batch's methods, which are looked up only once.
         self._put_record: Callable[[bytes, bytes], None] = _no_batch
         self._put_value: Callable[[bytes, bytes, bytes, int], bytes] = _no_batch
         self._committed: list[RevisionChanges] = []
@@ -152,26 +152,26 @@ class Store:
         Raises:
             StorageCorruptError: it is missing or damaged.
         """
-        held = self.cache.held(packed)
-        if _is_whole(held):
-            return held
-        record = self.whole_record(packed, held, may_wait)
+        cached = self.cache.get(packed)
+        if _is_whole(cached):
+            return cached
+        record = self.whole_record(packed, cached, may_wait)
         if record:
-            self.cache.keep(packed, record)
+            self.cache.add(packed, record)
             if not self.is_open:
                 self.cache.trim()
         return record
 
     def scanned_record(self, packed: int, may_wait: bool = True) -> bytes:
         """Like ``record``, but without caching it.  For long lists, which would fill the cache."""
-        return self.whole_record(packed, self.cache.held(packed), may_wait)
+        return self.whole_record(packed, self.cache.get(packed), may_wait)
 
-    def whole_record(self, packed: int, held: bytes, may_wait: bool) -> bytes:
-        """Like ``scanned_record``, given what the cache has held for it.  It must not be compacted."""
-        if _is_whole(held):
-            return held
-        if held and not self._may_have_moved(packed):
-            return self.engine.with_value(held, may_wait)
+    def whole_record(self, packed: int, cached: bytes, may_wait: bool) -> bytes:
+        """Like ``scanned_record``, given the cache's entry for the version, which must not be compacted."""
+        if _is_whole(cached):
+            return cached
+        if cached and not self._may_have_moved(packed):
+            return self.engine.with_value(cached, may_wait)
         record = self.engine.get(key_of(packed)) if may_wait else self.engine.get_cached(key_of(packed))
         if record is None:
             raise StorageCorruptError(
@@ -203,25 +203,25 @@ class Store:
 
     def records(self, versions: list[int], room_bytes: int, blocking_reads: int) -> list[Record]:
         """Return the first of these records without caching them; see ``RevisionsView.get_many``."""
-        known = self.cache.all_held(versions)
+        known = self.cache.get_many(versions)
         if not any(known):
             found = self.engine.get_many(keys_of(versions), room_bytes, blocking_reads)
             if all(found):
                 return found
         missing: list[int] = []
         references: list[bytes] = []
-        for at, held in enumerate(known):
-            if not _is_whole(held):
+        for at, cached in enumerate(known):
+            if not _is_whole(cached):
                 missing.append(versions[at])
-                references.append(held if held and not self._may_have_moved(versions[at]) else b"")
+                references.append(cached if cached and not self._may_have_moved(versions[at]) else b"")
         stored = (
             self.engine.get_many(keys_of(missing), room_bytes, blocking_reads, references) if missing else []
         )
         stored.reverse()
         records: list[Record] = []
-        for held in known:
-            record: Record = held
-            if not _is_whole(held):
+        for cached in known:
+            record: Record = cached
+            if not _is_whole(cached):
                 if not stored:
                     break
                 record = stored.pop() or self.scanned_record(versions[len(records)])  # reports a missing one
@@ -245,9 +245,9 @@ class Store:
         return value_size(outline, whole_bytes)
 
     def _outline(self, packed: int) -> tuple[bytes, int]:
-        held = self.cache.held(packed)
-        if held:
-            return (held, len(held)) if _is_whole(held) else without_value(held)
+        cached = self.cache.get(packed)
+        if cached:
+            return (cached, len(cached)) if _is_whole(cached) else without_value(cached)
         outline, whole_bytes = self.engine.outline(key_of(packed))
         if whole_bytes:
             return outline, whole_bytes
@@ -263,10 +263,12 @@ class Store:
         """
         return self.changes_between(pack(max(revision, 0), 0), pack(self.current_revision + 1, 0))
 
-    def changes_between(self, start: int, stop: int, is_brief: bool = False) -> Iterator[Change | Prefetch]:
+    def changes_between(
+        self, start: int, stop: int, skips_deleted: bool = False
+    ) -> Iterator[Change | Prefetch]:
         """Like ``changes_since``, for the packed revisions with ``start <= packed < stop``.
 
-        With ``is_brief``, deletions lack their previous version, whose look-up takes most of the time.
+        With ``skips_deleted``, deletions lack their previous version, whose look-up takes most of the time.
         """
         previous = self.index.previous
         readable_from = (self.compact_revision + 1) << MAIN_SHIFT
@@ -279,7 +281,7 @@ class Store:
                 continue
             packed = parse_key(db_key)
             key = key_of_record(record)
-            has_previous = packed >= readable_from and not (is_brief and packed & 1)
+            has_previous = packed >= readable_from and not (skips_deleted and packed & 1)
             yield Change(key, packed, record, previous(key, packed) if has_previous else 0, b"")
 
     # Writing: begin, (put | delete)*, commit, ..., complete, end.
@@ -341,7 +343,9 @@ class Store:
         put = self._put_record
         if self._sub <= AHEAD_CHANGES or self.batch_bytes <= AHEAD_BYTES:
             for at, record in enumerate(records):
-                key, packed, previous = keys[at], first + 2 * at, versions[at]
+                key = keys[at]
+                packed = first + 2 * at
+                previous = versions[at]
                 deleted = self.cache.delete(key, packed, previous, record)
                 self._changes.append(Change(key, packed, record, previous, deleted))
         else:
@@ -371,7 +375,8 @@ class Store:
         batch = self._ahead
         if batch is None or not (is_last or self.batch_bytes > self._ahead_bytes + AHEAD_BYTES):
             return None
-        self._ahead, self._ahead_bytes = None, self.batch_bytes
+        self._ahead = None
+        self._ahead_bytes = self.batch_bytes
         return partial(self.engine.write, batch)
 
     @property
@@ -387,7 +392,10 @@ class Store:
 
     def adopt(self, pair: KeyValue, *, is_deletion: bool) -> None:
         """Add a snapshot's record to the open transaction.  It keeps its version and creation revision."""
-        main, sub, key, value = self._main, self._sub, pair.key, pair.value
+        main = self._main
+        sub = self._sub
+        key = pair.key
+        value = pair.value
         self._sub = sub + 1
         packed = pack(main, sub, is_deletion)
         self.index.adopt(key, main, packed, pair.create_revision, pair.version)
@@ -398,7 +406,7 @@ class Store:
             record = encode_record(key, pair.create_revision, main, pair.version, value, lease)
         self._write(key_of(packed), record, b"" if is_deletion else value, lease)
         self.cache.journal.skip(packed)
-        self.cache.keep(packed, record)
+        self.cache.add(packed, record)
         self._changes.append(Change(key, packed, record, 0, b""))
         if lease:
             self.leases[key] = lease
@@ -461,9 +469,9 @@ class Store:
         self.writer_compact_revision = revision
         self._put_record(COMPACT_KEY, encode_mark(revision))
 
-    def note_stamp(self) -> None:
+    def record_stamp(self) -> None:
         """Tell the compaction that the open batch may have a stamp after ``writer_revision``."""
-        self.cache.journal.add_follower(STAMP)
+        self.cache.journal.add_trailer(STAMP)
 
     def checkpoint(self, index: int) -> None:
         """Record the rolling hash after log entry ``index``, the last one in the open batch so far."""
@@ -486,7 +494,7 @@ class Store:
             self.writer_revision, index, term, rolling.since_revision, rolling.end_batch()
         )
         self._put_record(key, value)
-        self.cache.journal.add_follower(SEAL)
+        self.cache.journal.add_trailer(SEAL)
         return committed
 
     def end(self) -> None:
@@ -528,7 +536,8 @@ class Store:
         """Take a ``Compactor.step``, unless a batch is open.  Return whether more records remain."""
         if self.is_compacting and not self.is_open:
             compactor = self.compactor
-            before_bytes, before_revision = compactor.dropped_bytes, compactor.compacted_revision
+            before_bytes = compactor.dropped_bytes
+            before_revision = compactor.compacted_revision
             self.pruned_bytes += self._history_bytes()
             compactor.step(limit, self.compact_revision, self.current_revision)
             self.retained_bytes -= compactor.dropped_bytes - before_bytes
@@ -576,9 +585,9 @@ class Store:
             yield data
 
 
-def _is_whole(held: bytes) -> bool:
+def _is_whole(cached: bytes) -> bool:
     """Whether the cache holds a record with its value.  A reference begins with a zero."""
-    return len(held) > 0 and held[0] != 0
+    return len(cached) > 0 and cached[0] != 0
 
 
 def _no_batch(*_: object) -> NoReturn:

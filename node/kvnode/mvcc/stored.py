@@ -2,6 +2,8 @@
 
 Such a part has only the packed revisions of its records.  gRPC needs a message's size first, so ``measure``
 looks at all records before ``read`` returns them.
+
+To *locate* a record is to look up in which file its large value is, and to cache that for the read.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -18,7 +20,7 @@ from kvnode.mvcc.wire import encode_repeated, repeated_size
 from kvnode.storage.engine import PREFETCH_RECORDS, Engine, Prefetch
 from kvnode.storage.values.references import Record
 
-__all__ = ["Batches", "Records", "StoredEvents", "StoredPairs", "is_scattered", "locate", "records_ahead"]
+__all__ = ["BatchReader", "Records", "StoredEvents", "StoredPairs", "is_scattered", "locate", "records_ahead"]
 
 #: A step of ``measure`` looks up this many records, which takes about a millisecond.
 STEP_RECORDS: Final = 100
@@ -50,8 +52,8 @@ def records_ahead(engine: Engine) -> int:
 def locate(engine: Engine, versions: Sequence[int]) -> Steps[None]:
     """Find the large values that a list will need, in order of revision.
 
-    Few keys in a row are scattered over the database, but many thousands lie close enough for a scan.
-    After an earlier list, it is faster to look up only the few that have changed since.
+    The records of a few successive keys are far apart in the database.  Those of many thousands are dense
+    enough for a scan. After an earlier list, it is faster to look up only the few that have changed since.
     """
     sample = list(versions[:: len(versions) // STEP_RECORDS + 1])
     if engine.located.count(keys_of(sample)) >= _LOCATED_SHARE * len(sample):
@@ -111,7 +113,7 @@ class Records:
         return records
 
 
-class Batches:
+class BatchReader:
     """Reads many records in batches, without waiting for the disk to read large values."""
 
     def __init__(self) -> None:
@@ -124,14 +126,14 @@ class Batches:
         self, source: Store | Records, versions: Sequence[int], at: int, room_bytes: int
     ) -> list[Record]:
         """Return records from ``at`` on, and stop after the one that takes them above ``room_bytes``."""
-        some = list(versions[at : at + room_bytes // self._record_bytes + 1])
+        chunk = list(versions[at : at + room_bytes // self._record_bytes + 1])
         # The kernel may have dropped the prefetched value again, so the first read may wait for it.
-        records = source.records(some, room_bytes, 1 if self.prefetch else 0)
+        records = source.records(chunk, room_bytes, 1 if self.prefetch else 0)
         size_bytes = sum(map(len, records))
         if records:
             self._record_bytes = max(size_bytes // len(records), _LEAST_RECORD_BYTES)
-        is_cold = len(records) < len(some) and size_bytes <= room_bytes
-        self.prefetch = source.prefetch(some[len(records) :]) if is_cold else None
+        is_cold = len(records) < len(chunk) and size_bytes <= room_bytes
+        self.prefetch = source.prefetch(chunk[len(records) :]) if is_cold else None
         return records
 
 
@@ -156,11 +158,11 @@ class StoredPairs:
             yield from self._locate(records, first)
             end = min(first + ahead, len(self.versions))
             for at in range(first, end, STEP_RECORDS):
-                some = self.versions[at : min(at + STEP_RECORDS, end)]
+                chunk = self.versions[at : min(at + STEP_RECORDS, end)]
                 if self._keys_only:
-                    sizes = [len(records.without_value(packed)) for packed in some]
+                    sizes = [len(records.without_value(packed)) for packed in chunk]
                 else:
-                    sizes = records.sizes(some)
+                    sizes = records.sizes(chunk)
                 if not all(sizes):
                     raise CompactedError
                 self._size_bytes += repeated_size(sizes)
@@ -177,9 +179,13 @@ class StoredPairs:
     def read(self, records: Records, room_bytes: Callable[[], int]) -> Iterator[bytes | Prefetch]:
         """Yield fields of about ``room_bytes()`` at a time, empty ones to pause, and prefetches."""
         if self._keys_only:
-            yield from (encode_repeated(self._tag, [records.without_value(each)]) for each in self.versions)
+            yield from (
+                encode_repeated(self._tag, [records.without_value(packed)]) for packed in self.versions
+            )
             return
-        batches, at, located = Batches(), 0, records_ahead(records.engine)
+        batches = BatchReader()
+        at = 0
+        located = records_ahead(records.engine)
         while at < len(self.versions):
             if at >= located:
                 yield from (b"" for _ in self._locate(records, at))

@@ -24,7 +24,7 @@ from kvnode.mvcc.events import Change, EventBatch, RevisionChanges, StoredChange
 from kvnode.mvcc.held import HeldEvents
 from kvnode.mvcc.revision import MAIN_SHIFT
 from kvnode.mvcc.store import Store
-from kvnode.mvcc.watch_batches import Events, Matched
+from kvnode.mvcc.watch_batches import EventFactory, MatchedChanges
 from kvnode.mvcc.watchers import (
     BLOCKED,
     ENDED,
@@ -60,7 +60,7 @@ MANY_WATCHERS: Final = 16
 #: Revisions are delivered together only up to this size, with their previous pairs.  That is far below the
 #: 4 MiB that gRPC's clients accept by default.  Not ``Final``, so that tests can have less.
 TOGETHER_BYTES = 512 * 1024
-_TOGETHER_CHANGES: Final = 200
+_MAX_MERGED_CHANGES: Final = 200
 #: Sending this many bytes to a watcher takes as long as serving another one.
 _SERVED_BYTES: Final = 16 * 1024
 #: This many revisions in a message count as another message.
@@ -171,7 +171,7 @@ class WatchHub:
         else:
             watcher = Watcher(spec, sink, start)
             self._unsynced[watcher] = None
-            self._tell_behind()
+            self._notify_behind()
         return watcher
 
     def cancel(self, watcher: Watcher) -> None:
@@ -190,40 +190,40 @@ class WatchHub:
         """
         if len(revisions) == 1:
             return self._deliver(revisions[0][0], revisions[0][1])
-        return self._deliver_together(revisions) if revisions else ()
+        return self._deliver_merged(revisions) if revisions else ()
 
-    def _deliver_together(self, revisions: list[RevisionChanges]) -> Steps[None]:
-        together: list[Change] = []
+    def _deliver_merged(self, revisions: list[RevisionChanges]) -> Steps[None]:
+        merged: list[Change] = []
         size_bytes = 0
         timer = StepTimer(self._store.operations.clock)
         for revision, changes in revisions:
             if len(self._synced) and timer.is_over():
                 yield from timer.pause()
-            own_bytes = self._weigh(revision, changes)
-            if together and (size_bytes + own_bytes > TOGETHER_BYTES or len(together) >= _TOGETHER_CHANGES):
-                yield from self._deliver(together[-1].main, together)
-                for change in together:
-                    change.replaced = b""  # ``_weigh`` may have read it
-                together, size_bytes = [], 0
+            own_bytes = self._event_bytes(revision, changes)
+            if merged and (size_bytes + own_bytes > TOGETHER_BYTES or len(merged) >= _MAX_MERGED_CHANGES):
+                yield from self._deliver(merged[-1].main, merged)
+                for change in merged:
+                    change.replaced = b""  # ``_event_bytes`` may have read it
+                merged, size_bytes = [], 0
             if own_bytes > TOGETHER_BYTES:
                 yield from self._deliver(revision, changes)
                 if not isinstance(changes, StoredChanges):
                     for change in changes:
                         change.replaced = b""
             else:
-                together.extend(changes)
+                merged.extend(changes)
                 size_bytes += own_bytes
-        if together:
-            yield from self._deliver(together[-1].main, together)
+        if merged:
+            yield from self._deliver(merged[-1].main, merged)
 
-    def _weigh(self, revision: int, changes: list[Change] | StoredChanges) -> int:
+    def _event_bytes(self, revision: int, changes: list[Change] | StoredChanges) -> int:
         """Return the size of a revision's events, or more than ``TOGETHER_BYTES`` if it must go alone."""
         alone_bytes = TOGETHER_BYTES + 1
-        # At a compacted revision, only ``Events`` can tell which previous pairs are left.  In a full batch,
-        # a key's few watchers must not be postponed together with the many of another.
+        # At a compacted revision, only ``EventFactory`` can tell which previous pairs are left.  In a full
+        # batch, a key's few watchers must not be postponed together with the many of another.
         if (
             isinstance(changes, StoredChanges)
-            or not 0 < len(changes) <= _TOGETHER_CHANGES
+            or not 0 < len(changes) <= _MAX_MERGED_CHANGES
             or revision <= self._store.compact_revision
             or self._is_batch_full()
         ):
@@ -259,28 +259,29 @@ class WatchHub:
 
     def _notify(self, revision: int, changes: list[Change] | StoredChanges) -> Steps[None]:
         self._is_notifying = True
-        matched, is_stored = Matched(), isinstance(changes, StoredChanges)
+        matched = MatchedChanges()
+        is_stored = isinstance(changes, StoredChanges)
         matches = self._synced.matches
         work = 0
         # ``on_changes`` gets many changes from this pass.  A second one might read them from disk again.
         has_many = is_stored or len(changes) > STEP_COUNT
-        some: list[Change] = []
+        uncounted: list[Change] = []
         for change in changes:
-            if work >= STEP_COUNT or len(some) >= RECORDS_PER_STEP:
-                if some:
-                    self.on_changes(some)
-                work, some = 0, []
+            if work >= STEP_COUNT or len(uncounted) >= RECORDS_PER_STEP:
+                if uncounted:
+                    self.on_changes(uncounted)
+                work, uncounted = 0, []
                 yield None
             if has_many:
-                some.append(change)
+                uncounted.append(change)
             groups = matches(change.key)
             # Thousands of ranges may contain the same keys.
             work += 1 + len(groups)
             for group in groups:
                 matched.add(group, change, is_stored)
-        if some:
-            self.on_changes(some)
-        events = Events(self._store, self.encoded_limit_bytes, STEP_COUNT, _NOTIFY_PREFETCHES)
+        if uncounted:
+            self.on_changes(uncounted)
+        events = EventFactory(self._store, self.encoded_limit_bytes, STEP_COUNT, _NOTIFY_PREFETCHES)
         is_postponed = self._exceeds_batch(matched)
         slow: list[Watcher] = []
         served = 0
@@ -325,10 +326,10 @@ class WatchHub:
             self._remove(watcher)
             watcher.state = BLOCKED
             self._blocked[watcher] = None
-            self._tell_behind()
+            self._notify_behind()
         self._is_notifying = False
 
-    def _exceeds_batch(self, matched: Matched) -> bool:
+    def _exceeds_batch(self, matched: MatchedChanges) -> bool:
         """Count the messages of some revisions.  Return whether their watchers must catch up later."""
         is_full, watchers = self._is_batch_full(), 0
         for group, changes in matched.changes.items():
@@ -339,7 +340,8 @@ class WatchHub:
 
     def _is_batch_full(self) -> bool:
         if self._batch_revision != self._store.current_revision:
-            self._batch_revision, self._batch_messages = self._store.current_revision, 0
+            self._batch_revision = self._store.current_revision
+            self._batch_messages = 0
         return self._batch_messages > BATCH_MESSAGES
 
     def catch_up(self, max_revisions: int = CATCH_UP_REVISIONS) -> bool:
@@ -356,9 +358,10 @@ class WatchHub:
         full: set[Sink] = set()
         for watcher in list(self._blocked):
             # One client may have 100,000 watches, so don't ask its sink again for each of them.
-            if watcher.sink not in full and not self._is_taken(watcher):
+            if watcher.sink not in full and not self._retry_pending(watcher):
                 full.add(watcher.sink)
-        compacted, last = self._store.compact_revision, self.revision
+        compacted = self._store.compact_revision
+        last = self.revision
         unreadable = [w for w in self._unsynced if not compacted <= w.next_revision <= last]
         for watcher in unreadable[:STEP_COUNT]:
             if watcher.next_revision < compacted:
@@ -409,17 +412,18 @@ class WatchHub:
             watcher.state = UNSYNCED
             self._unsynced[watcher] = None
         self._synced = WatcherIndex()
-        self._tell_behind()
+        self._notify_behind()
 
-    def _tell_behind(self) -> None:
+    def _notify_behind(self) -> None:
         for listener in self.on_behind:
             listener()
 
-    def _is_taken(self, watcher: Watcher) -> bool:
+    def _retry_pending(self, watcher: Watcher) -> bool:
         """Offer a refused batch again; return whether there is room for it now."""
         revision, batch, next_revision = watcher.pending or (0, _NO_EVENTS, watcher.next_revision)
         if batch.versions is not None and watcher.next_revision < self._store.compact_revision:
-            batch, next_revision = _NO_EVENTS, watcher.next_revision  # its records may be gone
+            batch = _NO_EVENTS
+            next_revision = watcher.next_revision  # its records may be gone
         if not watcher.sink.deliver(watcher, revision, batch):
             return False
         self.delivered_events += len(batch)
@@ -439,15 +443,16 @@ class WatchHub:
 
     def _serve_slice(self, max_revisions: int) -> Steps[None]:
         first = next(iter(self._unsynced))
-        start, client = first.next_revision, first.spec.client
+        start = first.next_revision
+        client = first.spec.client
         served = list(islice((w for w in self._unsynced if w.next_revision >= start), CATCH_UP_WATCHERS))
         index: WatcherIndex[Watcher] = WatcherIndex()
         for watcher in served:
             index.add(watcher)
-        matched = Matched()
+        matched = MatchedChanges()
         with_previous = any(watcher.spec.prev_kv for watcher in served)
         end = yield from self._read_slice(start, max_revisions, index, matched, with_previous)
-        events = Events(self._store, self.encoded_limit_bytes, STEP_COUNT, sys.maxsize)
+        events = EventFactory(self._store, self.encoded_limit_bytes, STEP_COUNT, sys.maxsize)
         batches = {group: matched.batches(group, events) for group in matched.changes}
         groups = {watcher: group for group in batches for watcher in group.members}
         work = 0
@@ -472,9 +477,9 @@ class WatchHub:
                 self.delivered_events += len(batch) if batch is not None else 0
                 del self._unsynced[watcher]
                 self._advance(watcher, end)
-        self._move_back(client)
+        self._requeue_client(client)
 
-    def _move_back(self, client: bytes) -> None:
+    def _requeue_client(self, client: bytes) -> None:
         own = [watcher for watcher in self._unsynced if watcher.spec.client == client]
         if len(own) < len(self._unsynced):
             for watcher in own:
@@ -486,7 +491,7 @@ class WatchHub:
         start: int,
         max_revisions: int,
         index: WatcherIndex[Watcher],
-        matched: Matched,
+        matched: MatchedChanges,
         with_previous: bool,
     ) -> Steps[int]:
         """Collect the changes from ``start`` on by group of watchers.  Return the first revision not read."""

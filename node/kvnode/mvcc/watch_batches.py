@@ -14,7 +14,7 @@ from kvnode.mvcc.store import Store
 from kvnode.mvcc.watchers import Group, Watcher
 from kvnode.storage.engine import PREFETCH_RECORDS, Prefetch
 
-__all__ = ["Events", "Matched"]
+__all__ = ["EventFactory", "MatchedChanges"]
 
 #: This many bytes of previous pairs count as another event.  If only events counted, a step with 30 deleted
 #: values of 1 MB would take 0.15 s.
@@ -25,10 +25,10 @@ RECORD_BYTES: Final = 4000
 JOINED_BYTES: Final = 4 * 2**20
 
 
-class Events:
+class EventFactory:
     """Creates the event of each change only once, for all watchers."""
 
-    __slots__ = ("_made", "prefetches_left", "room_bytes", "step_count", "store", "timer")
+    __slots__ = ("_cache", "prefetches_left", "room_bytes", "step_count", "store", "timer")
 
     def __init__(self, store: Store, room_bytes: int, step_count: int, prefetches: int) -> None:
         #: A step of a batch handles about this many changes.
@@ -39,13 +39,13 @@ class Events:
         self.prefetches_left = prefetches
         self.store = store
         self.timer = StepTimer(store.operations.clock)
-        self._made: dict[int, Event] = {}
+        self._cache: dict[int, Event] = {}
 
-    def of(self, change: Change, with_previous: bool, may_wait: bool) -> Event | None:
-        """Return None if the previous pair needs a prefetch."""
-        event = self._made.get(scattered(change.packed))
+    def event_for(self, change: Change, with_previous: bool, may_wait: bool) -> Event | None:
+        """Return the event of a change, or None if the previous pair needs a prefetch."""
+        event = self._cache.get(scattered(change.packed))
         if event is None:
-            event = self._made[scattered(change.packed)] = Event(change, None)
+            event = self._cache[scattered(change.packed)] = Event(change, None)
         if with_previous and event.previous is None and change.previous:
             event.previous_at = self.previous_of(change)
             if not event.previous_at:
@@ -77,7 +77,7 @@ class Events:
         return previous if self.store.index.retains(change.key, previous) else 0
 
 
-class Matched:
+class MatchedChanges:
     """The changes for each group of watchers."""
 
     __slots__ = ("_stops", "changes")
@@ -96,69 +96,69 @@ class Matched:
         else:
             changes.append(change)
 
-    def batches(self, group: Group[Watcher], events: Events) -> Batches:
-        return Batches(events, self.changes[group], self._stops.get(group, 0))
+    def batches(self, group: Group[Watcher], events: EventFactory) -> GroupBatches:
+        return GroupBatches(events, self.changes[group], self._stops.get(group, 0))
 
 
-class Batches:
+class GroupBatches:
     """Batches of one group's changes, one for each combination of options that its watchers use."""
 
-    __slots__ = ("_changes", "_events", "_made", "_stop")
+    __slots__ = ("_cache", "_changes", "_events", "_stop")
 
-    def __init__(self, events: Events, changes: list[Change], stop: int) -> None:
+    def __init__(self, events: EventFactory, changes: list[Change], stop: int) -> None:
         self._events = events
         self._stop = stop
         self._changes = changes
-        self._made: dict[tuple[int, int], EventBatch | None] = {}
+        self._cache: dict[tuple[int, int], EventBatch | None] = {}
 
     def for_watcher(self, watcher: Watcher, from_revision: int = 0) -> Steps[EventBatch | None]:
         """Return the watcher's batch, starting at a revision; None if it has no events."""
         options = (watcher.options, max(self._changes[0].main, from_revision))
-        if options in self._made:
-            return self._made[options]
+        if options in self._cache:
+            return self._cache[options]
         spec = watcher.spec
         parts: list[EventBatch] = []
         events: list[Event] = []
         work = 0
         stored_bytes = (self._stop - self._changes[-1].packed) // 2 * EVENT_BYTES if self._stop else 0
-        maker = self._events
+        factory = self._events
         for changes in self._slices(watcher):
             if not isinstance(changes, list):
-                yield from maker.timer.pause(changes)
+                yield from factory.timer.pause(changes)
                 continue
             for at, change in enumerate(changes):
-                if work >= maker.step_count or (
-                    spec.prev_kv and not change.replaced and maker.timer.is_over()
+                if work >= factory.step_count or (
+                    spec.prev_kv and not change.replaced and factory.timer.is_over()
                 ):
                     work = 0
                     part = EventBatch(events, spec.prev_kv)
                     if events and part.encoded:  # encode it now, and not all at once at the delivery
                         parts.append(part)
                     events = []
-                    yield from maker.timer.pause()
+                    yield from factory.timer.pause()
                 work += 1
                 if not self._is_for(watcher, change, from_revision):
                     continue
                 event: Event | None = None
-                if not spec.reads_disk or maker.room_bytes >= stored_bytes:
-                    event = maker.of(change, spec.prev_kv, may_wait=False)
-                    if event is None and (maker.prefetches_left > 0 or not spec.reads_disk):
-                        yield from maker.prefetch(changes[at : at + PREFETCH_RECORDS])
-                        event = maker.of(change, spec.prev_kv, may_wait=True)
+                if not spec.reads_disk or factory.room_bytes >= stored_bytes:
+                    event = factory.event_for(change, spec.prev_kv, may_wait=False)
+                    if event is None and (factory.prefetches_left > 0 or not spec.reads_disk):
+                        yield from factory.prefetch(changes[at : at + PREFETCH_RECORDS])
+                        event = factory.event_for(change, spec.prev_kv, may_wait=True)
                 if event is None:
                     stored = yield from self._on_disk(watcher, from_revision)
-                    self._made[options] = stored
+                    self._cache[options] = stored
                     return stored
                 events.append(event)
                 previous_bytes = len(event.previous or b"")
                 work += previous_bytes // PREVIOUS_BYTES + len(change.record) // RECORD_BYTES
-                maker.room_bytes -= previous_bytes + len(change.record) + EVENT_BYTES
+                factory.room_bytes -= previous_bytes + len(change.record) + EVENT_BYTES
         batch = EventBatch(events, spec.prev_kv) if events else None
         if parts:
             batch = joined(parts if batch is None else [*parts, batch])
             if batch.size_bytes > JOINED_BYTES:
                 yield partial(getattr, batch, "encoded")
-        self._made[options] = batch
+        self._cache[options] = batch
         return batch
 
     def _slices(self, watcher: Watcher) -> Iterator[list[Change] | Prefetch]:
@@ -166,7 +166,8 @@ class Batches:
         yield self._changes
         if not self._stop:
             return
-        store, start = self._events.store, self._changes[-1].packed + 1
+        store = self._events.store
+        start = self._changes[-1].packed + 1
         changes: list[Change] = []
         size_bytes = 0
         for change in store.changes_between(start, self._stop, not watcher.spec.prev_kv):

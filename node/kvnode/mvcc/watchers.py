@@ -24,7 +24,7 @@ UNSYNCED: Final = 2
 BLOCKED: Final = 3
 ENDED: Final = 4
 
-_BLOCK: Final = 64
+_BLOCK_RANGES: Final = 64
 
 
 class WatchSpec(NamedTuple):
@@ -227,16 +227,16 @@ class _Block(Generic[W]):
         self.starts = starts
         self.groups = groups
         self.max_end: bytes | None = b""
-        self.measure()
+        self.update_max_end()
 
-    def measure(self) -> None:
+    def update_max_end(self) -> None:
         """Set ``max_end`` to the greatest end; None means that a range has no upper bound."""
         ends = [group.range_end for group in self.groups]
         self.max_end = None if FROM_KEY in ends else max(ends, default=b"")
 
 
 class _Blocks(Generic[W]):
-    """Ranges sorted by start, in blocks of at most ``2 * _BLOCK``."""
+    """Ranges sorted by start, in blocks of at most ``2 * _BLOCK_RANGES``."""
 
     __slots__ = ("_blocks", "_firsts")
 
@@ -258,13 +258,13 @@ class _Blocks(Generic[W]):
         position = bisect_right(block.starts, group.start)
         block.starts.insert(position, group.start)
         block.groups.insert(position, group)
-        block.measure()
-        if len(block.starts) > 2 * _BLOCK:
+        block.update_max_end()
+        if len(block.starts) > 2 * _BLOCK_RANGES:
             self._blocks[block_at : block_at + 1] = [
-                _Block(block.starts[:_BLOCK], block.groups[:_BLOCK]),
-                _Block(block.starts[_BLOCK:], block.groups[_BLOCK:]),
+                _Block(block.starts[:_BLOCK_RANGES], block.groups[:_BLOCK_RANGES]),
+                _Block(block.starts[_BLOCK_RANGES:], block.groups[_BLOCK_RANGES:]),
             ]
-        self._firsts = [each.starts[0] for each in self._blocks]
+        self._firsts = [other.starts[0] for other in self._blocks]
 
     def discard(self, group: Group[W]) -> None:
         # Also search earlier blocks, because equal starts may be in several blocks.
@@ -275,10 +275,10 @@ class _Blocks(Generic[W]):
                 position = block.groups.index(group)
                 del block.groups[position]
                 del block.starts[position]
-                block.measure()
+                block.update_max_end()
                 if not block.groups:
                     del self._blocks[block_at]
-                self._firsts = [each.starts[0] for each in self._blocks]
+                self._firsts = [other.starts[0] for other in self._blocks]
                 return
 
     def containing(self, key: bytes) -> Iterable[Group[W]]:

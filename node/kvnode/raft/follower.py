@@ -69,7 +69,8 @@ def _forward(state: RaftState, message: Propose | ProposeConfChange | TransferLe
 def handle_append(state: RaftState, message: AppendEntries) -> None:
     """Append the leader's entries if they fit the log (Raft paper 5.3), and take over its commit index."""
     log = state.log
-    prev_index, entries = message.prev_index, message.entries
+    prev_index = message.prev_index
+    entries = message.entries
     if prev_index < log.commit_index:
         # Up to the commit index both logs are equal (leader completeness, 5.4.3).  Skip these entries,
         # because prev_index may be compacted here.

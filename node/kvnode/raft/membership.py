@@ -61,7 +61,7 @@ def apply_conf_change(state: RaftState, change: ConfChange) -> ConfState:
     tracker.reconfigure(conf_state, state.log.last_index)
     state.events.append(ConfChanged(conf_state))
     if state.role is Role.LEADER:
-        _lead_on(state)
+        _update_leader(state)
     elif state.role is not Role.FOLLOWER and not state.is_promotable():
         state.become_follower(state.term, NO_MEMBER)
     elif change.kind is ConfChangeKind.REMOVE:
@@ -80,7 +80,7 @@ def _tell_removed(state: RaftState, change: ConfChange) -> None:
         send_append(state, change.member_id, progress)
 
 
-def _lead_on(state: RaftState) -> None:
+def _update_leader(state: RaftState) -> None:
     """Adapt a leader's state to the new membership."""
     tracker = state.tracker
     state.dirty = True

@@ -100,9 +100,9 @@ class Pacer:
         state = self._state
         if state.log.last_index > self._last_index:
             self._plan_entries(now_s)
-        asks_few = now_s >= self._ask_all_until_s
-        if asks_few is not state.delays_reads:
-            self.delay_reads(on=asks_few)
+        asks_only_quorum = now_s >= self._ask_all_until_s
+        if asks_only_quorum is not state.delays_reads:
+            self.delay_reads(on=asks_only_quorum)
         if state.batches_learners or state.tracker.conf_state.learners:
             self.batch_learners(on=bool(state.tracker.conf_state.learners))
             if not state.is_batch_due and now_s >= self._batch_due_s:
@@ -130,7 +130,8 @@ class Pacer:
         """As leader: record what was committed in this turn."""
         commit_index = self._state.log.commit_index
         if commit_index > self._commit_index:
-            self._commit_index, self._committed_s = commit_index, now_s
+            self._commit_index = commit_index
+            self._committed_s = now_s
 
     @property
     def is_delaying(self) -> bool:
@@ -151,7 +152,8 @@ class Pacer:
                 self.delay_entries(on=False)
                 is_due = True
         if self.delayed_round != self._round:
-            self._round, self._round_s = self.delayed_round, now_s
+            self._round = self.delayed_round
+            self._round_s = now_s
         elif self._round and now_s - self._round_s > QUORUM_WAIT_S:
             self._ask_all_until_s = now_s + QUORUM_PAUSE_S
             self.delay_reads(on=False)
@@ -212,7 +214,7 @@ def spare_members(state: RaftState, *, of_entries: bool) -> list[MemberId]:
     """
     voters = state.tracker.conf_state.voters
     needed = majority(len(voters)) - (1 if state.member_id in voters else 0)
-    able = []
+    candidates = []
     spare = []
     for to_id, progress in state.tracker.peers:
         if progress.state is not ProgressState.REPLICATE or to_id == state.lead_transferee:
@@ -222,7 +224,7 @@ def spare_members(state: RaftState, *, of_entries: bool) -> list[MemberId]:
         elif progress.is_learner:
             spare.append(to_id)
         else:
-            able.append((progress.next_index, progress.match_index, to_id == state.quickest_id, to_id))
-    able.sort(reverse=True)
-    spare.extend([to_id for _, _, _, to_id in able[max(needed, 0) :]])
+            candidates.append((progress.next_index, progress.match_index, to_id == state.quickest_id, to_id))
+    candidates.sort(reverse=True)
+    spare.extend([to_id for _, _, _, to_id in candidates[max(needed, 0) :]])
     return spare

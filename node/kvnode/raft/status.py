@@ -19,7 +19,7 @@ class ProgressView(NamedTuple):
     state: ProgressState
     is_learner: bool
     recent_active: bool
-    """It has responded since the quorum check before the last.  Right after a check, no member has."""
+    """It has responded in this or the previous quorum check's period.  A check resets the current one."""
     is_paused: bool
     pending_snapshot: Index
 

@@ -1,6 +1,7 @@
-"""Finds the values of a list's next pages together; see ``stored.locate``.
+"""Speeds up a paginated list by looking up in one scan where the large values of its next pages are.
 
-The keys of one page are too few for that, and a look-up for each takes as long as all the rest of the list.
+One look-up in LevelDB for each key takes as long as all the rest of the list.  A scan is faster, but only for
+more keys than one page has.  ``mvcc.stored.locate`` does the scan, and caches the locations.
 """
 
 from operator import itemgetter
@@ -34,10 +35,10 @@ def is_later_page(request: RangeRequest) -> bool:
 
 
 class LookAhead:
-    """Serves all lists of a member."""
+    """Decides when to look ahead.  All lists of a member share one instance."""
 
     def __init__(self) -> None:
-        #: Lists must read this many pairs before the next look.  That bounds the cost of useless looks.
+        #: Lists must read this many pairs before the next scan.  That bounds the cost of useless scans.
         self._unread = 0
 
     def after(self, page: RangeRead, steps: Steps[None]) -> Steps[None]:
@@ -46,17 +47,20 @@ class LookAhead:
         self._unread = max(self._unread - len(page.stored.versions), 0)
         if self._unread or page.count < 2 * page.request.limit or not _has_scattered_references(page):
             return
-        sample = yield from _following(page, _SAMPLED_PAIRS)
+        sample = yield from _next_versions(page, _SAMPLED_PAIRS)
         if _is_located(page, sample):
             return
         limit = page.request.limit
         self._unread = min(page.count - limit, _PAGES * limit, stored.records_ahead(page.view.check().engine))
-        ahead = yield from _following(page, self._unread)
+        ahead = yield from _next_versions(page, self._unread)
         yield from stored.locate(page.view.check().engine, ahead)
 
 
 def _has_scattered_references(page: RangeRead) -> bool:
-    """Reading the page has located its records, unless their values are in LevelDB."""
+    """Whether the page has large values that were written at very different times.
+
+    Reading the page has cached their locations.  If those are missing, the values are in LevelDB itself.
+    """
     return (
         page.pair_bytes >= LARGE_BYTES
         and stored.is_scattered(page.stored.versions[: stored.STEP_RECORDS])
@@ -69,16 +73,18 @@ def _is_located(page: RangeRead, versions: Versions) -> bool:
     return 2 * page.view.check().engine.located.count(keys) > len(keys)
 
 
-def _following(page: RangeRead, keys: int) -> Steps[Versions]:
+def _next_versions(page: RangeRead, keys: int) -> Steps[Versions]:
     """Return the versions of roughly the next ``keys`` keys after a page."""
-    found, after, stop = versions_of(), page.last_key, stop_of(page.request.range_end)
+    found = versions_of()
+    after = page.last_key
+    stop = stop_of(page.request.range_end)
     for done in range(0, keys, STEP_KEYS):
         if done:
             yield None
-        some, last = versions_at(
+        versions, last = versions_at(
             page.view.check(), after + b"\0", stop, page.revision, min(keys - done, STEP_KEYS)
         )
-        found = extended(found, list(map(itemgetter(1), some)))
+        found = extended(found, list(map(itemgetter(1), versions)))
         if last is None:
             break
         after = last

@@ -19,7 +19,7 @@ from kvnode.base.steps import Steps, finish
 from kvnode.mvcc.records import encode_record, parse_record
 from kvnode.mvcc.revision import MAIN_SHIFT, extended, pack, versions_bytes
 from kvnode.mvcc.store import Store
-from kvnode.mvcc.stored import Batches, StoredPairs
+from kvnode.mvcc.stored import BatchReader, StoredPairs
 from kvnode.mvcc.view import View
 from kvnode.mvcc.wire import KVS, encode_ending, encode_repeated
 from kvnode.pb.rpc_pb2 import RangeRequest, RangeResponse
@@ -62,7 +62,7 @@ KeyVersion: TypeAlias = tuple[bytes, int]
 #: A sort key and its pair.
 _Row: TypeAlias = tuple[bytes | int, KeyVersion]
 #: A key, its packed revision, its create revision and its version.
-_Facts: TypeAlias = tuple[bytes, int, int, int]
+_KeyAndMeta: TypeAlias = tuple[bytes, int, int, int]
 
 
 def is_one_key(request: RangeRequest) -> bool:
@@ -103,7 +103,7 @@ def execute_range(store: Store, request: RangeRequest) -> RangeResponse:
 
 
 class RangeRead:
-    """The reading of one range.  Run ``steps``, then take ``parts``.
+    """Reads one range.  Run ``steps``, then take ``parts``.
 
     Args:
         view: where to read.
@@ -138,7 +138,7 @@ class RangeRead:
         self.is_short = True
         #: How many pairs the response will have; too few while that is unknown.
         self._pairs = 0
-        self._batches = Batches()
+        self._batches = BatchReader()
         self._short_bytes = self._step_bytes = 0
         #: Memory for the rows that are to be sorted, and for the keys of the last walk.
         self._rows_bytes = self._walked_bytes = 0
@@ -161,7 +161,8 @@ class RangeRead:
     def leave_on_disk(self) -> None:
         """Drop ``fields``, and fill only ``stored`` from now on."""
         self.is_on_disk = True
-        self.fields, self.size_bytes = [], 0
+        self.fields = []
+        self.size_bytes = 0
 
     def parts(self) -> list[bytes]:
         """Return the serialized response in parts of whole fields, without its header."""
@@ -173,7 +174,9 @@ class RangeRead:
         Raises:
             CompactedError: see ``View.check``.
         """
-        request, store, revision = self.request, self.view.check(), self.revision
+        request = self.request
+        store = self.view.check()
+        revision = self.revision
         begun_s = store.operations.clock()
         self._short_bytes = short_bytes
         start = request.key
@@ -189,9 +192,8 @@ class RangeRead:
         elif is_by_key:
             wanted = limit
         elif request.sort_order == _NONE and not is_filtered:
-            wanted = (
-                limit + 1
-            )  # as in etcd: without a sort order, only one pair more than the limit is sorted
+            # As in etcd: without a sort order, only one pair more than the limit is sorted.
+            wanted = limit + 1
         bound = pack(revision, self.view.changes) if self.view.changes and request.revision <= 0 else 0
         count = (
             _known_count(store, start, stop, revision) if self._count is None and not bound else self._count
@@ -204,14 +206,14 @@ class RangeRead:
         keys = STEP_KEYS if count is None else min(wanted, STEP_KEYS)
         while keys:
             store = self.view.check()
-            facts: list[_Facts] = []
+            metas: list[_KeyAndMeta] = []
             if bound:
                 versions, last = store.index.slice_before(
                     start, stop, bound, keys, is_by_key and is_descending
                 )
-            elif not is_by_key and _needs_facts(request) and store.is_latest(revision):
-                facts, last = store.index.slice_facts(start, stop, keys)
-                versions = [(row[0], row[1]) for row in facts]
+            elif not is_by_key and _needs_meta(request) and store.is_latest(revision):
+                metas, last = store.index.slice_with_meta(start, stop, keys)
+                versions = [(row[0], row[1]) for row in metas]
             else:
                 versions, last = versions_at(store, start, stop, revision, keys, is_by_key and is_descending)
             chosen = versions[: max(wanted - found, 0)]
@@ -219,11 +221,12 @@ class RangeRead:
             self._walked_bytes = len(last or b"") + _bytes_of(versions)
             keys = STEP_KEYS if last is not None and (count is None or found < wanted) else 0
             if keys:
-                self.is_short, self._short_bytes = False, 0
+                self.is_short = False
+                self._short_bytes = 0
             if is_by_key:
                 yield from self._add(chosen)
             else:
-                run = yield from self._sorted(chosen, facts)
+                run = yield from self._sorted(chosen, metas)
                 runs.append(run)
             if self.size_bytes > self._room_bytes:
                 break
@@ -280,9 +283,9 @@ class RangeRead:
                 self.last_key = versions[end - 1][0] if versions else b""
             at = end
 
-    def _sorted(self, versions: list[KeyVersion], facts: list[_Facts]) -> Steps[list[_Row]]:
+    def _sorted(self, versions: list[KeyVersion], metas: list[_KeyAndMeta]) -> Steps[list[_Row]]:
         """Apply the filters, then sort.  Pairs that compare equal stay in key order."""
-        rows = _filtered(self.view.check(), self.request, versions, facts)
+        rows = _filtered(self.view.check(), self.request, versions, metas)
         before_bytes = self._rows_bytes
         if self.request.sort_target == _BY_VALUE:
             numbers = [row[1][1] for row in rows]
@@ -345,7 +348,7 @@ def versions_at(
 
 def facts_of(store: Store, key: bytes, packed: int) -> tuple[int, int, int]:
     """Return the create revision, the version and the lease that a change gave its key."""
-    latest, create_revision, version = store.index.facts(key)
+    latest, create_revision, version = store.index.meta(key)
     if latest == packed:
         return create_revision, version, store.leases.get(key, 0)
     message = parse_record(store.outline(packed))
@@ -367,28 +370,28 @@ def _known_count(store: Store, start: bytes, stop: bytes | None, revision: int) 
     )
 
 
-def _needs_facts(request: RangeRequest) -> bool:
+def _needs_meta(request: RangeRequest) -> bool:
     is_filtered = bool(request.min_create_revision or request.max_create_revision)
     return is_filtered or request.sort_target in (_BY_VERSION, _BY_CREATE)
 
 
 def _filtered(
-    store: Store, request: RangeRequest, versions: list[KeyVersion], facts: list[_Facts]
+    store: Store, request: RangeRequest, versions: list[KeyVersion], metas: list[_KeyAndMeta]
 ) -> list[_Row]:
     """Return the rows of the pairs that pass the filters.  To sort by value, the caller adds the values."""
     min_mod, max_mod = request.min_mod_revision, request.max_mod_revision
     min_create, max_create = request.min_create_revision, request.max_create_revision
     target = request.sort_target
-    needs_facts = _needs_facts(request)
+    needs_meta = _needs_meta(request)
     rows: list[_Row] = []
     for at, (key, packed) in enumerate(versions):
         mod = packed >> MAIN_SHIFT
         if (max_mod and mod > max_mod) or (min_mod and mod < min_mod):
             continue
         create = version = 0
-        if needs_facts:
-            if facts:
-                create, version = facts[at][2], facts[at][3]
+        if needs_meta:
+            if metas:
+                create, version = metas[at][2], metas[at][3]
             else:
                 create, version, _ = facts_of(store, key, packed)
             if (max_create and create > max_create) or (min_create and create < min_create):

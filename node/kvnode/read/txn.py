@@ -203,7 +203,8 @@ class RangeReader:
         else:
             self.reading = RangeRead(view, request, self.room_bytes)
             yield from self.reading.steps(short_bytes - self._step_bytes)
-            parts, self.reading = self.reading.parts(), None
+            parts = self.reading.parts()
+            self.reading = None
             self._step_bytes += short_bytes // SHORT_RANGES
         size_bytes = sum(map(len, parts))
         self.room_bytes -= size_bytes
@@ -212,7 +213,7 @@ class RangeReader:
 
 
 class TxnRead:
-    """The reading of a checked transaction of only ranges, with the methods of ``RangeRead``.
+    """Reads a checked transaction that has only ranges.  It has the methods of ``RangeRead``.
 
     The caller must hold the view between the steps, and begin again if a snapshot replaces the state.
     """
@@ -232,7 +233,8 @@ class TxnRead:
 
     @property
     def is_short(self) -> bool:
-        reading, ranges = self._reader.reading, max(len(self.request.success), len(self.request.failure))
+        reading = self._reader.reading
+        ranges = max(len(self.request.success), len(self.request.failure))
         return ranges <= SHORT_RANGES and (reading is None or reading.is_short)
 
     def parts(self) -> list[bytes]:
@@ -268,15 +270,20 @@ def _compare_values(store: Store, request: TxnRequest, revision: int) -> Steps[d
 
     Returns the results by serialized comparison.  One of an empty range is false.
     """
-    compares = [each for each in comparisons_in(request) if each.range_end and each.target == _VALUE]
-    spans = {each.SerializeToString(): (each.key, stop_of(each.range_end), each) for each in compares}
+    compares = [
+        compare for compare in comparisons_in(request) if compare.range_end and compare.target == _VALUE
+    ]
+    spans = {
+        compare.SerializeToString(): (compare.key, stop_of(compare.range_end), compare)
+        for compare in compares
+    }
     bounds = sorted({bound for span in spans.values() for bound in span[:2] if bound is not None})
     verdicts: dict[bytes, bool] = {}
     # All keys between two neighbouring bounds are in the same ranges.
     for start, stop in zip(bounds, [*bounds[1:], None], strict=True):
         undecided = [
-            (name, each.result, each.value)
-            for name, (first, end, each) in spans.items()
+            (name, compare.result, compare.value)
+            for name, (first, end, compare) in spans.items()
             if first <= start and (end is None or start < end) and verdicts.get(name, True)
         ]
         after: bytes | None = start
@@ -287,7 +294,7 @@ def _compare_values(store: Store, request: TxnRequest, revision: int) -> Steps[d
                 value = yield from _first_value(store, numbers[at:])
                 for name, result, wanted in undecided:
                     verdicts[name] = _is_result(result, value, wanted)
-                if not (undecided := [each for each in undecided if verdicts[each[0]]]):
+                if not (undecided := [check for check in undecided if verdicts[check[0]]]):
                     break
             after = None if last is None else last + b"\0"
             if after is not None or len(spans) > 1:
@@ -316,9 +323,10 @@ def _deciding_versions(
     store: Store, compare: Compare, start: bytes, stop: bytes | None, revision: int, keys: int
 ) -> tuple[list[tuple[bytes, int]], bytes | None]:
     """Like ``versions_at``, but return only the lowest and the highest if they decide for all between."""
-    target, is_ordered = compare.target, compare.result != _NOT_EQUAL
+    target = compare.target
+    is_ordered = compare.result != _NOT_EQUAL
     if is_ordered and target in (_CREATE, _VERSION) and (not revision or store.is_latest(revision)):
-        rows, last = store.index.slice_facts(start, stop, keys)
+        rows, last = store.index.slice_with_meta(start, stop, keys)
         number_of = itemgetter(2 if target == _CREATE else 3)
         return [min(rows, key=number_of)[:2], max(rows, key=number_of)[:2]] if rows else [], last
     versions, last = versions_at(store, start, stop, revision, keys)

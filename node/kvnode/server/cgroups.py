@@ -33,7 +33,8 @@ def groups_of(controller: str, root: Path = Path("/")) -> Iterator[tuple[Path, P
         mounted, _, described = (part.split(" ") for part in line.partition(" - "))
         kind = described[0]
         if kind in groups and (kind == "cgroup2" or controller in described[-1].split(",")):
-            top, mount = _unescaped(mounted[3]), root / _unescaped(mounted[4]).lstrip("/")
+            top = _unescaped(mounted[3])
+            mount = root / _unescaped(mounted[4]).lstrip("/")
             # A container may have only its own group mounted, under a path that it doesn't know.
             is_below = groups[kind].is_relative_to(top) and ".." not in groups[kind].parts
             yield mount, mount / groups[kind].relative_to(top) if is_below else mount

@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 
 
 class Jobs:
-    """The jobs of one member.
+    """Runs named background tasks, at most one for each name.
 
     Args:
         on_fatal: Gets the error if the member can't go on.

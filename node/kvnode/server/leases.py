@@ -68,7 +68,7 @@ def check_keys_fit(memory: MemoryBudget, keys: Collection[bytes]) -> None:
 
 
 class Leases:
-    """The leases as one member sees them, whether it leads or not."""
+    """Serves lease calls on any member.  On the leader, it also revokes expired leases."""
 
     def __init__(
         self,
@@ -199,10 +199,10 @@ class Leases:
         check_keys_fit(self._memory, life.keys)
         answer = LeaseTimeToLiveResponse(ID=lease_id, TTL=life.remaining_s, grantedTTL=life.granted_ttl_s)
         parts = [answer.SerializeToString()]
-        for some in slices_of(life.keys, ITEMS_PER_STEP):
+        for chunk in slices_of(life.keys, ITEMS_PER_STEP):
             await this_scheduler().pause()
             # Few keys are in order.  Sorting 100,000 would take 0.1 s, and clients of etcd expect no order.
-            parts.append(LeaseTimeToLiveResponse(keys=sorted(some)).SerializeToString())
+            parts.append(LeaseTimeToLiveResponse(keys=sorted(chunk)).SerializeToString())
         return b"".join(parts)
 
     async def expire(self) -> None:
@@ -216,7 +216,8 @@ class Leases:
             if self._is_revoking:
                 pause_s = PAUSE_S
                 continue
-            lessor, now_s = self._state.applier.lessor, self._loop.time()
+            lessor = self._state.applier.lessor
+            now_s = self._loop.time()
             expired = lessor.expired(now_s, REVOKE_BATCH, limit_keys=REVOKE_KEYS)
             if expired:
                 self._is_revoking = True

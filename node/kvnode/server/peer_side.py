@@ -64,14 +64,14 @@ class PeerSide:
         if type(message) is Propose and (self._held or self.consensus.applying.is_busy):
             self._held.append(message)
             if len(self._held) == 1:
-                self._pass_held(self.state.applier.applied_index, MOST_CHECKS)
+                self._release_held(self.state.applier.applied_index, MOST_CHECKS)
         else:
             self.consensus.step(message)
 
-    def _pass_held(self, applied_index: int, checks: int) -> None:
+    def _release_held(self, applied_index: int, checks: int) -> None:
         is_busy = self.consensus.applying.is_busy and self.state.applier.applied_index == applied_index
         if is_busy and checks and len(self._held) < MOST_HELD:
-            asyncio.get_running_loop().call_later(HOLD_S, self._pass_held, applied_index, checks - 1)
+            asyncio.get_running_loop().call_later(HOLD_S, self._release_held, applied_index, checks - 1)
             return
         held, self._held = self._held, []
         for message in held:
@@ -100,7 +100,8 @@ def describe_cluster(cluster_id: int, replica: Replica, *, is_new_cluster: bool)
     A member has run if it has published its client URLs.  If it crashed before that, a leader may still know
     that it has log entries.
     """
-    membership, node = replica.applier.membership, replica.node
+    membership = replica.applier.membership
+    node = replica.node
     started = {record.id for record in membership.members.values() if record.client_urls}
     started.add(node.member_id)
     for peer, progress in node.status().progress.items():

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 __all__ = ["wait_for_event", "wait_until"]
 
-#: Pause between two looks at the condition.
+#: Pause between two checks of the condition.
 PAUSE_S = 0.005
 
 

@@ -1,4 +1,4 @@
-"""Tells whether a renewal has to wait for the entries that are committed but not applied yet."""
+"""Tells whether a lease renewal has to wait for the entries that are committed but not applied yet."""
 
 from collections.abc import Iterable, Sequence
 from typing import Final
@@ -40,7 +40,7 @@ _HARMLESS: Final = frozenset(
 
 
 def unapplied_entries(replica: Replica) -> Sequence[Entry] | None:
-    """Return them, or None if there are too many.  The leader may not have stored the last ones yet."""
+    """Return the committed, unapplied entries, stored or not; None if there are too many."""
     first, stop = replica.applied_index + 1, replica.node.commit_index + 1
     if first >= stop:
         return ()

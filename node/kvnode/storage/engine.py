@@ -3,6 +3,9 @@
 There are only protocols here.  So the pure layers don't depend on LevelDB, and the simulation can pass them
 an engine in memory.  Keys and values are bytes; keys are in bytewise order.
 
+Large values are kept in files outside the database (``values``).  Their records are stored with a *reference*
+in place of the value.  A record's *outline* is the record without such a value.
+
 Durability: when ``write`` returns, readers in this process see the write, and it survives if the process is
 killed.  It survives a power failure once it was made with ``sync=True``, or once a later synced write or call
 of ``sync`` has returned.  A batch is applied as a whole or not at all.
@@ -131,10 +134,10 @@ class Engine(RevisionsView, Protocol):
 
     @property
     def moved_revision(self) -> int:
-        """What ``put_value`` has returned for revisions up to this one may no longer be what is stored."""
+        """Values up to this revision may have moved, so their references from ``put_value`` are stale."""
 
     def with_value(self, reference: bytes, may_wait: bool) -> bytes:
-        """Like ``get``, or else ``get_cached``, for a reference that ``put_value`` has returned."""
+        """Resolve a reference from ``put_value``: like ``get`` if it ``may_wait``, else ``get_cached``."""
 
     def scan(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes] | Prefetch]:
         """Like ``iterate``, but yield a prefetch before a pair whose large value is not cached."""
@@ -243,7 +246,7 @@ class LogEngine(ReadView, Protocol):
     def write(self, batch: LogBatch, *, sync: bool = False) -> None:
         """See ``Engine``."""
 
-    def note_synced(self) -> None:
+    def write_sync_marker(self) -> None:
         """Let the next start know that the synced writes so far were complete.  It never fails."""
 
     def close(self) -> None:

@@ -53,7 +53,7 @@ class DiskEngines:
         source = log if isinstance(log, WalEngine) else None
         engine = LevelDbEngine(path, self._options, create=create, log=source)
         engine.on_write = self._on_state_write
-        engine.tell_damage(self._damaged)
+        engine.set_damage_handler(self._damaged)
         return engine
 
     def _damaged(self, error: StorageCorruptError) -> None:

@@ -96,12 +96,12 @@ class PreparedSave:
         """Write the save to disk.  After a failure, the engine accepts no further write."""
         self._engine.write(self._batch, sync=self._sync)
 
-    def note_synced(self) -> None:
+    def write_sync_marker(self) -> None:
         """Call this in the same thread after ``write``.  Nobody has to wait for it."""
-        self._engine.note_synced()
+        self._engine.write_sync_marker()
 
 
-class _View(NamedTuple):
+class _ReadableLog(NamedTuple):
     """The readable log.  It is replaced, never changed, except for ``recent``, which grows."""
 
     #: The last entry that is no longer readable; its term is still known.
@@ -129,7 +129,7 @@ class LogStore:
         self.state_generation = ""
         #: The newest state that could be sent; never older than the base.
         self._snapshot = base
-        self._view = _View(base.index, base.term, base.index, base.index + 1, [], (), ())
+        self._view = _ReadableLog(base.index, base.term, base.index, base.index + 1, [], (), ())
         self._recent_bytes = 0
         #: Whether the base in memory is newer than the one on disk.
         self._is_base_dirty = False
@@ -388,7 +388,7 @@ class LogStore:
                 path, f"the stored term is {self.hard_state.term}, but an entry has term {term}"
             )
 
-    def _read(self, view: _View, lo: Index, hi: Index, max_bytes: int) -> list[Entry]:
+    def _read(self, view: _ReadableLog, lo: Index, hi: Index, max_bytes: int) -> list[Entry]:
         """Read from the engine up to the entries in memory, then continue with those."""
         found: list[Entry] = []
         size_bytes = 0
@@ -433,7 +433,9 @@ class LogStore:
         self._recent_bytes += size_bytes + _ENTRY_OVERHEAD_BYTES * len(entries)
         if self._recent_bytes > self.cache_bytes:
             recent_first, recent = self._evicted(recent_first, recent)
-        self._view = _View(base_index, base_term, entries[-1].index, recent_first, recent, starts, terms)
+        self._view = _ReadableLog(
+            base_index, base_term, entries[-1].index, recent_first, recent, starts, terms
+        )
 
     def _evicted(self, recent_first: Index, recent: list[Entry]) -> tuple[Index, list[Entry]]:
         """Return the newest entries that fill half the limit, so that this is rarely needed; at least one."""
@@ -461,7 +463,9 @@ class LogStore:
     def _reset_to(self, snapshot: SnapshotMetadata) -> None:
         self._snapshot = snapshot
         self._recent_bytes = 0
-        self._view = _View(snapshot.index, snapshot.term, snapshot.index, snapshot.index + 1, [], (), ())
+        self._view = _ReadableLog(
+            snapshot.index, snapshot.term, snapshot.index, snapshot.index + 1, [], (), ()
+        )
 
 
 class StoredLog:

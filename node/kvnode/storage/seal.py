@@ -1,4 +1,4 @@
-"""The seal of a batch: a record that says what the state contains once the batch is applied.
+"""The *seal* is the commit record of a write batch: it has the revision, the applied index and the hash.
 
 Each batch ends with a seal, whose key follows the keys of the batch's revisions.  So everything that a batch
 writes comes after all older records, and LevelDB does not have to merge it: a table with only new revisions

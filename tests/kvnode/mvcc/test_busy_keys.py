@@ -100,7 +100,7 @@ def _request(chance: random.Random, revision: int) -> object:
 
 @pytest.mark.parametrize("seed", range(2))
 def test_members_with_different_caches_do_the_same(tmp_path: Path, monkeypatch, seed: int) -> None:
-    monkeypatch.setattr(journal, "PAGE_NOTES", 7)
+    monkeypatch.setattr(journal, "PAGE_ENTRIES", 7)
     chance, source = random.Random(seed), StateMachine()
     level = encode_level(FEATURE_LEVEL, source.applier.membership.members)
     sizes = (0, 6000, MOST_BYTES, MOST_BYTES)

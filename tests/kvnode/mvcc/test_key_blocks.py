@@ -39,17 +39,17 @@ def _changed(changes):
 def _check(blocks, expected):
     assert len(blocks) == len(expected)
     assert list(blocks.items(b"", None)) == [(key, expected[key][0]) for key in sorted(expected)]
-    assert {key: blocks.facts(key) for key in expected} == expected
+    assert {key: blocks.meta(key) for key in expected} == expected
     # Removed keys don't stay in memory as separators.
-    separators = [key for group in blocks._groups for key in group.firsts]
-    assert {*separators[1:], *blocks._firsts[1:]} <= set(expected)
+    separators = [key for group in blocks._groups for key in group.first_keys]
+    assert {*separators[1:], *blocks._first_keys[1:]} <= set(expected)
 
 
 @given(CHANGES, KEYS, KEYS)
 def test_ranges_and_counts_match_a_dictionary(changes, start, stop):
     blocks, expected = _changed(changes)
     _check(blocks, expected)
-    assert blocks.facts(start) == expected.get(start, UNKNOWN)
+    assert blocks.meta(start) == expected.get(start, UNKNOWN)
     assert blocks.count_before(start) == sum(key < start for key in expected)
     inside = [(key, expected[key][0]) for key in sorted(expected) if start <= key < stop]
     assert list(blocks.items(start, stop)) == inside
@@ -60,7 +60,7 @@ def test_ranges_and_counts_match_a_dictionary(changes, start, stop):
 def test_a_key_that_was_missed_is_added_in_its_place_whatever_came_between(changes, key, other, between):
     blocks, expected = _changed(changes)
     facts = pack(100, 0), 100, 1
-    assert blocks.facts(key) == expected.get(key, UNKNOWN)
+    assert blocks.meta(key) == expected.get(key, UNKNOWN)
     if between == "remove":
         blocks.remove(other)
         expected.pop(other, None)

@@ -70,7 +70,7 @@ def test_the_index_can_read_every_revision(history, bounds):
         assert count_at(index, *bounds, revision) == len(expected)
     newest = _inside(states[max(states)], *bounds)
     assert [(key, index.latest(key)) for key, _ in index.slice(*bounds, 100)[0]] == newest
-    assert index.slice_facts(*bounds, 100)[0] == [(key, *index.facts(key)) for key, _ in newest]
+    assert index.slice_with_meta(*bounds, 100)[0] == [(key, *index.meta(key)) for key, _ in newest]
     assert index.count(*bounds) == len(newest)
 
 
@@ -164,7 +164,7 @@ def test_an_index_can_be_rebuilt_from_the_records(history):
             facts[key] = (create, version + 1)
             rebuilt.adopt(key, revision, packed, create, version + 1)
     for key in (b"a", b"b", b"c", LONG):
-        assert rebuilt.facts(key) == index.facts(key)
+        assert rebuilt.meta(key) == index.meta(key)
         for revision in states:
             assert rebuilt.at(key, revision) == index.at(key, revision)
     assert rebuilt.slice(b"\0", None, 100) == index.slice(b"\0", None, 100)
@@ -180,7 +180,7 @@ def test_the_version_of_a_key_counts_puts_since_its_last_deletion(history):
         else:
             _, create, version = expected.get(key, (0, revision, 0))
             expected[key] = (packed, create, version + 1)
-    assert {key: index.facts(key) for key in (b"a", b"b", b"c", LONG)} == {
+    assert {key: index.meta(key) for key in (b"a", b"b", b"c", LONG)} == {
         key: expected.get(key, (0, 0, 0)) for key in (b"a", b"b", b"c", LONG)
     }
 
@@ -210,9 +210,9 @@ def test_very_large_revisions_work():
     index.put(b"n", huge + 3, pack(huge + 3, 0))
     assert index.at(b"k", 3) == pack(3, 0)
     assert index.at(b"k", huge) == pack(huge, 0)
-    assert index.facts(b"n") == (pack(huge + 3, 0), huge + 2, 2)
+    assert index.meta(b"n") == (pack(huge + 3, 0), huge + 2, 2)
     assert index.prune(b"k", huge) == [pack(2, 0), pack(3, 0)]
-    assert index.facts(b"k") == (pack(huge + 1, 0), 2, 4)
+    assert index.meta(b"k") == (pack(huge + 1, 0), 2, 4)
 
 
 def test_long_keys_count_until_they_are_compacted_and_after_a_start():
@@ -261,7 +261,7 @@ def test_sorting_the_changes_first_gives_the_same_index(history, skipped, unsort
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(key_index, "_UNSORTED_CHANGES", unsorted)
         index.restore_changes(rows)
-    assert index.slice_facts(b"", None, 9) == expected.slice_facts(b"", None, 9)
+    assert index.slice_with_meta(b"", None, 9) == expected.slice_with_meta(b"", None, 9)
     for revision in states:
         assert index.slice_at(b"", None, revision, 9) == expected.slice_at(b"", None, revision, 9)
         assert count_at(index, b"", None, revision) == count_at(expected, b"", None, revision)

@@ -25,7 +25,7 @@ def content(store):
     versions = [list(store.index.versions_at(b"", None, revision)) for revision in revisions]
     for revision, found in zip(revisions, versions, strict=True):
         assert store.index.known_count_at(b"", None, revision) in (None, len(found))
-    return versions, store.index.slice_facts(b"", None, 1000), store.leases, store.retained_bytes
+    return versions, store.index.slice_with_meta(b"", None, 1000), store.leases, store.retained_bytes
 
 
 @pytest.mark.parametrize("seed", range(effort(15)))

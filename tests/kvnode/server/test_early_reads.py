@@ -18,7 +18,7 @@ class Peer:
     def __init__(self, member_id: int, peers: dict[int, "Peer"]) -> None:
         self.member_id, self._peers = member_id, peers
         self.term = self.applied_term = self.leader_id = 2
-        self.conf_state, self.shown_index = ConfState((1, 2), (3,)), INDEX
+        self.conf_state, self.visible_index = ConfState((1, 2), (3,)), INDEX
         self.has_caught_up = self.is_reachable = True
         replica = SimpleNamespace(applier=self)
         consensus = SimpleNamespace(replica=replica, node=self, applying=self, reads=None, wake=None)
@@ -36,8 +36,8 @@ class Peer:
 @pytest.mark.parametrize(
     ("members", "name", "value", "is_safe"),
     [
-        ([2], "shown_index", INDEX - 1, True),
-        *(([each], "shown_index", INDEX + 1, False) for each in (1, 2, 3)),
+        ([2], "visible_index", INDEX - 1, True),
+        *(([each], "visible_index", INDEX + 1, False) for each in (1, 2, 3)),
         *(([each], "has_caught_up", False, False) for each in (1, 2, 3)),
         ([3], "is_reachable", False, False),
         ([2], "term", 3, False),
@@ -53,4 +53,4 @@ async def test_a_read_is_early_only_if_nobody_can_be_ahead(
     peers.update({each: Peer(each, peers) for each in (1, 2, 3)})
     for each in members:
         setattr(peers[each], name, value)
-    assert await peers[1].early._is_latest_shown(INDEX) is is_safe
+    assert await peers[1].early._is_latest_visible(INDEX) is is_safe

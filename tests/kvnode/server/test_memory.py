@@ -108,12 +108,12 @@ def test_the_heaviest_gives_way_and_whoever_asks_counts_twice(asker, size_bytes:
 
 def test_a_process_that_keeps_its_size_after_a_deletion_may_use_that_memory_again() -> None:
     plan = plan_for(GIB)
-    effective, needed_bytes, used_bytes = EffectivePlan(plan), plan.warning, plan.crowded + 1000
+    effective, needed_bytes, used_bytes = EffectivePlan(plan), plan.warning, plan.soft_limit + 1000
     for data, process, expected in (
-        (needed_bytes, plan.crowded // 2, plan.data),
+        (needed_bytes, plan.soft_limit // 2, plan.data),
         (needed_bytes, used_bytes, needed_bytes),
         (needed_bytes * 3 // 4, used_bytes + 1000, needed_bytes),
-        (needed_bytes, plan.crowded // 2, plan.data),
+        (needed_bytes, plan.soft_limit // 2, plan.data),
     ):
         effective = effective_plan(effective, Measurements(GIB, data, data, process))
         assert (effective.plan.data, effective.plan.limit) == (expected, GIB)

@@ -20,7 +20,7 @@ from kvnode.server.member import Member
 from kvnode.server.memory import clients as memory
 from kvnode.server.memory import effective_plan
 from kvnode.server.memory import limit as memory_limit
-from kvnode.server.upkeep import memory_monitor as state_memory
+from kvnode.server.upkeep import memory_monitor
 from kvnode.server.upkeep.quota_compaction import Lack
 from kvnode.status import KvError, ReasonCode
 from kvtest.members.local_member import local_config
@@ -180,7 +180,7 @@ async def test_protected_history_goes_only_for_a_refused_write_and_only_as_far_a
     await site.start(quota_compaction=True, quota_compaction_min_revisions=100_000)
     await site.fill(site.budget.plan.data)
     deletions = [await site.delete(b"/registry/secrets/00%d" % tenth) for tenth in range(6)]
-    assert not await site.member.quota_compaction._keep_memory()
+    assert not await site.member.quota_compaction._free_memory()
     await site.run_kubernetes()
     assert site.store.compact_revision < 0
     for number in range(10):
@@ -223,7 +223,7 @@ async def test_the_limit_is_followed_in_both_directions(site):
 
 
 async def test_more_data_than_the_capacity_still_takes_light_writes_after_an_upgrade(site, monkeypatch):
-    monkeypatch.setattr(state_memory, "inheritance_at_start", lambda *_, **__: 0)
+    monkeypatch.setattr(memory_monitor, "inheritance_at_start", lambda *_, **__: 0)
     await site.start(memory_limit_bytes=8 * LIMIT_BYTES)
     await site.fill(small_plan(LIMIT_BYTES).capacity * 1.1)
     await site.start()
@@ -269,12 +269,12 @@ async def test_a_swap_that_loses_beside_unread_answers_is_told_so(site):
 
 
 async def test_the_cache_gives_way_to_a_crowded_process_and_to_the_data(site, monkeypatch):
-    monkeypatch.setattr(state_memory, "inheritance_at_start", lambda *_, **__: 0)
+    monkeypatch.setattr(memory_monitor, "inheritance_at_start", lambda *_, **__: 0)
     await site.start(memory_limit_bytes=2 * LIMIT_BYTES)
     await site.fill(small_plan(LIMIT_BYTES).capacity)
     plan, cache = site.member.memory.plan, site.store.cache
     assert (cache.limit_bytes, cache.memory_bytes > 10_000) == (plan.spare, True)
-    for used_bytes, limit_bytes in ((plan.crowded + plan.spare, 0), (0, plan.spare)):
+    for used_bytes, limit_bytes in ((plan.soft_limit + plan.spare, 0), (0, plan.spare)):
         monkeypatch.setattr(memory_limit, "used_bytes", lambda used_bytes=used_bytes: used_bytes)
         await site.ask(pb.PutRequest(key=b"k"))
         await until(lambda limit_bytes=limit_bytes: cache.limit_bytes == limit_bytes)
@@ -317,7 +317,7 @@ async def test_a_store_keeps_its_inherited_room_across_a_restart(site):
 
 
 async def test_members_share_the_room_of_a_full_store_and_a_compaction_keeps_it(site, monkeypatch):
-    monkeypatch.setattr(state_memory, "plan_for", small_plan)
+    monkeypatch.setattr(memory_monitor, "plan_for", small_plan)
     usual = small_plan(LIMIT_BYTES)
     await site.start()
     await site.fill(usual.warning + 10_000)
@@ -359,7 +359,7 @@ async def test_the_keys_of_a_lease_are_listed_only_if_the_process_has_room(site,
             await site.ask(pb.PutRequest(key=b"%d/%d" % (lease, number) + bytes(100_000), lease=lease))
     large = pb.LeaseTimeToLiveRequest(ID=2, keys=True)
     assert len(pb.LeaseTimeToLiveResponse.FromString(await site.ask(large)).keys) == 12
-    monkeypatch.setattr(memory_limit, "used_bytes", lambda: site.member.memory.plan.crowded - 2**20)
+    monkeypatch.setattr(memory_limit, "used_bytes", lambda: site.member.memory.plan.soft_limit - 2**20)
     with pytest.raises(KvError, match="ask without the lease's keys"):
         await site.ask(large)
     with pytest.raises(KvError, match="ask without the lease's keys"):
@@ -376,7 +376,7 @@ async def test_nothing_is_measured_at_rest(site):
 
 
 async def test_small_writes_are_measured_later_and_many_at_once(site, monkeypatch):
-    monkeypatch.setattr(state_memory, "QUIET_S", 3600.0)
+    monkeypatch.setattr(memory_monitor, "QUIET_S", 3600.0)
     await site.start()
     has_changed = site.member.memory.has_changed
     await until(lambda: has_changed._waiters and not has_changed.is_set())
@@ -384,11 +384,11 @@ async def test_small_writes_are_measured_later_and_many_at_once(site, monkeypatc
     assert not has_changed.is_set()
 
     # Not through a service, which measures by itself.
-    large = pb.PutRequest(key=b"k" * state_memory.QUIET_BYTES).SerializeToString()
+    large = pb.PutRequest(key=b"k" * memory_monitor.QUIET_BYTES).SerializeToString()
     await site.member.consensus.propose_and_wait(CommandKind.PUT, large)
-    await until(lambda: site.budget.footprint.keys > state_memory.QUIET_BYTES)
+    await until(lambda: site.budget.footprint.keys > memory_monitor.QUIET_BYTES)
 
-    monkeypatch.setattr(state_memory, "QUIET_S", 0.01)
+    monkeypatch.setattr(memory_monitor, "QUIET_S", 0.01)
     before_bytes = site.budget.footprint.keys
     await site.member.consensus.propose_and_wait(CommandKind.PUT, pb.PutRequest(key=b"l").SerializeToString())
     await until(lambda: site.budget.footprint.keys != before_bytes)

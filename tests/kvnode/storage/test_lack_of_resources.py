@@ -53,7 +53,7 @@ def engine(tmp_path: Path) -> Iterator[LevelDbEngine]:
 
 def test_a_read_without_descriptors_is_no_damage(engine: LevelDbEngine) -> None:
     damage: list[StorageCorruptError] = []
-    engine.tell_damage(damage.append)
+    engine.set_damage_handler(damage.append)
     reads = (
         lambda: engine.get(b"k00001"),
         lambda: [*engine.iterate()],

@@ -22,7 +22,7 @@ from kvnode.storage.errors import (
     StorageLockedError,
 )
 from kvnode.storage.leveldb.engine import STATE_OPTIONS, LevelDbEngine, LevelDbOptions
-from kvnode.storage.leveldb.sync import NOTE
+from kvnode.storage.leveldb.sync import MARKER_FILE
 from kvtest import full_disk
 from kvtest.waiting import DEADLINE_S
 
@@ -205,7 +205,7 @@ def test_closing_waits_for_the_reads_of_long_answers(tmp_path: Path, monkeypatch
     calls: list[int] = []
     with closing(LevelDbEngine(tmp_path / "db", create=True)) as engine, closing(engine.snapshot()) as view:
         for each in engine, view:
-            monkeypatch.setattr(each, "_get", lambda *_, **__: calls.append(engine._in_use._calls))
+            monkeypatch.setattr(each, "_get", lambda *_, **__: calls.append(engine._guard._calls))
         view.get(b"k")
         view.get_many([b"k"], 100, 1)
         view.sizes([b"k"])
@@ -282,7 +282,7 @@ def database(request, tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, d
     engine.sync()
     engine.close()
     if request.param == "0.4.0":
-        (path / NOTE).unlink()
+        (path / MARKER_FILE).unlink()
     return path, expected
 
 
@@ -370,7 +370,7 @@ def test_a_truncated_log_keeps_its_complete_batches_unless_it_was_synced(
 ) -> None:
     file = max(copy.glob("*.log"))
     os.truncate(file, file.stat().st_size - cut)
-    if (copy / NOTE).exists():
+    if (copy / MARKER_FILE).exists():
         assert assert_right_or_refused(copy, database[1])
         return
     found = contents(copy)

@@ -90,7 +90,7 @@ def test_pages_that_were_never_read_count_as_uncached(tmp_path: Path) -> None:
     with (tmp_path / "sparse").open("w+b", buffering=0) as file, closing(mapped_files.MappedFiles()) as files:
         file.write(b"cached")
         file.truncate(16 << 20)
-        files.note_single_reads([7] * mapped_files.SINGLE_READS, {7: file.fileno()})
+        files.count_single_reads([7] * mapped_files.SINGLE_READS, {7: file.fileno()})
         pages = files._mappings[7].pages
     assert (pages[0] & 1, pages[-1] & 1) == (1, 0)
 
@@ -104,7 +104,7 @@ def test_a_file_may_grow_after_it_was_mapped(engine: LevelDbEngine) -> None:
 @pytest.mark.parametrize("damage", ["overwritten", "truncated"])
 def test_damage_in_a_mapped_file_is_an_error_and_no_signal(engine: LevelDbEngine, damage: str) -> None:
     reported: list[StorageCorruptError] = []
-    engine.tell_damage(reported.append)
+    engine.set_damage_handler(reported.append)
     with first_file(engine).open("r+b") as file:
         if damage == "truncated":
             file.truncate(10_000)

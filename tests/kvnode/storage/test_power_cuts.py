@@ -11,7 +11,7 @@ from kvnode.pb import rpc_pb2 as rpc
 from kvnode.storage.durable import make_directory
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.leveldb.recovery import recover
-from kvnode.storage.leveldb.sync import NOTE
+from kvnode.storage.leveldb.sync import MARKER_FILE
 from kvnode.storage.values import space as value_space
 from kvtest.effort import effort
 from kvtest.members.disk_state import Twins
@@ -86,7 +86,7 @@ def test_a_start_has_every_write(tmp_path, synced, monkeypatch, seed, has_note):
                 former = log.read_bytes()
                 spoil(log, synced.get(log, 0), chance, stale)
             if not has_note:
-                (twins.state / NOTE).unlink()
+                (twins.state / MARKER_FILE).unlink()
             with pytest.MonkeyPatch.context() as patch, suppress(ZeroDivisionError):
                 patch.setattr(os, "fsync", lambda _: 1 / chance.randrange(3))  # another cut
                 recover(twins.state)
@@ -110,7 +110,7 @@ def test_zeros_in_place_of_moved_values_are_damage(tmp_path, has_note):
         damaged = log.read_bytes().replace(b"c" * 3000, bytes(3000))
         log.write_bytes(damaged)
         if not has_note:
-            (twins.state / NOTE).unlink()
+            (twins.state / MARKER_FILE).unlink()
         for _ in range(2):
             with pytest.raises(StorageCorruptError, match="synced bytes" if has_note else "is missing"):
                 twins.open()
@@ -121,11 +121,11 @@ def test_zeros_in_place_of_moved_values_are_damage(tmp_path, has_note):
 
 def test_a_note_from_before_a_rollback_hides_no_damage(tmp_path):
     with closing(Twins(tmp_path)) as twins:
-        note = (twins.state / NOTE).read_bytes()
+        note = (twins.state / MARKER_FILE).read_bytes()
         twins.close()
         twins.open()
         twins.feed(rpc.PutRequest(key=b"key", value=b"value"))
-    (twins.state / NOTE).write_bytes(note)
+    (twins.state / MARKER_FILE).write_bytes(note)
     [log] = twins.state.glob("*.log")
     log.write_bytes(log.read_bytes().replace(b"value", b"vAlue"))
     with pytest.raises(StorageCorruptError, match="checksum"):

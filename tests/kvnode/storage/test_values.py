@@ -215,7 +215,7 @@ def test_a_damaged_value_is_reported_and_never_returned(tmp_path: Path) -> None:
         file.seek(data.index(b"value" * 2000) + 5000)
         file.write(b"?")
     damages: list[StorageCorruptError] = []
-    member.state.tell_damage(damages.append)
+    member.state.set_damage_handler(damages.append)
     with pytest.raises(StorageCorruptError, match="checksum"):
         list(member.state.iterate(REVISION_PREFIX))
     assert len(damages) == 1

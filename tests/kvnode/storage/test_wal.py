@@ -210,7 +210,7 @@ def test_moving_old_values_does_not_look_at_all_others(tmp_path: Path) -> None:
         write(engine, [(b"%d %03d" % (number, key), b"v" * 100) for key in range(400)])
         if number == 0:
             write(engine, [(b"0 %03d" % key, None) for key in range(400)])
-            places = engine._places = Counted(engine._places)
+            places = engine._positions = Counted(engine._positions)
     assert segments_of(tmp_path / "log")[0].stem.endswith("2")
     assert places.seen == 1
     assert engine.get(b"old") == b"v"

@@ -28,7 +28,8 @@ FIRST_KEYS = 1000
 
 class QuotaCommands:
     def __init__(self, store: Store, ledger: Ledger, history: History) -> None:
-        self._store, self._history = store, history
+        self._store = store
+        self._history = history
         self.ledger = ledger
 
     def handlers(self) -> dict[int, QuotaHandler]:
@@ -54,7 +55,8 @@ class QuotaCommands:
             self._store_rules(source, batch)
 
     def _set(self, payload: bytes, batch: WriteBatch) -> Steps[Message]:
-        message, rules = parse(pb.QuotaSetRequest, payload).rule, self.ledger.table.by_pattern
+        message = parse(pb.QuotaSetRequest, payload).rule
+        rules = self.ledger.table.by_pattern
         message.DiscardUnknownFields()
         check_rule(message)
         known = rules.get(message.prefix)
@@ -62,7 +64,7 @@ class QuotaCommands:
             raise InvalidQuotaError(f'there are {MAX_RULES} rules already; one like "/apps/*/" covers many')
         if known is None or known.message != message:
             self._put(message)
-            self._note_change(batch)
+            self._save_new_version(batch)
             yield from self.ledger.count([rules[message.prefix]], FIRST_KEYS, batch)
         return pb.QuotaSetResponse(header=self._header())
 
@@ -70,7 +72,7 @@ class QuotaCommands:
         rule = self.ledger.table.by_pattern.get(parse(pb.QuotaDeleteRequest, payload).prefix)
         if rule is not None:
             yield from self._remove([rule], batch)
-            self._note_change(batch)
+            self._save_new_version(batch)
             yield from self.ledger.count([], FIRST_KEYS, batch)  # only deletes obsolete accounts
         return pb.QuotaDeleteResponse(header=self._header(), deleted=rule is not None)
 
@@ -91,7 +93,7 @@ class QuotaCommands:
         for rule in rules:
             self.ledger.table.remove(rule)
 
-    def _note_change(self, batch: WriteBatch) -> None:
+    def _save_new_version(self, batch: WriteBatch) -> None:
         rules = pb.QuotaRules(
             rules=[rule.message for rule in self.ledger.table.in_order()],
             version=self.ledger.stored_rules.version + 1,

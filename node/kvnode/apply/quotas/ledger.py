@@ -1,4 +1,4 @@
-"""Keeps the usage of quotas exact, and stores it.
+"""Keeps the usage of quotas exact, and stores it.  An *account* is one prefix's usage under a rule.
 
 A meta record in every batch would make all tables of LevelDB overlap (see ``storage.seal``).  So the usage is
 saved only from time to time, and a start adds the changes since.  It needs the versions that those replaced,
@@ -92,7 +92,7 @@ class Ledger:
         rules = self.table.covering(key)
         if rules:
             if self.is_remote:
-                self._note_remote(key, size_bytes)
+                self._count_remote(key, size_bytes)
             store = self._store
             if size_bytes and store.has_changes:  # at a start, no transaction is open
                 self._sizes.add(pack(store.read_revision, MAX_SUB - store.room, False), size_bytes)
@@ -103,7 +103,7 @@ class Ledger:
                 if cursor is None or key < cursor:
                     self._add(rule, key, keys, size_bytes)
 
-    def _note_remote(self, key: bytes, size_bytes: int) -> None:
+    def _count_remote(self, key: bytes, size_bytes: int) -> None:
         for rule, prefix in self.table.limiting(key):
             if rule.rate and size_bytes:
                 rule.remote_bytes[prefix] = rule.remote_bytes.get(prefix, 0) + size_bytes
@@ -198,11 +198,13 @@ class Ledger:
             if self._unsaved and len(self._unsaved) % ITEMS_PER_STEP == 0:
                 yield None
         self._unsaved_bytes = 0
-        self._saved_revision, self.is_on = self._store.writer_revision, True
+        self._saved_revision = self._store.writer_revision
+        self.is_on = True
         batch.put(USAGE_KEY, self._saved_revision.to_bytes(8, "big"))
 
     def _load(self) -> None:
-        engine, rules = self._store.engine, self.table.by_pattern
+        engine = self._store.engine
+        rules = self.table.by_pattern
         for key, value in engine.iterate(_CURSOR_PREFIX, prefix_end(_CURSOR_PREFIX)):
             rules[key[len(_CURSOR_PREFIX) :]].cursor = value or None
         start = len(_ACCOUNT_PREFIX) + 2
@@ -217,10 +219,12 @@ class Ledger:
                 rule.accounts[account.prefix] = account
 
     def _add_later_changes(self) -> None:
-        store, start = self._store, revision_key(self._saved_revision + 1, 0)
+        store = self._store
+        start = revision_key(self._saved_revision + 1, 0)
         for db_key, outline, whole_bytes in store.engine.outlines(start, REVISIONS_END):
             if not is_seal_key(db_key):
-                key, packed = key_of_record(outline), parse_key(db_key)
+                key = key_of_record(outline)
+                packed = parse_key(db_key)
                 size_bytes = 0 if is_tombstone(packed) else len(key) + value_size(outline, whole_bytes)
                 self.record(key, size_bytes, store.index.previous(key, packed))
 

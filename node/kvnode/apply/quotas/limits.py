@@ -3,6 +3,7 @@
 A write is judged by its net effect on each prefix, so whatever adds nothing is always allowed.  Far from a
 limit, ``has_room`` decides without looking at the stored keys.
 
+An *overdraft* lets a Kubernetes object exceed a quota while it is being deleted (``overdrafts``).
 Bytes that pay back an overdraft make no room for other keys.  Otherwise a client could move them to another
 key, and overdraw again without end.
 """
@@ -50,7 +51,7 @@ class _Growth:
 
 
 class _Effect:
-    """What the operations of one command leave behind."""
+    """The net effect of one command's operations."""
 
     def __init__(self) -> None:
         #: The new values.  None keeps the stored one.
@@ -69,12 +70,12 @@ class _Effect:
             self.values = {key: value for key, value in self.values.items() if not _is_in(key, deleted)}
 
     def deletes(self, key: bytes) -> bool:
-        return any(_is_in(key, each) for each in self.deleted)
+        return any(_is_in(key, span) for span in self.deleted)
 
     def deleted_under(self, prefix: bytes) -> Iterator[tuple[bytes, bytes | None]]:
         """Yield the deleted parts of a prefix, without overlaps."""
         reached, end = prefix, prefix_end(prefix)
-        for start, stop in sorted(self.deleted, key=lambda each: each[0]):
+        for start, stop in sorted(self.deleted, key=lambda span: span[0]):
             until = min(stop, end) if stop and end else stop or end
             if until is None or max(start, reached) < until:
                 yield max(start, reached), until
@@ -121,7 +122,8 @@ class Limits:
                 if not growth.rule.message.report_only:
                     overdrawn.update(growth.coverable)
             if excess := growth.excess():
-                rule, prefix = growth.rule, growth.account.prefix
+                rule = growth.rule
+                prefix = growth.account.prefix
                 self._store.operations.over_quota["reported" if rule.message.report_only else "refused"] += 1
                 if not rule.message.report_only:
                     origin = f' (rule "{shown(rule.pattern)}")' if rule.depth else ""
@@ -139,7 +141,8 @@ class Limits:
                 continue
             previous = self._store.index.latest(key)
             size_bytes = self._ledger.size_of(key, previous)
-            added_bytes, is_coverable = len(key) + len(value) - size_bytes, False
+            added_bytes = len(key) + len(value) - size_bytes
+            is_coverable = False
             if effect.deletes(key):
                 added_bytes += overdrafts.of(key)
             elif added_bytes <= 0:
@@ -164,9 +167,8 @@ class Limits:
                 for key, packed in versions:
                     if key not in effect.values and growth.rule.prefix_of(key) == prefix:
                         growth.keys -= 1
-                        growth.size_bytes -= self._ledger.size_of(key, packed) - self._ledger.overdrafts.of(
-                            key
-                        )
+                        overdraft_bytes = self._ledger.overdrafts.of(key)
+                        growth.size_bytes -= self._ledger.size_of(key, packed) - overdraft_bytes
                 start = None if last is None else last + b"\0"
                 yield None
 

@@ -1,5 +1,6 @@
 """Remembers how far each Kubernetes object has grown beyond a quota, in order to be deleted.
 
+Kubernetes updates an object before it deletes it, so a full prefix must allow some growth: an *overdraft*.
 Members can't tell such updates from imitations, or from other updates of an encrypted object.  So each key
 has its own allowance: the growth is bounded, and no object can use up what another one needs.
 """
@@ -12,7 +13,7 @@ from kvnode.storage.keyspace import prefix_end
 
 __all__ = ["MAX_OVERDRAFT_BYTES", "Overdrafts"]
 
-#: A pod's last messages have up to 12 KiB.
+#: A pod's termination messages have up to 12 KiB.
 MAX_OVERDRAFT_BYTES: Final = 32 * 1024
 #: A key may add at most this multiple of its size, so that many tiny keys don't get 32 KiB each.
 _MAX_MULTIPLE: Final = 16

@@ -1,4 +1,4 @@
-"""Lists the fullest prefixes, in steps, because one rule may have millions of children."""
+"""Lists the fullest prefixes, in steps, because one rule with a wildcard may cover millions."""
 
 from collections.abc import Callable, Iterator
 from heapq import heappush, heappushpop
@@ -27,7 +27,8 @@ def fullest(
             yield None
     for ratio, size_bytes, keys, prefix, _, rule in sorted(kept, reverse=True):
         usage = response.usages.add(rule=rule.message, prefix=prefix, used_keys=keys, used_bytes=size_bytes)
-        usage.used_ratio, usage.is_counting = ratio, rule.cursor is not None
+        usage.used_ratio = ratio
+        usage.is_counting = rule.cursor is not None
         if len(response.usages) % ITEMS_PER_STEP == 0:
             yield None
     return response

@@ -1,4 +1,8 @@
-"""The rules of quotas, and which of them cover a key."""
+"""The rules of quotas, and which of them cover a key.
+
+A rule's pattern is a prefix, its *base*, perhaps followed by wildcards.  ``/apps/*/`` limits each *child*,
+such as ``/apps/shop/``, separately.
+"""
 
 from bisect import bisect_left, bisect_right
 from typing import Final
@@ -85,7 +89,9 @@ class Rule:
     def reset(self) -> dict[bytes, Account]:
         """Count from the first key again.  Return the former accounts."""
         accounts = self.accounts
-        self.accounts, self._recent, self.cursor = {}, None, b""
+        self.accounts = {}
+        self._recent = None
+        self.cursor = b""
         return accounts
 
     def used_ratio(self, account: Account) -> float:
@@ -107,11 +113,13 @@ class RuleTable:
 
     def add(self, rule: Rule) -> None:
         self.by_pattern[rule.pattern] = rule
-        self._starts, self._key = [], None
+        self._starts = []
+        self._key = None
 
     def remove(self, rule: Rule) -> None:
         del self.by_pattern[rule.pattern]
-        self._starts, self._key = [], None
+        self._starts = []
+        self._key = None
 
     def in_order(self) -> list[Rule]:
         return [self.by_pattern[pattern] for pattern in sorted(self.by_pattern)]
@@ -120,7 +128,8 @@ class RuleTable:
         """Return the rules with whose base the key begins, in order."""
         if key is not self._key:
             at: int = bisect_right(self._starts or self._cut_ranges(), key)
-            self._key, self._found = key, self._covering[at - 1]
+            self._key = key
+            self._found = self._covering[at - 1]
         return self._found
 
     def limiting(self, key: bytes) -> list[tuple[Rule, bytes]]:

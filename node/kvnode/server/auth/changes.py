@@ -13,7 +13,8 @@ class AuthChanges:
     """Remembers the last state of auth that the streams were told about."""
 
     def __init__(self, auth: AuthStore) -> None:
-        self._revision, self._is_enabled = auth.revision, auth.is_enabled
+        self._revision = auth.revision
+        self._is_enabled = auth.is_enabled
         #: Each gets the names of the deleted users, and yields after every check that it makes.
         self.listeners: set[Callable[[Container[str]], Iterable[None]]] = set()
 
@@ -24,9 +25,12 @@ class AuthChanges:
         """
         if auth.revision == self._revision and auth.is_enabled == self._is_enabled:
             return ()
-        self._revision, self._is_enabled = auth.revision, auth.is_enabled
+        self._revision = auth.revision
+        self._is_enabled = auth.is_enabled
         # The same entries may have given the name to somebody else already.
-        return self._tell({each.user for each in events if type(each) is UserInvalidated and each.is_deleted})
+        return self._tell(
+            {event.user for event in events if type(event) is UserInvalidated and event.is_deleted}
+        )
 
     def _tell(self, deleted: set[str]) -> Steps[None]:
         checks = (check for listener in list(self.listeners) for check in listener(deleted))

@@ -160,7 +160,9 @@ class JwtTokens:
             )
         except (jwt.PyJWTError, ValueError, TypeError):
             return None
-        user, revision, expires = claims.get("username"), claims.get("revision"), claims.get("exp")
+        user = claims.get("username")
+        revision = claims.get("revision")
+        expires = claims.get("exp")
         if not isinstance(user, str) or not user or not _is_number(revision):
             return None
         if expires is not None and not _is_number(expires):

@@ -28,7 +28,7 @@ class Tokens(Protocol):
     """The tokens of one member."""
 
     def has_room(self, user: str, share_bytes: int) -> bool:
-        """Whether a user's tokens take little memory.  One user gets ``share_bytes``, all twice that."""
+        """Whether a user may get another token.  One user may fill ``share_bytes``, all twice that."""
         ...
 
     def new_prefix(self) -> str:

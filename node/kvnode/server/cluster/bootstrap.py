@@ -85,7 +85,7 @@ async def found_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
         raise StartError("--initial-cluster names one peer URL twice", exit_code=ExitCode.CONFIG)
     others = [url for name, urls in config.initial_cluster.items() if name != config.name for url in urls]
     answers = await _ask_all(others, ask, FOUND_TIMEOUT_S)
-    if foreign := _foreign(answers, cluster):
+    if foreign := _other_clusters(answers, cluster):
         raise StartError(
             "the members that --initial-cluster names have formed another cluster already"
             f" ({_hex(foreign)}; these flags make {cluster:x}): --initial-cluster or"
@@ -101,9 +101,9 @@ async def found_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
             # It was added again.  A compose file or a unit file still has the flags of the first day.
             if any(int(m["id"]) != own and own_urls & normalized(m["peer_urls"]) for m in answer["members"]):
                 return await join_cluster(config, ask)
-            raise _removed(config, own)
+            raise _removed_error(config, own)
         if own in (int(m) for m in answer["started"]):
-            raise _lost(config, own, cluster)
+            raise _lost_disk_error(config, own, cluster)
     founders = {name: (ids[name], tuple(urls)) for name, urls in config.initial_cluster.items()}
     return NewMember(cluster, own, founders)
 
@@ -116,7 +116,8 @@ async def join_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
     """
     loop = asyncio.get_running_loop()
     begun_s = loop.time()
-    own_urls, others = normalized(config.initial_advertise_peer_urls), _other_urls(config)
+    own_urls = normalized(config.initial_advertise_peer_urls)
+    others = _other_urls(config)
     if not others:
         raise StartError(
             f"--initial-cluster-state is existing and the data directory {config.data_dir} is empty, but"
@@ -138,9 +139,12 @@ async def join_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
         for answer in sorted(answers, key=lambda a: int(a["applied"]), reverse=True)[:1]:
             for fields in answer["members"]:
                 if own_urls & normalized(fields["peer_urls"]):
-                    member, cluster = int(fields["id"]), int(answer["cluster_id"])
+                    member = int(fields["id"])
+                    cluster = int(answer["cluster_id"])
                     if fields["name"] or member in (int(m) for m in answer["started"]):
-                        raise _lost(config, member, cluster, is_reader=fields.get("is_reader", False))
+                        raise _lost_disk_error(
+                            config, member, cluster, is_reader=fields.get("is_reader", False)
+                        )
                     return NewMember(cluster, member, None, answer.get("is_new_cluster", False))
         problem = (
             f"none of the {len(answers)} members that answer lists {', '.join(sorted(own_urls))}"
@@ -161,13 +165,14 @@ async def join_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
 
 def _other_urls(config: NodeConfig) -> list[str]:
     own_urls = normalized(config.initial_advertise_peer_urls)
-    every = {url for urls in config.initial_cluster.values() for url in urls}
-    return sorted(url for url in every if own_urls.isdisjoint(normalized([url])))
+    all_urls = {url for urls in config.initial_cluster.values() for url in urls}
+    return sorted(url for url in all_urls if own_urls.isdisjoint(normalized([url])))
 
 
 async def _check_own_urls(config: NodeConfig) -> None:
     """Refuse peer URLs that differ from those that the other members expect; another host name is fine."""
-    expected, advertised = config.initial_cluster[config.name], config.initial_advertise_peer_urls
+    expected = config.initial_cluster[config.name]
+    advertised = config.initial_advertise_peer_urls
     if set(expected) == set(advertised) or await _resolved(expected) == await _resolved(advertised):
         return
     raise StartError(
@@ -234,7 +239,7 @@ def check_owner(config: NodeConfig, cluster: int, own: MemberRecord | None, *, i
 
 
 async def find_mismatch(
-    config: NodeConfig, cluster: int, ask: AskCluster, is_led: Callable[[], bool]
+    config: NodeConfig, cluster: int, ask: AskCluster, has_leader: Callable[[], bool]
 ) -> StartError | None:
     """Wait until a restarted member has a leader, or the other members turn out to be in another cluster.
 
@@ -245,14 +250,14 @@ async def find_mismatch(
         config: Its ``initial_cluster`` names the other members.
         cluster: The cluster of the data directory.
         ask: Asks one of them.
-        is_led: Whether a leader is known.
+        has_leader: Whether a leader is known.
     """
     others = _other_urls(config)
     count = 0
     while others and count < MISMATCH_ANSWERS:
         await asyncio.sleep(MISMATCH_RETRY_S)
-        foreign = _foreign(await _ask_all(others, ask, FOUND_TIMEOUT_S), cluster)
-        if is_led():
+        foreign = _other_clusters(await _ask_all(others, ask, FOUND_TIMEOUT_S), cluster)
+        if has_leader():
             return None
         count = count + 1 if foreign else 0
     if not others:
@@ -265,7 +270,7 @@ async def find_mismatch(
     )
 
 
-def _foreign(answers: Iterable[Mapping[str, Any]], cluster: int) -> set[int]:
+def _other_clusters(answers: Iterable[Mapping[str, Any]], cluster: int) -> set[int]:
     """Return the clusters of the members that answered; empty if one of them belongs to ``cluster``."""
     clusters = {int(answer["cluster_id"]) for answer in answers}
     return set() if cluster in clusters else clusters
@@ -276,28 +281,28 @@ def _hex(clusters: Iterable[int]) -> str:
 
 
 async def _ask_all(urls: Iterable[str], ask: AskCluster, timeout_s: float) -> list[dict[str, Any]]:
-    async def one(url: str) -> dict[str, Any] | None:
+    async def ask_or_none(url: str) -> dict[str, Any] | None:
         try:
             return await ask(url, timeout_s)
         except Exception as error:
             log.debug("no answer from %s: %s", url, error)
             return None
 
-    answers = await asyncio.gather(*(one(url) for url in urls))
+    answers = await asyncio.gather(*(ask_or_none(url) for url in urls))
     return [answer for answer in answers if answer is not None]
 
 
-def _lost(config: NodeConfig, member: int, cluster: int, *, is_reader: bool = False) -> StartError:
+def _lost_disk_error(config: NodeConfig, member: int, cluster: int, *, is_reader: bool = False) -> StartError:
     return StartError(
         f"the data directory {config.data_dir} is empty, but cluster {cluster:x} knows this member as"
         f" {member:x}, which has already joined: its disk was lost; remove {member:x} from the cluster"
         f" and add it again{' with --reader' if is_reader else ''}. On another member, run"
-        f" `kvctl member remove {member:x}` and {_adding(config, is_reader=is_reader)}",
+        f" `kvctl member remove {member:x}` and {_rejoin_advice(config, is_reader=is_reader)}",
         exit_code=ExitCode.LOST,
     )
 
 
-def _adding(config: NodeConfig, *, is_reader: bool = False) -> str:
+def _rejoin_advice(config: NodeConfig, *, is_reader: bool = False) -> str:
     options = f"--peer-urls {','.join(config.initial_advertise_peer_urls)}{' --reader' if is_reader else ''}"
     return (
         f"`kvctl member add {config.name} {options}`. Then start this member again; it joins as with"
@@ -305,9 +310,9 @@ def _adding(config: NodeConfig, *, is_reader: bool = False) -> str:
     )
 
 
-def _removed(config: NodeConfig, member: int) -> StartError:
+def _removed_error(config: NodeConfig, member: int) -> StartError:
     return StartError(
         f"member {member:x} was removed from the cluster and can't come back under this identity."
-        f" To give it a new one, run on another member {_adding(config)}",
+        f" To give it a new one, run on another member {_rejoin_advice(config)}",
         exit_code=ExitCode.REMOVED,
     )

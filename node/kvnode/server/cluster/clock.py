@@ -17,7 +17,7 @@ from kvnode.status import KvError
 
 __all__ = ["ClusterClock", "agreed_offset"]
 
-#: Clocks agree if they differ by at most this much.  An answer that takes longer tells nothing.
+#: Clocks agree if they differ by at most this much.  A slower answer is too inexact, and is ignored.
 AGREE_S: Final = 0.4
 #: Clocks are compared this often, and also whenever this one is set or the connected voters change.
 COMPARE_S: Final = 30.0
@@ -57,7 +57,8 @@ class ClusterClock:
                 self._offset_s = due_s = 0.0  # somebody has set the clock, perhaps to correct it
             voters = self._reachable_voters()
             if (voters != compared or time.monotonic() >= due_s) and await self._compare(voters):
-                compared, due_s = voters, time.monotonic() + COMPARE_S
+                compared = voters
+                due_s = time.monotonic() + COMPARE_S
             await asyncio.sleep(on_beat(CHECK_S))
 
     def _reachable_voters(self) -> list[int]:
@@ -69,7 +70,7 @@ class ClusterClock:
 
     async def _compare(self, voters: Sequence[int]) -> bool:
         """Take over the majority's time.  Return False if another attempt may find one."""
-        offsets_s = [each for voter in voters if (each := await self._measure(voter)) is not None]
+        offsets_s = [measured_s for voter in voters if (measured_s := await self._measure(voter)) is not None]
         offset_s = agreed_offset(offsets_s, len(self._node.conf_state.voters))
         if offset_s is None:
             return len(offsets_s) == len(voters)
@@ -92,8 +93,8 @@ class ClusterClock:
         except KvError:
             return None
         took_s = time.time() - asked_s
-        shown_s = int.from_bytes(answer[:8], "big", signed=True) / 1000
-        return shown_s - asked_s - took_s / 2 if 0 <= took_s <= AGREE_S else None
+        remote_s = int.from_bytes(answer[:8], "big", signed=True) / 1000
+        return remote_s - asked_s - took_s / 2 if 0 <= took_s <= AGREE_S else None
 
     async def _answer(self, payload: bytes) -> bytes:
         return int(time.time() * 1000).to_bytes(8, "big", signed=True)

@@ -63,7 +63,8 @@ def _remove_others(opened: OpenData, member_id: int) -> None:
         promotion = MemberChange(0, ConfChangeKind.ADD_VOTER, MemberId(member_id), is_promotion=True)
         changes.insert(0, promotion._replace(is_reader=own.is_reader))
     store = opened.log
-    first, hard_state = store.last_index() + 1, store.hard_state
+    first = store.last_index() + 1
+    hard_state = store.hard_state
     entries = [
         Entry(
             hard_state.term,
@@ -90,7 +91,7 @@ def _remove_others(opened: OpenData, member_id: int) -> None:
 def membership_at_log_end(opened: OpenData) -> Membership:
     """Return the membership as of the end of the log, without changing the state."""
     membership = Membership.open(opened.state_engine)
-    forgotten = opened.state_engine.batch()
+    discarded_batch = opened.state_engine.batch()
     store = opened.log
     index = max(read_applied(opened.state_engine).index + 1, store.first_index())
     while index <= store.last_index():
@@ -100,5 +101,5 @@ def membership_at_log_end(opened: OpenData) -> Membership:
                 continue
             change = decode_member_change(decode_conf_change(entry.data))
             if membership.check(change) is None:
-                membership.apply(change, forgotten)
+                membership.apply(change, discarded_batch)
     return membership

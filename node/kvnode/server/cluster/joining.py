@@ -61,7 +61,8 @@ class Joining:
 
     async def publish(self) -> None:
         """Publish this member's name and client URLs in the membership, once it belongs to it."""
-        config, consensus = self._config, self._consensus
+        config = self._config
+        consensus = self._consensus
         if config.feature_gates["InitialCorruptCheck"]:
             await self._corruption.check_before_serving()
         unsubscribe = consensus.on_leader_change(self._changed.set)

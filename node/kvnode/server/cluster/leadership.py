@@ -61,7 +61,8 @@ class Leadership:
 
         So the first pod of a StatefulSet leads.  An update restarts that pod last, and leadership moves once.
         """
-        consensus, own_id = self._consensus, self._own_id
+        consensus = self._consensus
+        own_id = self._own_id
         if not self._config.pre_vote:
             return
         term = consensus.node.term
@@ -92,7 +93,8 @@ class Leadership:
 
         That is the reachable voter with the most entries, so that clients see no election.
         """
-        consensus, transport = self._consensus, self._transport
+        consensus = self._consensus
+        transport = self._transport
         if self._has_handed_over or consensus.failure.is_reported:
             return
         self._has_handed_over = True
@@ -123,7 +125,8 @@ class Leadership:
             KvError: Not leader, bad leader transferee, timed out; or unhealthy cluster, if the target is not
                 connected or its connection breaks, as a leader that waits for it can't take writes.
         """
-        consensus, transport = self._consensus, self._transport
+        consensus = self._consensus
+        transport = self._transport
         if not consensus.node.is_leader:
             raise NotLeaderError
         if target_id == self._own_id:

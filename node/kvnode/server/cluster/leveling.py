@@ -25,14 +25,16 @@ __all__ = ["Leveling"]
 
 #: How often the leader checks whether the level may rise.
 CHECK_S = 1.0
-#: How long a member may take to say whether it holds the level.
-ASK_S = 2.0
+#: How long a member may take to report its ``--max-feature-level``.
+ASK_TIMEOUT_S = 2.0
 _METHOD = "max_feature_level"
 
 log = logging.getLogger(__name__)
 
 
 class Leveling:
+    """Proposes a higher level once all members allow it.  ``waits=False`` skips the delay for rollbacks."""
+
     def __init__(
         self, config: NodeConfig, consensus: Consensus, state: State, transport: PeerTransport, calls: Calls
     ) -> None:
@@ -43,7 +45,7 @@ class Leveling:
         self._max_level = FEATURE_LEVEL if config.max_feature_level < 0 else config.max_feature_level
         self._loop = asyncio.get_running_loop()
         self._started_s = self._loop.time()
-        calls.serve(_METHOD, self._tell_max_level, needs_leader=False)
+        calls.serve(_METHOD, self._answer_max_level, needs_leader=False)
 
     async def raise_in_new_cluster(self) -> None:
         """Raise the level if no member has ever served.  Founders that have not started don't hold it up."""
@@ -53,7 +55,7 @@ class Leveling:
         levels = [self._transport.feature_level(member_id) for member_id in self._peer_ids()]
         if any(level is not None and level < FEATURE_LEVEL for level in levels):
             return
-        if not await self._hold(FEATURE_LEVEL) and self._is_new():
+        if not await self._find_cap(FEATURE_LEVEL) and self._is_new():
             payload = encode_level(FEATURE_LEVEL, self._state.applier.membership.members)
             await self._consensus.propose_and_wait(CommandKind.FEATURE_LEVEL, payload)
 
@@ -71,7 +73,7 @@ class Leveling:
                     await self.reach(FEATURE_LEVEL, waits=True)
 
     async def allow_in_empty_cluster(self, kind: CommandKind) -> None:
-        """Raise the level for a command without the delay: a cluster without data needs no way back.
+        """Raise the level for a command without the delay: a cluster without data needs no rollback.
 
         Raises:
             KvError: A member is not connected, or too old.
@@ -89,7 +91,7 @@ class Leveling:
 
     def raise_level(self, level: int, done: Callable[[KvError | None], None], *, waits: bool = True) -> None:
         """Raise the level if every member, learners included, understands it and has run for long enough."""
-        if obstacle := self._obstacle(level, waits=waits):
+        if obstacle := self._known_obstacle(level, waits=waits):
             done(_refusal(level, obstacle))
             return
         log.warning("raising the cluster's feature level to %d; older versions can't be members then", level)
@@ -102,36 +104,36 @@ class Leveling:
     async def obstacle(self, level: int, *, waits: bool = True) -> str:
         """Return why the cluster can't get a level now, or nothing."""
         try:
-            return self._obstacle(level, waits=waits) or await self._hold(level)
+            return self._known_obstacle(level, waits=waits) or await self._find_cap(level)
         except KvError as error:
             return f"a member doesn't answer: {error}"
 
-    async def _hold(self, level: int) -> str:
+    async def _find_cap(self, level: int) -> str:
         """Say which connected member holds the cluster below a level, if any.  Raises ``KvError``."""
         if self._max_level < level:
-            return self._held_by(self._consensus.node.member_id, self._max_level)
+            return self._cap_text(self._consensus.node.member_id, self._max_level)
         for member_id in self._peer_ids():
             if (self._transport.feature_level(member_id) or 0) >= HISTORY_LEVEL:  # older ones lack the flag
-                max_level = int(await self._transport.call(member_id, _METHOD, b"", ASK_S))
+                max_level = int(await self._transport.call(member_id, _METHOD, b"", ASK_TIMEOUT_S))
                 if max_level < level:
-                    return self._held_by(member_id, max_level)
+                    return self._cap_text(member_id, max_level)
         return ""
 
-    def _held_by(self, member_id: int, max_level: int) -> str:
+    def _cap_text(self, member_id: int, max_level: int) -> str:
         record = self._state.applier.membership.get(member_id)
         name = record.name if record is not None and record.name else f"{member_id:x}"
         return f"member {name} holds the level (--max-feature-level={max_level})"
 
-    async def _tell_max_level(self, payload: bytes) -> bytes:
+    async def _answer_max_level(self, payload: bytes) -> bytes:
         return b"%d" % self._max_level
 
     def _peer_ids(self) -> list[int]:
         own_id = self._consensus.node.member_id
         return [member_id for member_id in self._state.applier.membership.members if member_id != own_id]
 
-    def _obstacle(self, level: int, *, waits: bool) -> str:
+    def _known_obstacle(self, level: int, *, waits: bool) -> str:
         if self._max_level < level:
-            return self._held_by(self._consensus.node.member_id, self._max_level)
+            return self._cap_text(self._consensus.node.member_id, self._max_level)
         newest_s = self._started_s
         for record in self._state.applier.membership.members.values():
             understood: int | None = FEATURE_LEVEL

@@ -1,5 +1,7 @@
 """How far readers lag.  A reader measures its own lag, which decides whether it is ready for clients.
 
+A reader is a read replica: a learner that is never promoted, and serves clients.
+
 It makes a linearizable read now and then.  Once that is answered, the reader has everything that was
 committed when the read began.  So one measurement covers a slow disk, a slow network and a lost leader.
 """

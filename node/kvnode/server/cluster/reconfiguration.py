@@ -112,7 +112,7 @@ class Reconfiguration:
         """
         if self._state.applier.features.level < READER_LEVEL:
             await self._consensus.confirm_linearizable()
-            # A request that is refused anyway must not end the way back to an older version.
+            # A request that is refused anyway must not prevent a rollback to an older version.
             change = MemberChange(0, ConfChangeKind.ADD_LEARNER, NO_MEMBER, tuple(peer_urls), is_reader=True)
             if refused := self._refusal(change):
                 raise refused
@@ -173,13 +173,15 @@ class Reconfiguration:
         result: dict[str, Any] = json.loads(body)
         # A removed member may never receive the later entries, so it must not wait for them.
         if request.get("id") != self._own_id or method != "member_remove":
-            index, replica = result["applied"], self._consensus.replica
+            index = result["applied"]
+            replica = self._consensus.replica
             if not await wait_until(lambda: replica.applied_index >= index, self._config.request_timeout_s):
                 raise RequestTimeoutError
         return result
 
     async def _add(self, request: dict[str, Any]) -> dict[str, object]:
-        peer_urls, is_learner = tuple(request["peer_urls"]), request["is_learner"]
+        peer_urls = tuple(request["peer_urls"])
+        is_learner = request["is_learner"]
         member_id = MemberId(added_member_id(peer_urls, self._config.initial_cluster_token, os.urandom(16)))
         kind = ConfChangeKind.ADD_LEARNER if is_learner else ConfChangeKind.ADD_VOTER
         is_reader = request.get("is_reader", False)
@@ -236,13 +238,14 @@ class Reconfiguration:
         Applying a change compares only the texts, because older members must come to the same result.
         """
         members = self._state.applier.membership.sorted()
-        own = normalized(url for each in members if each.id == member_id for url in each.peer_urls)
-        taken = normalized(url for each in members for url in each.peer_urls) - own
+        own = normalized(url for member in members if member.id == member_id for url in member.peer_urls)
+        taken = normalized(url for member in members for url in member.peer_urls) - own
         return PeerUrlExistsError() if taken & normalized(peer_urls) else None
 
     async def _propose(self, change: MemberChange) -> None:
         """Check and propose one change; if an earlier one is not applied yet, wait for that first."""
-        consensus, config = self._consensus, self._config
+        consensus = self._consensus
+        config = self._config
         deadline_s = self._loop.time() + config.request_timeout_s
         if config.strict_reconfig_check:
             # Give a new leader time to hear from all voters.
@@ -285,7 +288,8 @@ class Reconfiguration:
 
     def _all_respond(self) -> bool:
         """Return whether all connected members respond, apart from readers."""
-        progress, membership = self._consensus.node.status().progress, self._state.applier.membership
+        progress = self._consensus.node.status().progress
+        membership = self._state.applier.membership
         return all(
             member.recent_active
             or not self._transport.connected(member_id)
@@ -300,7 +304,8 @@ class Reconfiguration:
             NotEnoughStartedMembersError: Too few voters have ever started.
             UnhealthyClusterError: Too few voters are connected.
         """
-        voters, member_id = self._state.applier.membership.voters, change.member_id
+        voters = self._state.applier.membership.voters
+        member_id = change.member_id
         if change.kind is ConfChangeKind.ADD_LEARNER:
             # It has no vote, so it is enough that the voters can agree now.
             if self._count_active(voters, 0.0) < majority(len(voters)):

@@ -77,9 +77,9 @@ class Applying:
         self._work_ended = asyncio.Event()
         #: Set whenever more reads may have begun to wait for that work.
         self.delays_reads = asyncio.Event()
-        #: The end of the log when the membership last changed, and ``_rules`` before the open batch.
+        #: The end of the log when the membership last changed, and ``_access_state`` before the open batch.
         self._reconfigured_index = 0
-        self._rules_before: object = None
+        self._access_state_before: object = None
         #: Entries to apply at the start of the next turn.
         self._postponed: Apply | None = None
         self._unchecked_bytes = 0
@@ -102,19 +102,19 @@ class Applying:
         return self._work is not None
 
     @property
-    def shown_index(self) -> int:
+    def visible_index(self) -> int:
         """The last entry whose effect clients may have seen, here or on a member that this one removed."""
         return max(self._replica.applied_index, self._reconfigured_index)
 
     @property
-    def has_same_rules(self) -> bool:
+    def has_same_access_state(self) -> bool:
         """Whether the open batch has changed no permissions or alarms, and the cluster follows no source.
 
         Unlike changes of keys, these are visible before the batch ends.
         """
-        return self._rules() == self._rules_before and not self._replica.applier.following.is_on
+        return self._access_state() == self._access_state_before and not self._replica.applier.following.is_on
 
-    def _rules(self) -> object:
+    def _access_state(self) -> object:
         applier = self._replica.applier
         return (
             applier.auth.revision,
@@ -149,7 +149,7 @@ class Applying:
         if self.is_busy:
             self.delays_reads.set()
         elif effect.entries:
-            self._rules_before = self._rules()
+            self._access_state_before = self._access_state()
             self._state.limit_answers()
         steps = self._requests.apply(effect, self._applied)
         if at_once:
@@ -182,7 +182,7 @@ class Applying:
         """Let the rest of the member know what was applied.  Clients that wait for it are answered next."""
         if batch.conf_changes:
             self._reconfigured_index = self._replica.node.last_index
-        self._rules_before = self._rules()
+        self._access_state_before = self._access_state()
         if self.is_busy:
             self.delays_reads.set()
         yield from self._state.applied(batch)

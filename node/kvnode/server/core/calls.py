@@ -71,7 +71,8 @@ class Calls:
         Raises:
             KvError: The request's own error, or no leader answered in time.
         """
-        consensus, now_s = self._consensus, asyncio.get_running_loop().time
+        consensus = self._consensus
+        now_s = asyncio.get_running_loop().time
         deadline_s = now_s() + self._timeout_s
         while True:
             left_s = deadline_s - now_s()

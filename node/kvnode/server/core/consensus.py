@@ -58,7 +58,7 @@ DELAY_CHECK_S = 0.002
 
 #: A follower without waiting clients applies up to this many entries only after it has acknowledged the
 #: leader's new ones, because a client of the leader waits for the acknowledgement.
-LATER_ENTRIES = 4
+MAX_POSTPONED_ENTRIES = 4
 
 
 class Consensus:
@@ -148,11 +148,11 @@ class Consensus:
         """Call ``callback`` whenever ``leader_id`` changes.  Return a function that unregisters it."""
         self._leader_callbacks.append(callback)
 
-        def end() -> None:
+        def unsubscribe() -> None:
             if callback in self._leader_callbacks:
                 self._leader_callbacks.remove(callback)
 
-        return end
+        return unsubscribe
 
     # Writes and reads.
 
@@ -190,19 +190,19 @@ class Consensus:
     def _propose_at_higher_level(
         self, kind: CommandKind, payload: bytes, done: Callable[[Any], None], caller: Caller | None
     ) -> None:
-        def go_on(error: KvError | None) -> None:
+        def on_level_raised(error: KvError | None) -> None:
             if error is None:
                 self.propose(kind, payload, done, caller)
             else:
                 done(error)
 
-        self._reactions.raise_level(COMMAND_LEVELS[kind], go_on)
+        self._reactions.raise_level(COMMAND_LEVELS[kind], on_level_raised)
 
     def propose_as_leader(self, kind: CommandKind, payload: bytes, done: Callable[[Any], None]) -> None:
         """Propose a command that only the leader of this term may decide on; it fails when the term ends."""
         term = self.node.term
 
-        def go_on(error: KvError | None) -> None:
+        def on_level_raised(error: KvError | None) -> None:
             if error is None:
                 self.proposals.add(kind, payload, done, self._loop.time(), only_term=term)
                 self.wake()
@@ -210,9 +210,9 @@ class Consensus:
                 done(error)
 
         if self.replica.applier.features.allows(kind):
-            go_on(None)
+            on_level_raised(None)
         else:
-            self._reactions.raise_level(COMMAND_LEVELS[kind], go_on)
+            self._reactions.raise_level(COMMAND_LEVELS[kind], on_level_raised)
 
     def linearizable(self, done: Callable[[KvError | None], None], *, is_urgent: bool = False) -> None:
         """Call ``done(None)`` once this member has applied all that any member had applied before.
@@ -304,7 +304,8 @@ class Consensus:
             stats.heartbeat_send_failures += 1
         self._beat.advance(now_s)
         self._tick_handle = self._loop.call_at(self._beat.due_s, self._tick)
-        elapsed_s, self._ticked_s = now_s - self._ticked_s, now_s
+        elapsed_s = now_s - self._ticked_s
+        self._ticked_s = now_s
         self.failure.guard(lambda: self._reactions.tick(elapsed_s))
         self.failure.guard(self.replica.tick)
         stats.proposals_failed += self.proposals.expire(now_s)
@@ -342,7 +343,7 @@ class Consensus:
             for effect in self.replica.effects():
                 if type(effect) is Apply:
                     has_applied = True
-                    if has_begun_write and self._may_wait(effect):
+                    if has_begun_write and self._may_postpone(effect):
                         self.applying.postpone(effect)
                         continue
                 has_begun_write = has_begun_write or type(effect) is Write
@@ -356,10 +357,10 @@ class Consensus:
         if node.has_ready() or self._reads.ready:
             self.wake()
 
-    def _may_wait(self, effect: Apply) -> bool:
+    def _may_postpone(self, effect: Apply) -> bool:
         """Return whether nobody needs ``effect`` before the next turn, which may be a tick away."""
         return (
-            len(effect.entries) <= LATER_ENTRIES
+            len(effect.entries) <= MAX_POSTPONED_ENTRIES
             and not effect.read_states
             and not len(self.proposals)
             and not len(self._reads)
@@ -437,7 +438,7 @@ class Consensus:
             elif self._is_running:
                 self.failure.guard(lambda: self._saved(persist, save))
 
-        self.log_thread.submit(write, done, is_write=True, then=save.note_synced)
+        self.log_thread.submit(write, done, is_write=True, then=save.write_sync_marker)
 
     def _saved(self, persist: Persist, save: PreparedSave) -> None:
         if persist.snapshot is None or self._staged is None:

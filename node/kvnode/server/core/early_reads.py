@@ -5,13 +5,13 @@ busy, it asks *all* others, including learners and readers, how far they are.  I
 that arrived before the question can't miss anything that a client has seen.  In every other case they go on
 waiting, also if they read other keys: clients rely on the revision in the answer's header.
 
-Three kinds of members could have shown more than these answers say:
+Three kinds of members could have exposed more to clients than these answers say:
 
 - One that has restarted, and lost the end of its state.  It refuses to answer until it has caught up.
 - One that was added later.  It gets entries only from a leader that has applied its addition, and is ahead.
 - One that was removed.  All members must agree on term, leader and membership, and the unapplied entries must
   be of that term.  Then it can have learned of their commit only from this leader, before that applied the
-  removal.  So a member counts its whole log at the last change of membership as shown.
+  removal.  So a member counts its whole log at the last change of membership as visible to clients.
 """
 
 import asyncio
@@ -26,15 +26,15 @@ from kvnode.status import KvError
 
 __all__ = ["EarlyReads"]
 
-#: The request is the sender's ``_cluster``.  The answer is the highest index that clients may have seen.
-SHOWN_INDEX: Final = "shown_index"
+#: The request is the sender's ``_cluster_view``.  The answer is the highest index that clients may have seen.
+_METHOD: Final = "shown_index"
 _INDEX: Final = struct.Struct(">Q")
 #: How long to wait for the other members.  The reads don't depend on it.
 TIMEOUT_S: Final = 1.0
 
 
 class EarlyReads:
-    """One member's questions and answers.
+    """Asks the other members how far they have applied the log, and answers the same question for them.
 
     Args:
         has_caught_up: Whether this process has applied all that was committed before its start.
@@ -43,12 +43,14 @@ class EarlyReads:
     def __init__(
         self, consensus: Consensus, transport: PeerTransport, calls: Calls, has_caught_up: Callable[[], bool]
     ) -> None:
-        self._replica, self._node = consensus.replica, consensus.node
-        self._applying, self._reads = consensus.applying, consensus.reads
+        self._replica = consensus.replica
+        self._node = consensus.node
+        self._applying = consensus.applying
+        self._reads = consensus.reads
         self._wake = consensus.wake
         self._transport = transport
         self._has_caught_up = has_caught_up
-        calls.serve(SHOWN_INDEX, self._answer, needs_leader=False)
+        calls.serve(_METHOD, self._answer, needs_leader=False)
 
     async def run(self) -> None:
         """Ask once for all reads that wait.  After a failure, ask again only when more is applied."""
@@ -56,38 +58,42 @@ class EarlyReads:
         while True:
             await self._applying.delays_reads.wait()
             self._applying.delays_reads.clear()
-            index, held = self._replica.applied_index, self._reads.held()
+            index = self._replica.applied_index
+            held = self._reads.held()
             if index == failed_index or not held or not self._applying.is_busy:
                 continue
-            if await self._is_latest_shown(index) and self._applying.has_same_rules:
+            if await self._is_latest_visible(index) and self._applying.has_same_access_state:
                 self._reads.answer_early(held)
                 self._wake()
             else:
                 failed_index = index
 
-    async def _is_latest_shown(self, index: int) -> bool:
-        """Return True only if no member had shown a later entry when this call began."""
-        node, cluster = self._node, self._cluster()
+    async def _is_latest_visible(self, index: int) -> bool:
+        """Return True only if no member had exposed a later entry when this call began."""
+        node = self._node
+        cluster = self._cluster_view()
         voters, learners = node.conf_state
         if self._replica.applier.applied_term != node.term or node.leader_id not in voters:
             return False
-        if not self._has_caught_up() or self._applying.shown_index > index:
+        if not self._has_caught_up() or self._applying.visible_index > index:
             return False
-        others = [each for each in (*voters, *learners) if each != node.member_id]
-        return not any(await asyncio.gather(*(self._may_be_ahead(each, cluster, index) for each in others)))
+        others = [peer_id for peer_id in (*voters, *learners) if peer_id != node.member_id]
+        return not any(
+            await asyncio.gather(*(self._may_be_ahead(peer_id, cluster, index) for peer_id in others))
+        )
 
     async def _may_be_ahead(self, member_id: int, cluster: bytes, index: int) -> bool:
         try:
-            answer = await self._transport.call(member_id, SHOWN_INDEX, cluster, TIMEOUT_S)
+            answer = await self._transport.call(member_id, _METHOD, cluster, TIMEOUT_S)
         except KvError:  # also from a release without this call
             return True
         return len(answer) != _INDEX.size or _INDEX.unpack(answer)[0] > index
 
     async def _answer(self, cluster: bytes) -> bytes:
-        """Return nothing if this member can't tell."""
-        can_tell = self._has_caught_up() and cluster == self._cluster()
-        return _INDEX.pack(self._applying.shown_index) if can_tell else b""
+        """Return the last index that this member's clients may have seen; empty if that is unknown."""
+        can_tell = self._has_caught_up() and cluster == self._cluster_view()
+        return _INDEX.pack(self._applying.visible_index) if can_tell else b""
 
-    def _cluster(self) -> bytes:
+    def _cluster_view(self) -> bytes:
         voters, learners = self._node.conf_state
         return b"".join(map(_INDEX.pack, (self._node.term, self._node.leader_id, *voters, *learners)))

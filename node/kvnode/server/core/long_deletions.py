@@ -43,7 +43,8 @@ def before_long_deletion(entries: tuple[Entry, ...], applier: Applier) -> tuple[
 
 def is_long_deletion(entry: Entry, applier: Applier) -> bool:
     """Unlike ``decode_commands``, this copies only the payloads of deletions."""
-    at, data = 0, entry.data if entry.kind is EntryKind.NORMAL else b""
+    at = 0
+    data = entry.data if entry.kind is EntryKind.NORMAL else b""
     while at + _HEADER_BYTES < len(data):
         kind, start = data[at], at + _HEADER_BYTES
         length: int = COMMAND_HEADER.unpack_from(data, at)[2]

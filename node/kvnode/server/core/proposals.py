@@ -122,7 +122,8 @@ class Proposals:
         if self._is_stopped:
             done(StoppedError())
             return
-        if (len(self._waiting) >= self.LIMIT_COUNT or self._bytes >= self.limit_bytes) and not (
+        is_full = len(self._waiting) >= self.LIMIT_COUNT or self._bytes >= self.limit_bytes
+        if is_full and not (
             self._has_reserve() if only_term or is_own else self._has_room_for_small(payload)
         ):
             done(TooManyRequestsError())

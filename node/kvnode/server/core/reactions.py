@@ -1,4 +1,4 @@
-"""The functions by which ``Consensus`` tells the later parts of a member what has happened."""
+"""The callbacks through which ``Consensus`` notifies the parts of a member that are built on top of it."""
 
 from collections.abc import Callable
 from typing import NamedTuple

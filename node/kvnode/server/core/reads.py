@@ -124,7 +124,9 @@ class Reads:
 
     def _take_asked(self, count: int) -> _Batch:
         taken, self._asked = self._asked[:count], self._asked[count:]
-        self._rounds = {context: each - count for context, each in self._rounds.items() if each > count}
+        self._rounds = {
+            context: covered - count for context, covered in self._rounds.items() if covered > count
+        }
         return taken
 
     def leader_changed(self) -> None:
@@ -209,9 +211,9 @@ class Reads:
         after_loss = lost_s is not None and now_s - lost_s <= self._timeout_s + 1
         error = LeaderFailureTimeoutError if after_loss else RequestTimeoutError
         late: list[ReadDone] = []
-        self._arrived = _split(self._arrived, now_s, late)
-        self._take_asked(len(self._asked) - len(_split(self._asked, now_s, late)))
-        confirmed = [(index, _split(batch, now_s, late)) for index, batch in self._confirmed]
+        self._arrived = _drop_expired(self._arrived, now_s, late)
+        self._take_asked(len(self._asked) - len(_drop_expired(self._asked, now_s, late)))
+        confirmed = [(index, _drop_expired(batch, now_s, late)) for index, batch in self._confirmed]
         self._confirmed = [(index, batch) for index, batch in confirmed if batch]
         self.failed += len(late)
         self._stateless.difference_update(late)
@@ -233,7 +235,7 @@ class Reads:
                 tell(done, StoppedError(), self._on_error)
 
 
-def _split(batch: _Batch, now_s: float, late: list[ReadDone]) -> _Batch:
+def _drop_expired(batch: _Batch, now_s: float, late: list[ReadDone]) -> _Batch:
     if not batch or batch[0][0] > now_s:
         return batch
     late.extend(done for deadline_s, done in batch if deadline_s <= now_s)

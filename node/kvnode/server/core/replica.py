@@ -28,9 +28,10 @@ BATCH_BYTES = 1 << 20
 #: The state is written once it has grown by this much.  Small entries can copy large values, so a member that
 #: catches up would otherwise hold gigabytes in one batch.
 STATE_BATCH_BYTES = 4 << 20
-#: Answer this many writes between two looks at the clock.  An answer with a large value takes milliseconds.
+#: Answer this many writes between two readings of the clock.  An answer with a large value takes
+#: milliseconds.
 FEW_RESULTS = 8
-#: Added to each lease at a switch, because its renewals had to wait.
+#: Added to each lease when a standby takes over from its source, because its renewals had to wait.
 SWITCH_EXTEND_S = 1.0
 
 

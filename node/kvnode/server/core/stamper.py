@@ -1,4 +1,7 @@
-"""Puts the leader's time and the random ID of its term into the log (see ``apply.history``)."""
+"""Puts the leader's time and the random ID of its term into the log (see ``apply.history``).
+
+Such an entry is a *stamp*.  It gives its time to the revisions that follow it.
+"""
 
 import secrets
 import time
@@ -16,7 +19,10 @@ __all__ = ["Stamper"]
 
 
 class Stamper:
-    """Stamps the first proposal of each second.  Only an election or a set clock stamps an idle cluster."""
+    """Stamps the first proposal of each second.
+
+    An idle cluster gets a stamp only after an election, or when the leader's clock was set.
+    """
 
     def __init__(self, replica: Replica, now_ms: Callable[[], int]) -> None:
         self._replica = replica
@@ -46,10 +52,12 @@ class Stamper:
                 self._stamp_if_due(has_proposal=False)
 
     def _stamp_if_due(self, *, has_proposal: bool) -> None:
-        node, applier = self._node, self._replica.applier
+        node = self._node
+        applier = self._replica.applier
         if applier.features.level < HISTORY_LEVEL:
             return
-        now_ms, monotonic_ms = self._now_ms(), int(time.monotonic() * 1000)
+        now_ms = self._now_ms()
+        monotonic_ms = int(time.monotonic() * 1000)
         former_ms = max(self._boot_ms + monotonic_ms, 1)
         is_new_term = self._term != node.term
         was_set = not is_new_term and abs(now_ms - former_ms) > SKEW_MS
@@ -67,8 +75,10 @@ class Stamper:
                 former_time_ms=former_ms if was_set else 0,
             )
             node.propose([encode_command(CommandKind.STAMP, 0, stamp.SerializeToString())])
-            self._term, self._term_id = node.term, stamp.term_id
-            self._second, self._index = now_ms // 1000, node.last_index
+            self._term = node.term
+            self._term_id = stamp.term_id
+            self._second = now_ms // 1000
+            self._index = node.last_index
         self._boot_ms = now_ms - monotonic_ms
 
 

@@ -1,9 +1,12 @@
 """Serves clients' writes, lease calls and linearizable reads while the cluster follows a source.
 
+The *source* is the cluster that this one replicates, and the *switch* is the cutover to this cluster.  The
+*replicator* (``kvctl migrate``, called follower in the protocol) copies the changes and relays the calls.
+
 A write goes to the source, and is answered once this member has its revision.  A linearizable read waits for
 the revision that the source has after the read began.  So clients of both clusters see one store.
 
-During a switch the follower returns the writes.  They wait here, and then this cluster carries them out.
+During a switch the replicator hands writes back.  They wait here, and then this cluster carries them out.
 """
 
 import asyncio
@@ -33,8 +36,8 @@ from kvnode.status import KvError, StatusCode
 
 __all__ = ["Forwarder"]
 
-#: Unless a switch is under way, a call waits this long for one, or for the follower.  etcdctl and kvctl give
-#: up after 5 s, and would not show the reason.
+#: Unless a switch is under way, a call waits this long for one, or for the replicator.  etcdctl and kvctl
+#: give up after 5 s, and would not show the reason.
 WAIT_S: Final = 4.0
 RETRY_S: Final = 0.05
 MAX_CALLS: Final = 10_000
@@ -60,7 +63,7 @@ class _SourceError(KvError):
         self.code = StatusCode(code if code <= max(StatusCode) else StatusCode.UNKNOWN)  # type: ignore[misc]
 
 
-class _NotPassedError(KvError):
+class _NotForwardedError(KvError):
     """The call has had no effect."""
 
     code = StatusCode.UNAVAILABLE
@@ -73,7 +76,10 @@ class Forwarder:
     def __init__(
         self, config: NodeConfig, consensus: Consensus, state: State, leases: Leases, memory: MemoryBudget
     ) -> None:
-        self._config, self._consensus, self._state, self._leases = config, consensus, state, leases
+        self._config = config
+        self._consensus = consensus
+        self._state = state
+        self._leases = leases
         self._loop = asyncio.get_running_loop()
         self.relay = Relay(state)
         self._memory = memory
@@ -86,8 +92,8 @@ class Forwarder:
         self._read_count = 0
         #: Whether a round waits for the source's answer.
         self._is_asking = False
-        state.on_followed = self._follow_state
-        self._follow_state()
+        state.on_followed = self._on_follow_state
+        self._on_follow_state()
 
     @property
     def is_unfilled(self) -> bool:
@@ -103,7 +109,7 @@ class Forwarder:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def _follow_state(self) -> None:
+    def _on_follow_state(self) -> None:
         is_diverted = self._state.applier.following.is_on or self.is_unfilled
         self._consensus.divert = self._divert if is_diverted else None
         if not is_diverted:
@@ -112,8 +118,8 @@ class Forwarder:
         self._followed = asyncio.Event()
 
     @property
-    def _passes_on(self) -> bool:
-        """With authentication, the source would see the follower's user, and not the client's."""
+    def _is_forwarding(self) -> bool:
+        """Whether calls go to the source.  Not with auth, as the source would see the replicator's user."""
         applier = self._state.applier
         return applier.following.state.passes_on and not applier.auth.is_enabled
 
@@ -144,8 +150,10 @@ class Forwarder:
             return await self._consensus.propose_and_wait(kind, payload, caller)
         # All responses have their header in the same field, so one type can stand for all.
         revision = pb.CompactionResponse.FromString(answer).header.revision
-        mark = pb.CompactionRequest.FromString(payload).revision if kind is CommandKind.COMPACT else -1
-        await self._reach(revision, begun_s, mark)
+        compact_revision = (
+            pb.CompactionRequest.FromString(payload).revision if kind is CommandKind.COMPACT else -1
+        )
+        await self._wait_for_revision(revision, begun_s, compact_revision)
         if self._state.applier.following.state.was_forced:
             raise RequestTimeoutError  # the source has the write, but this cluster may lack it
         return response_type.FromString(answer)
@@ -161,7 +169,7 @@ class Forwarder:
             if answer is not None:
                 response = pb.LeaseKeepAliveResponse.FromString(answer)
                 if response.TTL <= 0:  # a client that hears of the lease's end must not see its keys
-                    await self._reach_source()
+                    await self._catch_up_with_source()
                 return response.TTL
             renewed: asyncio.Future[int] = self._loop.create_future()
             self._leases.renew(lease_id, resolver(renewed))
@@ -171,7 +179,7 @@ class Forwarder:
 
     async def time_to_live(self, lease_id: int, keys: bool) -> pb.LeaseTimeToLiveResponse:
         """Like ``Leases.time_to_live``.  If the source isn't asked, a lease has its whole TTL left."""
-        if self._passes_on:
+        if self._is_forwarding:
             request = pb.LeaseTimeToLiveRequest(ID=lease_id, keys=keys).SerializeToString()
             if (answer := await self._ask_about_leases(RelayCall.LEASE_TIME_TO_LIVE, request)) is not None:
                 response = pb.LeaseTimeToLiveResponse.FromString(answer)
@@ -188,7 +196,7 @@ class Forwarder:
 
     async def leases(self) -> pb.LeaseLeasesResponse | None:
         """Return the source's leases, or None if this member's own list counts."""
-        answer = await self._ask_about_leases(RelayCall.LEASE_LEASES, b"") if self._passes_on else None
+        answer = await self._ask_about_leases(RelayCall.LEASE_LEASES, b"") if self._is_forwarding else None
         if answer is None:
             return None
         response = pb.LeaseLeasesResponse.FromString(answer)
@@ -231,7 +239,8 @@ class Forwarder:
         def asked() -> None:
             nonlocal has_asked
             if not has_asked:
-                has_asked, self._is_asking = True, False
+                has_asked = True
+                self._is_asking = False
                 self._begin_round()
 
         def ended(error: KvError | None) -> None:
@@ -240,14 +249,14 @@ class Forwarder:
                 tell(done, error, unexpected)
             asked()
 
-        self._start(partial(self._reach_source, asked), ended)
+        self._start(partial(self._catch_up_with_source, asked), ended)
 
-    async def _reach_source(self, asked: Callable[[], None] = lambda: None) -> None:
+    async def _catch_up_with_source(self, asked: Callable[[], None] = lambda: None) -> None:
         begun_s = self._loop.time()
         answer = await self._call(RelayCall.REVISION, b"")
         asked()
         if answer is not None:
-            await self._reach(pb.RangeResponse.FromString(answer).header.revision, begun_s)
+            await self._wait_for_revision(pb.RangeResponse.FromString(answer).header.revision, begun_s)
 
     # Calls.
 
@@ -273,12 +282,13 @@ class Forwarder:
 
     async def _call(self, method: RelayCall.Method.ValueType, request: bytes) -> bytes | None:
         """Return the source's response, or None if the cluster has switched and the source did nothing."""
-        begun_s, timeout_s = self._loop.time(), self._config.request_timeout_s
+        begun_s = self._loop.time()
+        timeout_s = self._config.request_timeout_s
         is_write = method in _WRITE_METHODS
         while (following := self._state.applier.following).state.phase != FollowState.SWITCHED:
             if self.is_unfilled:
                 raise FillingError
-            if not self._passes_on and not (method == RelayCall.REVISION and following.state.passes_on):
+            if not self._is_forwarding and not (method == RelayCall.REVISION and following.state.passes_on):
                 reason = "takes writes only after `kvctl migrate switch`"
             elif (link := self.relay.link) is None:
                 reason = self.relay.problem
@@ -297,7 +307,7 @@ class Forwarder:
                 reason = "the follower has left" if answer is None else answer.text
             wait_s = timeout_s if following.state.switch_id else min(WAIT_S, timeout_s)
             if self._loop.time() >= begun_s + wait_s:
-                raise _NotPassedError(reason)
+                raise _NotForwardedError(reason)
             if self._state.applier.following.is_on:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(RETRY_S):
@@ -308,8 +318,8 @@ class Forwarder:
         while self._state.applier.following.is_on:
             await self._followed.wait()
 
-    async def _reach(self, revision: int, begun_s: float, compact_revision: int = -1) -> None:
-        """Wait until this member has come so far, or nothing more comes from the source."""
+    async def _wait_for_revision(self, revision: int, begun_s: float, compact_revision: int = -1) -> None:
+        """Wait until this member has these revisions, or nothing more comes from the source."""
         try:
             async with asyncio.timeout_at(begun_s + self._config.request_timeout_s):
                 while (applier := self._state.applier).following.is_on and (

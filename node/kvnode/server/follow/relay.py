@@ -1,6 +1,8 @@
-"""Makes calls to the source through the follower, and keeps the follower's reports.
+"""Relays calls to the source cluster through the replicator, and computes the lag from its reports.
 
-A member has neither the source's address nor its credentials.  It couldn't use them without the follower
+The replicator is ``kvctl migrate``, a client of both clusters.  The protocol and messages call it follower.
+
+A member has neither the source's address nor its credentials.  It couldn't use them without the replicator
 anyway: it answers a write only once that has come back in the stream of changes.
 """
 
@@ -16,16 +18,16 @@ from kvnode.server.core.state import State
 
 __all__ = ["Link", "Relay"]
 
-#: The follower reports twice a second.  After this much silence, it counts as gone.
+#: The replicator reports twice a second.  After this much silence, it counts as gone.
 SILENT_S: Final = 5.0
 #: If more reports wait for their revision, newer ones are dropped, and the lag seems longer than it is.
 MAX_REPORTS: Final = 10_000
-#: The follower's clock may be slower than this member's by this share, without seeming to lag.
+#: The replicator's clock may be slower than this member's by this share, without seeming to lag.
 MAX_DRIFT: Final = 0.01
 
 
 class Link:
-    """One stream from a follower."""
+    """One stream from a replicator."""
 
     def __init__(self) -> None:
         self.follower = 0
@@ -37,18 +39,19 @@ class Link:
         #: By the call's ID.  The result is None if the stream has ended.
         self.answers: dict[int, asyncio.Future[RelayAnswer | None]] = {}
         self.parts: dict[int, list[bytes]] = {}
-        #: When the last report was made, by this member's clock and by the follower's.
-        self.reported_s, self._clock_ms = math.inf, 0
+        #: When the last report was made, by this member's clock and by the replicator's.
+        self.reported_s = math.inf
+        self._clock_ms = 0
 
     def date_report(self, clock_ms: int) -> None:
-        """A report can wait for long in a buffer, if the network or this member stalls."""
+        """Estimate when a report was made.  It can wait in a buffer if the network or member stalls."""
         since_last_s = max(clock_ms - self._clock_ms, 0) / 1000 if clock_ms else math.inf
         self.reported_s = min(self.heard_s, self.reported_s + since_last_s * (1 + MAX_DRIFT))
         self._clock_ms = clock_ms
 
 
 class Relay:
-    """The followers' streams to one member."""
+    """The replicators' streams to one member."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -89,8 +92,10 @@ class Relay:
         link.is_leaving = link.is_leaving or message.is_leaving
         if not message.follower:
             return
-        link.follower, link.problem = message.follower, message.problem
-        link.spares_probes, link.has_rival = message.spares_probes, message.has_rival
+        link.follower = message.follower
+        link.problem = message.problem
+        link.spares_probes = message.spares_probes
+        link.has_rival = message.has_rival
         link.date_report(message.clock_ms)
         if message.source_revision and link.follower == self._state.applier.following.state.follower:
             self._source_revision = message.source_revision
@@ -100,9 +105,9 @@ class Relay:
 
     @property
     def link(self) -> Link | None:
-        """The stream of the cluster's follower, if that is there."""
+        """The stream of the cluster's current replicator, if that is connected."""
         follower = self._state.applier.following.state.follower
-        links = [link for link in self._heard() if link.follower == follower and not link.is_leaving]
+        links = [link for link in self._live_links() if link.follower == follower and not link.is_leaving]
         return max(links, key=lambda link: link.heard_s, default=None)
 
     def end_repeatable(self) -> None:
@@ -139,8 +144,8 @@ class Relay:
 
     @property
     def reported_problem(self) -> str:
-        """What any follower reports.  A new one attaches only when it has reached the source."""
-        return next((link.problem for link in self._heard() if link.problem), "")
+        """A problem that any replicator reports.  A new one attaches only when it has reached the source."""
+        return next((link.problem for link in self._live_links() if link.problem), "")
 
     @property
     def source_revision(self) -> int:
@@ -152,8 +157,9 @@ class Relay:
     def lag_s(self) -> float:
         """This member has all that the source had this long ago.  If that is unknown, it is the uptime."""
         self._use_reports()
-        lag_s, noted_ms = self._loop.time() - self._caught_up_s, self._state.applier.following.state.synced_ms
-        return lag_s if self._has_caught_up or not noted_ms else max(lag_s, time.time() - noted_ms / 1000)
+        lag_s = self._loop.time() - self._caught_up_s
+        stored_ms = self._state.applier.following.state.synced_ms
+        return lag_s if self._has_caught_up or not stored_ms else max(lag_s, time.time() - stored_ms / 1000)
 
     @property
     def synced_ms(self) -> int:
@@ -168,7 +174,7 @@ class Relay:
             _, self._caught_up_s = self._reports.popleft()
             self._has_caught_up = True
 
-    def _heard(self) -> list[Link]:
+    def _live_links(self) -> list[Link]:
         return [link for link in self._links if self._loop.time() - link.heard_s < SILENT_S]
 
     def _resolve(self, link: Link, call_id: int, answer: RelayAnswer | None) -> None:

@@ -1,4 +1,6 @@
-"""What clients may make a member hold: their own row of the plan, and what the data doesn't need.
+"""Limits the memory that clients can make a member hold.
+
+Clients have their own share of the memory limit (``plan``), and borrow what the stored data doesn't need.
 
 Charge memory to the account that fits it, from the event loop's thread::
 
@@ -7,12 +9,13 @@ Charge memory to the account that fits it, from the event loop's thread::
     budget.answers.add(size)            # for memory that exists already; never fails
     budget.answers.add(-size)           # once it is free again
 
-``take_for`` and ``add_for`` also note the owner, so that a client who fills an account locks out nobody else.
+``take_for`` and ``add_for`` also record the owner, so that a client who fills an account locks out nobody
+else.
 
 Charge what the memory really costs, with its copies.  After ``add``, ``excess_bytes`` tells how much to
 free.  Don't charge a small request that is answered at once: it must pass while the budget is full.
 
-The clients' row is divided into a reserve for each account.  So one kind of load never locks out another.
+The clients' share is divided into a reserve for each account.  So one kind of load never locks out another.
 """
 
 import asyncio
@@ -41,17 +44,17 @@ _EVENTS_BYTES: Final = 128 * _MIB
 #: A write, an answer or an event exists about this many times on its way through a member.
 _COPIES: Final = 4
 #: One connection may use this part of an account.  With the rest, others get in without ending its calls.
-_CONNECTION_PART: Final = 3 / 4
+_CONNECTION_SHARE: Final = 3 / 4
 
 
 class Account:
     """The memory that is held for one purpose."""
 
-    def __init__(self, budget: "MemoryBudget", name: str, *, is_lasting: bool = False) -> None:
+    def __init__(self, budget: "MemoryBudget", name: str, *, is_long_lived: bool = False) -> None:
         self._budget = budget
         self.name = name
         #: Whether clients keep this memory for as long as they like.  Other memory is soon free again.
-        self.is_lasting = is_lasting
+        self.is_long_lived = is_long_lived
         self.limit_bytes = self.reserve_bytes = self.held_bytes = 0
         self.ledger = Ledger()
         #: How often it had no room.
@@ -69,8 +72,9 @@ class Account:
     @property
     def later_bytes(self) -> int:
         """How much more will fit once the current requests, answers and events are gone."""
-        budget, held_bytes = self._budget, self.held_bytes if self.is_lasting else 0
-        shared_bytes = budget.total_bytes - budget.held_bytes + budget.passing_bytes
+        budget = self._budget
+        held_bytes = self.held_bytes if self.is_long_lived else 0
+        shared_bytes = budget.total_bytes - budget.held_bytes + budget.transient_bytes
         return max(self.reserve_bytes - held_bytes, min(self.limit_bytes - held_bytes, shared_bytes))
 
     @property
@@ -81,7 +85,7 @@ class Account:
     @property
     def connection_bytes(self) -> int:
         """The most that one connection may hold."""
-        return int(self.limit_bytes * _CONNECTION_PART)
+        return int(self.limit_bytes * _CONNECTION_SHARE)
 
     def add(self, change_bytes: int) -> None:
         """Count memory even if it doesn't fit.  A negative number releases memory."""
@@ -112,7 +116,7 @@ class Account:
             raise self.shortage(size_bytes, advice)
 
     def take_for(self, owner: Owner, size_bytes: int, advice: str = "try again later") -> None:
-        """Like ``take``.  Light clients may overdraw the account, together by one reserve."""
+        """Like ``take``.  Clients that hold little may overdraw the account, together by one reserve."""
         if self.ledger.is_light(owner[:1], size_bytes, self.reserve_bytes - self.excess_bytes):
             self.add(size_bytes)
         else:
@@ -124,7 +128,7 @@ class Account:
 
         It asks for a retry if the request will fit once the other requests and answers are gone.
         """
-        if size_bytes <= self.later_bytes and self._budget.passing_bytes - own_bytes > self.reserve_bytes:
+        if size_bytes <= self.later_bytes and self._budget.transient_bytes - own_bytes > self.reserve_bytes:
             return MemoryBusyError()
         return self.refusal(advice)
 
@@ -138,25 +142,25 @@ class Account:
 
 
 class MemoryBudget:
-    """The memory of one member.
+    """Divides a member's memory limit between the data (``state``) and the clients' accounts.
 
     Args:
         limit_bytes: The memory of the whole process.  0 means the container's limit, or else the machine's.
     """
 
     def __init__(self, limit_bytes: int = 0) -> None:
-        self._given_bytes = limit_bytes
+        self._configured_bytes = limit_bytes
         #: See ``plan_for``.
         self.inherited_bytes = 0
         self.total_bytes = self.held_bytes = self._unmeasured_bytes = 0
         #: Open connections and calls, even idle ones.
-        self.streams = Account(self, "streams", is_lasting=True)
+        self.streams = Account(self, "streams", is_long_lived=True)
         #: Requests that are still arriving, or that wait for their turn.
         self.requests = Account(self, "requests")
         #: Answers that are being built, or that their clients have not read yet.
         self.answers = Account(self, "answers")
         #: The watches themselves.
-        self.watches = Account(self, "watches", is_lasting=True)
+        self.watches = Account(self, "watches", is_long_lived=True)
         #: Events that wait for slow watchers.
         self.events = Account(self, "events")
         self.accounts = (self.streams, self.requests, self.answers, self.watches, self.events)
@@ -181,9 +185,10 @@ class MemoryBudget:
 
     def _divide(self) -> None:
         #: For clients and caches.
-        self.plan = plan_for(self._given_bytes or self.container_bytes, self.inherited_bytes)
-        #: For the data.  A lower ``--memory-limit-bytes`` kills nobody, so it must not refuse data.
-        self.data_plan = plan_for(max(self._given_bytes, self.container_bytes), self.inherited_bytes)
+        self.plan = plan_for(self._configured_bytes or self.container_bytes, self.inherited_bytes)
+        #: For the data.  A lower ``--memory-limit-bytes`` doesn't get the process killed, so it must not
+        #: refuse data.
+        self.data_plan = plan_for(max(self._configured_bytes, self.container_bytes), self.inherited_bytes)
         self.state.plan = self.data_plan
         ceilings = self.ceilings = ceilings_for(self.plan.limit)
         self.streams.limit_bytes = self.watches.limit_bytes = ceilings.lasting
@@ -210,13 +215,13 @@ class MemoryBudget:
         resize()
 
     @property
-    def passing_bytes(self) -> int:
+    def transient_bytes(self) -> int:
         """What clients hold that will soon be free again."""
-        return sum(account.held_bytes for account in self.accounts if not account.is_lasting)
+        return sum(account.held_bytes for account in self.accounts if not account.is_long_lived)
 
     @property
     def cache_bytes(self) -> int:
-        """The part of the spare row that the data doesn't use."""
+        """The part of the spare share that the data doesn't use."""
         return max(0, min(self.plan.spare, self.data_plan.capacity - self.state.needed_bytes))
 
     @property
@@ -248,7 +253,7 @@ class MemoryBudget:
 
     def free_bytes(self) -> int:
         """Return what the kernel can cache for this member without taking memory from anybody."""
-        return max(0, min(self.plan.crowded - used_bytes(), available_bytes() // 2))
+        return max(0, min(self.plan.soft_limit - used_bytes(), available_bytes() // 2))
 
     def batch_bytes(self) -> int:
         """Return what the writes of a batch may read while it is applied.  The rest is read afterwards."""
@@ -267,8 +272,8 @@ class MemoryBudget:
         if self._unmeasured_bytes < _MEASURE_BYTES:
             return True
         self.has_changed.set()
-        most_bytes = self.plan.crowded - size_bytes
-        if self.process.measure(most_bytes) > most_bytes:
+        max_bytes = self.plan.soft_limit - size_bytes
+        if self.process.measure(max_bytes) > max_bytes:
             return False
         self._unmeasured_bytes = 0
         return True

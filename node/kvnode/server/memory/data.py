@@ -1,9 +1,9 @@
 """Keeps the data within the memory of the smallest member.
 
 No member can refuse what is in the log, so the member that gets a write decides.  It refuses nothing until
-the data's row of the plan is full.  From then on, growth comes out of the spare row, and only light owners
-get any.  An owner is one client's new keys under one prefix, its old versions there, or its leases of about
-one TTL.  It answers for what it has added for as long as that is in memory, whoever deletes it.
+the data's share of the memory (``plan``) is full.  From then on, growth comes out of the spare share, and is
+charged to an *owner*: one client's new keys under one prefix, its old versions there, or its leases of about
+one TTL.  Only owners that hold little may grow.  A charge lasts until the memory is freed, whoever frees it.
 """
 
 import re
@@ -26,8 +26,8 @@ __all__ = ["StateBudget"]
 _MEASURE_BYTES: Final = 32 * 1024
 #: Far below it, less often: no request adds more than this for each of its bytes.
 _GROWTH_PER_BYTE: Final = 64
-#: The memory of a receipt besides its key, and of an owner in the ledger.  The owner pays for both.
-_RECEIPT_BYTES: Final = 250
+#: The memory of a charge besides its key, and of an owner in the ledger.  The owner pays for both.
+_CHARGE_BYTES: Final = 250
 #: ``heaviest`` remembers this many clients.
 _MAX_CLIENTS: Final = 1000
 #: Stands for the prefix of a key without folders, such as ``session:17``.
@@ -43,21 +43,21 @@ _ADVICE: Final = {
 }
 
 
-class _Receipt:
+class _Charge:
     """What one client has added for one key or lease."""
 
-    __slots__ = ("is_recent", "own_bytes", "owner", "size_bytes")
+    __slots__ = ("is_recent", "overhead_bytes", "owner", "size_bytes")
 
-    def __init__(self, owner: Owner, own_bytes: int) -> None:
+    def __init__(self, owner: Owner, overhead_bytes: int) -> None:
         self.owner = owner
-        self.own_bytes = own_bytes
+        self.overhead_bytes = overhead_bytes
         self.size_bytes = 0
         #: Its last write may not be applied yet.
         self.is_recent = True
 
 
 class StateBudget:
-    """What the data needs and may have.  ``upkeep.memory_monitor`` keeps it up to date."""
+    """Admits writes by the data's memory.  ``upkeep.memory_monitor`` keeps it up to date."""
 
     def __init__(self, plan: Plan) -> None:
         #: Returns the member's state, once it has one.
@@ -73,7 +73,7 @@ class StateBudget:
         self.is_low = False
         self.is_full = False
         self._ledger = Ledger()
-        self._receipts: dict[tuple[bytes, Part, bytes], _Receipt] = {}
+        self._charges: dict[tuple[bytes, Part, bytes], _Charge] = {}
         self._added: Counter[bytes] = Counter()
         self._due_in_bytes = 0
 
@@ -84,8 +84,8 @@ class StateBudget:
         A little is left even if the data exceeds it, as after the limit was lowered.  Kubernetes, for one,
         has to write before it compacts.
         """
-        least_bytes = (self.plan.spare - self._ledger.total_bytes) // LIGHT_PARTS
-        return max(self.plan.capacity - self.needed_bytes, least_bytes)
+        min_bytes = (self.plan.spare - self._ledger.total_bytes) // LIGHT_PARTS
+        return max(self.plan.capacity - self.needed_bytes, min_bytes)
 
     @property
     def warning(self) -> str:
@@ -113,7 +113,7 @@ class StateBudget:
         return self._added.most_common()
 
     def must_check(self, request_bytes: int) -> bool:
-        """Note a write.  Return whether it has to ask ``admits``."""
+        """Count a write.  Return whether it has to ask ``admits``."""
         self._due_in_bytes -= request_bytes
         if self._due_in_bytes < 0:
             self.measure()
@@ -126,24 +126,25 @@ class StateBudget:
         if growth:
             if len(self._added) > 2 * _MAX_CLIENTS:
                 self._added = Counter(dict(self._added.most_common(_MAX_CLIENTS)))
-            self._added[client] += sum([each.size_bytes for each in growth])
+            self._added[client] += sum([item.size_bytes for item in growth])
         return True
 
     def _take(self, client: bytes, growth: list[Growth]) -> bool:
-        owners = [_owner_of(client, each) for each in growth]
-        size_bytes, room_bytes = sum([each.size_bytes for each in growth]), self.room_bytes
+        owners = [_owner_of(client, item) for item in growth]
+        size_bytes = sum([item.size_bytes for item in growth])
+        room_bytes = self.room_bytes
         for owner in set(owners):
             if not self._ledger.is_light(owner, size_bytes, room_bytes):
                 return False
-        for owner, each in zip(owners, growth, strict=True):
-            receipt = self._receipts.get((client, each.part, each.name))
-            if receipt is None:
-                own_bytes = _RECEIPT_BYTES * (1 if self._ledger.of(owner) else 2) + len(each.name)
-                receipt = self._receipts[client, each.part, each.name] = _Receipt(owner, own_bytes)
-                self._ledger.add(owner, own_bytes)
-            receipt.size_bytes += each.size_bytes
-            receipt.is_recent = True
-            self._ledger.add(receipt.owner, each.size_bytes)
+        for owner, item in zip(owners, growth, strict=True):
+            charge = self._charges.get((client, item.part, item.name))
+            if charge is None:
+                overhead_bytes = _CHARGE_BYTES * (1 if self._ledger.of(owner) else 2) + len(item.name)
+                charge = self._charges[client, item.part, item.name] = _Charge(owner, overhead_bytes)
+                self._ledger.add(owner, overhead_bytes)
+            charge.size_bytes += item.size_bytes
+            charge.is_recent = True
+            self._ledger.add(charge.owner, item.size_bytes)
         return True
 
     def measure(self) -> None:
@@ -153,30 +154,31 @@ class StateBudget:
         self._due_in_bytes = max(_MEASURE_BYTES, (self.plan.warning - self.needed_bytes) // _GROWTH_PER_BYTE)
         self.is_full = self.needed_bytes > self.plan.data
         self.is_low = self.is_full or self.needed_bytes > self.plan.warning
-        if self._receipts and not self.is_full:
-            self._ledger, self._receipts = Ledger(), {}
+        if self._charges and not self.is_full:
+            self._ledger = Ledger()
+            self._charges = {}
         if not self.is_low:
             self._added.clear()
 
     def settle(self) -> Steps[None]:
-        """Credit owners with what has expired, was compacted, or was never written."""
-        for count, name in enumerate(list(self._receipts), 1):
+        """Refund owners for data that has expired, was compacted, or was never written."""
+        for count, name in enumerate(list(self._charges), 1):
             self._settle(name)
             if count % RECORDS_PER_STEP == 0:
                 yield None
 
     def _settle(self, name: tuple[bytes, Part, bytes]) -> None:
-        receipt = self._receipts.get(name)
-        if receipt is None or self.applier is None or self.applier().store.is_unloaded:
+        charge = self._charges.get(name)
+        if charge is None or self.applier is None or self.applier().store.is_unloaded:
             return
-        kept_bytes = min(receipt.size_bytes, held_bytes(self.applier(), name[1], name[2]))
-        if kept_bytes or not receipt.is_recent:
-            self._ledger.add(receipt.owner, kept_bytes - receipt.size_bytes)
-            receipt.size_bytes = kept_bytes
-        receipt.is_recent = False
-        if not receipt.size_bytes:
-            self._ledger.add(receipt.owner, -receipt.own_bytes)
-            del self._receipts[name]
+        kept_bytes = min(charge.size_bytes, held_bytes(self.applier(), name[1], name[2]))
+        if kept_bytes or not charge.is_recent:
+            self._ledger.add(charge.owner, kept_bytes - charge.size_bytes)
+            charge.size_bytes = kept_bytes
+        charge.is_recent = False
+        if not charge.size_bytes:
+            self._ledger.add(charge.owner, -charge.overhead_bytes)
+            del self._charges[name]
 
 
 def _owner_of(client: bytes, growth: Growth) -> Owner:

@@ -30,9 +30,11 @@ class Measurements(NamedTuple):
 
 
 class EffectivePlan(NamedTuple):
+    """A corrected plan, and what the next correction needs to know."""
+
     plan: Plan
     inherited_bytes: int = 0
-    #: A larger process has grown.
+    #: The process counts as growing if it exceeds this size.
     tolerated_bytes: int = 0
 
 
@@ -44,10 +46,10 @@ def effective_plan(before: EffectivePlan, measured: Measurements) -> EffectivePl
     if (plan.limit, inherited) != (before.plan.limit, before.inherited_bytes):
         before = EffectivePlan(plan)
     tolerated = measured.process + plan.spare
-    if measured.process > max(before.tolerated_bytes, plan.crowded):
+    if measured.process > max(before.tolerated_bytes, plan.soft_limit):
         data = min(before.plan.data, measured.data)
     else:
-        data = max(before.plan.data, measured.data + plan.crowded - measured.process)
+        data = max(before.plan.data, measured.data + plan.soft_limit - measured.process)
         tolerated = min(before.tolerated_bytes, tolerated)
     return EffectivePlan(with_data(plan, data), inherited, tolerated)
 
@@ -55,7 +57,11 @@ def effective_plan(before: EffectivePlan, measured: Measurements) -> EffectivePl
 def inheritance_at_start(
     saved: Inheritance | None, limit_bytes: int, data_bytes: int, *, was_guarded: bool
 ) -> int:
-    """``was_guarded`` says that a plan has admitted all data, so only a flood can have used the spare."""
+    """Return the extra room for a store that has just opened, given what an earlier start has ``saved``.
+
+    ``was_guarded`` says that all data was admitted under a memory plan.  Data in the spare share then comes
+    from a flood of writes, and earns no extra room.
+    """
     if saved is not None and saved.size_bytes and saved.limit_bytes == limit_bytes:
         return saved.size_bytes
     plan = plan_for(limit_bytes)
@@ -64,6 +70,9 @@ def inheritance_at_start(
 
 
 def with_data(plan: Plan, data_bytes: int) -> Plan:
-    """Move memory from the data's row to the program's.  Data in half of its row has caused no shortage."""
+    """Return the plan with the data's share lowered to ``data_bytes``.  The program gets the difference.
+
+    The data keeps at least half of its share, because so little data can't have caused the shortage.
+    """
     moved_bytes = min(max(plan.data - data_bytes, 0), plan.data // 2)
     return plan._replace(program=plan.program + moved_bytes, data=plan.data - moved_bytes)

@@ -58,7 +58,8 @@ class ProcessSize:
         if size_bytes <= expected_bytes or not (has_grown or time.monotonic() - self._trimmed_s >= _TRIM_S):
             return size_bytes
         return_freed_memory()
-        self._trimmed_s, self._trimmed_bytes = time.monotonic(), used_bytes()
+        self._trimmed_s = time.monotonic()
+        self._trimmed_bytes = used_bytes()
         return self._trimmed_bytes
 
 

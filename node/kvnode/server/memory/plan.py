@@ -1,7 +1,7 @@
 """Divides a memory limit.  Every size that follows from the limit is in this module.
 
-To give memory to something new, add a row to ``Plan``.  The data gets what the other rows leave.
-``make bench-memory`` shows how well the rows match a real process.
+To give memory to something new, add a field to ``Plan``.  The data gets what the other shares leave.
+``make bench-memory`` shows how well the shares match a real process.
 """
 
 from typing import Final, NamedTuple
@@ -9,18 +9,19 @@ from typing import Final, NamedTuple
 __all__ = ["Ceilings", "Plan", "ceilings_for", "largest_process", "limit_for_data", "plan_for"]
 
 _MIB: Final = 2**20
-#: The tables count in these parts of the limit.
+#: Most sizes are multiples of the limit divided by this.
 _PARTS: Final = 64
 #: The smallest limit that we advise.
 _SMALL_LIMIT_BYTES: Final = 128 * _MIB
 #: The kernel needs one page to map this many.
 _PAGES_PER_TABLE: Final = 512
-#: The interpreter with our code takes 34 MiB.  The rest is for the index's flips and the log's positions.
+#: The interpreter with our code takes 34 MiB.  The rest is for the index's recent changes and the log's
+#: positions.
 _PROGRAM_BYTES: Final = 42 * _MIB
 #: LevelDB's two memtables, and the newest entries of the Raft log.
 _BUFFERS: Final = 3
-#: Of the capacity.  The alert ``KVClusterMemoryNearlyFull`` has the same number.
-_WARNING_PART: Final = 0.75
+#: Members warn at this share of the capacity.  The alert ``KVClusterMemoryNearlyFull`` has the same number.
+_WARNING_SHARE: Final = 0.75
 
 
 class Plan(NamedTuple):
@@ -33,11 +34,11 @@ class Plan(NamedTuple):
     buffers: int
     #: Small, because LevelDB maps its tables, and caches only compressed blocks, which we don't write.
     block_cache: int
-    #: See ``storage.values.located``.
+    #: The cache of where large values are in their files (``storage.values.located``).
     located: int
     #: Clients always have this, and borrow what the data doesn't need.
     clients: int
-    #: For those who add little, once ``data`` is full.  Until then, ``mvcc.busy_keys`` has its cache here.
+    #: A reserve for clients that add little, once ``data`` is full.  Until then, the record cache uses it.
     spare: int
     data: int
 
@@ -57,22 +58,22 @@ class Plan(NamedTuple):
     @property
     def warning(self) -> int:
         """Members warn if the data takes more."""
-        return int(self.capacity * _WARNING_PART)
+        return int(self.capacity * _WARNING_SHARE)
 
     @property
     def process(self) -> int:
-        """A larger process is about to be killed."""
+        """The process size above which the kernel is about to kill the member."""
         return self.limit - self.kernel
 
     @property
-    def crowded(self) -> int:
-        """A larger process has nothing left to lend."""
+    def soft_limit(self) -> int:
+        """The process size above which clients can borrow nothing beyond their own share."""
         return self.process - self.clients
 
     @property
     def overhead(self) -> int:
         """The most that a process takes without data, clients and the cache in ``spare``."""
-        return self.crowded - self.capacity
+        return self.soft_limit - self.capacity
 
 
 class Ceilings(NamedTuple):
@@ -94,12 +95,15 @@ class Ceilings(NamedTuple):
 
 
 def plan_for(limit_bytes: int, inherited_bytes: int = 0) -> Plan:
-    """``inherited_bytes`` are keys of a store that was too full when it opened, as 0.3.0 allowed.
+    """Divide a memory limit.
 
-    They get no margins, so such a store can work on.  Keys are packed, and have no peaks as dictionaries do.
+    ``inherited_bytes`` is the size of the keys in a store that was already too full when it opened.  No
+    safety margins are set aside for that part of the limit, so that such a store can work on.  That is safe
+    because keys are packed, and don't grow in leaps as dictionaries do.
     """
     inherited_bytes = max(0, min(inherited_bytes, limit_bytes - _SMALL_LIMIT_BYTES))
-    part, margin = limit_bytes // _PARTS, (limit_bytes - inherited_bytes) // _PARTS
+    part = limit_bytes // _PARTS
+    margin = (limit_bytes - inherited_bytes) // _PARTS
     caches = min(part, 32 * _MIB)
     shares = Plan(
         program=0,
@@ -109,7 +113,7 @@ def plan_for(limit_bytes: int, inherited_bytes: int = 0) -> Plan:
         located=caches - caches // 8,
         clients=5 * margin,
         spare=2 * margin,
-        data=8 * part,  # at least, even if the program's row then is too small
+        data=8 * part,  # at least, even if the program's share then is too small
     )
     left_bytes = limit_bytes - shares.limit
     program_bytes = min(_PROGRAM_BYTES, left_bytes)
@@ -137,6 +141,6 @@ def ceilings_for(limit_bytes: int) -> Ceilings:
 def limit_for_data(size_bytes: int, current_bytes: int) -> int:
     """Return a round limit, well above the current one, under which this much data causes no warning."""
     limit_bytes = _SMALL_LIMIT_BYTES
-    while (plan := plan_for(limit_bytes)).warning < size_bytes or plan.crowded <= current_bytes:
+    while (plan := plan_for(limit_bytes)).warning < size_bytes or plan.soft_limit <= current_bytes:
         limit_bytes += 1 << (limit_bytes.bit_length() - 4)
     return limit_bytes

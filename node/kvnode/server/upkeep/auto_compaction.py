@@ -13,14 +13,14 @@ __all__ = ["CompactionPlan"]
 
 #: With a longer window, compact at least this often.
 MAX_PERIOD_S: Final = 3600.0
-#: Looks per period, so that between 1 and 1.1 windows of history are kept.
-LOOKS: Final = 10
-#: Pause between looks if the policy keeps a number of revisions.
-REVISION_LOOK_S: Final = 300.0
+#: With this many, between 1 and 1.1 windows of history are kept.
+POLLS_PER_PERIOD: Final = 10
+#: Pause between polls if the policy keeps a number of revisions.
+REVISION_POLL_INTERVAL_S: Final = 300.0
 
 
 class CompactionPlan:
-    """Applies one policy on one member."""
+    """The schedule of ``--auto-compaction-mode``: keeps a window of time, or a number of revisions."""
 
     def __init__(self, policy: AutoCompaction, now_s: float, revision: int) -> None:
         self._policy = policy
@@ -30,24 +30,28 @@ class CompactionPlan:
         self._history: deque[tuple[float, int]] = deque([(now_s, revision)])
         self._last_s = now_s
         self._is_first = True
-        self._done = 0
+        self._compacted_revision = 0
 
     @property
     def pause_s(self) -> float:
-        """Time between two looks."""
-        return REVISION_LOOK_S if self._window_s == 0.0 else self._period_s / LOOKS
+        """Time between two polls."""
+        return REVISION_POLL_INTERVAL_S if self._window_s == 0.0 else self._period_s / POLLS_PER_PERIOD
 
     def look(self, now_s: float, revision: int) -> int | None:
         """Record the current revision.  Return the revision to compact to, or None."""
         if isinstance(self._policy, RevisionCompaction):
             target = revision - self._policy.keep_revisions
-            return target if target > self._done else None
+            return target if target > self._compacted_revision else None
         self._history.append((now_s, revision))
         while len(self._history) > 1 and self._history[1][0] <= now_s - self._window_s:
             self._history.popleft()
         seen_s, target = self._history[0]
         wait_s = self._window_s if self._is_first else self._period_s
-        if seen_s > now_s - self._window_s or now_s - self._last_s < wait_s or target <= self._done:
+        if (
+            seen_s > now_s - self._window_s
+            or now_s - self._last_s < wait_s
+            or target <= self._compacted_revision
+        ):
             return None
         return target
 
@@ -55,4 +59,4 @@ class CompactionPlan:
         """Record that the result of ``look`` was compacted, by this member or already by a client."""
         self._is_first = False
         self._last_s = now_s
-        self._done = revision
+        self._compacted_revision = revision

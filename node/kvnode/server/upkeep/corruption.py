@@ -39,7 +39,7 @@ from kvnode.storage.seal import FIRST_REVISION
 __all__ = ["CorruptionChecks", "suspects"]
 
 #: Request: revision.  Answer: hash, compact revision.
-_ASK = struct.Struct(">q")
+_REQUEST = struct.Struct(">q")
 _ANSWER = struct.Struct(">Qq")
 
 #: How long a member may take to hash its data.
@@ -95,7 +95,7 @@ def suspects(
 
 
 class CorruptionChecks:
-    """The checks of one member."""
+    """Compares the members' hashes, at a start and periodically as leader, and answers their requests."""
 
     def __init__(
         self,
@@ -132,9 +132,9 @@ class CorruptionChecks:
             ),
         ):
             if interval_s > 0:
-                yield name, partial(self._check_often, check, interval_s)
+                yield name, partial(self._check_periodically, check, interval_s)
 
-    async def _check_often(self, check: Callable[[], Awaitable[None]], interval_s: float) -> None:
+    async def _check_periodically(self, check: Callable[[], Awaitable[None]], interval_s: float) -> None:
         while True:
             await asyncio.sleep(interval_s)
             if not self._consensus.node.is_leader:
@@ -175,7 +175,7 @@ class CorruptionChecks:
             answers = await self._check(revision)
             own = answers[self._own_id]
             compared = {
-                other for other, each in answers.items() if each.compact_revision == own.compact_revision
+                other for other, answer in answers.items() if answer.compact_revision == own.compact_revision
             }
             # Not until all readers have: because of one that is down, the others would hash again and again.
             if compared.issuperset(self._others(asks_readers=False)):
@@ -184,7 +184,8 @@ class CorruptionChecks:
     async def _check_rolling(self) -> None:
         """As leader: compare the rolling hashes at the index that was the newest at the previous check."""
         rolling = self._state.applier.store.rolling
-        index, own = self._next_index, rolling.at(self._next_index)
+        index = self._next_index
+        own = rolling.at(self._next_index)
         self._next_index = rolling.checkpoints[-1].index if rolling.checkpoints else 0
         if own is None or index == self._compared_index:
             return  # that hash was dropped, or nothing new was applied
@@ -199,14 +200,14 @@ class CorruptionChecks:
         Raises:
             HashUnknownError: This member does not have it.
         """
-        checkpoint = self._state.applier.store.rolling.at(*_ASK.unpack(payload))
+        checkpoint = self._state.applier.store.rolling.at(*_REQUEST.unpack(payload))
         if checkpoint is None:
             raise HashUnknownError
         return _ANSWER.pack(*_rolling_answer(checkpoint))
 
     async def _answer(self, payload: bytes) -> bytes:
         """Answer another member's request for a hash."""
-        kv_hash, compact_revision, _ = await self._state.hash_kv(*_ASK.unpack(payload))
+        kv_hash, compact_revision, _ = await self._state.hash_kv(*_REQUEST.unpack(payload))
         return _ANSWER.pack(kv_hash, compact_revision)
 
     async def _check(self, revision: int) -> dict[int, HashAnswer]:
@@ -219,7 +220,9 @@ class CorruptionChecks:
         readers = [reader.id for reader in membership.readers]
         # A member that was removed meanwhile may have been a reader.
         answers = {
-            other: each for other, each in answers.items() if other == self._own_id or membership.get(other)
+            other: answer
+            for other, answer in answers.items()
+            if other == self._own_id or membership.get(other)
         }
         found = suspects(answers, self._own_id, membership.conf_state.voters, readers)
         for suspect in found:
@@ -240,14 +243,16 @@ class CorruptionChecks:
     def _others(self, *, asks_readers: bool) -> list[int]:
         members = self._state.applier.membership.members.values()
         return [
-            each.id for each in members if each.id != self._own_id and (asks_readers or not each.is_reader)
+            member.id
+            for member in members
+            if member.id != self._own_id and (asks_readers or not member.is_reader)
         ]
 
     async def _gather(
         self, own: HashAnswer, others: list[int], method: str, position: int, timeout_s: float, retries: int
     ) -> dict[int, HashAnswer]:
         """Return this member's hash at a revision or index, and those of the members that answered."""
-        payload = _ASK.pack(position)
+        payload = _REQUEST.pack(position)
         answers = await asyncio.gather(
             *(self._ask(other, method, payload, timeout_s, retries) for other in others)
         )

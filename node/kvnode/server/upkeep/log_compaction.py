@@ -18,7 +18,7 @@ __all__ = ["LogCompaction"]
 LOG_BYTES = 32 * 2**20
 #: For a slow member, the log may grow to the size of the state; beyond that, a snapshot is cheaper.  It never
 #: takes more than the free space divided by this.
-FREE_SPACE_PART = 4
+FREE_SPACE_DIVISOR = 4
 #: If the state is larger than this, the log also keeps up to this many bytes for a member that is away.
 #: Otherwise each restart in a busy cluster would cost a copy of the state.  A start reads the whole log,
 #: which takes longer the more it keeps.
@@ -75,8 +75,10 @@ class LogCompaction:
     async def _sync_and_compact(self) -> None:
         """Sync the current state, then delete the log entries that it contains."""
         applier = self._state.applier
-        index, conf_state = applier.applied_index, applier.conf_state
-        self._compacted_index, self._compacted_bytes = index, self._applied_bytes
+        index = applier.applied_index
+        conf_state = applier.conf_state
+        self._compacted_index = index
+        self._compacted_bytes = self._applied_bytes
         await self._state.thread.run(applier.engine.sync, is_write=True)
         if self._state.applier is not applier:
             return
@@ -94,15 +96,18 @@ class LogCompaction:
     def _keep_from(self, index: Index) -> Index:
         """Choose where the log should begin, at ``index`` or before.  Forget the earlier marks."""
         needed = self._needed_by_peers()
-        spare_bytes = min(self._state.db_size_bytes, self._stats.disk_free_bytes // FREE_SPACE_PART)
+        spare_bytes = min(self._state.db_size_bytes, self._stats.disk_free_bytes // FREE_SPACE_DIVISOR)
         if self._state.db_size_bytes > ABSENCE_BYTES and self._is_peer_away():
             # A new leader doesn't know which entries that member has.
-            keep_from, usual_bytes = 0, max(LOG_BYTES, min(ABSENCE_BYTES, spare_bytes))
+            keep_from = 0
+            usual_bytes = max(LOG_BYTES, min(ABSENCE_BYTES, spare_bytes))
         else:
-            keep_from, usual_bytes = min(index - self._catch_up_count, needed), LOG_BYTES
+            keep_from = min(index - self._catch_up_count, needed)
+            usual_bytes = LOG_BYTES
         while len(self._marks) > 1:
             mark, bytes_before = self._marks[0]
-            limit_bytes, limit_entries = usual_bytes, MAX_ENTRIES
+            limit_bytes = usual_bytes
+            limit_entries = MAX_ENTRIES
             if mark > needed:
                 limit_bytes = max(LOG_BYTES, spare_bytes)
                 limit_entries = max(MAX_ENTRIES, self._state.db_size_bytes // STATE_BYTES_PER_ENTRY)
@@ -117,8 +122,8 @@ class LogCompaction:
     def _is_peer_away(self) -> bool:
         """Return whether this member leads, and another one doesn't answer or hasn't said what it has."""
         node = self._consensus.node
-        others = [each for member_id, each in node.status().progress.items() if member_id != node.member_id]
-        return not all(each.recent_active and each.match_index for each in others)
+        others = [peer for member_id, peer in node.status().progress.items() if member_id != node.member_id]
+        return not all(peer.recent_active and peer.match_index for peer in others)
 
     def _needed_by_peers(self) -> Index:
         """Return the lowest index that an active peer has, in its log or in the state being sent to it.

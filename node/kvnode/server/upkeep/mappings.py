@@ -1,4 +1,4 @@
-"""Unmaps the files that lists have mapped, so that a member's resident memory falls again."""
+"""Unmaps the files that range requests have mapped, so that a member's resident memory falls again."""
 
 import asyncio
 from itertools import islice

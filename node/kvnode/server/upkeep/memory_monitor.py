@@ -1,6 +1,9 @@
 """Follows the memory limits of all members, measures the data, and warns when it nears its capacity.
 
 The job sleeps while the data has enough memory, until writes may have changed that.
+
+A *plan* divides a member's limit into shares (``memory.plan``).  An *inheritance* is extra room for a store
+that was already too full when it opened (``memory.effective_plan``).
 """
 
 import asyncio
@@ -12,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from kvnode.base.beat import on_beat
+from kvnode.base.old_releases import unplanned_bytes_of_0_4_0
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.state import State
@@ -34,7 +38,7 @@ from kvnode.storage.seal import FIRST_REVISION
 __all__ = ["StateMemory"]
 
 CHECK_S: Final = 0.2
-#: How often to read the limits and to credit owners, and how often to repeat a warning.
+#: How often to read the limits and to refund freed memory to clients, and how often to repeat a warning.
 REFRESH_S: Final = 1.0
 WARN_S: Final = 300.0
 #: Until entries add up to this size, they wake the job only after ``QUIET_S``.  They add about 1 MiB at most.
@@ -42,11 +46,7 @@ QUIET_BYTES: Final = 16 * 1024
 QUIET_S: Final = 3.0
 _METHOD: Final = "memory_limit"
 #: Asks for all arguments of ``_take_answer``.  0.4.0 ignores this, and understands only the first.
-_WITH_ROWS: Final = b"rows"
-#: The buffers of 0.4.0 don't shrink with its limit, so they take up to this much more.
-_OLD_BUFFERS_BYTES: Final = 22 * 2**20
-#: The cache of 0.4.0 doesn't shrink as the data grows.  It is as large as the spare row, up to this size.
-_OLD_CACHE_BYTES: Final = 64 * 2**20
+_WITH_SHARES: Final = b"rows"
 
 log = logging.getLogger(__name__)
 
@@ -74,7 +74,8 @@ class StateMemory:
         self._effective = EffectivePlan(memory.data_plan)
         self._state_path = state_path
         self._start_limit_bytes = memory.data_plan.limit
-        self._saved_path, self._saved = state_path(), read_inheritance(state_path())
+        self._saved_path = state_path()
+        self._saved = read_inheritance(state_path())
         #: The plans of the other members, also while they are down.  None for one that is too old to tell.
         self._plans: dict[int, Plan | None] = {}
         self._refreshed_s = self._warned_s = -math.inf
@@ -106,7 +107,8 @@ class StateMemory:
             has_changed.clear()
             if self._timer is not None:
                 self._timer.cancel()
-            self._unseen_bytes, self._timer = 0, None
+            self._unseen_bytes = 0
+            self._timer = None
             if self._now_s() - self._refreshed_s >= REFRESH_S:
                 self._refresh()
             self._measure()
@@ -119,8 +121,8 @@ class StateMemory:
                 await has_changed.wait()
 
     def _trim(self) -> None:
-        """Long work can free much memory that fits none of its new objects."""
-        self._memory.process.measure(self._memory.data_plan.crowded)
+        """Return freed memory to the kernel if it is short.  Long work may be unable to reuse it."""
+        self._memory.process.measure(self._memory.data_plan.soft_limit)
 
     def _refresh(self) -> None:
         self._refreshed_s = self._now_s()
@@ -141,18 +143,20 @@ class StateMemory:
 
     def _replan(self, granted_bytes: int = 0) -> int:
         """Measure, and divide the memory again.  Return the size of the process."""
-        budget, memory, store = self._budget, self._memory, self._state.applier.store
+        budget = self._budget
+        memory = self._memory
+        store = self._state.applier.store
         budget.measure()
-        # While the data's row is lowered, freed memory that the allocator keeps must not count.
+        # While the data's share is lowered, freed memory that the allocator keeps must not count.
         is_lowered = self._effective.plan != memory.data_plan
-        used_bytes = memory.process.measure(0 if is_lowered else memory.data_plan.crowded)
-        firm_bytes = used_bytes - store.cache.memory_bytes - store.engine.located.memory_bytes
+        used_bytes = memory.process.measure(0 if is_lowered else memory.data_plan.soft_limit)
+        uncached_bytes = used_bytes - store.cache.memory_bytes - store.engine.located.memory_bytes
         key_bytes = store.index.live_bytes + store.index.deleted_bytes + store.pruned_bytes
         measured = Measurements(
             limit=memory.data_plan.limit,
             data=budget.needed_bytes,
             keys=None if store.is_unloaded else key_bytes,
-            process=firm_bytes - memory.passing_bytes,
+            process=uncached_bytes - memory.transient_bytes,
             granted=granted_bytes,
         )
         self._effective = effective_plan(self._effective, measured)
@@ -163,7 +167,7 @@ class StateMemory:
         self._find_smallest()
         memory.lend()
         # The caches give way to data and clients.
-        room_bytes = max(memory.data_plan.crowded - firm_bytes, 0)
+        room_bytes = max(memory.data_plan.soft_limit - uncached_bytes, 0)
         store.resize_cache(min(memory.cache_bytes, room_bytes))
         store.engine.located.resize(min(memory.plan.located, room_bytes - store.cache.limit_bytes))
         return used_bytes
@@ -171,26 +175,29 @@ class StateMemory:
     def _save_if_changed(self) -> None:
         # In whole MiB, so that not every deletion causes a write.
         size_bytes = -(-self._memory.inherited_bytes // 2**20) * 2**20
-        path, inheritance = self._state_path(), Inheritance(self._start_limit_bytes, size_bytes)
+        path = self._state_path()
+        inheritance = Inheritance(self._start_limit_bytes, size_bytes)
         if (path, inheritance) != (self._saved_path, self._saved):
-            self._saved_path, self._saved = path, inheritance
+            self._saved_path = path
+            self._saved = inheritance
             # If this fails, as on a full disk, the next start decides again.
             self._state.thread.submit(partial(write_inheritance, path, inheritance), lambda _: None)
 
     async def _answer(self, payload: bytes) -> bytes:
         self._follow_limit()
         plan = self._effective.plan
-        if payload != _WITH_ROWS:
+        if payload != _WITH_SHARES:
             return b"%d" % plan.limit
         return b"%d %d %d" % (plan.limit, plan.data, self._memory.inherited_bytes)
 
     async def _ask_all(self) -> None:
-        members, since_s = self._state.applier.membership.members, self._transport.connected_since_s
-        await asyncio.gather(*[self._ask(each) for each in members if since_s(each) is not None])
+        members = self._state.applier.membership.members
+        since_s = self._transport.connected_since_s
+        await asyncio.gather(*[self._ask(peer_id) for peer_id in members if since_s(peer_id) is not None])
 
     async def _ask(self, member_id: int) -> None:
         try:
-            answer = await self._transport.call(member_id, _METHOD, _WITH_ROWS, REFRESH_S)
+            answer = await self._transport.call(member_id, _METHOD, _WITH_SHARES, REFRESH_S)
         except KvError as error:
             if error.code is not StatusCode.UNKNOWN:
                 return
@@ -203,16 +210,16 @@ class StateMemory:
     def _take_answer(
         self, member_id: int, limit_bytes: int, data_bytes: int = 0, inherited_bytes: int = 0, *_: int
     ) -> None:
-        """Note a member's plan.  All members share an inheritance, also new ones."""
-        told = plan_for(limit_bytes, inherited_bytes)
+        """Store another member's plan.  All members share an inheritance, also new ones."""
+        reported = plan_for(limit_bytes, inherited_bytes)
         if data_bytes:
             if inherited_bytes > self._memory.inherited_bytes:
                 self._replan(inherited_bytes)
             plan = plan_for(limit_bytes, max(inherited_bytes, self._memory.inherited_bytes))
-            self._plans[member_id] = plan if data_bytes == told.data else with_data(plan, data_bytes)
+            self._plans[member_id] = plan if data_bytes == reported.data else with_data(plan, data_bytes)
         else:
-            extra_bytes = min(told.spare, _OLD_CACHE_BYTES) + _OLD_BUFFERS_BYTES
-            self._plans[member_id] = with_data(told, told.data - extra_bytes)
+            extra_bytes = unplanned_bytes_of_0_4_0(reported.spare)
+            self._plans[member_id] = with_data(reported, reported.data - extra_bytes)
 
     def _measure(self) -> None:
         budget, memory = self._budget, self._memory
@@ -224,16 +231,19 @@ class StateMemory:
                 raise too_little_memory(budget.needed_bytes, container.limit)
 
     def _find_smallest(self) -> bool:
-        """Return whether the plan that counts has changed."""
-        budget, before = self._budget, self._budget.plan
-        budget.plan, budget.smallest = self._effective.plan, "this member"
+        """Give the budget the plan with the least memory for data.  Return whether that has changed."""
+        budget = self._budget
+        before = self._budget.plan
+        budget.plan = self._effective.plan
+        budget.smallest = "this member"
         for record in self._state.applier.membership.members.values():
             plan = self._plans.get(record.id)
             # A learner or reader that the data never fitted into must not stop the cluster.
             if plan is None or (record.is_learner and budget.needed_bytes > plan.capacity):
                 continue
             if plan.data < budget.plan.data:
-                budget.plan, budget.smallest = plan, f"member {record.name or format(record.id, 'x')}"
+                budget.plan = plan
+                budget.smallest = f"member {record.name or format(record.id, 'x')}"
         budget.has_old_member = None in self._plans.values()
         if budget.plan != before:
             budget.measure()
@@ -249,7 +259,8 @@ class StateMemory:
                 budget.warning,
                 extra={"clients": [client.decode() for client, _ in budget.heaviest()[:3]]},
             )
-            self._warned, self._warned_s = level, self._now_s()
+            self._warned = level
+            self._warned_s = self._now_s()
         # With a margin, so that data right at the warning doesn't fill the log.
         elif any(self._warned) and budget.needed_bytes < budget.plan.warning - budget.plan.spare:
             log.info("the data has enough memory again")

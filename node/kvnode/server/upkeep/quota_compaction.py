@@ -34,29 +34,30 @@ from kvnode.server.memory.data import StateBudget
 from kvnode.server.memory.ledger import LIGHT_PARTS
 from kvnode.server.polling import wait_until
 from kvnode.server.stats import MemberStats
-from kvnode.server.upkeep.disk import QUOTA_FREE_PART, REWRITE_BYTES, Disk
+from kvnode.server.upkeep.disk import QUOTA_FREE_PART, Disk
 from kvnode.status import KvError
 from kvnode.storage.keyspace import is_seal_key, revision_key
+from kvnode.storage.leveldb.engine import MERGE_BYTES
 
 __all__ = ["Lack", "QuotaCompaction"]
 
-LOOK_S: Final = 0.1
+POLL_INTERVAL_S: Final = 0.1
 #: Make room above this part of the quota or the capacity.  The rest is for writes that arrive meanwhile.
-NEAR_PART: Final = 0.7
+THRESHOLD_SHARE: Final = 0.7
 #: Rewrite the state if the files exceed the records by this part of the quota.
-GARBAGE_PART: Final = 0.15
+GARBAGE_SHARE: Final = 0.15
 
 log = logging.getLogger(__name__)
 
 
 class Lack(Enum):
-    """Where a write has found no room."""
+    """The resource that has no room for a write."""
 
     QUOTA = "quota"
     MEMORY = "memory"
 
 
-class _Write(NamedTuple):
+class _WaitingWrite(NamedTuple):
     intent: Intent
     done: Callable[[KvError | None], None]
     timeout: asyncio.TimerHandle
@@ -81,15 +82,15 @@ class QuotaCompaction:
         self._stats = stats
         self._budget = budget
         #: The writes that wait for room, oldest first.
-        self._waiting: dict[Lack, dict[object, _Write]] = {lack: {} for lack in Lack}
+        self._waiting: dict[Lack, dict[object, _WaitingWrite]] = {shortage: {} for shortage in Lack}
         self._has_work = asyncio.Event()
         if config.quota_compaction:
             state.wakeups.append(self._has_work)
         #: The size from which to make room in the quota.
-        self._near_bytes = 0.0
+        self._threshold_bytes = 0.0
         #: The revision to which the state was compacted when it was last rewritten.
         self._rewritten_revision = 0
-        #: The circumstances in which deletions were last found not to make room.
+        #: A fingerprint of the state at the last search that found too few deletions, to avoid repeating it.
         self._searched: dict[Lack, tuple[int, int]] = {}
 
     @property
@@ -98,52 +99,55 @@ class QuotaCompaction:
         return (self._state.quota_bytes or 0) if self._config.quota_compaction else 0
 
     def wait_for_room(
-        self, lack: Lack, intent: Intent, arrived_s: float, done: Callable[[KvError | None], None]
+        self, shortage: Lack, intent: Intent, arrived_s: float, done: Callable[[KvError | None], None]
     ) -> None:
         """Take a write that doesn't fit.  ``done`` gets its error, or None if it should try again."""
-        loop, key = asyncio.get_running_loop(), object()
-        if lack is Lack.QUOTA and (not self._quota_bytes or self._state.applier.alarms.has_no_space):
+        loop = asyncio.get_running_loop()
+        key = object()
+        if shortage is Lack.QUOTA and (not self._quota_bytes or self._state.applier.alarms.has_no_space):
             self._disk.over_quota(done)
             return
-        timer = loop.call_at(arrived_s + self._config.request_timeout_s, self._time_out, lack, key)
-        self._waiting[lack][key] = _Write(intent, done, timer)
+        timer = loop.call_at(arrived_s + self._config.request_timeout_s, self._time_out, shortage, key)
+        self._waiting[shortage][key] = _WaitingWrite(intent, done, timer)
         self._has_work.set()
 
-    def _time_out(self, lack: Lack, key: object) -> None:
+    def _time_out(self, shortage: Lack, key: object) -> None:
         self._budget.measure()
         # Behind a slow compaction, a timeout would hide the cause, and that nothing was written.
-        is_refused = lack is Lack.MEMORY and self._is_worth_waiting
-        self._waiting[lack].pop(key).done(self._budget.refusal() if is_refused else RequestTimeoutError())
+        is_refused = shortage is Lack.MEMORY and self._is_worth_waiting
+        self._waiting[shortage].pop(key).done(self._budget.refusal() if is_refused else RequestTimeoutError())
 
     async def keep_room(self) -> None:
         """Make room whenever the quota or the capacity nears.  Sleep while nothing changes."""
         while True:
             self._has_work.clear()
-            has_worked = await self._serve(Lack.QUOTA, self._keep_quota)
-            has_worked |= await self._serve(Lack.MEMORY, self._keep_memory)
-            await asyncio.sleep(0 if any(self._waiting.values()) else on_beat(LOOK_S))
+            has_worked = await self._serve(Lack.QUOTA, self._free_quota)
+            has_worked |= await self._serve(Lack.MEMORY, self._free_memory)
+            await asyncio.sleep(0 if any(self._waiting.values()) else on_beat(POLL_INTERVAL_S))
             if not (has_worked or self._state.applier.alarms.has_no_space):
                 await self._has_work.wait()
 
-    async def _serve(self, lack: Lack, keep: Callable[[], Awaitable[bool]]) -> bool:
+    async def _serve(self, shortage: Lack, free: Callable[[], Awaitable[bool]]) -> bool:
         """Try to make room.  Waiting writes then try again, or are refused if nothing was left to do."""
-        loop, waiting = asyncio.get_running_loop(), self._waiting[lack]
+        loop = asyncio.get_running_loop()
+        waiting = self._waiting[shortage]
         was_urgent = bool(waiting)
-        has_worked = await keep()
+        has_worked = await free()
         for intent, done, timer in waiting.values():
             timer.cancel()
-            fits = self._state.has_room_for(intent) if lack is Lack.QUOTA else not self._budget.is_full
+            fits = self._state.has_room_for(intent) if shortage is Lack.QUOTA else not self._budget.is_full
             if fits or has_worked or not was_urgent:
                 loop.call_soon(done, None)
-            elif lack is Lack.QUOTA:
+            elif shortage is Lack.QUOTA:
                 loop.call_soon(self._disk.over_quota, done)
             else:
                 loop.call_soon(done, self._budget.refusal())
         waiting.clear()
         return has_worked
 
-    async def _keep_memory(self) -> bool:
-        budget, is_urgent = self._budget, bool(self._waiting[Lack.MEMORY])
+    async def _free_memory(self) -> bool:
+        budget = self._budget
+        is_urgent = bool(self._waiting[Lack.MEMORY])
         if self._state.applier.store.is_compacting:
             if is_urgent:  # a client's compaction counts too
                 await wait_until(lambda: not self._is_worth_waiting, math.inf)
@@ -154,7 +158,9 @@ class QuotaCompaction:
             if not budget.is_full:
                 return True
         # The data takes the same memory on all members, so the leader looks ahead for all.
-        elif not self._consensus.node.is_leader or budget.needed_bytes < budget.plan.capacity * NEAR_PART:
+        elif (
+            not self._consensus.node.is_leader or budget.needed_bytes < budget.plan.capacity * THRESHOLD_SHARE
+        ):
             return False
         if not self._config.quota_compaction:
             return False
@@ -169,90 +175,95 @@ class QuotaCompaction:
 
     def _revision_for_memory(self) -> int:
         """Return the middle of the history, or 0 if that would free too little.  Watchers need history."""
-        budget, store = self._budget, self._state.applier.store
+        budget = self._budget
+        store = self._state.applier.store
         budget.measure()
-        oldest, target = max(store.compact_revision, 1), self._middle_revision()
+        oldest = max(store.compact_revision, 1)
+        target = self._middle_revision()
         history_bytes = budget.footprint.old_versions + budget.footprint.deleted_keys
         freed_bytes = history_bytes * (target - oldest) // max(store.current_revision - oldest, 1)
-        # In a full memory, little history is enough to get a light owner refused.
+        # In a full memory, little history is enough to get even a client refused that adds little.
         room_bytes = max(budget.plan.data - budget.needed_bytes, budget.room_bytes // LIGHT_PARTS**2)
         return target if freed_bytes * LIGHT_PARTS > room_bytes else 0
 
     async def _deletions_for_memory(self) -> int:
-        budget, footprint = self._budget, self._budget.footprint
-        least_bytes = budget.needed_bytes - budget.plan.data
-        if not footprint.deleted_keys or footprint.deleted_keys + footprint.old_versions < least_bytes:
+        budget = self._budget
+        footprint = self._budget.footprint
+        min_bytes = budget.needed_bytes - budget.plan.data
+        if not footprint.deleted_keys or footprint.deleted_keys + footprint.old_versions < min_bytes:
             return 0
-        circumstances = footprint.deleted_keys, budget.plan.data
-        return await self._search(Lack.MEMORY, circumstances, least_bytes, least_bytes + budget.plan.spare)
+        fingerprint = footprint.deleted_keys, budget.plan.data
+        return await self._search(Lack.MEMORY, fingerprint, min_bytes, min_bytes + budget.plan.spare)
 
-    async def _keep_quota(self) -> bool:
-        state, quota_bytes, waiting = self._state, self._quota_bytes, self._waiting[Lack.QUOTA]
+    async def _free_quota(self) -> bool:
+        state = self._state
+        quota_bytes = self._quota_bytes
+        waiting = self._waiting[Lack.QUOTA]
         if not quota_bytes:
             return bool(waiting)
-        usual_bytes = quota_bytes * NEAR_PART
-        near_bytes = max(self._near_bytes, usual_bytes)
+        usual_bytes = quota_bytes * THRESHOLD_SHARE
+        threshold_bytes = max(self._threshold_bytes, usual_bytes)
         is_urgent = bool(waiting) or state.applier.alarms.has_no_space
         has_worked = False
-        if waiting or state.db_size_bytes >= (usual_bytes if is_urgent else near_bytes):
+        if waiting or state.db_size_bytes >= (usual_bytes if is_urgent else threshold_bytes):
             has_worked = await self._make_room(is_urgent=is_urgent)
-            near_bytes = math.inf
+            threshold_bytes = math.inf
         # If the current values take most of the quota, don't try again after each few writes.
-        self._near_bytes = min(near_bytes, (3 * state.db_size_bytes + quota_bytes) / 4)
+        self._threshold_bytes = min(threshold_bytes, (3 * state.db_size_bytes + quota_bytes) / 4)
         return has_worked
 
     async def _make_room(self, *, is_urgent: bool) -> bool:
         """Free garbage, or else the older half of the history.  Return False if there was neither."""
         state = self._state
-        await self._wait_for_others()
+        await self._wait_for_maintenance()
         # A client's compaction, or that of another member, may have been enough.
-        if await self._rewrite(self._quota_bytes * GARBAGE_PART):
+        if await self._rewrite(self._quota_bytes * GARBAGE_SHARE):
             return True
-        if not self._waiting[Lack.QUOTA] and state.db_size_bytes < self._quota_bytes * NEAR_PART:
+        if not self._waiting[Lack.QUOTA] and state.db_size_bytes < self._quota_bytes * THRESHOLD_SHARE:
             return True
         reason = f"the data takes {state.db_size_bytes} of the quota's {self._quota_bytes} bytes"
         has_compacted = await self._compact(self._middle_revision(), reason)
         if has_compacted:
-            await self._wait_for_others()
+            await self._wait_for_maintenance()
             await state.free_space()
-        is_last_way = is_urgent and not has_compacted
-        if await self._rewrite(0 if is_last_way else self._quota_bytes * GARBAGE_PART) or has_compacted:
+        is_last_resort = is_urgent and not has_compacted
+        if await self._rewrite(0 if is_last_resort else self._quota_bytes * GARBAGE_SHARE) or has_compacted:
             return True
         return is_urgent and await self._compact(await self._deletions_for_quota(), reason)
 
-    async def _wait_for_others(self) -> None:
+    async def _wait_for_maintenance(self) -> None:
         state, stats = self._state, self._stats
         await wait_until(lambda: not (state.applier.store.is_compacting or stats.is_defragmenting), math.inf)
 
     def _middle_revision(self) -> int:
         store = self._state.applier.store
-        oldest, current = max(store.compact_revision, 1), store.current_revision
+        oldest = max(store.compact_revision, 1)
+        current = store.current_revision
         return min((oldest + current + 1) // 2, current - self._config.quota_compaction_min_revisions)
 
     async def _deletions_for_quota(self) -> int:
-        store, quota_bytes = self._state.applier.store, self._quota_bytes
+        store = self._state.applier.store
+        quota_bytes = self._quota_bytes
         if not self._waiting[Lack.QUOTA] and self._state.db_size_bytes < quota_bytes * QUOTA_FREE_PART:
             return 0
-        least_bytes = store.retained_bytes - quota_bytes * QUOTA_FREE_PART
-        wanted_bytes = store.retained_bytes - quota_bytes * NEAR_PART
-        return await self._search(
-            Lack.QUOTA, (store.current_revision, quota_bytes), least_bytes, wanted_bytes
-        )
+        min_bytes = store.retained_bytes - quota_bytes * QUOTA_FREE_PART
+        wanted_bytes = store.retained_bytes - quota_bytes * THRESHOLD_SHARE
+        return await self._search(Lack.QUOTA, (store.current_revision, quota_bytes), min_bytes, wanted_bytes)
 
     async def _search(
-        self, lack: Lack, circumstances: tuple[int, int], least_bytes: float, wanted_bytes: float
+        self, shortage: Lack, fingerprint: tuple[int, int], min_bytes: float, wanted_bytes: float
     ) -> int:
         """Return how far to compact so that deleted keys make room for writes, or 0 if they can't.
 
         A full store makes no revisions, so its deletions would stay among the protected ones forever.
         """
-        if circumstances == self._searched.get(lack) or not self._may_compact:
+        if fingerprint == self._searched.get(shortage) or not self._may_compact:
             return 0
-        steps = _freed_by_deletions(self._state.applier.store, lack, wanted_bytes)
+        steps = _freed_by_deletions(self._state.applier.store, shortage, wanted_bytes)
         revision, freed_bytes = await this_scheduler().run(steps, Priority.UPKEEP)
-        if revision and freed_bytes > least_bytes:
+        if revision and freed_bytes > min_bytes:
             return revision
-        self._searched[lack] = circumstances
+        self._searched[shortage] = fingerprint
         return 0
 
     @property
@@ -279,14 +290,15 @@ class QuotaCompaction:
         )
         return True
 
-    async def _rewrite(self, least_bytes: float) -> bool:
+    async def _rewrite(self, min_bytes: float) -> bool:
         """Rewrite the state if compactions may have left that much garbage.  Return whether it did."""
-        state, store = self._state, self._state.applier.store
+        state = self._state
+        store = self._state.applier.store
         state.forget_size()
         if (
             store.compacted_revision <= self._rewritten_revision
-            or state.db_size_bytes - store.retained_bytes <= least_bytes
-            or self._stats.disk_free_bytes <= min(state.db_size_bytes, REWRITE_BYTES)
+            or state.db_size_bytes - store.retained_bytes <= min_bytes
+            or self._stats.disk_free_bytes <= min(state.db_size_bytes, MERGE_BYTES)
         ):
             return False
         self._rewritten_revision = store.compacted_revision
@@ -294,19 +306,20 @@ class QuotaCompaction:
         return True
 
 
-def _freed_by_deletions(store: Store, lack: Lack, wanted_bytes: float) -> Steps[tuple[int, int]]:
+def _freed_by_deletions(store: Store, shortage: Lack, wanted_bytes: float) -> Steps[tuple[int, int]]:
     """Add up the versions of deleted keys until they are enough.  Return the last revision, and the sum."""
-    start, stop = (revision_key(each + 1, 0) for each in (store.compact_revision, store.current_revision))
+    start, stop = (revision_key(bound + 1, 0) for bound in (store.compact_revision, store.current_revision))
     revision = freed_bytes = 0
     for seen, (db_key, outline, _) in enumerate(store.engine.outlines(start, stop), 1):
         if not is_seal_key(db_key):
-            key, packed = key_of_record(outline), parse_key(db_key)
+            key = key_of_record(outline)
+            packed = parse_key(db_key)
             if revision and freed_bytes >= wanted_bytes:
                 break
             is_deleted = is_tombstone(packed) or not store.index.latest(key)
             if is_deleted and (previous := store.index.previous(key, packed)):
                 revision = packed >> MAIN_SHIFT
-                if lack is Lack.QUOTA:
+                if shortage is Lack.QUOTA:
                     freed_bytes += len(key_of(previous)) + store.engine.outline(key_of(previous))[1]
                 elif is_tombstone(packed) and not store.index.next_change(key, revision + 1):
                     freed_bytes += KEY_BYTES + len(key) + store.index.history_bytes_of(key, revision)

@@ -10,7 +10,7 @@ from kvnode.server.stats import MemberStats
 
 __all__ = ["follow_quota_file"]
 
-LOOK_S: Final = 1.0
+POLL_INTERVAL_S: Final = 1.0
 
 log = logging.getLogger(__name__)
 
@@ -28,8 +28,9 @@ async def follow_quota_file(path: Path | None, stats: MemberStats) -> None:
         else:
             if quota_bytes != stats.file_quota_bytes:
                 log.info("the quota is %d bytes, as %s says", quota_bytes, path)
-            stats.file_quota_bytes, problem = quota_bytes, ""
-        await asyncio.sleep(on_beat(LOOK_S))
+            stats.file_quota_bytes = quota_bytes
+            problem = ""
+        await asyncio.sleep(on_beat(POLL_INTERVAL_S))
 
 
 def _read(path: Path) -> int:

@@ -17,12 +17,12 @@ from kvnode.server.core.state import State
 
 __all__ = ["Quotas"]
 
-LOOK_S: Final = 1.0
+POLL_INTERVAL_S: Final = 1.0
 #: One command counts this many keys, for which other writes wait a few milliseconds.
 SLICE_KEYS = 500
 _MAX_SLICE_KEYS: Final = 20_000
 #: Metrics name this many prefixes.
-SHOWN_PREFIXES: Final = 20
+REPORTED_PREFIXES: Final = 20
 #: Finding them looks at this many prefixes a second on average.
 _PREFIXES_PER_S: Final = 2000
 #: Older writes don't count against a rate: this member is only catching up with them.
@@ -33,10 +33,12 @@ log = logging.getLogger(__name__)
 
 
 class Quotas:
-    """One member's jobs for quotas.  ``now_ms`` returns the cluster's time."""
+    """Counts keys for new rules, and reports full prefixes.  ``now_ms`` returns the cluster's time."""
 
     def __init__(self, consensus: Consensus, state: State, now_ms: Callable[[], int]) -> None:
-        self._consensus, self._state, self._now_ms = consensus, state, now_ms
+        self._consensus = consensus
+        self._state = state
+        self._now_ms = now_ms
         self._loop = asyncio.get_running_loop()
         self.fullest: Sequence[QuotaUsage] = ()
         self._warned_s: dict[bytes, float] = {}
@@ -46,24 +48,26 @@ class Quotas:
         operations = self._state.applier.store.operations
         while True:
             # After a restore, writes wait for the count.
-            pause_s = LOOK_S / 10 if self._state.applier.quotas.uncounted else LOOK_S
-            await self._state.sleep(pause_s, self._has_quotas)  # ``_lacks_count`` is too slow for each batch
+            pause_s = POLL_INTERVAL_S / 10 if self._state.applier.quotas.uncounted else POLL_INTERVAL_S
+            # The condition runs after each batch, and ``_has_uncounted`` is too slow for that.
+            await self._state.sleep(pause_s, self._has_quotas)
             puts = operations.puts
             while self._has_to_count():
                 # More than clients have added meanwhile, or the count might never reach the last key.
-                limit, puts = min(SLICE_KEYS + operations.puts - puts, _MAX_SLICE_KEYS), operations.puts
+                limit = min(SLICE_KEYS + operations.puts - puts, _MAX_SLICE_KEYS)
+                puts = operations.puts
                 await self._consensus.propose_and_wait(CommandKind.QUOTA_COUNT, b"%d" % limit, MEMBER)
 
     def _has_to_count(self) -> bool:
         applier = self._state.applier
         may_count = applier.features.allows(CommandKind.QUOTA_COUNT) and not applier.following.is_filling
-        return self._consensus.node.is_leader and may_count and self._lacks_count()
+        return self._consensus.node.is_leader and may_count and self._has_uncounted()
 
     def _has_quotas(self) -> bool:
         ledger = self._state.applier.quotas
         return bool(ledger.table.by_pattern or ledger.obsolete)
 
-    def _lacks_count(self) -> bool:
+    def _has_uncounted(self) -> bool:
         ledger = self._state.applier.quotas
         return bool(ledger.obsolete or ledger.uncounted)
 
@@ -72,16 +76,16 @@ class Quotas:
         while True:
             await self._state.until(self._has_quotas)
             self._state.applier.quotas.recent_ms = self._now_ms() - _RECENT_MS
-            await asyncio.sleep(on_beat(LOOK_S))
+            await asyncio.sleep(on_beat(POLL_INTERVAL_S))
 
     async def watch_usage(self) -> None:
         """Keep ``fullest`` up to date for the metrics, and log the prefixes that are full."""
         while True:
             await self._state.sleep(
-                LOOK_S, lambda: bool(self._state.applier.quotas.table.by_pattern or self.fullest)
+                POLL_INTERVAL_S, lambda: bool(self._state.applier.quotas.table.by_pattern or self.fullest)
             )
             table = self._state.applier.quotas.table
-            found = await this_scheduler().run(fullest(table, SHOWN_PREFIXES), Priority.UPKEEP)
+            found = await this_scheduler().run(fullest(table, REPORTED_PREFIXES), Priority.UPKEEP)
             self.fullest = found.usages
             self._warn()
             await asyncio.sleep(found.count / _PREFIXES_PER_S)

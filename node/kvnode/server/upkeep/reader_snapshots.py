@@ -1,7 +1,7 @@
-"""Limits what copies of the state for readers cost the leader.
+"""Throttles the snapshots that the leader sends to readers, which are read replicas that never vote.
 
-There may be many readers, and they often need a copy at the same time.  Voters and learners never wait here,
-because the quorum may depend on them.
+There may be many readers, and they often need a snapshot at the same time.  Voters and learners never wait
+here, because the quorum may depend on them.
 """
 
 import asyncio
@@ -9,24 +9,24 @@ from collections.abc import Awaitable, Callable
 
 __all__ = ["ReaderSnapshots"]
 
-#: Copies that are sent at a time.  With only one, a slow reader would hold up all others.
+#: Snapshots that are sent at a time.  With only one, a slow reader would hold up all others.
 MAX_SENDING = 2
-#: The pause after a failed copy doubles from the first value to the second.  A reader whose disk is too small
-#: would otherwise have the leader read its state without end.
+#: The pause after a failed snapshot doubles from the first value to the second.  A reader whose disk is too
+#: small would otherwise have the leader read its state without end.
 FIRST_PAUSE_S = 0.5
 MAX_PAUSE_S = 15.0
 
 
 class ReaderSnapshots:
-    """Lets the copies for readers take turns."""
+    """Lets the snapshots for readers take turns."""
 
     def __init__(self) -> None:
         self._turns = asyncio.Semaphore(MAX_SENDING)
-        #: By reader whose last copy has failed: the pause before its next one.
+        #: By reader whose last snapshot has failed: the pause before its next one.
         self._pauses_s: dict[int, float] = {}
 
     async def in_turn(self, reader_id: int, send: Callable[[], Awaitable[bool]]) -> bool:
-        """Wait for the reader's turn, then call ``send``.  Both return whether the copy has arrived."""
+        """Wait for the reader's turn, then call ``send``.  Both return whether the snapshot arrived."""
         pause_s = self._pauses_s.pop(reader_id, 0.0)
         await asyncio.sleep(pause_s)
         async with self._turns:

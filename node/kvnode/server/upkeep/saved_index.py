@@ -27,14 +27,14 @@ log = logging.getLogger(__name__)
 
 
 class SavedIndex:
-    """The saved index of one member."""
+    """Writes the index to a file in the background, while the store keeps changing."""
 
     def __init__(self, config: NodeConfig, data: DataDirectory, raft_log: LogStore, state: State) -> None:
         self._config = config
         self._data = data
         self._log = raft_log
         self._state = state
-        self._is_saving = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def keep_recent(self) -> None:
         """Save the index whenever a start would read much: after many writes, a snapshot or a restore."""
@@ -50,7 +50,7 @@ class SavedIndex:
             await self._save()
 
     async def _save(self) -> None:
-        async with self._is_saving:
+        async with self._lock:
             store = self._state.applier.store
             try:
                 writer = await self._open_writer()
@@ -93,12 +93,12 @@ class SavedIndex:
 
 def _write(pieces: Iterator[bytes], writer: IndexFileWriter) -> Steps[None]:
     """Write several pieces at a time.  Otherwise clients could add keys as fast as they are copied."""
-    some: list[bytes] = []
+    buffered: list[bytes] = []
     for piece in pieces:
-        some.append(piece)
-        if sum(map(len, some)) < STEP_KEY_BYTES:
+        buffered.append(piece)
+        if sum(map(len, buffered)) < STEP_KEY_BYTES:
             yield None
         else:
-            yield partial(writer.write, *some)
-            some = []
-    yield partial(writer.write, *some)
+            yield partial(writer.write, *buffered)
+            buffered = []
+    yield partial(writer.write, *buffered)

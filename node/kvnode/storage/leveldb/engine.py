@@ -45,7 +45,7 @@ from kvnode.storage.leveldb.garbage import BUCKET_REVISIONS, Part, parts_to_rewr
 from kvnode.storage.leveldb.info_log import InfoLog
 from kvnode.storage.leveldb.recovery import recover
 from kvnode.storage.leveldb.sync import LogSyncer
-from kvnode.storage.leveldb.views import InUse, LevelDbSnapshot, LevelDbView
+from kvnode.storage.leveldb.views import CallGuard, LevelDbSnapshot, LevelDbView
 from kvnode.storage.seal import discard_unsealed, read_seal
 from kvnode.storage.values.files import SegmentedLog, ValueFile, ValueFiles, counted_bytes
 from kvnode.storage.values.located import LocatedRecords
@@ -59,7 +59,7 @@ from kvnode.storage.values.space import (
     files_to_move,
 )
 
-__all__ = ["STATE_OPTIONS", "LevelDbBatch", "LevelDbEngine", "LevelDbOptions"]
+__all__ = ["MERGE_BYTES", "STATE_OPTIONS", "LevelDbBatch", "LevelDbEngine", "LevelDbOptions"]
 
 _MIB: Final = 1 << 20
 #: Before and after every key: keys start with an ASCII letter.
@@ -69,7 +69,7 @@ _MAX_COMPACT_PARTS: Final = 64
 #: Besides the requested range, LevelDB may rewrite ten more tables.  The Raft log grows meanwhile, too.
 _REWRITE_MARGIN_BYTES: Final = 160 * _MIB
 #: One merge writes up to ten tables before it deletes the old ones.
-_MERGE_BYTES: Final = 80 * _MIB
+MERGE_BYTES: Final = 80 * _MIB
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -164,7 +164,7 @@ class LevelDbBatch:
             self.release_value(key, size - outline_bytes - _FIELD_BYTES)
 
     def release_value(self, key: bytes, size: int) -> None:
-        """Note that the record of ``key`` no longer refers to its value in a file."""
+        """Count the value of ``key`` as dead in its file, because the record no longer refers to it."""
         self.released.append(key)
         file = self._values.file_of(key)
         if file is not None:
@@ -225,7 +225,7 @@ class LevelDbEngine(LevelDbView):
             if isinstance(error, OSError):
                 raise error_for(str(path), error) from error
             raise
-        super().__init__(str(path), self._db, InUse(str(path)), values)
+        super().__init__(str(path), self._db, CallGuard(str(path)), values)
         self._write_batch = self._db.write_batch
         self._write_buffer_bytes = options.write_buffer_bytes
         self._compact_bytes = options.compact_bytes
@@ -244,9 +244,9 @@ class LevelDbEngine(LevelDbView):
             seal = read_seal(self)
             self._values.forget_after(seal.revision, seal.index)
 
-    def tell_damage(self, on_damage: Callable[[StorageCorruptError], None]) -> None:
+    def set_damage_handler(self, on_damage: Callable[[StorageCorruptError], None]) -> None:
         """Pass errors about damaged data, found by this engine or its snapshots, to ``on_damage``."""
-        self._in_use.on_damage = on_damage
+        self._guard.on_damage = on_damage
 
     def batch(self) -> LevelDbBatch:
         try:
@@ -260,7 +260,7 @@ class LevelDbEngine(LevelDbView):
         if type(batch) is not LevelDbBatch:
             raise TypeError(f"a batch of another engine: {type(batch).__name__}")
         begun_s = perf_counter()
-        with self._in_use:
+        with self._guard:
             try:
                 batch.raw.write()
             except plyvel.Error as error:
@@ -269,7 +269,7 @@ class LevelDbEngine(LevelDbView):
         if batch.deleted_from or batch.garbage_bytes:
             self._values.located.forget(batch.released)
             self._garbage_bytes.update(batch.garbage_bytes)
-            self._deleted_at = self._values.note_deletions(batch.deleted_from)
+            self._deleted_at = self._values.record_deletions(batch.deleted_from)
         if sync:
             self.sync()
         if self.on_write is not None:
@@ -287,7 +287,7 @@ class LevelDbEngine(LevelDbView):
     def sync(self) -> None:
         if self._failure is not None:
             raise StorageClosedError(self.path, f"refuses to write after: {self._failure}")
-        with self._in_use:
+        with self._guard:
             try:
                 self._values.sync()
                 self._syncer.sync()
@@ -299,9 +299,9 @@ class LevelDbEngine(LevelDbView):
                 raise storage_error(self.path, error) from error
 
     def snapshot(self) -> LevelDbSnapshot:
-        reading = self._values.begin_reading()  # before the snapshot, which may be older than a deletion
+        pin = self._values.pin()  # before the snapshot, which may be older than a deletion
         try:
-            return LevelDbSnapshot(self.path, self._db.snapshot(), self._in_use, self._values, reading)
+            return LevelDbSnapshot(self.path, self._db.snapshot(), self._guard, self._values, pin)
         except RuntimeError as error:
             raise StorageClosedError(self.path, "closed") from error
 
@@ -321,7 +321,7 @@ class LevelDbEngine(LevelDbView):
 
     def outlines_at(self, keys: list[bytes]) -> list[tuple[bytes, int]]:
         found: list[tuple[bytes, int]] = []
-        with self._in_use:
+        with self._guard:
             raw = self._raw_iterator(verify_checksums=True, fill_cache=False)
             try:
                 for key in keys:
@@ -329,14 +329,14 @@ class LevelDbEngine(LevelDbView):
                     record: bytes = raw.value() if raw.valid() and raw.key() == key else b""
                     found.append(_outline_of(key, record))
             except plyvel.Error as error:
-                raise_for_read(self.path, error, self._in_use.on_damage)
+                raise_for_read(self.path, error, self._guard.on_damage)
             finally:
                 raw.close()
         return found
 
     def locate(self, keys: list[bytes]) -> None:
         try:
-            with self._in_use:
+            with self._guard:
                 self._locate(keys)
         except StorageClosedError:
             pass
@@ -379,12 +379,12 @@ class LevelDbEngine(LevelDbView):
         """Rewrite the parts of the database that have many deleted records."""
         deleted_at = self._deleted_at
         # LevelDB would keep the records for an older snapshot, and might never merge their table again.
-        if not deleted_at or self._values.has_reading_before(deleted_at):
+        if not deleted_at or self._values.has_pin_before(deleted_at):
             return False
         parts: list[Part] = []
         yield partial(self._find_garbage, self._garbage_bytes.copy(), parts)
         for part in parts:
-            if self._values.has_reading_before(self._deleted_at):
+            if self._values.has_pin_before(self._deleted_at):
                 return False
             freed: list[int] = []
             yield partial(self._rewrite, part, freed)
@@ -395,12 +395,12 @@ class LevelDbEngine(LevelDbView):
         return bool(parts)
 
     def _find_garbage(self, garbage_bytes: Counter[int], parts: list[Part]) -> None:
-        with self._in_use:
+        with self._guard:
             parts += parts_to_rewrite(garbage_bytes, self._db.approximate_size)
 
     def _rewrite(self, part: Part, freed: list[int]) -> None:
         """Rewrite a part if the disk has room for that, and add its buckets to ``freed``."""
-        with self._in_use:
+        with self._guard:
             needed_bytes = self._db.approximate_size(part.start, part.stop) + _REWRITE_MARGIN_BYTES
         # If LevelDB ran out of space, it would refuse all further writes.
         if shutil.disk_usage(self.path).free > needed_bytes:
@@ -414,7 +414,9 @@ class LevelDbEngine(LevelDbView):
         # No later reader needs a value that this view doesn't refer to.
         view = self.snapshot()
         for file in files:
-            file.is_busy, file.size_bytes, file.released_bytes = True, 0, 0
+            file.is_busy = True
+            file.size_bytes = 0
+            file.released_bytes = 0
         try:
             # Otherwise a power failure could bring back a record whose value is gone.
             yield self.sync
@@ -428,7 +430,7 @@ class LevelDbEngine(LevelDbView):
 
     def _move_values(self, is_thorough: bool, last_revision: int) -> Steps[bool]:
         """Write the values of some files into LevelDB.  The next check frees their space."""
-        with self._in_use:
+        with self._guard:
             table_bytes = self._db.approximate_size(b"", _AFTER_ALL_KEYS)
         files = files_to_move(self._values, table_bytes, is_thorough, last_revision)
         if not files:
@@ -452,12 +454,12 @@ class LevelDbEngine(LevelDbView):
     def _move(self, extents: list[Extent]) -> Steps[None]:
         at = 0
         while at < len(extents):
-            some = extents[at : at + PREFETCH_RECORDS]
-            yield self.plan_prefetch([extent[0] for extent in some])
+            chunk = extents[at : at + PREFETCH_RECORDS]
+            yield self.plan_prefetch([extent[0] for extent in chunk])
             while self.is_behind():
                 yield partial(sleep, 0.005)  # otherwise the write would wait in the event loop
             batch, room_bytes = self.batch(), _MOVED_BYTES
-            for key, _, size in some:
+            for key, _, size in chunk:
                 at += 1
                 record = self.get(key)
                 if record is not None:
@@ -481,7 +483,7 @@ class LevelDbEngine(LevelDbView):
         # others: the table with these deletions overlaps every other one.
         self._check_rewrite_room()
         self._compact(_BEFORE_ALL_KEYS, _BEFORE_ALL_KEYS)
-        with self._in_use:
+        with self._guard:
             ends = self.batch()
             ends.delete(_BEFORE_ALL_KEYS)
             ends.delete(_AFTER_ALL_KEYS)
@@ -492,7 +494,7 @@ class LevelDbEngine(LevelDbView):
 
     def _check_rewrite_room(self) -> None:
         """If LevelDB ran out of space, it would refuse all further writes, and the member would end."""
-        needed_bytes = min(self.approximate_size_bytes() - self._values.used_bytes, _MERGE_BYTES) + _MIB
+        needed_bytes = min(self.approximate_size_bytes() - self._values.used_bytes, MERGE_BYTES) + _MIB
         free_bytes = shutil.disk_usage(self.path).free
         if free_bytes < needed_bytes:
             raise StorageFullError(
@@ -508,7 +510,7 @@ class LevelDbEngine(LevelDbView):
         some seconds.  This lists the directory, so don't call it for every request.
         """
         total = self._values.used_bytes
-        with suppress(StorageClosedError), self._in_use:
+        with suppress(StorageClosedError), self._guard:
             total += self._db.approximate_size(b"", _AFTER_ALL_KEYS)
         with os.scandir(self.path) as files:
             for file in files:
@@ -521,7 +523,7 @@ class LevelDbEngine(LevelDbView):
         return total
 
     def is_behind(self) -> bool:
-        with self._in_use:
+        with self._guard:
             if int(self._db.get_property(b"leveldb.num-files-at-level0") or 0) >= _SLOW_LEVEL0_FILES:
                 return True
         logs = logs_of(Path(self.path))
@@ -536,18 +538,18 @@ class LevelDbEngine(LevelDbView):
         return filled_bytes >= self._write_buffer_bytes // 2
 
     def close(self) -> None:
-        self._in_use.end()
+        self._guard.end()
         self._db.close()
         self._reader.close()
         self._values.mapped.close()
         self._info_log.close()
 
     def _compact(self, start: bytes, stop: bytes) -> None:
-        with self._in_use:
+        with self._guard:
             try:
                 self._db.compact_range(start=start, stop=stop)
             except plyvel.Error as error:
-                raise_for_read(self.path, error, self._in_use.on_damage)
+                raise_for_read(self.path, error, self._guard.on_damage)
 
     def _inner_bounds(self, start: bytes | None, stop: bytes | None) -> list[bytes]:
         """Return keys that split the range into parts, evenly spaced within the last key's prefix.

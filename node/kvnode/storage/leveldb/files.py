@@ -59,7 +59,7 @@ class RecordFile:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        #: The end of the last record that the reader has gone past.
+        #: The end of the last record that was read.
         self.end = 0
         #: Known once all records are read.
         self.ending = Ending.WHOLE
@@ -88,7 +88,8 @@ class RecordFile:
             at = end
             if kind in (_FULL, _LAST):
                 yield b"".join(parts)
-                parts, self.end = [], end
+                parts = []
+                self.end = end
         if self.end < len(data):
             self.ending = Ending.SHORT
 

@@ -50,10 +50,12 @@ def parts_to_rewrite(
 
     while first < len(buckets):
         end = bisect_right(buckets, PART_BYTES, first + 1, key=size_up_to)
-        own = buckets[first:end]
+        in_part = buckets[first:end]
         # A small part needs as much garbage as a full one, because LevelDB rewrites whole tables.
-        if sum(garbage_bytes[each] for each in own) >= GARBAGE_SHARE * max(PART_BYTES, size_up_to(own[-1])):
-            parts.append(Part(_start(own[0]), _start(own[-1] + 1), own))
+        if sum(garbage_bytes[number] for number in in_part) >= GARBAGE_SHARE * max(
+            PART_BYTES, size_up_to(in_part[-1])
+        ):
+            parts.append(Part(_start(in_part[0]), _start(in_part[-1] + 1), in_part))
         first = end
     return parts
 

@@ -11,8 +11,8 @@ from typing import Final
 
 __all__ = ["InfoLog"]
 
-_SPACE_BYTES: Final = 1 << 20
-_SIZE_BYTES: Final = 16 << 20
+_MAX_ALLOCATED_BYTES: Final = 1 << 20
+_MAX_SIZE_BYTES: Final = 16 << 20
 
 
 class InfoLog:
@@ -21,13 +21,14 @@ class InfoLog:
         self._file: FileIO | None = None
 
     def trim(self) -> None:
-        with suppress(OSError):  # nobody needs it
+        with suppress(OSError):  # the member works without this log
             status = os.stat(self._path if self._file is None else self._file.fileno())
-            if status.st_blocks * 512 > _SPACE_BYTES:
+            if status.st_blocks * 512 > _MAX_ALLOCATED_BYTES:
                 self._file = self._file or FileIO(self._path, "r+")
                 self._file.truncate(0)
-                # LevelDB goes on at the old place, after a hole that a copy of the directory would fill.
-                if status.st_size > _SIZE_BYTES:
+                # LevelDB keeps writing at its old offset, after a hole that a copy of the directory would
+                # fill.
+                if status.st_size > _MAX_SIZE_BYTES:
                     self._path.unlink()
 
     def close(self) -> None:

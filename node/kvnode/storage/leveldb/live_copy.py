@@ -25,7 +25,7 @@ from typing import Final
 from kvnode.storage.errors import StorageCorruptError, StorageError
 from kvnode.storage.leveldb.files import Manifest, logs_of
 from kvnode.storage.leveldb.recovery import recover
-from kvnode.storage.leveldb.sync import NOTE
+from kvnode.storage.leveldb.sync import MARKER_FILE
 from kvnode.storage.values.files import VALUES
 
 __all__ = ["DatabaseChangedError", "copy_database"]
@@ -69,7 +69,8 @@ def copy_database(source: Path, target: Path) -> None:
 def _copy_once(source: Path, target: Path) -> bool:
     """Copy the current files.  Return whether they belong together."""
     with suppress(FileNotFoundError):
-        shutil.copyfile(source / NOTE, target / NOTE)  # first, so that the other files have all that it names
+        # First, so that the other files have all bytes that the sync marker names.
+        shutil.copyfile(source / MARKER_FILE, target / MARKER_FILE)
     _link_values(source, target)
     _link_tables(source, target)
     try:

@@ -1,12 +1,12 @@
-"""Removes what a power failure has spoiled in LevelDB's logs and manifest, and refuses damage.
+"""Cuts the torn writes of a power failure off LevelDB's logs and manifest, and refuses damaged files.
 
 Left alone, LevelDB refuses a log whose unsynced end is zeros.  Yet it silently passes over a missing log, a
 gap between two logs, and a record with a damaged length.
 
-The note of ``leveldb.sync`` says which bytes were synced.  These must be unchanged.  If anything is wrong
-with the others, all of them are dropped, and the member applies their entries again from the Raft log.
+The sync marker of ``leveldb.sync`` says which bytes were synced.  These must be unchanged.  If anything is
+wrong with the others, all of them are dropped, and the member applies their entries again from the Raft log.
 
-Versions up to 0.4.0 wrote no note.  Their logs are cut at the first flaw, if that consists of missing bytes
+Versions up to 0.4.0 wrote no marker.  Their logs are cut at the first flaw, if that consists of missing bytes
 or zeros.  The start then proves that nothing is lost: ``log_owner.check_position`` asks for the entries, and
 without a saved index, it looks for the file of each value.  Since it may fail, the cut bytes are kept.
 
@@ -25,7 +25,7 @@ from kvnode.storage.durable import replacing
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.index_file import delete_index
 from kvnode.storage.leveldb.files import Ending, Manifest, RecordFile, logs_of, manifest_of
-from kvnode.storage.leveldb.sync import SyncedPart, read_note
+from kvnode.storage.leveldb.sync import SyncedPart, read_marker
 
 __all__ = ["recover"]
 
@@ -44,19 +44,20 @@ def recover(path: Path) -> None:
     file = manifest_of(path)
     if file is None:
         return  # LevelDB reports this in better words
-    manifest, note = Manifest(file), read_note(file)
+    manifest = Manifest(file)
+    marker = read_marker(file)
     # Earlier logs are in tables.  LevelDB was about to delete them.
-    logs = [each for each in logs_of(path) if int(each.stem) >= manifest.log_number]
-    for name, part in (note or {}).items():
+    logs = [log_file for log_file in logs_of(path) if int(log_file.stem) >= manifest.log_number]
+    for name, part in (marker or {}).items():
         if name == file.name or int(Path(name).stem) >= manifest.log_number:
             _check_synced(path / name, part)
     _check_needed_files(manifest, logs)
-    ends = _ends_of_logs(logs, manifest.table_sequence, note)
-    if _is_spoiled(manifest, note):
-        ends[file] = max(manifest.end, note[file.name].size_bytes if note else 0)
-    for spoiled, end in reversed(ends.items()):
-        if end < spoiled.stat().st_size:
-            _cut(spoiled, end, is_unsynced=note is not None)
+    ends = _ends_of_logs(logs, manifest.table_sequence, marker)
+    if _has_torn_end(manifest, marker):
+        ends[file] = max(manifest.end, marker[file.name].size_bytes if marker else 0)
+    for torn, end in reversed(ends.items()):
+        if end < torn.stat().st_size:
+            _cut(torn, end, is_unsynced=marker is not None)
 
 
 def _check_synced(file: Path, part: SyncedPart) -> None:
@@ -70,9 +71,12 @@ def _check_synced(file: Path, part: SyncedPart) -> None:
 
 
 def _check_needed_files(manifest: Manifest, logs: list[Path]) -> None:
-    """LevelDB deletes files only after a sync of the manifest.  So this also finds lost records of that."""
+    """Raise if the manifest names a missing file.
+
+    This also detects lost records of the manifest, because LevelDB deletes files only after syncing it.
+    """
     path = manifest.path.parent
-    if manifest.log_number and manifest.log_number not in [int(each.stem) for each in logs]:
+    if manifest.log_number and manifest.log_number not in [int(log_file.stem) for log_file in logs]:
         raise StorageCorruptError(str(path), f"the log file {manifest.log_number:06d}.log is missing")
     if manifest.ending is not Ending.WHOLE:
         tables = {f"{number:06d}.ldb" for number in manifest.tables}
@@ -81,31 +85,32 @@ def _check_needed_files(manifest: Manifest, logs: list[Path]) -> None:
 
 
 def _ends_of_logs(
-    logs: list[Path], table_sequence: int, note: dict[str, SyncedPart] | None
+    logs: list[Path], table_sequence: int, marker: dict[str, SyncedPart] | None
 ) -> dict[Path, int]:
     """Return where to cut which logs, oldest first; nothing if their batches follow each other."""
     expected = 0
     for at, file in enumerate(logs):
         records = RecordFile(file)
-        # After an empty log, only the note can tell that nothing was in it.
-        may_be_first = at == 0 or file.name in (note or ())
+        # After an empty log, only the marker can tell that nothing was in it.
+        may_be_first = at == 0 or file.name in (marker or ())
         for record in records:
             sequence, count = _BATCH.unpack_from(record.ljust(_BATCH.size, b"\0"))
-            if not (sequence == expected if expected else may_be_first and sequence > table_sequence):
+            is_next = sequence == expected if expected else may_be_first and sequence > table_sequence
+            if not is_next:
                 break
             expected = sequence + count
         else:
-            if not _is_spoiled(records, note):
+            if not _has_torn_end(records, marker):
                 continue
-        if note is not None:
-            return {each: note.get(each.name, SyncedPart()).size_bytes for each in logs}
+        if marker is not None:
+            return {log_file: marker.get(log_file.name, SyncedPart()).size_bytes for log_file in logs}
         return {file: records.end} | dict.fromkeys(logs[at + 1 :], 0)
     return {}
 
 
-def _is_spoiled(records: RecordFile, note: dict[str, SyncedPart] | None) -> bool:
+def _has_torn_end(records: RecordFile, marker: dict[str, SyncedPart] | None) -> bool:
     """Whether a file that was read has an end that LevelDB would not simply drop."""
-    if records.ending is Ending.GARBLED and note is None:
+    if records.ending is Ending.GARBLED and marker is None:
         raise records.damage()
     return records.ending in (Ending.ZEROS, Ending.GARBLED)
 

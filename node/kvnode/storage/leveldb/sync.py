@@ -1,11 +1,11 @@
-"""Syncs LevelDB's logs, and notes how much of each is on disk.
+"""Syncs LevelDB's logs, and records in a *sync marker* file how much of each is on disk.
 
 LevelDB syncs no log when it begins the next one, and can't tell a damaged log from one whose end a power
-failure has spoiled.  With the note, ``leveldb.recovery`` can.
+failure has spoiled.  With the marker, ``leveldb.recovery`` can.
 
-The note is one sector, which is overwritten in place.  So it changes as a whole, and needs no free space.  It
-has a CRC-32C and a JSON object.  Versions up to 0.4.0 ignore it.  It doesn't outlast a run of theirs, because
-it names the manifest, and LevelDB begins a new one whenever it opens a database.
+The marker is one sector, which is overwritten in place.  So it changes as a whole, and needs no free space.
+It has a CRC-32C and a JSON object.  Versions up to 0.4.0 ignore it.  After such a version has run, the marker
+is void: it names the manifest, and LevelDB begins a new one whenever it opens a database.
 """
 
 import json
@@ -21,10 +21,10 @@ import google_crc32c
 from kvnode.storage.leveldb.files import logs_of, manifest_of
 from kvnode.system import sync_data, sync_directory
 
-__all__ = ["NOTE", "LogSyncer", "SyncedPart", "read_note"]
+__all__ = ["MARKER_FILE", "LogSyncer", "SyncedPart", "read_marker"]
 
-NOTE: Final = "synced"
-_NOTE_BYTES: Final = 512
+MARKER_FILE: Final = "synced"
+_MARKER_BYTES: Final = 512
 _CRC_DIGITS: Final = 8
 #: LevelDB uses at most two logs.  Older ones are about to be deleted.
 _USED_LOGS: Final = 2
@@ -38,13 +38,13 @@ class SyncedPart(NamedTuple):
     crc: int = 0
 
 
-def read_note(manifest: Path) -> dict[str, SyncedPart] | None:
-    """Return the synced parts by the names of their files; None if there is no note about this manifest."""
+def read_marker(manifest: Path) -> dict[str, SyncedPart] | None:
+    """Return the synced parts by the names of their files; None if there is no marker for this manifest."""
     try:
-        data = manifest.with_name(NOTE).read_bytes()
+        data = manifest.with_name(MARKER_FILE).read_bytes()
     except FileNotFoundError:
         return None
-    if data != _with_crc(data[_CRC_DIGITS:]) or len(data) != _NOTE_BYTES:
+    if data != _with_crc(data[_CRC_DIGITS:]) or len(data) != _MARKER_BYTES:
         return None
     parts = {name: SyncedPart(*part) for name, part in json.loads(data[_CRC_DIGITS:]).items()}
     return parts if manifest.name in parts else None
@@ -60,7 +60,7 @@ class LogSyncer:
         self._lock = threading.Lock()
 
     def sync(self) -> None:
-        """Bring all earlier writes to the disk, and then the note.  Raises OSError."""
+        """Bring all earlier writes to the disk, and then the marker.  Raises OSError."""
         assert self._manifest is not None
         with self._lock:
             parts = {}
@@ -69,11 +69,11 @@ class LogSyncer:
                     parts[file.name] = _sync_rest(file, self._parts.get(file.name, SyncedPart()))
             if parts == self._parts:
                 return
-            with FileIO(os.open(self._path / NOTE, os.O_WRONLY | os.O_CREAT, 0o644), "w") as note:
+            with FileIO(os.open(self._path / MARKER_FILE, os.O_WRONLY | os.O_CREAT, 0o644), "w") as marker:
                 if parts.keys() != self._parts.keys():
                     sync_directory(self._path)
-                note.write(_with_crc(json.dumps(parts).encode().ljust(_NOTE_BYTES - _CRC_DIGITS)))
-                sync_data(note.fileno())
+                marker.write(_with_crc(json.dumps(parts).encode().ljust(_MARKER_BYTES - _CRC_DIGITS)))
+                sync_data(marker.fileno())
             self._parts = parts
 
 
@@ -84,7 +84,8 @@ def _sync_rest(file: Path, synced: SyncedPart) -> SyncedPart:
         if end > at:
             sync_data(opened.fileno())
         while at < end and (data := os.pread(opened.fileno(), min(end - at, _READ_BYTES), at)):
-            at, crc = at + len(data), google_crc32c.extend(crc, data)
+            at = at + len(data)
+            crc = google_crc32c.extend(crc, data)
     return SyncedPart(at, crc)
 
 

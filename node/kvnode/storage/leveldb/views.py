@@ -30,17 +30,17 @@ from kvnode.storage.values.references import (
     whole_size,
     without_value,
 )
-from kvnode.storage.values.types import PREFETCH_RECORDS, Prefetch, Reading
+from kvnode.storage.values.types import PREFETCH_RECORDS, Prefetch, ValuePin
 
-__all__ = ["InUse", "LevelDbSnapshot", "LevelDbView"]
+__all__ = ["CallGuard", "LevelDbSnapshot", "LevelDbView"]
 
-#: An iterator reads this many records, or about this many bytes, at a time.  The first portion is smaller,
+#: An iterator reads this many records, or about this many bytes, at a time.  The first chunk is smaller,
 #: because many readers want only a few records.
-_PORTION_RECORDS: Final = 256
-_FIRST_PORTION_RECORDS: Final = 4
-_PORTION_BYTES: Final = 256 << 10
-#: A scan passes at most this many records to reach the next one that it wants.  A ``get`` takes as long.
-_PASSED_RECORDS: Final = 6
+_CHUNK_RECORDS: Final = 256
+_FIRST_CHUNK_RECORDS: Final = 4
+_CHUNK_BYTES: Final = 256 << 10
+#: A scan skips at most this many records to reach the next one that it wants.  A ``get`` takes as long.
+_SKIPPED_RECORDS: Final = 6
 #: A scan is worth its start if it finds this many records.
 _RUN_RECORDS: Final = 4
 #: The values of later revisions follow in the same file, so a scan prefetches this much more.
@@ -49,7 +49,7 @@ _SCAN_AHEAD_BYTES: Final = 1 << 20
 _OPEN_VALUE_FILES: Final = 64
 
 
-class InUse:
+class CallGuard:
     """Counts the calls that are inside LevelDB, so that closing can wait for them.
 
     The engine's own ``get`` is not counted, because it must be fast.  So nobody may call it while another
@@ -93,20 +93,20 @@ class LevelDbView:
     Args:
         path: The database's directory, for error messages.
         source: A plyvel DB or Snapshot; both have ``get`` and ``raw_iterator``.
-        in_use: Shared by the engine and its snapshots.
+        guard: Shared by the engine and its snapshots.
         values: Shared in the same way.
-        reading: Keeps the values of a snapshot; None for the engine itself.
+        pin: Keeps the values of a snapshot from being freed; None for the engine itself.
     """
 
-    __slots__ = ("_get", "_in_use", "_iterator", "_raw_iterator", "_reader", "_reading", "_values", "path")
+    __slots__ = ("_get", "_guard", "_iterator", "_pin", "_raw_iterator", "_reader", "_values", "path")
 
     def __init__(
-        self, path: str, source: Any, in_use: InUse, values: ValueFiles, reading: Reading | None = None
+        self, path: str, source: Any, guard: CallGuard, values: ValueFiles, pin: ValuePin | None = None
     ) -> None:
         self.path = path
-        self._in_use = in_use
+        self._guard = guard
         self._values = values
-        self._reading = reading
+        self._pin = pin
         #: For ``get``.
         self._reader = ValueReader(values, _OPEN_VALUE_FILES)
         self._get = source.get
@@ -131,7 +131,7 @@ class LevelDbView:
         self, keys: list[bytes], room_bytes: int, blocking_reads: int, references: list[bytes] | None = None
     ) -> list[Record]:
         """See ``RevisionsView``."""
-        with self._in_use:
+        with self._guard:
             return self._get_many(keys, self._located(keys, references), room_bytes, blocking_reads)
 
     def _get_many(
@@ -140,7 +140,7 @@ class LevelDbView:
         self._add_neighbours(keys, known, room_bytes)
         records: list[Record] = []
         large: list[SplitRecord] = []
-        is_current = self._values.is_current(self._reading)
+        is_current = self._values.is_current(self._pin)
         for at in range(len(keys)):
             key, stored = keys[at], known[at]
             if not stored:
@@ -168,7 +168,7 @@ class LevelDbView:
         return records
 
     def plan_prefetch(self, keys: Iterable[bytes]) -> Prefetch:
-        with self._in_use:
+        with self._guard:
             stored = [(key, self._stored(key) or b"") for key in islice(keys, PREFETCH_RECORDS)]
         return self._values.plan_prefetch([record for key, record in stored if is_reference(key, record)])
 
@@ -176,9 +176,9 @@ class LevelDbView:
         """See ``RevisionsView``."""
         records = self._located(keys)
         sizes: list[int] = []
-        with self._in_use:
-            self._add_neighbours(keys, records, _PORTION_BYTES)
-            is_current = self._values.is_current(self._reading)
+        with self._guard:
+            self._add_neighbours(keys, records, _CHUNK_BYTES)
+            is_current = self._values.is_current(self._pin)
             for at in range(len(keys)):
                 key, record = keys[at], records[at]
                 if not record:
@@ -201,37 +201,39 @@ class LevelDbView:
         records in the block, and takes a sixth of the time.  ``is_dense`` says that little lies between the
         records, even if their revisions are far apart.
         """
-        most_passed = 4 * _PASSED_RECORDS if is_dense else _PASSED_RECORDS
+        max_skipped = 4 * _SKIPPED_RECORDS if is_dense else _SKIPPED_RECORDS
         order = [at for at in range(len(keys)) if not records[at]]
         order.sort(key=keys.__getitem__)
         scan: Any = None
         at = 0
         try:
             while at + _RUN_RECORDS <= len(order) and room_bytes >= 0:
-                first, wanted, ahead = at, keys[order[at]], keys[order[at + _RUN_RECORDS - 1]]
-                mains = split_revision_key(ahead)[0] - split_revision_key(wanted)[0]
-                if is_dense or mains <= _RUN_RECORDS * _PASSED_RECORDS:
+                first = at
+                wanted = keys[order[at]]
+                ahead = keys[order[at + _RUN_RECORDS - 1]]
+                distance = split_revision_key(ahead)[0] - split_revision_key(wanted)[0]
+                if is_dense or distance <= _RUN_RECORDS * _SKIPPED_RECORDS:
                     if scan is None:
                         scan = self._iterator(verify_checksums=True, fill_cache=False)
                     scan.seek(wanted)
-                    passed = 0
+                    skipped = 0
                     for pair in scan:
                         key: bytes = pair[0]
                         record: bytes = pair[1]
                         room_bytes -= len(record)
-                        passed += 1
+                        skipped += 1
                         if key == wanted:
                             records[order[at]] = record
                             at += 1
                             if at == len(order):
                                 break
-                            wanted, passed = keys[order[at]], 0
-                        if passed > most_passed or room_bytes < 0:
+                            wanted, skipped = keys[order[at]], 0
+                        if skipped > max_skipped or room_bytes < 0:
                             break
                 if at < first + _RUN_RECORDS:
                     at += 4 * _RUN_RECORDS  # scattered revisions must not pay for many attempts
         except (plyvel.Error, RuntimeError) as error:
-            raise_for_read(self.path, error, self._in_use.on_damage)
+            raise_for_read(self.path, error, self._guard.on_damage)
         finally:
             if scan is not None:
                 scan.close()
@@ -241,7 +243,7 @@ class LevelDbView:
         try:
             record: bytes | None = self._get(key, verify_checksums=True)
         except (plyvel.Error, RuntimeError) as error:
-            raise_for_read(self.path, error, self._in_use.on_damage)
+            raise_for_read(self.path, error, self._guard.on_damage)
         return record
 
     def _with_value(self, reader: ValueReader, reference: bytes, may_wait: bool = True) -> bytes:
@@ -252,10 +254,10 @@ class LevelDbView:
         try:
             return reader.add_value(record, may_wait)
         except StorageCorruptError as damage:
-            if self._in_use.is_closed:  # then its files may be deleted
+            if self._guard.is_closed:  # then its files may be deleted
                 raise StorageClosedError(self.path, "closed") from damage
-            if self._in_use.on_damage is not None:
-                self._in_use.on_damage(damage)
+            if self._guard.on_damage is not None:
+                self._guard.on_damage(damage)
             raise
 
     def iterate(
@@ -268,18 +270,18 @@ class LevelDbView:
     ) -> Iterator[tuple[bytes, bytes]]:
         reader = ValueReader(self._values, 1, spares_cache=start is None and stop is None)
         # While this exists, no value is freed that the iterator may reach.
-        reading: Reading | None = self._reading or self._values.begin_reading()
+        pin: ValuePin | None = self._pin or self._values.pin()
         try:
             for key, record in self._scan(start, stop, reverse, include_value):
                 yield key, self._with_value(reader, record) if is_reference(key, record) else record
         finally:
-            reading = None  # noqa: F841 - see above
+            pin = None  # noqa: F841 - see above
             reader.close()
 
     def scan(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes] | Prefetch]:
         """See ``Engine``."""
         reader = ValueReader(self._values, 1)
-        reading: Reading | None = self._reading or self._values.begin_reading()
+        pin: ValuePin | None = self._pin or self._values.pin()
         try:
             for key, record in self._scan(start, stop):
                 if not is_reference(key, record):
@@ -290,7 +292,7 @@ class LevelDbView:
                     yield self._values.plan_prefetch([record], _SCAN_AHEAD_BYTES)
                     yield key, self._with_value(reader, record)
         finally:
-            reading = None  # noqa: F841 - as in ``iterate``
+            pin = None  # noqa: F841 - as in ``iterate``
             reader.close()
 
     def _scan(
@@ -300,12 +302,12 @@ class LevelDbView:
         if reverse:
             yield from self._scan_backward(start, stop, include_value)
             return
-        in_use = self._in_use
+        guard = self._guard
         scan = last = None
-        limit = _FIRST_PORTION_RECORDS
+        limit = _FIRST_CHUNK_RECORDS
         try:
             while True:
-                with in_use:
+                with guard:
                     if scan is None:
                         # A scan must not push frequently used blocks out of the cache.
                         scan = self._iterator(
@@ -328,9 +330,9 @@ class LevelDbView:
                 yield from records
                 if is_done:
                     return
-                limit = min(limit * 4, _PORTION_RECORDS)
+                limit = min(limit * 4, _CHUNK_RECORDS)
         except (plyvel.Error, RuntimeError) as error:
-            raise_for_read(self.path, error, in_use.on_damage)
+            raise_for_read(self.path, error, guard.on_damage)
         finally:
             if scan is not None:
                 scan.close()
@@ -349,12 +351,12 @@ class LevelDbView:
     def _scan_backward(
         self, start: bytes | None, stop: bytes | None, include_value: bool
     ) -> Iterator[tuple[bytes, bytes]]:
-        in_use = self._in_use
+        guard = self._guard
         raw = None
-        limit = _FIRST_PORTION_RECORDS
+        limit = _FIRST_CHUNK_RECORDS
         try:
             while True:
-                with in_use:
+                with guard:
                     if raw is None:
                         raw = self._raw_iterator(verify_checksums=True, fill_cache=False)
                         _seek_last_before(raw, stop)
@@ -362,9 +364,9 @@ class LevelDbView:
                 yield from records
                 if is_done:
                     return
-                limit = min(limit * 4, _PORTION_RECORDS)
+                limit = min(limit * 4, _CHUNK_RECORDS)
         except (plyvel.Error, RuntimeError) as error:
-            raise_for_read(self.path, error, in_use.on_damage)
+            raise_for_read(self.path, error, guard.on_damage)
         finally:
             if raw is not None:
                 raw.close()
@@ -375,16 +377,16 @@ class LevelDbSnapshot(LevelDbView):
 
     __slots__ = ("_snapshot",)
 
-    def __init__(self, path: str, snapshot: Any, in_use: InUse, values: ValueFiles, reading: Reading) -> None:
-        super().__init__(path, snapshot, in_use, values, reading)
+    def __init__(self, path: str, snapshot: Any, guard: CallGuard, values: ValueFiles, pin: ValuePin) -> None:
+        super().__init__(path, snapshot, guard, values, pin)
         self._snapshot = snapshot
 
     def get(self, key: bytes, /) -> bytes | None:
-        with self._in_use:
+        with self._guard:
             return super().get(key)
 
     def get_cached(self, key: bytes, /) -> bytes | None:
-        with self._in_use:
+        with self._guard:
             return super().get_cached(key)
 
     def _located(self, keys: list[bytes], references: list[bytes] | None = None) -> list[bytes]:
@@ -402,13 +404,13 @@ class LevelDbSnapshot(LevelDbView):
         snapshot, self._snapshot = self._snapshot, None
         if snapshot is None:
             return
-        self._reading = None
+        self._pin = None
         self._reader.close()
         # Nothing may refer to plyvel's snapshot any more, and nothing here to itself: the garbage collector
         # would take the snapshot apart before it is freed, which crashes the process.
         self._get = self._iterator = self._raw_iterator = partial(_refuse, self.path)
         try:
-            with self._in_use:
+            with self._guard:
                 snapshot.close()
         except StorageClosedError:
             pass  # closed together with the engine
@@ -436,7 +438,7 @@ def _read_forward(scan: Any, include_value: bool, limit: int) -> tuple[list[tupl
         keys = [(key, b"") for key in islice(scan, limit)]
         return keys, len(keys) < limit
     records: list[tuple[bytes, bytes]] = []
-    room = _PORTION_BYTES
+    room = _CHUNK_BYTES
     for record in islice(scan, limit):
         records.append(record)
         room -= len(record[1])
@@ -450,7 +452,7 @@ def _read_backward(
 ) -> tuple[list[tuple[bytes, bytes]], bool]:
     """Read up to ``limit`` records backward; return them, and whether those were the last."""
     records: list[tuple[bytes, bytes]] = []
-    room = _PORTION_BYTES
+    room = _CHUNK_BYTES
     while raw.valid():
         here = raw.key()
         if start is not None and here < start:

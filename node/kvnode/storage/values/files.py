@@ -41,8 +41,8 @@ from kvnode.storage.keyspace import log_entry_key, revision_key, split_revision_
 from kvnode.storage.values.located import LocatedRecords
 from kvnode.storage.values.mapped_files import MappedFiles
 from kvnode.storage.values.page_cache import FileRange, drop_from_cache, prefetch
-from kvnode.storage.values.references import REFERENCE, is_put_key, place_of, with_reference
-from kvnode.storage.values.types import Prefetch, Reading
+from kvnode.storage.values.references import REFERENCE, is_put_key, value_extent, with_reference
+from kvnode.storage.values.types import Prefetch, ValuePin
 from kvnode.system import sync_data
 
 __all__ = ["LARGE_BYTES", "VALUES", "Location", "ValueFile", "ValueFiles", "counted_bytes"]
@@ -119,9 +119,9 @@ class ValueFile:
         #: The ``counted_bytes`` of its live values, and of those deleted since that check.  Values from
         #: before the start count only once it is checked.
         self.used_bytes = self.released_bytes = 0
-        #: Whether somebody is freeing its space.
+        #: Whether its space is being freed.
         self.is_busy = False
-        #: Number of the last deletion of a reference.  Readings with lower numbers may still need the value.
+        #: Number of the last deletion of a reference.  Pins with lower numbers may still need the value.
         self.deleted_at = 0
 
 
@@ -146,11 +146,11 @@ class ValueFiles:
         self.located = LocatedRecords()
         self.mapped = MappedFiles()
         self._has_unsynced = False
-        #: Numbers the readings and deletions, to tell which came first.
+        #: Numbers the pins and deletions, to tell which came first.
         self._numbers = itertools.count(1)
         self._last_deletion = 0
-        #: The numbers of all open readings, which begin and end in any thread.
-        self._readings: set[int] = set()
+        #: The numbers of all pins, which begin and end in any thread.
+        self._pins: set[int] = set()
         # The entry that is being applied: its key in the log, its data, and how far these were searched.
         self._entry = 0
         self._data = b""
@@ -186,7 +186,8 @@ class ValueFiles:
         """
         if self._log is None:
             return
-        segment, temporary = self._log.segment_path(number), path + ".tmp"
+        segment = self._log.segment_path(number)
+        temporary = path + ".tmp"
         if not os.path.exists(segment) or os.path.samefile(segment, path):
             return
         # The first block was complete before the link was made.  It may have become a hole since.
@@ -233,25 +234,28 @@ class ValueFiles:
 
     # Readers, in any thread.
 
-    def begin_reading(self) -> Reading:
+    def pin(self) -> ValuePin:
         """Keep all present values for as long as the returned object exists."""
-        return Reading(next(self._numbers), self._readings)
+        return ValuePin(next(self._numbers), self._pins)
 
-    def is_current(self, reading: Reading | None) -> bool:
-        """Return whether a snapshot with this reading has no deleted records.  None is the engine itself."""
-        return reading is None or reading.number > self._last_deletion
+    def is_current(self, pin: ValuePin | None) -> bool:
+        """Return whether a snapshot with this pin has no deleted records.  None is the engine itself."""
+        return pin is None or pin.number > self._last_deletion
 
-    def has_reading_before(self, deletion: int) -> bool:
-        """Return whether a reading is open that began before the deletion with this number."""
+    def has_pin_before(self, deletion: int) -> bool:
+        """Return whether a pin exists that is older than the deletion with this number."""
         # A single call, because other threads change the set.
-        return min(self._readings, default=deletion) < deletion
+        return min(self._pins, default=deletion) < deletion
 
     # Adding values.
 
     def begin_entry(self, index: int, data: bytes) -> None:
         """From now on, look for values in ``data``, the data of the log entry that is being applied."""
         if self._can_refer:
-            self._entry, self._data, self._searched, self._location = index, data, 0, None
+            self._entry = index
+            self._data = data
+            self._searched = 0
+            self._location = None
 
     def refer(self, key: bytes, record: bytes, value: bytes, at: int) -> bytes:
         """Return ``record`` with a reference in place of the value at ``at``, if the log can keep the value.
@@ -305,7 +309,8 @@ class ValueFiles:
 
     def _file_to_load(self, revision: int) -> ValueFile:
         """Return the file for the next value.  All values of a revision must be in the same file."""
-        is_new_revision, self._loaded_revision = revision > self._loaded_revision, revision
+        is_new_revision = revision > self._loaded_revision
+        self._loaded_revision = revision
         if not self.files or (is_new_revision and self.files[-1].size_bytes >= LOADED_FILE_BYTES):
             number = _FIRST_LOADED + len(self.files)
             self._add(self._new_path(number, revision), number, revision)
@@ -372,7 +377,7 @@ class ValueFiles:
 
     def restore_link(self, key: bytes, record: bytes) -> None:
         """Link the segment that a record refers to again, if a power failure has lost the link."""
-        number = place_of(key, record)[0]
+        number = value_extent(key, record)[0]
         if number in self._by_number or self._log is None:
             return
         path = self._log.segment_path(number)
@@ -389,7 +394,7 @@ class ValueFiles:
         at = bisect_right(self._first_keys, key) - 1
         return self.files[at] if at >= 0 else None
 
-    def note_deletions(self, files: Iterable[ValueFile]) -> int:
+    def record_deletions(self, files: Iterable[ValueFile]) -> int:
         """Remember that references to these files were deleted.  Return the number of this deletion."""
         number = self._last_deletion = next(self._numbers)
         for file in files:

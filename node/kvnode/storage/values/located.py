@@ -1,4 +1,7 @@
-"""Caches the references that lists have looked up in LevelDB, for their next pages and for later lists."""
+"""Caches the references that lists have looked up in LevelDB, for their next pages and for later lists.
+
+A reference is a stored record that says in which file its large value is.  A list is a range request.
+"""
 
 from itertools import islice
 from typing import Final
@@ -10,20 +13,20 @@ __all__ = ["LocatedRecords"]
 
 #: The memory of an entry besides its record's bytes: two objects, and a place in the dictionary.
 _ENTRY_BYTES: Final = 190
-#: Longer references, which have long keys, are not kept.  Kubernetes' usually have less than the second size.
+#: Longer references, which have long keys, are not kept.  Kubernetes' are usually below the second size.
 _MAX_RECORD_BYTES: Final = 300
 _USUAL_RECORD_BYTES: Final = 140
-#: So many are dropped together, because it takes long to find the oldest after many deletions.
+#: Evict up to this many records at once, because finding a dictionary's first item is slow after deletions.
 _DROPPED_RECORDS: Final = 500
 
 
 class LocatedRecords:
-    """References by their keys in the database, oldest first.  None of them is deleted there."""
+    """References by their keys in the database, oldest first.  A deletion there also removes them here."""
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
         self.memory_bytes = 0
-        #: A member replaces this with the row ``located`` of its plan.
+        #: A member replaces this with the share ``located`` of its memory plan.
         self._limit_bytes = 12 << 20
 
     @property

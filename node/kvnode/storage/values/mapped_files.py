@@ -60,7 +60,8 @@ class _Mapping:
         """Find out which pages are cached."""
         pages = bytearray((self.size_bytes + mmap.PAGESIZE - 1) >> PAGE_SHIFT)
         has_failed = _mincore(self.address, self.size_bytes, _address_of(pages))
-        self.pages, self.checked_s = b"" if has_failed else bytes(pages), monotonic()
+        self.pages = b"" if has_failed else bytes(pages)
+        self.checked_s = monotonic()
 
 
 class MappedFiles:
@@ -84,7 +85,8 @@ class MappedFiles:
         """Return a copy of all extents, each given by an address and a size.  None if one can't be read."""
         assert _copy is not None
         buffer = bytearray(size_bytes)
-        sources, target = array("l", extents), array("l", (_address_of(buffer), size_bytes))
+        sources = array("l", extents)
+        target = array("l", (_address_of(buffer), size_bytes))
         # The kernel pins the "remote" side extent by extent, so ``process_vm_readv`` would be slower.
         copied = _copy(
             os.getpid(), sources.buffer_info()[0], len(extents) // 2, target.buffer_info()[0], 1, 0
@@ -96,7 +98,7 @@ class MappedFiles:
         self.close()
         return None
 
-    def note_single_reads(self, numbers: list[int], descriptors: dict[int, int]) -> None:
+    def count_single_reads(self, numbers: list[int], descriptors: dict[int, int]) -> None:
         """Count a batch's cached values that took a system call each.  Prepare one file for later batches."""
         self._single_reads.update(numbers)
         number = max(descriptors, key=self._single_reads.__getitem__)

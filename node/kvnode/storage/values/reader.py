@@ -114,7 +114,9 @@ class ValueReader:
         end = 0
         while end < len(records):
             first, end = end, _end_of_run(records, end)
-            number, start, last = records[first].number, records[first].offset, records[end - 1]
+            number = records[first].number
+            start = records[first].offset
+            last = records[end - 1]
             if number not in descriptors:
                 descriptors[number] = self._open[number].fileno()
             buffer = bytearray(last.offset + last.value_bytes - start)
@@ -129,7 +131,7 @@ class ValueReader:
             for record in records[first:end]:
                 record.accept(data[record.offset - start : record.offset - start + record.value_bytes])
         if singles:
-            self._files.mapped.note_single_reads(singles, descriptors)
+            self._files.mapped.count_single_reads(singles, descriptors)
 
     def _read_cached(self, descriptor: int, size: int, offset: int) -> Any:
         buffer = bytearray(size)
@@ -158,7 +160,8 @@ class ValueReader:
 
 
 def _is_cached(record: SplitRecord, pages: bytes) -> bool:
-    page, last = record.offset >> PAGE_SHIFT, (record.offset + record.value_bytes - 1) >> PAGE_SHIFT
+    page = record.offset >> PAGE_SHIFT
+    last = (record.offset + record.value_bytes - 1) >> PAGE_SHIFT
     if last >= len(pages):  # the file has grown since it was mapped
         return False
     while page <= last and pages[page] & 1:
@@ -169,10 +172,12 @@ def _is_cached(record: SplitRecord, pages: bytes) -> bool:
 def _end_of_run(records: list[SplitRecord], first: int) -> int:
     """Return the position after the last value that one read should get together with ``first``."""
     number, start = records[first].number, records[first].offset
-    end, stop = first + 1, start + records[first].value_bytes
+    end = first + 1
+    stop = start + records[first].value_bytes
     while end < len(records) and stop - start < _RUN_BYTES:
         record = records[end]
         if record.number != number or not stop <= record.offset <= stop + BLOCK_BYTES:
             break
-        end, stop = end + 1, record.offset + record.value_bytes
+        end = end + 1
+        stop = record.offset + record.value_bytes
     return end

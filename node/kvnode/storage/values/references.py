@@ -1,4 +1,4 @@
-"""The records of the state that have a reference in place of a large value; see ``values``."""
+"""The records of the state that have a reference in place of a large value; see ``files``."""
 
 import struct
 from typing import Any, Final, TypeAlias, final
@@ -13,7 +13,7 @@ __all__ = [
     "is_reference",
     "joined",
     "outline_size",
-    "place_of",
+    "value_extent",
     "whole_size",
     "with_reference",
     "without_value",
@@ -29,7 +29,7 @@ _NUMBER_AT: Final = 1
 _OFFSET_AT: Final = 9
 _SIZE_AT: Final = 17
 _CRC_AT: Final = 21
-_PLACE_AT: Final = 25
+_POSITION_AT: Final = 25
 _REVISION_KEY_BYTES: Final = 17
 
 _crc32c: Final = google_crc32c.value
@@ -43,7 +43,7 @@ class SplitRecord:
     __slots__ = ("_crc", "head", "number", "offset", "tail", "value", "value_bytes")
 
     def __init__(self, reference: bytes) -> None:
-        at = _REFERENCE_BYTES + _uint32(reference, _PLACE_AT)
+        at = _REFERENCE_BYTES + _uint32(reference, _POSITION_AT)
         self.head = reference[_REFERENCE_BYTES:at]
         self.tail = reference[at:]
         #: Where the value is.
@@ -85,7 +85,7 @@ def is_reference(key: bytes, record: bytes) -> bool:
     return len(record) > 0 and record[0] == 0 and is_put_key(key)
 
 
-def place_of(key: bytes, record: bytes) -> tuple[int, int, int]:
+def value_extent(key: bytes, record: bytes) -> tuple[int, int, int]:
     """Return the file's number, the offset and the size of the value that a record refers to, or zeroes."""
     if not is_reference(key, record):
         return 0, 0, 0
@@ -104,7 +104,8 @@ def outline_size(record: bytes) -> int:
 
 def without_value(record: bytes) -> tuple[bytes, int]:
     """Return a record as if its value were empty, and the size that the record has with its value."""
-    size, at = _uint32(record, _SIZE_AT), _REFERENCE_BYTES + _uint32(record, _PLACE_AT)
+    size = _uint32(record, _SIZE_AT)
+    at = _REFERENCE_BYTES + _uint32(record, _POSITION_AT)
     field = at - _field_bytes(size)  # protobuf leaves out an empty field altogether
     return record[_REFERENCE_BYTES:field] + record[at:], len(record) - _REFERENCE_BYTES + size
 

@@ -1,4 +1,4 @@
-"""Frees the space of deleted values in the files of ``values``.
+"""Frees the space of deleted values in the value files, which are hard links to the log's segments.
 
 Once the log has deleted its own name of a segment, the blocks without live values become holes.  That leaves
 two kinds of dead bytes: the holes, which tar and rsync fill again, and *waste* in blocks that also have a
@@ -19,7 +19,7 @@ from kvnode.base.steps import Steps
 from kvnode.storage.errors import DAMAGE_ERRORS
 from kvnode.storage.file_systems import BLOCK_BYTES, punch_hole
 from kvnode.storage.values.files import ValueFile, ValueFiles, counted_bytes
-from kvnode.storage.values.references import place_of
+from kvnode.storage.values.references import value_extent
 
 __all__ = [
     "Extent",
@@ -35,19 +35,19 @@ Extent: TypeAlias = tuple[bytes, int, int]
 #: This many dead bytes are always allowed, unless the disk is short of space.  Not ``Final``, for tests.
 SPARE_BYTES = 32 << 20
 #: Waste may take the size of the state divided by the first number, and the free space divided by the second.
-_WASTE_PART: Final = 2
-_WASTED_FREE_PART: Final = 4
+_WASTE_DIVISOR: Final = 2
+_WASTED_FREE_DIVISOR: Final = 4
 #: Moving a file frees too little unless its waste is at least its space divided by this.
-_WORTHWHILE_PART: Final = 4
+_WORTHWHILE_DIVISOR: Final = 4
 #: A file always moves once its values take less than its size divided by this.  That bounds their number.
-_SPARSE_PART: Final = 16
+_SPARSE_DIVISOR: Final = 16
 #: A check reads all references to a file.  So the next one waits until this part of its values is deleted.
-_DELETED_PART: Final = 16
+_DELETED_DIVISOR: Final = 16
 _FILES_AT_ONCE: Final = 64
 #: One round moves at most this much, and the free space divided by the second number.  Until the next round,
 #: the values are in their file, in LevelDB's log, and in the input and output of its merges.
 _MOVED_BYTES: Final = 32 << 20
-_MOVED_FREE_PART: Final = 8
+_MOVED_FREE_DIVISOR: Final = 8
 
 
 class References:
@@ -71,7 +71,7 @@ class References:
             self._pairs = self._scan(start)
             pair = next(self._pairs, None)
         while pair is not None and pair[0] < stop:
-            in_file, offset, size = place_of(pair[0], pair[1])
+            in_file, offset, size = value_extent(pair[0], pair[1])
             if in_file == number:
                 found.append((pair[0], offset, size))
             pair = next(self._pairs, None)
@@ -86,8 +86,8 @@ def files_to_check(values: ValueFiles, is_thorough: bool, last_revision: int) ->
     """
     found: list[ValueFile] = []
     for file in _idle_files(values, last_revision):
-        least_bytes = 0 if is_thorough else file.used_bytes // _DELETED_PART
-        is_due = not file.size_bytes or file.released_bytes > least_bytes
+        min_bytes = 0 if is_thorough else file.used_bytes // _DELETED_DIVISOR
+        is_due = not file.size_bytes or file.released_bytes > min_bytes
         if is_due and _is_unshared(values, file):
             found.append(file)
             if len(found) == _FILES_AT_ONCE:
@@ -96,7 +96,7 @@ def files_to_check(values: ValueFiles, is_thorough: bool, last_revision: int) ->
 
 
 def check_files(values: ValueFiles, files: list[ValueFile], references: References) -> Steps[None]:
-    """Free all in ``files`` that nothing refers to, and measure them.
+    """Free the bytes of ``files`` that no record refers to, and measure what is left.
 
     The snapshot of ``references`` must be synced, and ``released_bytes`` must count from then on.
     """
@@ -118,17 +118,18 @@ def files_to_move(
     files = [file for file in _idle_files(values, last_revision) if file.size_bytes and file.used_bytes]
     if not files:
         return []
-    state_bytes, free_bytes = table_bytes + values.used_bytes, shutil.disk_usage(files[0].path).free
-    allowed_bytes = min(state_bytes // _WASTE_PART + SPARE_BYTES, free_bytes // _WASTED_FREE_PART)
+    state_bytes = table_bytes + values.used_bytes
+    free_bytes = shutil.disk_usage(files[0].path).free
+    allowed_bytes = min(state_bytes // _WASTE_DIVISOR + SPARE_BYTES, free_bytes // _WASTED_FREE_DIVISOR)
     extra_waste = sum([_waste(file) for file in files]) - (0 if is_thorough else allowed_bytes)
     # A copy that fills the holes must be at most twice as large as the original.
     extra_holes = sum([_holes(file) - _waste(file) for file in files]) - state_bytes - SPARE_BYTES
-    room_bytes = min(_MOVED_BYTES, free_bytes // _MOVED_FREE_PART)
+    room_bytes = min(_MOVED_BYTES, free_bytes // _MOVED_FREE_DIVISOR)
     chosen: set[ValueFile] = set()
-    for file in sorted(files, key=lambda each: each.used_bytes / each.size_bytes):
-        is_wasteful = extra_waste > 0 and _waste(file) * _WORTHWHILE_PART > file.space_bytes
-        is_hollow = extra_holes > 0 and _holes(file) > file.space_bytes
-        is_due = is_wasteful or is_hollow or file.used_bytes * _SPARSE_PART < file.size_bytes
+    for file in sorted(files, key=lambda candidate: candidate.used_bytes / candidate.size_bytes):
+        is_wasteful = extra_waste > 0 and _waste(file) * _WORTHWHILE_DIVISOR > file.space_bytes
+        is_mostly_holes = extra_holes > 0 and _holes(file) > file.space_bytes
+        is_due = is_wasteful or is_mostly_holes or file.used_bytes * _SPARSE_DIVISOR < file.size_bytes
         if is_due and file.used_bytes <= room_bytes and _is_unshared(values, file):
             chosen.add(file)
             room_bytes -= file.used_bytes
@@ -151,7 +152,7 @@ def _waste(file: ValueFile) -> int:
 
 
 def _is_unshared(values: ValueFiles, file: ValueFile) -> bool:
-    return not values.has_reading_before(file.deleted_at) and os.stat(file.path).st_nlink == 1
+    return not values.has_pin_before(file.deleted_at) and os.stat(file.path).st_nlink == 1
 
 
 def _free_unused(file: ValueFile, found: list[Extent], has_holes: bool) -> None:

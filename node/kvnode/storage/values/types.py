@@ -1,9 +1,9 @@
-"""What the readers of large values share.  This module must not be compiled."""
+"""Types for reading large values.  This module must not be compiled."""
 
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
-__all__ = ["PREFETCH_RECORDS", "Prefetch", "Reading"]
+__all__ = ["PREFETCH_RECORDS", "Prefetch", "ValuePin"]
 
 #: Reads values into the kernel's cache.  Any thread may call it at any time, and it never fails.
 Prefetch: TypeAlias = Callable[[], object]
@@ -11,23 +11,23 @@ Prefetch: TypeAlias = Callable[[], object]
 PREFETCH_RECORDS: Final = 64
 
 
-class Reading:
-    """Marks that somebody reads, for as long as it exists.
+class ValuePin:
+    """While this object exists, no value is freed that was live at its creation.
 
     Iterators are often not read to their end.  Compiled ones then never run their ``finally``, but release
     their objects.  This class is in this module because only uncompiled classes have a ``__del__``.
 
     Args:
-        number: Higher than that of every reading that began earlier.
-        others: The numbers of all readings that exist.
+        number: Higher than that of every earlier pin and deletion.
+        pins: The numbers of all pins that exist.
     """
 
-    __slots__ = ("_others", "number")
+    __slots__ = ("_pins", "number")
 
-    def __init__(self, number: int, others: set[int]) -> None:
+    def __init__(self, number: int, pins: set[int]) -> None:
         self.number = number
-        self._others = others
-        others.add(number)
+        self._pins = pins
+        pins.add(number)
 
     def __del__(self) -> None:
-        self._others.discard(self.number)
+        self._pins.discard(self.number)

@@ -2,14 +2,14 @@
 
 Raft entries are written once, read rarely and deleted soon.  LevelDB's tables would bring them no benefit,
 and write them two or three more times.  Here, a batch is one record at the end of the newest segment, written
-and synced by one system call.  The place of each key's value is kept in memory (some 200 bytes per key).
+and synced by one system call.  The position of each key's value is kept in memory (some 200 bytes per key).
 
 ``wal.segments`` describes the files, and ``wal.recovery`` reads them at a start.
 
-Segments are deleted oldest first, once almost nothing in them is valid; the valid rest is written again
-before.  When a segment is full and its successor is on disk, a last record in it says so.  Thus a missing
-segment is noticed, even if it is the last one.  The state may have a second name for a segment, because large
-values stay in it (``values``).
+Segments are deleted oldest first, once almost nothing in them is valid.  The valid rest is first copied to
+the newest segment.  When a segment is full and its successor is on disk, a last record in it says so.  Thus a
+missing segment is noticed, even if it is the last one.  The state may have a second name for a segment,
+because large values stay in it (``values``).
 
 No write is accepted after a failed one, because it is unknown how much of that is on disk.
 
@@ -56,7 +56,7 @@ from kvnode.storage.wal.segments import (
     path_of,
     read_bytes,
 )
-from kvnode.storage.wal.sync_marker import NoteWriter, read_note
+from kvnode.storage.wal.sync_marker import MarkerWriter, read_marker
 from kvnode.system import sync_data
 
 __all__ = ["WalBatch", "WalEngine", "segment_files", "segment_size_bytes"]
@@ -65,9 +65,9 @@ _MIB: Final = 1 << 20
 _MAX_SEGMENT_BYTES: Final = 16 * _MIB
 _MIN_SEGMENT_BYTES: Final = _MIB
 #: On a small disk, a segment takes at most the disk's size divided by this.
-_SEGMENT_PART: Final = 128
+_SEGMENT_DIVISOR: Final = 128
 #: Delete the oldest segments when their valid data together are at most the segment size divided by this.
-_CARRIED_PART: Final = 32
+_CARRIED_DIVISOR: Final = 32
 _LENGTH: Final = struct.Struct(">H")
 #: Values of this size in all are written without joining them, if one call can write so many parts.
 _LONG_BYTES: Final = 16 << 10
@@ -93,7 +93,7 @@ _WRITE_SYNCED: Final = int(getattr(os, "RWF_DSYNC", 0))
 def segment_size_bytes(directory: str | Path) -> int:
     """Return a suitable size for segments in ``directory``: smaller on a disk of less than 2 GiB."""
     room = os.statvfs(directory)
-    part = room.f_blocks * room.f_frsize // _SEGMENT_PART
+    part = room.f_blocks * room.f_frsize // _SEGMENT_DIVISOR
     return max(_MIN_SEGMENT_BYTES, min(part, _MAX_SEGMENT_BYTES))
 
 
@@ -166,8 +166,8 @@ class WalBatch:
             self.crc = crc
 
 
-class _Place:
-    """The place of a value in a record."""
+class _ValuePosition:
+    """Where a value is in a record."""
 
     __slots__ = ("at", "record", "size")
 
@@ -206,8 +206,8 @@ class WalEngine:
         "_located_at",
         "_lock",
         "_long_bytes",
-        "_note",
-        "_places",
+        "_marker",
+        "_positions",
         "_readers",
         "_records",
         "_retired",
@@ -238,14 +238,14 @@ class WalEngine:
         self._located_at = -_AVERAGED_RECORDS
         #: Gets errors about damaged data, in the thread that has read them.
         self.on_damage: Callable[[StorageCorruptError], None] | None = None
-        self._places: dict[bytes, _Place] = {}
+        self._positions: dict[bytes, _ValuePosition] = {}
         #: The same keys, sorted.
         self._keys: list[bytes] = []
         self._segments: list[Segment] = []
         #: Deleted segments that may still be read.
         self._retired: list[Segment] = []
         self._readers = 0
-        #: Guards the keys, their places, and the closing of segments.
+        #: Guards the keys, their positions, and the closing of segments.
         self._lock = threading.Lock()
         self._written = threading.Condition(self._lock)
         self._is_writing = False
@@ -255,7 +255,7 @@ class WalEngine:
         self._checked_s = 0.0
         self._is_closed = False
         self._is_read_only = is_read_only
-        self._note: NoteWriter | None = None
+        self._marker: MarkerWriter | None = None
         try:
             if create:
                 os.makedirs(self.path, mode=0o700, exist_ok=True)
@@ -266,8 +266,8 @@ class WalEngine:
             self._segment_bytes = segment_bytes or segment_size_bytes(self.path)
             if create:
                 self._segments.append(create_segment(self.path, 1, 0, self._segment_bytes))
-                self._note = NoteWriter(self.path)
-                self._write_note(True)
+                self._marker = MarkerWriter(self.path)
+                self._write_marker(True)
             else:
                 self._open()
         except OSError as error:
@@ -283,25 +283,25 @@ class WalEngine:
         """See ``ReadView``."""
         with self._lock:
             self._check_open()
-            place = self._places.get(key)
-            if place is None:
+            position = self._positions.get(key)
+            if position is None:
                 return None
             self._readers += 1
         try:
-            return self._value(place)
+            return self._value(position)
         finally:
-            self._leave()
+            self._end_read()
 
     def locate(self, key: bytes) -> Location | None:
         """Return where the value of ``key`` is, or None.  A call tells the log that large values come in."""
         self._located_at = self._records
         with self._lock:
-            place = self._places.get(key)
-            if place is None:
+            position = self._positions.get(key)
+            if position is None:
                 return None
-            record = place.record
+            record = position.record
             segment = record.segment
-            return Location(segment.path, segment.number, record.offset + place.at + place.size)
+            return Location(segment.path, segment.number, record.offset + position.at + position.size)
 
     def segment_path(self, number: int) -> str:
         """Return the path of a segment, whether or not it exists."""
@@ -321,24 +321,24 @@ class WalEngine:
             keys = self._keys
             first = 0 if start is None else bisect_left(keys, start)
             last = len(keys) if stop is None else bisect_left(keys, stop)
-            places = self._places
-            found = [(key, places[key]) for key in keys[first:last]]
+            positions = self._positions
+            found = [(key, positions[key]) for key in keys[first:last]]
             self._readers += 1
         try:
             if reverse:
                 found.reverse()
             record: Record | None = None
             data = b""
-            for key, place in found:
+            for key, position in found:
                 if not include_value:
                     yield key, b""
                     continue
-                if place.record is not record:
-                    record = place.record
+                if position.record is not record:
+                    record = position.record
                     data = self._read(record)
-                yield key, data[place.at : place.at + place.size]
+                yield key, data[position.at : position.at + position.size]
         finally:
-            self._leave()
+            self._end_read()
 
     # Writing.
 
@@ -352,7 +352,7 @@ class WalEngine:
             self._check_writable()
             self._is_writing = True
         try:
-            self._check_place()
+            self._check_not_replaced()
             self._append(batch, SYNCED if sync else 0)
             self._retire_segments()
         except OSError as error:
@@ -364,9 +364,9 @@ class WalEngine:
                 if self._is_closed:  # only ``close`` waits
                     self._written.notify_all()
 
-    def note_synced(self) -> None:
+    def write_sync_marker(self) -> None:
         """See ``LogEngine``."""
-        self._write_note(False)
+        self._write_marker(False)
 
     def close(self) -> None:
         """Close all files after the current write has ended.  Idempotent."""
@@ -374,20 +374,20 @@ class WalEngine:
             self._is_closed = True
             while self._is_writing:
                 self._written.wait()
-            if self._note is not None:
-                self._write_note(self._failure is None)
-                self._note.close()
-                self._note = None
+            if self._marker is not None:
+                self._write_marker(self._failure is None)
+                self._marker.close()
+                self._marker = None
             if not self._readers:
                 self._close_files()
 
     # Private.
 
-    def _write_note(self, sync: bool) -> None:
-        note, segments = self._note, self._segments
-        if note is not None and segments:
+    def _write_marker(self, sync: bool) -> None:
+        marker, segments = self._marker, self._segments
+        if marker is not None and segments:
             segment = segments[-1]
-            note.write(segment.number, segment.synced_end, segment.head_crc, sync)
+            marker.write(segment.number, segment.synced_end, segment.head_crc, sync)
 
     def _check_open(self) -> None:
         if self._is_closed:
@@ -400,9 +400,10 @@ class WalEngine:
         if self._is_read_only:
             raise StorageClosedError(self.path, "is open for reading only")
 
-    def _check_place(self) -> None:
-        """Fail if a script has put other data here.  New files, of the state too, would destroy those."""
-        now_s, segment = monotonic(), self._segments[-1]
+    def _check_not_replaced(self) -> None:
+        """Fail if a script has replaced the directory.  Further writes would destroy its new data."""
+        now_s = monotonic()
+        segment = self._segments[-1]
         if now_s - self._checked_s < PLACE_CHECK_S:
             return
         try:
@@ -415,7 +416,7 @@ class WalEngine:
             )
         self._checked_s = now_s
 
-    def _leave(self) -> None:
+    def _end_read(self) -> None:
         with self._lock:
             self._readers -= 1
             if not self._readers:
@@ -435,8 +436,8 @@ class WalEngine:
             os.close(segment.descriptor)
         self._retired = []
 
-    def _value(self, place: _Place) -> bytes:
-        return self._read(place.record)[place.at : place.at + place.size]
+    def _value(self, position: _ValuePosition) -> bytes:
+        return self._read(position.record)[position.at : position.at + position.size]
 
     def _read(self, record: Record) -> bytes:
         """Return the data that the record's CRC covers."""
@@ -456,7 +457,9 @@ class WalEngine:
     def _append(self, batch: WalBatch, flags: int) -> None:
         if not batch.parts:
             batch.encode()
-        body_bytes, count, key_bytes = batch.body_bytes, len(batch.keys), batch.key_bytes
+        body_bytes = batch.body_bytes
+        count = len(batch.keys)
+        key_bytes = batch.key_bytes
         size = HEADER_BYTES + body_bytes
         segment = self._segments[-1]
         if segment.end + size + EMPTY_RECORD_BYTES > segment.size:
@@ -477,7 +480,7 @@ class WalEngine:
         record = Record(segment, at + HEADER_BYTES, body_bytes, batch.crc)
         with self._lock:
             segment.end = at + size
-            self._show(record, batch.keys, batch.sizes, SIZES_BYTES * count + key_bytes)
+            self._index_record(record, batch.keys, batch.sizes, SIZES_BYTES * count + key_bytes)
         if flags & SYNCED:
             segment.mark_synced()
 
@@ -520,61 +523,63 @@ class WalEngine:
         self._write_at(segment, [header, END_MARK], EMPTY_RECORD_BYTES, segment.end, SYNCED)
         with self._lock:
             self._segments.append(following)
-        self._write_note(True)
+        self._write_marker(True)
         return following
 
     def _retire_segments(self) -> None:
         """Delete the oldest segments in which almost nothing is valid."""
         segments = self._segments
-        leaving: list[Segment] = []
+        obsolete: list[Segment] = []
         valid_bytes = 0
         for segment in segments[:-1]:
             valid_bytes += segment.valid_bytes
-            if valid_bytes > self._segment_bytes // _CARRIED_PART:
+            if valid_bytes > self._segment_bytes // _CARRIED_DIVISOR:
                 break
-            leaving.append(segment)
-        if not leaving:
+            obsolete.append(segment)
+        if not obsolete:
             return
-        left_bytes = sum([segment.valid_bytes for segment in leaving])
+        left_bytes = sum([segment.valid_bytes for segment in obsolete])
         if left_bytes:
             carried = self.batch()
             record: Record | None = None
             data = b""
-            for key, place in self._places.items():
-                if place.record.segment in leaving:
-                    if place.record is not record:  # one can have thousands of them
-                        record = place.record
+            for key, position in self._positions.items():
+                if position.record.segment in obsolete:
+                    if position.record is not record:  # one can have thousands of them
+                        record = position.record
                         data = self._read(record)
-                    carried.put(key, data[place.at : place.at + place.size])
-                    left_bytes -= place.size + len(key)
+                    carried.put(key, data[position.at : position.at + position.size])
+                    left_bytes -= position.size + len(key)
                     if not left_bytes:
                         break  # usually soon, because old keys come first
             self._append(carried, SYNCED)
         elif self._has_unsynced:
             # The records that deleted or replaced those keys must be on disk first.
             self._sync()
-        for segment in leaving:
+        for segment in obsolete:
             if os.fstat(segment.descriptor).st_nlink > 1:
                 # The state may need a moved entry, and its own name for this file may not be on disk yet.
                 os.fsync(segment.descriptor)
             os.unlink(segment.path)
         with self._lock:
-            self._segments = segments[len(leaving) :]
-            self._retired += leaving
+            self._segments = segments[len(obsolete) :]
+            self._retired += obsolete
             if not self._readers:
                 self._close_retired()
 
-    def _show(self, record: Record, keys: list[bytes], sizes: list[int], at: int) -> None:
+    def _index_record(self, record: Record, keys: list[bytes], sizes: list[int], at: int) -> None:
         """Make written operations visible to readers; the first value begins at ``at`` in the record."""
-        places, order, segment = self._places, self._keys, record.segment
+        positions = self._positions
+        order = self._keys
+        segment = record.segment
         added_bytes = 0
         for number in range(len(keys)):
             key, size = keys[number], sizes[number]
             if size == RANGE_DELETED:
                 self._delete_range(key)
                 continue
-            old = places.get(key)
-            places[key] = _Place(record, at, size)
+            old = positions.get(key)
+            positions[key] = _ValuePosition(record, at, size)
             at += size
             added_bytes += size + len(key)
             if old is not None:
@@ -591,15 +596,15 @@ class WalEngine:
         first = bisect_left(self._keys, bounds[_LENGTH.size : middle])
         last = bisect_left(self._keys, bounds[middle:], lo=first)
         for key in self._keys[first:last]:
-            place = self._places.pop(key)
-            place.record.segment.valid_bytes -= place.size + len(key)
+            position = self._positions.pop(key)
+            position.record.segment.valid_bytes -= position.size + len(key)
         del self._keys[first:last]
 
     # Opening.
 
     def _open(self) -> None:
         path = self.path
-        note = read_note(path)  # first, because another process may be writing
+        marker = read_marker(path)  # first, because another process may be writing
         self._open_files()
         segments = self._segments
         if not segments:
@@ -608,14 +613,14 @@ class WalEngine:
         for segment, following in zip(segments, [*segments[1:], None], strict=True):
             if following is not None and following.number != segment.number + 1:
                 raise StorageCorruptError(path, f"segment {segment.number + 1} is missing")
-            is_clean = load_segment(segment, following, note, self._is_read_only, self._show)
+            is_clean = load_segment(segment, following, marker, self._is_read_only, self._index_record)
         if self._is_read_only:
             return
         # A process that was killed may have left its last writes only in the kernel's cache.
         self._sync()
         segments[-1].mark_synced()
-        self._note = NoteWriter(path)
-        self._write_note(True)
+        self._marker = MarkerWriter(path)
+        self._write_marker(True)
         sync_directory(path)
         if not is_clean:
             keep_dropped(segments[-1])

@@ -1,13 +1,13 @@
 """Reads the Raft log at a start.
 
-The leftovers of a power failure must be distinguished from damage.  A broken record is damage if the note
-(``sync_marker``) or a later record shows that it was synced.  Otherwise it counts as never acknowledged, and
-is dropped.  A log without a note gives less evidence, so there the record must also have a sector of zeros,
-as reserved space usually does.
+The leftovers of a power failure must be distinguished from damage.  A broken record is damage if the sync
+marker (``sync_marker``) or a later record shows that it was synced.  Otherwise it counts as never
+acknowledged, and is dropped.  A log without a marker gives less evidence, so there the record must also have
+a sector of zeros, as reserved space usually does.
 
 One kind of damage can't be told from an interrupted write: it reaches the very last record, and a power
-failure has set the note back.  Only a second sync before each acknowledgement would show it.  ``log_owner``
-finds it if the state has these records, and a leader sends them again if it has them.
+failure has undone the marker's last update.  Only a second sync before each acknowledgement would show it.
+``log_owner`` finds it if the state has these records, and a leader sends them again if it has them.
 """
 
 import logging
@@ -47,27 +47,27 @@ _SECTOR_BYTES: Final = 512
 def load_segment(
     segment: Segment,
     following: Segment | None,
-    note: SyncedEnd | None,
+    marker: SyncedEnd | None,
     is_read_only: bool,
-    show: Callable[[Record, list[bytes], list[int], int], None],
+    on_record: Callable[[Record, list[bytes], list[int], int], None],
 ) -> bool:
-    """Pass a segment's records to ``show``.  Return whether nothing follows the last one.
+    """Pass a segment's records to ``on_record``.  Return whether nothing follows the last one.
 
-    ``show`` also gets the record's keys, the sizes of their values, and where these begin in it.
+    ``on_record`` also gets the record's keys, the sizes of their values, and where these begin in it.
     """
     data = read_bytes(segment, 0, segment.size)
     stop = segment.size if following is None else following.previous_end
     if not SEGMENT_HEAD_BYTES <= stop <= segment.size:
         _damaged(segment, stop, "the next segment gives an impossible end")
-    noted_end = note.end if note is not None and note.is_about(segment.number, data) else 0
+    synced_end = marker.end if marker is not None and marker.matches(segment.number, data) else 0
     while segment.end < stop:
         at = segment.end
         header = header_at(segment, data, at)
         if header is None:
-            if following is not None or at < noted_end:
+            if following is not None or at < synced_end:
                 _damaged(segment, at, "the record can't be read")
             if not _looks_interrupted(
-                segment, data, at, at + HEADER_BYTES, segment.size, noted_end, is_read_only
+                segment, data, at, at + HEADER_BYTES, segment.size, synced_end, is_read_only
             ):
                 _damaged(segment, at, "the record's header fails its checksum")
             if not is_read_only and _was_synced(segment, data, at):
@@ -88,8 +88,8 @@ def load_segment(
         if google_crc32c.value(data[offset:end]) != crc:
             if (
                 following is not None
-                or at < noted_end
-                or not _looks_interrupted(segment, data, at, end, end, noted_end, is_read_only)
+                or at < synced_end
+                or not _looks_interrupted(segment, data, at, end, end, synced_end, is_read_only)
                 or (not is_read_only and _was_synced(segment, data, at))
             ):
                 _damaged(segment, at, "the record fails its checksum")
@@ -98,7 +98,7 @@ def load_segment(
         value_sizes = [size for size in sizes if size != RANGE_DELETED]
         if (sum([len(key) for key in keys]), sum(value_sizes)) != (key_bytes, value_bytes):
             _damaged(segment, at, "the record's sizes contradict each other")
-        show(Record(segment, offset, end - offset, crc), keys, sizes, values_at)
+        on_record(Record(segment, offset, end - offset, crc), keys, sizes, values_at)
         segment.end = end
     return True
 
@@ -131,14 +131,14 @@ def _was_synced(segment: Segment, data: bytes, at: int) -> bool:
 
 
 def _looks_interrupted(
-    segment: Segment, data: bytes, at: int, end: int, limit: int, noted_end: int, is_read_only: bool
+    segment: Segment, data: bytes, at: int, end: int, limit: int, synced_end: int, is_read_only: bool
 ) -> bool:
-    """Whether an unfinished write can explain a broken record after the noted end, which is 0 if unknown."""
-    if noted_end and not _precedes_synced(segment, data, at):
+    """Whether an unfinished write can explain a broken record after ``synced_end``, which is 0 if unknown."""
+    if synced_end and not _precedes_synced(segment, data, at):
         return True
-    # Version 0.1.0 had no note, and one sync could cover several records.  And while another process writes
+    # Version 0.1.0 had no marker, and one sync could cover several records.  And while another process writes
     # to the log, later writes may be visible before this one.
-    return (not noted_end or is_read_only) and _has_unwritten_sector(data, at, end, limit)
+    return (not synced_end or is_read_only) and _has_unwritten_sector(data, at, end, limit)
 
 
 def _precedes_synced(segment: Segment, data: bytes, at: int) -> bool:

@@ -1,8 +1,10 @@
-"""Notes how far the Raft log is synced, so that a start can tell damage from stale bytes in its end.
+"""The sync marker: a small file that records how far the Raft log is synced.
 
-The note is written after a sync, so it never says too much.  Syncing it each time would double the time of a
-write.  So it is synced once the log is idle, and until then a power failure can set it back.  While writes go
-on, each record shows that those before it were synced.
+A start needs it to tell damage from a torn write at the end of the log.
+
+The marker is written after a sync, so it never claims unsynced bytes.  Syncing it each time would double the
+time of a write.  So it is synced once the log is idle, and until then a power failure can set it back.  While
+writes go on, each record shows that those before it were synced.
 
 It is overwritten in place, within one sector.  Versions up to 0.4.0 ignore it.  They only append to the log,
 so it stays true.
@@ -20,29 +22,31 @@ import google_crc32c
 
 from kvnode.system import sync_data
 
-__all__ = ["HEAD_BYTES", "NOTE", "NoteWriter", "SyncedEnd", "read_note"]
+__all__ = ["HEAD_BYTES", "NOTE", "MarkerWriter", "SyncedEnd", "read_marker"]
 
 NOTE: Final = "synced"
-#: This much of a segment's start distinguishes it from another log's, which may have left its note behind.
+#: This much of a segment's start distinguishes it from another log's, which may have left its marker behind.
 HEAD_BYTES: Final = 512
 _FIELDS: Final = struct.Struct(">QQI")
-#: The note is synced after this time without a write.
+#: The marker is synced after this time without a write.
 _IDLE_S: Final = 1.0
 
 
 class SyncedEnd(NamedTuple):
+    """The marker's content: a segment, and the offset up to which it is synced."""
+
     #: The segment's number.
     number: int
     end: int
     #: The CRC of its first ``HEAD_BYTES``, or of fewer if ``end`` comes earlier.
     head_crc: int
 
-    def is_about(self, number: int, data: bytes) -> bool:
+    def matches(self, number: int, data: bytes) -> bool:
         head = data[: min(self.end, HEAD_BYTES)]
         return (number, google_crc32c.value(head)) == (self.number, self.head_crc)
 
 
-def read_note(directory: str) -> SyncedEnd | None:
+def read_marker(directory: str) -> SyncedEnd | None:
     try:
         data = Path(directory, NOTE).read_bytes()
     except (FileNotFoundError, PermissionError):
@@ -52,14 +56,14 @@ def read_note(directory: str) -> SyncedEnd | None:
     return SyncedEnd(*_FIELDS.unpack(fields)) if is_valid else None
 
 
-class NoteWriter:
-    """Never fails: a member must start on a full disk, and an older note is still true."""
+class MarkerWriter:
+    """Writes the marker, and ignores errors: a member must start on a full disk, and an old one is valid."""
 
     def __init__(self, directory: str) -> None:
         self._lock = threading.Lock()
         self._descriptor: int | None = None
         self._is_closed = threading.Event()
-        #: When the log counts as idle, and the thread that waits for that if the note is not synced.
+        #: When the log counts as idle, and the thread that waits for that if the marker is not synced.
         self._idle_at_s = 0.0
         self._syncer: threading.Thread | None = None
         with suppress(OSError):
@@ -95,7 +99,7 @@ class NoteWriter:
                     os.close(descriptor)
 
     def _wait_until_idle(self) -> int | None:
-        """Return a new descriptor of the note, or None if it was closed first."""
+        """Return a new descriptor of the marker, or None if it was closed first."""
         while not self._is_closed.wait(self._idle_at_s - monotonic()):
             with self._lock:
                 if self._descriptor is not None and monotonic() >= self._idle_at_s:

@@ -278,7 +278,7 @@ class MemoryEngine(_View):
     def unmap_idle(self) -> Steps[None]:
         yield from ()
 
-    def note_synced(self) -> None:
+    def write_sync_marker(self) -> None:
         pass
 
     def free_space(self, *, values_only: bool = False, last_revision: int = 0) -> Steps[bool]:

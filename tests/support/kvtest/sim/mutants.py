@@ -520,7 +520,7 @@ MUTANTS = (
     Mutant(
         "watch-loses-refused",
         "drops events that a slow client had no room for",
-        "kvnode.mvcc.watch:WatchHub._is_taken",
+        "kvnode.mvcc.watch:WatchHub._retry_pending",
         "if not watcher.sink.deliver(watcher, revision, batch):\n        return False",
         "watcher.sink.deliver(watcher, revision, batch)",
         "lagging-members",

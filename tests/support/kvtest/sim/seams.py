@@ -73,7 +73,7 @@ _SMALLER: tuple[tuple[object, str, object], ...] = (
     (filling, "_PIECE_BYTES", 1500),
     (stamp_store, "BLOCK_STAMPS", 3),
     (key_blocks, "BLOCK_KEYS", 1),
-    (journal, "PAGE_NOTES", 5),
+    (journal, "PAGE_ENTRIES", 5),
     (watch, "STEP_COUNT", 1),
     (watch, "_NOTIFY_PREFETCHES", 1),
     (_module_of(Applying), "ROOM_CHECK_BYTES", 2000),
