@@ -103,7 +103,7 @@ async def lose_namespace(world: Site, **spec: Any) -> None:
 async def restore_from_old_manifest(world: Site) -> None:
     """The manifest of the first restore is still in Git at the second disaster."""
     archive = {**BACKUP["target"], "folder": f"{NAMESPACE}/{NAME}/{world.cluster.id:x}"}
-    await lose_namespace(world, bootstrap={"restore": {"archive": archive}})
+    await lose_namespace(world, backup=BACKUP, bootstrap={"restore": {"archive": archive}})
     await lose_namespace(world)
 
 
