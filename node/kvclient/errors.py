@@ -268,7 +268,7 @@ def without_frames(error: E) -> E:
 
 
 def as_client_error(error: Exception) -> KvClientError:
-    """For the attributes named ``error``, whose readers rely on that type."""
+    """Wrap any error as a `KvClientError`, the type that ``error`` of a watch or a view promises."""
     if isinstance(error, KvClientError):
         return error
     wrapper = KvClientError(f"{type(error).__name__}: {error}")

@@ -72,7 +72,8 @@ async def channel_security(
     tls: TlsConfig, target: str, timeout_s: float
 ) -> tuple["grpc.ChannelCredentials", list[tuple[str, str]]]:
     """Return credentials and options for a channel to ``target``.  Raises like `TlsConfig.credentials`."""
-    name, trusted = "", None
+    name = ""
+    trusted = None
     if tls.skips_verification:
         if presented := await presented_certificate(target, timeout_s, tls):
             name, trusted = presented.name, presented.pem

@@ -107,7 +107,7 @@ class Tokens:
 
     @property
     def _lock(self) -> asyncio.Lock:
-        """A lock belongs to one event loop, and a client may outlive that."""
+        """The lock of the running event loop.  A client may outlive a loop, and a lock can't."""
         if (loop := asyncio.get_running_loop()) not in self._locks:
             self._locks = {loop: asyncio.Lock()}
         return self._locks[loop]
@@ -137,7 +137,8 @@ class Tokens:
             if self.old_password:
                 request.password = self.old_password
             elif latest != before:
-                # A pod may mount an edited Secret before the operator has put the stand-in's name into it.
+                # A pod may see the new password in its Secret before the operator has added the suffix to the
+                # user's name there.
                 request.name += STAND_IN_SUFFIX
                 self._credentials = Credentials(request.name, request.password)
             else:

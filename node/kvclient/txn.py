@@ -1,4 +1,11 @@
-"""Builds the parts of a transaction: comparisons and operations."""
+"""Builds the parts of a transaction: comparisons and operations.
+
+This creates a key unless it exists, and otherwise reads it:
+
+    result = kv.txn([compare_version("owner", "=", 0)], [op_put("owner", "a")], [op_get("owner")])
+    if not result.succeeded:
+        print(result.responses[0].response_range.kvs[0].value)
+"""
 
 from typing import Any, Final, Literal
 

@@ -86,7 +86,7 @@ def one_of(name: str, value: Any, choices: Mapping[Any, T]) -> T:
 
 
 def refusing(name: str, advice: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
-    """Let a function answer the argument ``name`` with ``advice``, where Python's own hint would mislead."""
+    """Make a function reject the argument ``name`` with ``advice``, where Python's hint would mislead."""
 
     def decorate(function: Callable[P, T]) -> Callable[P, T]:
         @wraps(function)
@@ -120,7 +120,8 @@ def also_named(**names: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
         is_async = inspect.iscoroutinefunction(function)
         wrapper: Any = call_async if is_async else call
         signature = inspect.signature(function)
-        known, kind = signature.parameters, inspect.Parameter.KEYWORD_ONLY
+        known = signature.parameters
+        kind = inspect.Parameter.KEYWORD_ONLY
         others = [known[name].replace(name=other, kind=kind) for other, name in names.items()]
         wrapper.__signature__ = signature.replace(parameters=[*known.values(), *others])
         return cast(Callable[P, T], wrapper)

@@ -1,11 +1,14 @@
-"""Where updates keep their receipts, for the code that leaves them out."""
+"""The key prefixes of receipts, so that views and exports can leave them out.
+
+A receipt is a key by which ``update`` finds out whether an unanswered transaction was applied.
+"""
 
 from typing import Final
 
 __all__ = ["NESTED_RECEIPTS", "RECEIPTS", "RECEIPTS_ENTRY", "is_hidden_receipt"]
 
 RECEIPTS: Final = "kvclient-receipts/"
-#: Follows the prefix of a user that may write nowhere else.  The tilde sorts it after the user's own keys.
+#: Appended to the prefix of a user that may write nowhere else.  The tilde sorts after the user's own keys.
 NESTED_RECEIPTS: Final = "~" + RECEIPTS
 #: The entry of a Secret, or the variable, that names such a prefix.  Without it, no receipt goes among a
 #: user's keys: released programs that read them don't expect any.

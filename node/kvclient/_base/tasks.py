@@ -1,4 +1,4 @@
-"""Work in tasks of its own, so that cancelling the caller neither breaks it nor goes unnoticed."""
+"""Runs coroutines in separate tasks, so that a cancelled caller doesn't interrupt them halfway."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
@@ -41,7 +41,8 @@ class Releases:
         """Wait for all releases.  In a cancelled scope of anyio, every ``await`` is cancelled anew."""
         while self.at_close:
             self._start(self.at_close.pop()())
-        loop, cancellation = asyncio.get_running_loop(), None
+        loop = asyncio.get_running_loop()
+        cancellation = None
         deadline_s = loop.time() + timeout_s
         while self._running and loop.time() < deadline_s:
             try:
@@ -73,7 +74,7 @@ async def first_of(*works: Coroutine[Any, Any, T]) -> T:
 
 
 async def stop_renewing() -> None:
-    """Cancel all keepers and other background tasks of the running event loop."""
+    """Cancel all lease renewals and other background tasks of the running event loop."""
     tasks = asyncio.all_tasks() & _background.copy()
     for task in tasks:
         task.cancel()

@@ -1,1 +1,1 @@
-"""Keeps the programs of released versions working.  New code uses nothing of it."""
+"""Keeps programs working that were written for earlier releases.  New code doesn't use this package."""

@@ -21,13 +21,14 @@ from kvclient._compat.control_flow import Goals
 __all__ = ["awaits_result", "drops_result"]
 
 
-class _Fate(Enum):
+class _Usage(Enum):
     AWAITED = auto()
     RETURNED = auto()
 
 
-#: What happens to a value.  A text names the object whose method starts it; None is anything else.
-_Use = _Fate | str | None
+#: How the code uses a value.  A string names the object, such as a task group, whose method gets the value.
+#: None is any other use.
+_Use = _Usage | str | None
 
 _AWAITING_INSTRUCTIONS: Final = ("GET_AWAITABLE", "BEFORE_ASYNC_WITH", "GET_AITER")
 #: Functions whose arguments are awaited.
@@ -64,8 +65,8 @@ def awaits_result(frame: FrameType | None) -> bool:
             return isinstance(
                 _value_of(use, frame), asyncio.AbstractEventLoop | asyncio.TaskGroup | asyncio.Runner
             )
-        if use is not _Fate.RETURNED or code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR):
-            return use is _Fate.AWAITED
+        if use is not _Usage.RETURNED or code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR):
+            return use is _Usage.AWAITED
         frame = frame.f_back
     return False
 
@@ -79,7 +80,7 @@ def _is_callback(frame: FrameType | None) -> bool:
     while frame is not None and not frame.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR):
         if frame.f_globals.get("__name__") in _RUNNERS:
             return True
-        if _use_at(frame.f_code, frame.f_code.co_filename, frame.f_lasti) is not _Fate.RETURNED:
+        if _use_at(frame.f_code, frame.f_code.co_filename, frame.f_lasti) is not _Usage.RETURNED:
             break
         frame = frame.f_back
     return False
@@ -97,7 +98,7 @@ def _value_of(dotted_name: str, frame: FrameType) -> object:
 @lru_cache(maxsize=4096)
 def _use_at(code: CodeType, file: str, offset: int) -> _Use:
     if _is_awaited_at_once(code, offset):
-        return _Fate.AWAITED
+        return _Usage.AWAITED
     source, call = _call_at(code, file, offset)
     return source.use(call, frozenset(), is_collection=False) if call else None
 
@@ -111,8 +112,8 @@ def _dropped_at(code: CodeType, file: str, offset: int) -> str | None:
 
 
 def _is_awaited_at_once(code: CodeType, offset: int) -> bool:
-    """The instructions answer the most common case, even if there is no source."""
-    later = (each.opname for each in dis.get_instructions(code) if each.offset > offset)
+    """Check the bytecode for ``await call()``, the most common case.  This needs no source file."""
+    later = (op.opname for op in dis.get_instructions(code) if op.offset > offset)
     return next(later, None) in _AWAITING_INSTRUCTIONS
 
 
@@ -155,13 +156,13 @@ class _Source:
         seen |= {value}
         match parent := self._parents[value]:
             case ast.Await() | ast.AsyncFor():
-                return _Fate.AWAITED
+                return _Usage.AWAITED
             case ast.comprehension(is_async=1, iter=iterable) if iterable is value:
-                return _Fate.AWAITED
+                return _Usage.AWAITED
             case ast.withitem() if isinstance(self._parents[parent], ast.AsyncWith):
-                return _Fate.AWAITED
+                return _Usage.AWAITED
             case ast.Return() | ast.Lambda():
-                return _Fate.RETURNED
+                return _Usage.RETURNED
             case ast.Call(func=ast.Attribute(target, "append" | "add" | "extend")):
                 return self._use_of_variable(target, seen, is_collection=True)
             case ast.Call(func=function) if function is not value:
@@ -182,21 +183,21 @@ class _Source:
         if argument not in positional and getattr(argument, "arg", None) not in _AWAITED_PARAMETERS:
             return None
         if name in _AWAITING_FUNCTIONS or name.endswith((".run_until_complete", ".enter_async_context")):
-            return _Fate.AWAITED
+            return _Usage.AWAITED
         if not isinstance(call.func, ast.Attribute) or call.func.attr not in ("create_task", "run"):
             return None
         # Synchronous job queues have methods of these names too.
         owner = call.func.value
-        origins = [part for each in self._mentions(owner, ast.Store) for part in self._siblings(each)]
-        is_known = any(_TASK_OWNER.fullmatch(self._full_name(each)) for each in [owner, *origins])
-        return _Fate.AWAITED if is_known else ast.unparse(owner)
+        origins = [part for store in self._mentions(owner, ast.Store) for part in self._siblings(store)]
+        is_known = any(_TASK_OWNER.fullmatch(self._full_name(node)) for node in [owner, *origins])
+        return _Usage.AWAITED if is_known else ast.unparse(owner)
 
     def _use_of_variable(self, variable: ast.expr, seen: frozenset[ast.AST], *, is_collection: bool) -> _Use:
         if (assignments := self._reassignments(variable, is_collection=is_collection)) is None:
             return None
         reads = self._mentions(variable, ast.Load)
         uses = {read: use for read in reads if (use := self.use(read, seen, is_collection=is_collection))}
-        for use in sorted(set(uses.values()), key=lambda use: use is not _Fate.AWAITED):
+        for use in sorted(set(uses.values()), key=lambda use: use is not _Usage.AWAITED):
             nodes = {read for read in uses if uses[read] == use}
             goals = Goals(nodes, ast.unparse(variable) if is_collection else None, assignments)
             # One method may set an attribute, and another await it.
@@ -210,12 +211,12 @@ class _Source:
         stores = self._mentions(variable, ast.Store)
         if len(stores) == 1:
             return set()
-        statements = {self._parents[each] for each in stores}
-        scopes = {self._scope(each) for each in stores + self._mentions(variable, ast.Load)}
-        are_plain = all(isinstance(each, ast.Assign | ast.AnnAssign | ast.AugAssign) for each in statements)
+        statements = {self._parents[store] for store in stores}
+        scopes = {self._scope(node) for node in stores + self._mentions(variable, ast.Load)}
+        are_plain = all(isinstance(node, ast.Assign | ast.AnnAssign | ast.AugAssign) for node in statements)
         if not (statements and are_plain and len(scopes) == 1):
             return None
-        return {each for each in statements if not (is_collection and isinstance(each, ast.AugAssign))}
+        return {node for node in statements if not (is_collection and isinstance(node, ast.AugAssign))}
 
     def _code_after(self, node: ast.AST) -> Iterator[ast.AST]:
         """Yield the statements that follow ``node`` in its block, and in the blocks around that."""

@@ -1,4 +1,4 @@
-"""Finds out whether a function is certain to reach one of some expressions."""
+"""Finds out from a syntax tree whether every path through a function awaits a variable."""
 
 import ast
 import re
@@ -38,7 +38,9 @@ class Goals:
                 return self._reached_in(values[0])
             case ast.Try(body, handlers, orelse, finalbody):
                 # `try: await result` with `except TypeError` is a way to accept both kinds of results.
-                is_probe = any(each.type and ast.unparse(each.type) == "TypeError" for each in handlers)
+                is_probe = any(
+                    handler.type and ast.unparse(handler.type) == "TypeError" for handler in handlers
+                )
                 found = None if is_probe else self.are_reached([*finalbody, *body, *orelse])
                 return self._skip(node) if found is None else found
             case ast.Return() | ast.Continue() | ast.Break() | ast.Raise():

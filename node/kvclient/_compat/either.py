@@ -51,7 +51,8 @@ def _guarded(client: "Client", value: Any) -> Any:
 
     @wraps(value)
     def method(*args: Any, **options: Any) -> Any:
-        caller, name = sys._getframe(1), value.__name__
+        caller = sys._getframe(1)
+        name = value.__name__
         if awaits_result(caller):
             client._note_await(stacklevel=3)
         elif client._mode() is False or drops_result(caller, name):
@@ -65,7 +66,8 @@ class _GuardedCalls:
     """A group of calls, such as ``client.auth``, of a client that may be synchronous."""
 
     def __init__(self, client: "Client", calls: object) -> None:
-        self._client, self._calls = client, calls
+        self._client = client
+        self._calls = calls
 
     def __getattr__(self, name: str) -> Any:
         return _guarded(self._client, getattr(self._calls, name))
@@ -94,7 +96,7 @@ class _Leases:
 
 
 class _LikeMethod:
-    """A descriptor that passes for the method behind it, or a mock with autospec would ask for ``self``."""
+    """A descriptor that looks like its method.  Otherwise a mock with autospec would ask for ``self``."""
 
     _method: Any = None
 
@@ -190,13 +192,15 @@ class Client(sync.Client):
         return self._close_async() if self._serves_async(sys._getframe(1), "close") else super().close()
 
     def __enter__(self) -> Self:
-        self._is_async, self._has_with_block = False, True
+        self._is_async = False
+        self._has_with_block = True
         return super().__enter__()
 
     async def __aenter__(self) -> Self:
         self._note_await(stacklevel=3)
         self._was_sync = not self._is_async
-        self._is_async, self._has_with_block = True, False
+        self._is_async = True
+        self._has_with_block = False
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -208,7 +212,7 @@ class Client(sync.Client):
         self._aio._follow(secret)
 
     async def _close_async(self) -> None:
-        # In the first release, a closed client connected again at its next call.
+        # Released programs rely on a closed client connecting again at its next call.
         closing, self._aio = self._aio, self._new_aio()
         await closing.close()
 

@@ -23,6 +23,11 @@ __all__ = ["Election", "NoLeaderError", "NotElectedError"]
 class Election(Tenure):
     """One session's candidacy in the election ``name``.
 
+        async with Session(kv) as session:
+            election = Election(session, "scheduler")
+            await election.campaign("host-a")
+            await kv.txn([election.held_condition], [op_put("plan", "v2")])
+
     Args:
         on_lost: A function or coroutine function to call if it stops leading without having resigned.
     """
@@ -123,12 +128,12 @@ class Election(Tenure):
             response = await first_in(client, self._name)
             try:
                 if response.kvs:
-                    shown = rpc_pb2.RangeResponse(header=response.header, kvs=response.kvs)
+                    leader = rpc_pb2.RangeResponse(header=response.header, kvs=response.kvs)
                 else:
-                    shown = await self._first_candidate(response.header.revision + 1)
-                yield shown
+                    leader = await self._first_candidate(response.header.revision + 1)
+                yield leader
                 async with client.watch(
-                    shown.kvs[0].key, start_revision=shown.header.revision + 1
+                    leader.kvs[0].key, start_revision=leader.header.revision + 1
                 ) as watcher:
                     is_gone = False
                     async for batch in watcher:
@@ -143,7 +148,10 @@ class Election(Tenure):
                 continue  # Some changes were missed, so start again with the current leader.
 
     async def _replace_value(self, place: Place, value: str | bytes) -> rpc_pb2.TxnResponse:
-        """Each request replaces one known version, so that a copy that arrives late changes nothing."""
+        """Change the value of the candidate's key, if the key is still its own.
+
+        Each request replaces one known version, so that a copy that arrives late changes nothing.
+        """
         client = asynchronous(self._session.client)
         put = op_put(place.key, value, lease_id=self._session.lease_id)
         revision = max(self._proclaimed_revision, place.create_revision)

@@ -55,7 +55,7 @@ class Holder:
 
 
 class Leased(ABC):
-    """Base of objects that depend on a lease."""
+    """Base of objects that depend on a lease.  It keeps a `Holder` for each thread or task that uses it."""
 
     def __init__(self, client: Client, ttl_s: int) -> None:
         self._client = client
@@ -77,6 +77,7 @@ class Leased(ABC):
         return min(reversed(self._holders), key=lambda h: (h.is_inherited, h.owner() is not me), default=None)
 
     def _own(self) -> Holder | None:
+        """Like `_current`, but never a holder that was inherited through a fork."""
         holder = self._current()
         return None if holder is None or holder.is_inherited else holder
 
@@ -84,7 +85,7 @@ class Leased(ABC):
         holder.was_lost |= holder.is_lost and not holder.is_inherited
         try:
             self._holders.remove(holder)
-        except ValueError:  # It has got no lock, or another thread is ending it too.
+        except ValueError:  # It never got the lock, or another thread is ending it too.
             return
         self._last = holder
 
@@ -98,7 +99,8 @@ class BaseLease(Leased):
         return self._id if self._granted_by == os.getpid() else 0
 
     def _entered(self, holder: Holder) -> None:
-        self._id, self._granted_by = holder.session.lease_id, 0
+        self._id = holder.session.lease_id
+        self._granted_by = 0
         self._holders.append(holder)
 
     async def _grant(self) -> int:
@@ -144,7 +146,8 @@ class BaseLock(Leased):
     @property
     def is_lost(self) -> bool:
         """Whether the lease may have expired, or the key was deleted.  Only ``acquire`` resets it."""
-        mine, current = self._latest_of.get(self._caller()), self._served()
+        mine = self._latest_of.get(self._caller())
+        current = self._caller_holder()
         if mine and mine.was_lost:
             return True
         if current:
@@ -157,7 +160,7 @@ class BaseLock(Leased):
 
         Send it to other services, so that they can refuse requests from earlier holders.
         """
-        holder = self._served() or self._last
+        holder = self._caller_holder() or self._last
         return holder.tenure.revision if holder and holder.tenure else 0
 
     @property
@@ -167,16 +170,17 @@ class BaseLock(Leased):
         Raises:
             RuntimeError: The lock was not acquired, or was released.
         """
-        holder = self._served()
+        holder = self._caller_holder()
         if holder is None or holder.is_inherited or holder.tenure is None:
             raise RuntimeError("the lock is not held")
         return holder.tenure.held_condition
 
-    def _served(self) -> Holder | None:
-        """Return the holder for which the caller works.
+    def _caller_holder(self) -> Holder | None:
+        """Return the holder on whose behalf the calling thread or task runs.
 
-        If there are several, all but the last have lost the lock.  A thread or task that has not acquired it
-        may work for any of them, so it gets the first, unless that one's owner is gone or has a newer one.
+        If there are several holders, all but the last have lost the lock.  A caller that has not acquired the
+        lock itself may be working for any of them.  To be safe it gets the oldest, but not one whose owner
+        has ended or has acquired the lock again.
         """
         current = self._current()
         if current is None or current.owner() is self._caller():

@@ -19,6 +19,9 @@ __all__ = ["LockHeldError", "LockLostError", "LockTimeoutError", "Mutex"]
 class Mutex(Tenure):
     """The lock ``name``, which is also an async context manager.
 
+        async with Session(kv) as session, Mutex(session, "billing") as mutex:
+            await kv.txn([mutex.held_condition], [op_put("invoices/7", "sent")])
+
     The lock is lost when the session's lease expires, although the holder may still be running.  So put
     ``held_condition`` into every transaction that only the holder may run.
 

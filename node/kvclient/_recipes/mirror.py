@@ -18,6 +18,8 @@ _MAX_BYTES: Final = 2**20
 class Mirror:
     """Copies keys and values, but not leases and revisions.
 
+        await Mirror(source, destination, key_prefix="settings/").run()
+
     Args:
         source: the cluster to read from.
         destination: the cluster to write to.  Its other keys are not changed.
@@ -90,17 +92,18 @@ class Mirror:
 
     async def _write(self, operations: Iterable[rpc_pb2.RequestOp]) -> None:
         """Write in one transaction, or in several if it would be too large."""
-        together: list[rpc_pb2.RequestOp] = []
+        batch: list[rpc_pb2.RequestOp] = []
         size = 0
         for operation in operations:
             added = operation.ByteSize()
-            if together and (len(together) == self._max_operations or size + added > _MAX_BYTES):
-                await self._send(together)
-                together, size = [], 0
-            together.append(operation)
+            if batch and (len(batch) == self._max_operations or size + added > _MAX_BYTES):
+                await self._send(batch)
+                batch = []
+                size = 0
+            batch.append(operation)
             size += added
-        if together:
-            await self._send(together)
+        if batch:
+            await self._send(batch)
 
     async def _send(self, operations: Sequence[rpc_pb2.RequestOp]) -> None:
         await self._destination.txn(success=operations)

@@ -1,4 +1,4 @@
-"""A watch for callers that can read their keys again."""
+"""A watch that never reconnects, for callers that can read their keys again instead."""
 
 from kvnode.pb import rpc_pb2
 from kvnode.status import StatusCode
@@ -12,7 +12,7 @@ __all__ = ["OneStream"]
 
 
 class OneStream(Watcher):
-    """Raises where a `Watcher` would reconnect, because that can't notice every restore."""
+    """Raises when its stream breaks.  A `Watcher` that reconnects can't notice every restore."""
 
     def __init__(self, connections: Connections, keys: KeyRange) -> None:
         request = rpc_pb2.WatchCreateRequest(key=keys.key, range_end=keys.range_end)

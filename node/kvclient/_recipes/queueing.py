@@ -66,9 +66,11 @@ async def join(
 ) -> Place:
     """Add the lease to the queue, or return the place that it already has.
 
-    ``on_doubt`` is called if a request may leave a key behind of which the caller doesn't learn.
+    ``on_doubt`` is called if a request got no answer, and so may have left a key in the queue.
     """
-    client, queue, key = asynchronous(client), _queue(name), key_in(name, lease_id)
+    client = asynchronous(client)
+    queue = _queue(name)
+    key = key_in(name, lease_id)
     if left_revision := _unanswered.get(client, {}).get(key):
         # Otherwise this call could take the old place, and the deletion could arrive afterwards.
         await delete_place(client, key, left_revision)
@@ -81,8 +83,10 @@ async def join(
             sort_target=rpc_pb2.RangeRequest.CREATE,
         )
     )
-    repeater, is_settled = Repeater(client._connections), False
-    is_new, put = compare_create(key, "=", 0), op_put(key, value, lease_id=lease_id)
+    repeater = Repeater(client._connections)
+    is_settled = False
+    is_new = compare_create(key, "=", 0)
+    put = op_put(key, value, lease_id=lease_id)
     joining = in_background(repeater.send(lambda: client.txn([is_new], [put, oldest], [op_get(key), oldest])))
     try:
         await asyncio.wait([joining])  # cancelling this wait leaves the task running
@@ -103,7 +107,8 @@ async def join(
     create_revision = response.header.revision
     if not response.succeeded:
         (mine,) = response.responses[0].response_range.kvs
-        create_revision, value = mine.create_revision, mine.value
+        create_revision = mine.create_revision
+        value = mine.value
     owners = response.responses[1].response_range.kvs
     is_first = not owners or owners[0].create_revision == create_revision
     return Place(key, create_revision, response.header, is_first, value)
@@ -128,7 +133,7 @@ async def wait_for_older(client: Client, name: str | bytes, create_revision: int
                 " Every key under %r counts as a holder, so choose a name that no data uses",
                 *(as_text(text) for text in (as_bytes(name), response.kvs[0].key, queue.key)),
             )
-        await _deleted(client, response.kvs[0].key, response.header.revision + 1)
+        await _wait_for_deletion(client, response.kvs[0].key, response.header.revision + 1)
 
 
 async def wait_to_be_first(client: Client, name: str | bytes, place: Place) -> rpc_pb2.ResponseHeader | None:
@@ -139,7 +144,7 @@ async def wait_to_be_first(client: Client, name: str | bytes, place: Place) -> r
 
 async def wait_until_gone(client: Client, place: Place) -> None:
     while header := await find(client, place):
-        await _deleted(client, place.key, header.revision + 1)
+        await _wait_for_deletion(client, place.key, header.revision + 1)
 
 
 async def find(client: Client, place: Place) -> rpc_pb2.ResponseHeader | None:
@@ -164,7 +169,8 @@ async def delete_place(client: Client, key: bytes, create_revision: int) -> bool
     unanswered[key] = max(create_revision, unanswered.get(key, 0))
 
     async def delete() -> bool | None:
-        repeater, is_same = Repeater(client._connections), compare_create(key, "=", create_revision)
+        repeater = Repeater(client._connections)
+        is_same = compare_create(key, "=", create_revision)
         response = await repeater.send(lambda: client.txn([is_same], [op_delete(key)]))
         if unanswered.get(key) == create_revision:
             del unanswered[key]
@@ -183,7 +189,7 @@ async def first_in(client: Client, name: str | bytes) -> rpc_pb2.RangeResponse:
     )
 
 
-async def _deleted(client: Client, key: bytes, from_revision: int) -> None:
+async def _wait_for_deletion(client: Client, key: bytes, from_revision: int) -> None:
     try:
         async with client.watch(key, start_revision=from_revision, no_puts=True) as watcher:
             async for batch in watcher:

@@ -1,7 +1,7 @@
-"""The keys by which updates find out whether an unanswered transaction was applied.
+"""Receipts: the keys by which updates find out whether an unanswered transaction was applied.
 
 The updated keys can't tell: two workers that count from 7 both write 8.  So the transaction also writes a key
-that only its sender uses.  A client has one for each update that runs at a time, and they expire together.
+that only its sender uses.  A client has one receipt for each concurrent update.  They share a lease.
 """
 
 import asyncio
@@ -18,7 +18,8 @@ from kvclient.keys import prefix as prefix_range
 
 __all__ = ["RECEIPTS", "Receipt", "Receipts"]
 
-# Nobody renews the lease.  It is handed out for half of this time, which leaves the rest for an outage.
+# The TTL of that lease, which is never renewed.  New updates use it for half of this time, so that a receipt
+# outlasts an outage.
 _TTL_S: Final = 600
 
 
@@ -28,11 +29,12 @@ class Receipt(NamedTuple):
 
 
 class Receipts:
-    """The receipts of one client in one event loop."""
+    """The pool of receipts of one client in one event loop."""
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
-        self._lease_id, self._until_s = 0, 0.0
+        self._lease_id = 0
+        self._until_s = 0.0
         self._free: list[Receipt] = []
         #: The default folder, if the user may not write it.
         self.denied: str | None = None
@@ -44,7 +46,8 @@ class Receipts:
         async with self._lock:
             if not self._lease_id or monotonic() > self._until_s:
                 self._lease_id = (await client.lease.grant(_TTL_S)).ID
-                self._until_s, self._free = monotonic() + _TTL_S / 2, []
+                self._until_s = monotonic() + _TTL_S / 2
+                self._free = []
                 self.written.clear()
         return self._free.pop() if self._free else Receipt(self._lease_id, os.urandom(8).hex())
 
@@ -66,7 +69,7 @@ class Receipts:
     async def delete_all(self, client: Client, folder: str = "") -> None:
         """Delete this client's receipts, and everybody's if ``folder`` is the default one in a user's prefix.
 
-        This revokes their leases.  After a plain deletion, an update could take itself for not applied.
+        This revokes their leases.  After a plain deletion, an update could seem not to be applied.
         """
         async with self._lock:
             lease_ids = set()

@@ -28,13 +28,19 @@ REGISTRATION_TTL_S: Final = 10
 
 
 class Registration:
-    """Like `kvclient.sync.Registration`, with ``async with`` and ``await``."""
+    """Like `kvclient.sync.Registration`, with ``async with`` and ``await``.
+
+    async with kv.registration("web/a", "10.0.0.1:80"):
+        await serve()
+    """
 
     _is_unused = False
 
     def __init__(self, client: Client, key: str | bytes, value: str | bytes, ttl_s: int) -> None:
         check_ttl(ttl_s)
-        self._client, self._key, self._ttl_s = client, as_bytes(key), ttl_s
+        self._client = client
+        self._key = as_bytes(key)
+        self._ttl_s = ttl_s
         self._first_value = self._value = as_value(value)
         self._session: Session | None = None
         self._task: asyncio.Task[None] | None = None
@@ -78,7 +84,7 @@ class Registration:
         await self.close()
 
     def __del__(self, is_exiting: Callable[[], bool] = sys.is_finalizing) -> None:
-        # A server's main process keeps to its end the registrations that only its workers start.
+        # No warning at exit: a server's main process may hold registrations that only its workers start.
         if self._is_unused and not is_exiting():
             warn_of_unused_registration(as_text(self._key))
 
@@ -108,14 +114,14 @@ class Registration:
             await session.close()
             return
         self._note_lease(session.lease_id)
-        self._task = in_background(self._keep(session))
+        self._task = in_background(self._keep_registered(session))
 
     async def _end(self, session: Session, *, had_key: bool) -> None:
         try:
             # A transaction or another client may have detached the key just now.
             with suppress(KvClientError):  # The session warns of an outage.
-                if had_key and (found := await self._client.get(self._key)) and not found.lease:
-                    is_unchanged = compare_mod(self._key, "=", found.mod_revision)
+                if had_key and (pair := await self._client.get(self._key)) and not pair.lease:
+                    is_unchanged = compare_mod(self._key, "=", pair.mod_revision)
                     await Repeater(self._client._connections).send(
                         lambda: self._client.txn([is_unchanged], [op_delete(self._key)])
                     )
@@ -127,15 +133,15 @@ class Registration:
         session._reporters += 1  # ``_note_loss`` warns, and the lease may outlast an outage.
         return session
 
-    async def _keep(self, session: Session) -> None:
+    async def _keep_registered(self, session: Session) -> None:
         backoff = Backoff(0.05, 2)
         failure: Exception | None = None
         while self._session is session:
             try:
                 if isinstance(failure, LeaseNotFoundError) or session.is_lost:
                     self._note_loss("its lease was not renewed in time")
-                    session = self._session = await self._renewed(session)
-                failure = await first_of(session.lost(), self._guard_key(session, backoff))
+                    session = self._session = await self._renew_session(session)
+                failure = await first_of(session.lost(), self._watch_key(session, backoff))
             except ClientClosedError:
                 return
             except Exception as error:
@@ -148,8 +154,8 @@ class Registration:
                 self._note_loss(str(failure))
             await asyncio.sleep(backoff.take_s())
 
-    async def _renewed(self, former: Session) -> Session:
-        """After an outage the cluster still has the lease.  Keeping it spares the watchers a deletion."""
+    async def _renew_session(self, former: Session) -> Session:
+        """Return a new session.  It reuses the lease if that still exists, so watchers see no deletion."""
         try:
             lease_id = (await self._client.lease.keep_alive_once(former.lease_id)).ID
         except LeaseNotFoundError:
@@ -159,28 +165,29 @@ class Registration:
         in_background(former.orphan())
         return session
 
-    async def _guard_key(self, session: Session, backoff: Backoff) -> KvClientError:
+    async def _watch_key(self, session: Session, backoff: Backoff) -> KvClientError:
         async with OneStream(self._client._connections, KeyRange(self._key)) as watcher:
             while True:
-                await self._mend_key(session.lease_id)
+                await self._repair_key(session.lease_id)
                 backoff.reset()
                 if await anext(watcher, None) is None:
                     raise ClientClosedError
 
-    async def _mend_key(self, lease_id: int) -> None:
+    async def _repair_key(self, lease_id: int) -> None:
+        """Write the key again if it is missing or has no lease.  Leave it alone if it has another lease."""
         known = self._value
-        found = await self._client.get(self._key)
-        self._is_replaced = found is not None and found.lease not in (0, lease_id)
-        if found is None:
+        pair = await self._client.get(self._key)
+        self._is_replaced = pair is not None and pair.lease not in (0, lease_id)
+        if pair is None:
             self._note_loss("its lease has ended, or its key was deleted")
-        elif found.lease in (0, lease_id):
-            if self._value is known or not found.lease:  # Otherwise a put has overtaken this read.
-                self._value = found.value
+        elif pair.lease in (0, lease_id):
+            if self._value is known or not pair.lease:  # Otherwise a put has overtaken this read.
+                self._value = pair.value
             self._note_lease(lease_id)
         else:  # Two owners would otherwise overwrite each other without end.
             self._note_loss("another process has registered the same key")
-        if found is None or not found.lease:
-            is_unchanged = compare_mod(self._key, "=", found.mod_revision if found else 0)
+        if pair is None or not pair.lease:
+            is_unchanged = compare_mod(self._key, "=", pair.mod_revision if pair else 0)
             await self._client.txn([is_unchanged], [op_put(self._key, self._value, lease_id=lease_id)])
 
     def _note_loss(self, reason: str) -> None:

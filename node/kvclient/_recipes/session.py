@@ -25,6 +25,9 @@ _REVOKE_PAUSE_S = 0.5
 class Session(LeaseKeeper):
     """Keeps a lease alive inside an ``async with`` block and revokes it at the end.
 
+        async with Session(kv, ttl_s=10) as session:
+            await kv.put("workers/a", "busy", lease_id=session.lease_id)
+
     Without ``async with``, call ``start`` and ``close``.  A lock or a campaign also starts its session.
 
     If the holder dies or is disconnected, the lease expires after ``ttl_s``.  That releases all locks and
@@ -44,22 +47,26 @@ class Session(LeaseKeeper):
         self._turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         #: By name, the tasks that try to get a lock or to be elected, with their `cancelling()` at the start.
         self._attempts: dict[bytes, dict[asyncio.Task[object], int]] = {}
-        #: The names of the locks and elections that are held, by their objects.
+        #: Maps each `Mutex` or `Election` that is held to its name.
         self._tenures: dict[object, bytes] = {}
+        #: By name, the tasks that delete a key which an unanswered request may have left in the queue.
         self._sweeps: WeakValueDictionary[bytes, asyncio.Task[None]] = WeakValueDictionary()
 
     async def start(self) -> None:
         """Get a lease and begin to renew it, unless the session has started already."""
         async with self._starting:
             if self._task is None:
-                expires_s, ttl_s = inf, 0
+                expires_s = inf
+                ttl_s = 0
                 if not self.lease_id or self._is_revoked:
                     sent_at_s = time.monotonic()
                     granted = await self.client.lease.grant(self._ttl_s)
                     if time.monotonic() > sent_at_s + granted.TTL / 2:  # It would soon count as lost.
                         sent_at_s = time.monotonic()
                         await self.client.lease.keep_alive_once(granted.ID)
-                    self.lease_id, expires_s, ttl_s = granted.ID, sent_at_s + granted.TTL, granted.TTL
+                    self.lease_id = granted.ID
+                    expires_s = sent_at_s + granted.TTL
+                    ttl_s = granted.TTL
                     self._is_revoked = False
                 self._start_renewing(expires_s, ttl_s)
 
@@ -73,7 +80,8 @@ class Session(LeaseKeeper):
         was_lost = self.is_lost
         if was_lost and not renewing.done():
             self._warn_of_loss("it was not renewed in time")
-        self._task, self._is_revoked = None, True
+        self._task = None
+        self._is_revoked = True
         renewing.cancel()
         releases = asynchronous(self.client)._connections.releases
         return await releases.run(self._revoke(self.lease_id, was_lost))

@@ -15,7 +15,10 @@ _BUCKETS: Final = 256
 class State(Mapping[str, Record]):
     """The records of a prefix at one revision, in key order.  Their names lack the prefix.
 
-    A state never changes, so all that you read from it belongs together.
+    A state never changes, so all values that you read from it are consistent.
+
+        state = view.state
+        host, port = state.text("host"), state.text("port", "5432")
 
     Attributes:
         revision: The revision of the store that it shows.
@@ -25,7 +28,8 @@ class State(Mapping[str, Record]):
     def __init__(
         self, records: Mapping[str, Record] | None = None, revision: int = 0, is_stale: bool = False
     ) -> None:
-        self.revision, self.is_stale = revision, is_stale
+        self.revision = revision
+        self.is_stale = is_stale
         self._buckets: list[dict[str, Record]] = [{}] * _BUCKETS
         self._write((records or {}).items())
 
@@ -67,16 +71,18 @@ class State(Mapping[str, Record]):
         return State, (dict(self), self.revision, self.is_stale)  # Another process has other hashes.
 
     def _after(self, writes: Iterable[tuple[str, Record | None]], revision: int, is_stale: bool) -> "State":
+        """Return a copy with these writes applied.  None deletes a key."""
         state = State(None, revision, is_stale)
         state._buckets = self._buckets.copy()
         state._write(writes)
         return state
 
-    def _is_news_after(self, earlier: "State | None") -> bool:
+    def _differs_from(self, earlier: "State | None") -> bool:
         return earlier is None or self.is_stale != earlier.is_stale or self._buckets != earlier._buckets
 
     def _write(self, writes: Iterable[tuple[str, Record | None]]) -> None:
-        buckets, shared = self._buckets, self._buckets.copy()
+        buckets = self._buckets
+        shared = self._buckets.copy()
         for name, record in writes:
             index = hash(name) % _BUCKETS
             if buckets[index] is shared[index]:

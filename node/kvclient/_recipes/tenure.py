@@ -1,4 +1,7 @@
-"""Notices when the holder of a lock, or the leader of an election, loses its place."""
+"""Notices when the holder of a lock, or the leader of an election, loses its place.
+
+Both wait in a queue of keys (see `queueing`).  A place is one key in it, and the oldest key wins.
+"""
 
 import asyncio
 import logging
@@ -33,10 +36,11 @@ logger = logging.getLogger("kvclient.tenure")
 
 OnLost: TypeAlias = Callable[[], object]
 
-# Most locks are released sooner, and then cost no watch.  This is also the pause between two watches.
+# Delay before the holder watches its key, so that a short lock needs no watch.  Also the pause before a
+# retry.
 _WATCH_AFTER_S: Final = 0.25
 _CLEANUP_POLL_S: Final = 0.01
-# With pauses that grow to 2 s, these reads take a minute.
+# How often `_sweep` looks for a leftover key.  With pauses that grow to 2 s, that takes a minute.
 _SWEEP_READS: Final = 35
 _GONE: Final = "its lease has ended, or its key was deleted"
 
@@ -84,7 +88,8 @@ class Tenure:
     @asynccontextmanager
     async def _attempt(self) -> AsyncIterator[None]:
         """Wait for the session's cancelled attempts, which delete the key that this one would use."""
-        attempts, name = self._session._attempts, self._name
+        attempts = self._session._attempts
+        name = self._name
         # Polled, because a timeout inside an attempt takes its cancellation back, and that attempt goes on.
         while any(other.cancelling() > count for other, count in attempts.get(name, {}).items()):
             await asyncio.sleep(_CLEANUP_POLL_S)
@@ -136,7 +141,10 @@ class Tenure:
 
     async def _sweep(self, renewing: asyncio.Task[None]) -> None:
         """Delete a key that an unanswered request leaves behind.  The session would keep it alive forever."""
-        session, name, backoff, reads = self._session, self._name, Backoff(0.05, 2), 0
+        session = self._session
+        name = self._name
+        backoff = Backoff(0.05, 2)
+        reads = 0
         while reads < _SWEEP_READS and not renewing.done():
             with suppress(KvClientError):
                 found = await session.client.get(key_in(name, session.lease_id))

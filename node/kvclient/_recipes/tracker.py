@@ -1,7 +1,7 @@
 """Keeps the `State` of a prefix up to date, for the views of both clients.
 
 A silent watch proves nothing: its member may be frozen or behind.  So the tracker regularly asks a quorum for
-the store's revision, and is in touch only if its watch reaches that revision.
+the store's revision, and the state is fresh only if the watch reaches that revision.
 """
 
 import asyncio
@@ -31,10 +31,10 @@ __all__ = ["STALE_AFTER_S", "Tracker"]
 logger = logging.getLogger("kvclient._tracker")
 
 STALE_AFTER_S: Final = 10.0
-# Within ``stale_after_s``, so that an election or one lost answer raises no alarm.
-_CHECKS: Final = 4
+# Several checks fit into ``stale_after_s``, so that an election or one lost answer doesn't make it stale.
+_CHECKS_PER_PERIOD: Final = 4
 # etcd ignores progress requests while the watch is behind.
-_ASK_AGAIN_S: Final = 0.25
+_PROGRESS_RETRY_S: Final = 0.25
 # The values may be large, so pages grow only while they are small.
 _FIRST_PAGE_KEYS: Final = 64
 _MAX_PAGE_KEYS: Final = 2000
@@ -42,7 +42,10 @@ _PAGE_BYTES: Final = 4 << 20
 
 
 class Tracker:
-    """Any thread may read ``state`` and ``error``.  With a ``state`` to begin with, `start` never fails."""
+    """Reads a prefix, watches it, and reads it again whenever the watch breaks.
+
+    Any thread may read ``state`` and ``error``.  With a ``state`` to begin with, `start` never fails.
+    """
 
     def __init__(
         self, client: Client, start: str | bytes, stale_after_s: float, state: State | None = None
@@ -50,7 +53,9 @@ class Tracker:
         check_seconds("stale_after_s", stale_after_s)
         if stale_after_s < 1:
             raise ValueError(f"stale_after_s must be at least 1 second, not {stale_after_s}")
-        self._client, self._prefix, self._keys = client, as_bytes(start), prefix(start)
+        self._client = client
+        self._prefix = as_bytes(start)
+        self._keys = prefix(start)
         self._stale_after_s = stale_after_s
         self.state = State(is_stale=True) if state is None else state._after((), state.revision, True)
         self.error: KvClientError | None = None
@@ -95,7 +100,8 @@ class Tracker:
         return await self._until(is_met, timeout_s)
 
     async def news(self, seen: State | None, *, raises: bool = True) -> State | None:
-        return await (self.wait if raises else self._until)(lambda state: state._is_news_after(seen))
+        """Wait for a state that differs from ``seen``.  Return None once the tracker is closed."""
+        return await (self.wait if raises else self._until)(lambda state: state._differs_from(seen))
 
     async def _until(
         self, condition: Callable[[State], object], timeout_s: float | None = None
@@ -111,7 +117,8 @@ class Tracker:
         return None
 
     async def _run(self) -> None:
-        now, backoff = asyncio.get_running_loop().time, Backoff(0.05, 2)
+        now = asyncio.get_running_loop().time
+        backoff = Backoff(0.05, 2)
         deadline_s = now() + self._client._connections.timeout_s
         try:
             while not self.is_closed:
@@ -125,16 +132,19 @@ class Tracker:
                         backoff.reset()
                     self.error = as_client_error(without_frames(error))
                     self._fault = None if error is self.error else error
-                    may_pass = is_temporary(self.error) or isinstance(error, CompactedError)
-                    if not self.state.revision and (not may_pass or now() >= deadline_s):
+                    is_retryable = is_temporary(self.error) or isinstance(error, CompactedError)
+                    if not self.state.revision and (not is_retryable or now() >= deadline_s):
                         return
-                self._show(self.state)
+                self._publish(self.state)
                 await asyncio.sleep(backoff.take_s())
         finally:
             self._end()
 
     async def _read_and_follow(self) -> None:
-        """The watch starts first.  While its stream lasts, all pages come from one history."""
+        """Read all keys, and then apply the watch's events until it fails.
+
+        The watch starts first.  While its stream lasts, all pages come from one history.
+        """
         watcher = OneStream(self._client._connections, self._keys)
         pending: list[WatchBatch] = []
         base_revision = 0
@@ -155,18 +165,22 @@ class Tracker:
             self._confirm(state, asyncio.get_running_loop().time())
             apply_pending()
             while True:
-                await asyncio.sleep(self._stale_after_s / _CHECKS)
+                await asyncio.sleep(self._stale_after_s / _CHECKS_PER_PERIOD)
                 await self._check(watcher)
 
         async with watcher:
             await first_of(follow(), read_and_check())
 
     async def _read(self) -> State:
-        state, rest, limit = State(), self._keys, _FIRST_PAGE_KEYS
+        state = State()
+        rest = self._keys
+        limit = _FIRST_PAGE_KEYS
         while True:
             page = await self._client.range(rest, limit=limit, revision=state.revision)
             records = (
-                (self._name_of(pair), Record.from_message(pair)) for pair in page.kvs if self._shows(pair)
+                (self._name_of(pair), Record.from_message(pair))
+                for pair in page.kvs
+                if self._is_visible(pair)
             )
             state = state._after(records, state.revision or page.header.revision, False)
             if not page.more:
@@ -181,14 +195,15 @@ class Tracker:
                 None if event.type == kv_pb2.Event.DELETE else Record.from_message(event.kv),
             )
             for event in batch.events
-            if event.kv.mod_revision > base_revision and self._shows(event.kv)
+            if event.kv.mod_revision > base_revision and self._is_visible(event.kv)
         )
         revision = batch.events[-1].kv.mod_revision if batch.events else batch.revision
-        self._show(self.state._after(writes, max(revision, base_revision), self.state.is_stale))
+        self._publish(self.state._after(writes, max(revision, base_revision), self.state.is_stale))
 
     async def _check(self, watcher: Watcher) -> None:
         """Confirm the state, or raise if the keys must be read again."""
-        now, connections = asyncio.get_running_loop().time, self._client._connections
+        now = asyncio.get_running_loop().time
+        connections = self._client._connections
         asked_s = now()
         try:
             newest = (await self._client.range(self._keys.key, count_only=True)).header.revision
@@ -199,7 +214,7 @@ class Tracker:
         while (reached := self.state.revision) < newest:
             await watcher.request_progress()
             with suppress(TimeoutError):
-                await self.wait(lambda state: state.revision >= newest, _ASK_AGAIN_S)
+                await self.wait(lambda state: state.revision >= newest, _PROGRESS_RETRY_S)
             if self.is_closed:
                 raise ClientClosedError
             if self.state.revision > reached:
@@ -212,30 +227,31 @@ class Tracker:
             self._confirm(self.state, asked_s)
 
     def _confirm(self, state: State, as_of_s: float) -> None:
+        """Publish the state as fresh.  It turns stale ``stale_after_s`` after ``as_of_s``."""
         if self._expiry is not None:
             self._expiry.cancel()
         self._expiry = asyncio.get_running_loop().call_at(as_of_s + self._stale_after_s, self._expire)
         self.error = self._fault = None
-        self._show(state._after((), state.revision, False))
+        self._publish(state._after((), state.revision, False))
 
     def _expire(self) -> None:
         reason = self.error or f"no confirmation for {self._stale_after_s:g} s"
         logger.warning("the view of %r is out of touch: %s", as_text(self._prefix), str(reason))
-        self._show(self.state._after((), self.state.revision, True))
+        self._publish(self.state._after((), self.state.revision, True))
 
     def _end(self) -> None:
         if self._expiry is not None:
             self._expiry.cancel()
         self._client._connections.releases.at_close.discard(self.close)
         self.is_closed = True
-        self._show(self.state._after((), self.state.revision, True))
+        self._publish(self.state._after((), self.state.revision, True))
 
-    def _show(self, state: State) -> None:
+    def _publish(self, state: State) -> None:
         self.state = state
         self._changed.set()
         self._changed.clear()
 
-    def _shows(self, pair: kv_pb2.KeyValue) -> bool:
+    def _is_visible(self, pair: kv_pb2.KeyValue) -> bool:
         return not is_hidden_receipt(pair.key, self._prefix)
 
     def _name_of(self, pair: kv_pb2.KeyValue) -> str:

@@ -18,7 +18,8 @@ class Turn:
     """A place in the queues of some keys.  It joins all of them at once, so turns can't deadlock."""
 
     def __init__(self, queues: Queues, keys: Collection[str]) -> None:
-        self._queues, self._keys = queues, keys
+        self._queues = queues
+        self._keys = keys
         self._is_queued = False
         self._may_go = asyncio.Event()
 
@@ -50,7 +51,7 @@ class Turn:
                 following._may_go.set()
 
     def wake_all(self) -> None:
-        """Let all that wait for these keys go at once."""
+        """Wake every update that waits for one of these keys, so that they run concurrently."""
         for key in self._keys:
             # Stopping early keeps a thousand calls from each visiting a thousand turns.
             for turn in reversed(self._queues.get(key, OrderedDict())):

@@ -1,4 +1,10 @@
-"""An atomic update in steps.  Between them, each client calls the program's function in its own way."""
+"""An atomic read-modify-write, in steps.  Between them, the sync or async client calls the user's function.
+
+An update reads its keys, and writes in a transaction that fails if any of them has changed.  Then it retries.
+
+- The transaction also writes a receipt: a key that tells after a lost answer whether it was applied.
+- Updates of one client take turns by key, so that they don't conflict with each other.
+"""
 
 import asyncio
 import os
@@ -48,16 +54,18 @@ Writes: TypeAlias = Mapping[str, bytes | None]
 
 # A function that takes longer loses its turn: it may be waiting for another update of the same key.
 _MAX_TURN_S: Final = 1.0
+# A function counts as slow if it takes more than this fraction of `_MAX_TURN_S`.
 _SLOW_SHARE: Final = 0.01
-# With fixed pauses, 50 processes on one key flood a slow cluster.  The test with Celery shows it.
+# The backoff grows by this many round trips.  With fixed pauses, 50 processes on one key flood a slow
+# cluster, as the test with Celery shows.
 _PAUSE_ROUND_TRIPS: Final = 64
 
 
 class _Shared:
     """What the updates of a client share.  It begins anew after a restart, a fork, or in another loop."""
 
-    def __init__(self, life: object) -> None:
-        self.life = life
+    def __init__(self, epoch: object) -> None:
+        self.epoch = epoch
         self.receipts = Receipts()
         self.queues: Queues = {}
 
@@ -82,7 +90,10 @@ class Update:
         check_type("receipts", receipts, (str, type(None)), "a prefix or None")
         if ttl_s is not None:
             check_ttl(ttl_s)
-        self._client, self._timeout_s, self._folder, self._ttl_s = client, timeout_s, receipts, ttl_s
+        self._client = client
+        self._timeout_s = timeout_s
+        self._folder = receipts
+        self._ttl_s = ttl_s
         self._records: Records = dict.fromkeys(as_text(as_bytes(key)) for key in keys)
         self._is_default = receipts == RECEIPTS
         self._revision = 0
@@ -102,7 +113,7 @@ class Update:
 
     async def read(self) -> Records:
         if not self._attempts:
-            self._join()
+            self._attach_shared()
         self._attempts += 1
         answer, self._conflict = self._conflict, None
         if not self._attempts_left:
@@ -125,7 +136,7 @@ class Update:
 
     async def write(self, values: NewValues) -> Records | None:
         """Return the new records, or None if nothing was written and the update must begin again."""
-        writes = self._checked(values)
+        writes = self._checked_writes(values)
         if writes and self._turn_timer:
             self._turn_timer.cancel()
             self._turn_timer = None
@@ -139,7 +150,9 @@ class Update:
             return None
         if revision:
             await self.close()
-            return self._records | {key: self._written(key, value, revision) for key, value in writes.items()}
+            return self._records | {
+                key: self._new_record(key, value, revision) for key, value in writes.items()
+            }
         if monotonic() >= self._deadline_s:
             text = f"the update was not applied: others kept changing its keys for {self._timeout_s:g} s"
             raise KvClientError(text, code=StatusCode.ABORTED)
@@ -157,10 +170,10 @@ class Update:
             self._receipt = None
 
     async def _pause(self) -> None:
-        """Make way for other processes, the longer the slower the cluster answers.
+        """Back off after conflicts.  The slower the cluster answers, the longer the pause.
 
-        Each pause earns one more attempt in a row.  These start from what the conflict has shown, without a
-        read, so an update that has waited long overtakes new ones.
+        After each pause, the update makes one more attempt in a row than before.  Those attempts use the
+        records that the failed transaction returned, without a read.  So an old update overtakes new ones.
         """
         self._pauses += 1
         self._attempts_left = self._pauses + 1
@@ -170,11 +183,11 @@ class Update:
         share = os.urandom(1)[0] / 255  # The module random would disturb the program's own sequence.
         await asyncio.sleep(min(limit_s * share, self._deadline_s - monotonic()))
 
-    def _join(self) -> None:
+    def _attach_shared(self) -> None:
         shared = _shared.get(self._client._connections)
-        life = asyncio.get_running_loop(), self._client._connections.restarts
-        if shared is None or shared.life != life:
-            shared = _shared[self._client._connections] = _Shared(life)
+        epoch = asyncio.get_running_loop(), self._client._connections.restarts
+        if shared is None or shared.epoch != epoch:
+            shared = _shared[self._client._connections] = _Shared(epoch)
         self._pool = shared.receipts
         if self._is_default:
             folder = self._client._connections.receipts or RECEIPTS
@@ -183,7 +196,7 @@ class Update:
 
     @contextmanager
     def _preparing(self) -> Iterator[None]:
-        """For the requests that can't apply the update."""
+        """Wrap requests that can't apply the update, so that their errors say "not applied"."""
         try:
             yield
         except KvClientError as error:
@@ -200,7 +213,7 @@ class Update:
                 if is_temporary(error):  # A full store grants no lease, but still deletes.
                     raise
 
-    def _checked(self, values: NewValues) -> dict[str, bytes | None]:
+    def _checked_writes(self, values: NewValues) -> dict[str, bytes | None]:
         """Return the value for each key that changes, or None to delete it."""
         check_type("the function's result", values, (Mapping, type(None)), "a dict of keys and new values")
         writes: dict[str, bytes | None] = {}
@@ -233,8 +246,9 @@ class Update:
                     await self._client.lease.revoke(self._lease_id)
 
     async def _commit_with_receipt(self, writes: Writes) -> int:
-        """Do without the receipt if the cluster refuses it, for a quota, a limit or a permission."""
-        folder, was_denied = self._folder, False
+        """Commit.  If a quota, a limit or a permission refuses the receipt, commit without it."""
+        folder = self._folder
+        was_denied = False
         if self._receipt:
             try:
                 return await self._commit(writes, folder)
@@ -248,12 +262,9 @@ class Update:
         try:
             revision = await self._commit(writes, None)
         except QuotaExceededError as error:
-            if (
-                folder is None
-                or folder == RECEIPTS
-                or was_denied
-                or without_frames(error).retry_s is not None
-            ):
+            # Receipts in the user's own prefix count against its quota, so deleting them may make room.
+            has_own_receipts = folder != RECEIPTS and not was_denied
+            if folder is None or not has_own_receipts or without_frames(error).retry_s is not None:
                 raise
             with self._preparing():
                 await self._pool.delete_all(self._client, folder)
@@ -272,9 +283,10 @@ class Update:
         failure = []  # Without a receipt, the request is as small as it can be.
         if receipt := (None if folder is None else self._receipt):
             # A cancelled update's request may still write the same receipt, but with another mark.
-            receipt_key, mark = f"{folder}{receipt.name}", os.urandom(8).hex().encode()
-            is_open = compare_mod(receipt_key, "<", self._revision + 1)
-            compare.append(is_open)
+            receipt_key = f"{folder}{receipt.name}"
+            mark = os.urandom(8).hex().encode()
+            is_receipt_unused = compare_mod(receipt_key, "<", self._revision + 1)
+            compare.append(is_receipt_unused)
             success.append(op_put(receipt_key, mark, lease_id=receipt.lease_id))
             failure = [op_get(key) for key in self._records]
         try:
@@ -285,42 +297,46 @@ class Update:
                 self._conflict = answer
             return answer.header.revision if answer.succeeded else 0
         except KvClientError as error:
-            lost = without_frames(error)
-        if receipt and isinstance(lost, NoSpaceError):  # etcd may apply the write that fills it.
-            if revision := _revision_of(mark, await self._insist([], [op_get(receipt_key)], [])):
+            txn_error = without_frames(error)
+        if receipt and isinstance(txn_error, NoSpaceError):  # etcd may apply the write that fills it.
+            if revision := _revision_of(mark, await self._txn_with_retries([], [op_get(receipt_key)], [])):
                 return revision
-            raise lost
-        if not lost.is_maybe_applied:
-            raise lost
+            raise txn_error
+        if not txn_error.is_maybe_applied:
+            raise txn_error
         self._turn.leave()
         if receipt:
             # Whichever writes the receipt first shuts out the other, so the lost request can't arrive later.
             cancel = op_put(receipt_key, "cancelled", lease_id=receipt.lease_id, prev_kv=True)
-            answer = await self._insist([is_open], [cancel], [op_get(receipt_key)])
+            answer = await self._txn_with_retries([is_receipt_unused], [cancel], [op_get(receipt_key)])
             was_missing = answer.succeeded and not answer.responses[0].response_put.HasField("prev_kv")
             if was_missing and receipt_key in self._pool.written:
-                raise _unknown(lost, ", and somebody has deleted its receipt")
+                raise _unknown_outcome(txn_error, ", and somebody has deleted its receipt")
             return _revision_of(mark, answer)
-        # A key never gets a revision back, so only one copy can succeed.  But it can be missing again.
+        # Without a receipt, send the transaction again.  A key's mod revision never repeats, so only one copy
+        # can succeed.  That doesn't hold for a missing key, which can be created and deleted again.
         if any(self._records[key] for key in writes):
-            answer = await self._insist(compare, success, [])
+            answer = await self._txn_with_retries(compare, success, [])
             if answer.succeeded:
                 return answer.header.revision
-        raise _unknown(lost, ". To let it find out, pass a prefix that you may write as receipts=")
+        raise _unknown_outcome(
+            txn_error, ". To let it find out, pass a prefix that you may write as receipts="
+        )
 
-    async def _insist(
+    async def _txn_with_retries(
         self,
         compare: list[rpc_pb2.Compare],
         success: list[rpc_pb2.RequestOp],
         failure: list[rpc_pb2.RequestOp],
     ) -> rpc_pb2.TxnResponse:
-        deadline_s, backoff = monotonic() + self._timeout_s, Backoff(0.02, 0.5)
+        deadline_s = monotonic() + self._timeout_s
+        backoff = Backoff(0.02, 0.5)
         while True:
             try:
                 return await self._client.txn(compare, success, failure)
             except KvClientError as error:
                 if not is_temporary(without_frames(error)) or monotonic() >= deadline_s:
-                    raise _unknown(error) from None
+                    raise _unknown_outcome(error) from None
             await asyncio.sleep(backoff.take_s())
 
     def _operation(self, key: str, value: bytes | None) -> rpc_pb2.RequestOp:
@@ -331,7 +347,7 @@ class Update:
         put.request_put.ignore_lease = bool(old and old.lease_id)
         return put
 
-    def _written(self, key: str, value: bytes | None, revision: int) -> Record | None:
+    def _new_record(self, key: str, value: bytes | None, revision: int) -> Record | None:
         if value is None:
             return None
         old = self._records[key] or Record(key, b"", 0, revision, 0, self._lease_id)
@@ -343,6 +359,6 @@ def _revision_of(mark: bytes, answer: rpc_pb2.TxnResponse) -> int:
     return found[0].mod_revision if found and found[0].value == mark else 0
 
 
-def _unknown(cause: KvClientError, advice: str = "") -> KvClientError:
+def _unknown_outcome(cause: KvClientError, advice: str = "") -> KvClientError:
     text = f"the client can't tell whether the update was applied: {cause.text}{advice}"
     return KvClientError(text, code=cause.code, endpoint=cause.endpoint, is_maybe_applied=True)

@@ -24,6 +24,10 @@ NOT_ITERABLE: Final = "this watch gives its changes to its callback, so it can't
 class Watch:
     """An async iterator of `Change`, like `kvclient.sync.Watch`.  ``Watch(client.watch(key))`` makes one.
 
+        async with kv.watch_prefix("jobs/") as changes:
+            async for change in changes:
+                print(change.record.key)
+
     ``async with`` waits until the server has started the watch, and ends it afterwards.
     """
 

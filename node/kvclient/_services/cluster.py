@@ -50,7 +50,7 @@ class ClusterCalls:
     ) -> rpc_pb2.MemberAddResponse:
         """Add a reader that will be started at ``peer_urls``: it serves all requests, but never votes.
 
-        The first reader raises the cluster's feature level, so members can't go back to version 0.1.0 then.
+        The first reader raises the cluster's feature level, which limits how far members can be downgraded.
         A cluster with data refuses it until all members have run for ``--feature-level-delay``, unless you
         set ``skip_delay``.
         """

@@ -1,4 +1,9 @@
-"""The identity of a cluster's history, and the times of its revisions."""
+"""The identity of a cluster's history, and the times of its revisions.
+
+A history is one sequence of revisions.  A restore or a recovery begins a new one, with a new ID.  A `Lineage`
+describes it: its ID, its parent, and a random ID for each leader's term.  A `Stamp` gives the time of a run
+of revisions.
+"""
 
 from bisect import bisect_right
 from datetime import UTC, datetime, timedelta

@@ -32,7 +32,7 @@ __all__ = ["HasLease", "LeaseCalls", "LeaseKeeper", "in_background", "stop_renew
 logger = logging.getLogger("kvclient.lease")
 
 _BACKOFF_S: Final = 0.1
-_SHORTEST_PAUSE_S: Final = 0.5
+_MIN_PAUSE_S: Final = 0.5
 # See `connection`: a new token may be outdated before it is used.
 _TOKEN_RENEWALS: Final = 3
 
@@ -134,7 +134,7 @@ class LeaseCalls:
                 if on_renewal:
                     on_renewal(deadline_s - loop.time())
                 yield response
-                pause_s = max(response.TTL / 3, _SHORTEST_PAUSE_S)
+                pause_s = max(response.TTL / 3, _MIN_PAUSE_S)
                 await asyncio.sleep(max(sent_at_s + pause_s - loop.time(), 0))
 
     def keep(self, lease_id: int) -> "LeaseKeeper":
@@ -146,6 +146,10 @@ class LeaseCalls:
 class LeaseKeeper:
     """Renews a lease in a background task.  It doesn't revoke the lease at the end.
 
+        granted = await kv.lease.grant(10)
+        async with kv.lease.keep(granted.ID):
+            await kv.put("workers/a", "busy", lease_id=granted.ID)
+
     If the lease is lost while nobody awaits `lost`, the keeper logs a warning.
     """
 
@@ -154,7 +158,7 @@ class LeaseKeeper:
         self._calls = calls
         self._task: asyncio.Task[None] | None = None
         self._expires_s = inf
-        #: How many others will report a loss.
+        #: How many callers report a loss themselves.  The keeper logs it only if there is none.
         self._reporters = 0
 
     @property
@@ -237,7 +241,7 @@ class _RenewalStream:
                 # Wait for at most half of the remaining time, so that there is time to try another member.
                 # Never wait longer than the lease may live, because its locks then belong to others.
                 remaining_s = deadline_s - loop.time()
-                async with asyncio.timeout(max(remaining_s / 2, min(remaining_s, _SHORTEST_PAUSE_S))):
+                async with asyncio.timeout(max(remaining_s / 2, min(remaining_s, _MIN_PAUSE_S))):
                     response = await self._renew_once()
             except TimeoutError:
                 failure = KvClientError(

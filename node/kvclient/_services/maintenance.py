@@ -72,7 +72,7 @@ class MaintenanceCalls:
     ) -> rpc_pb2.StatusResponse:
         """Return the member's status.  This works without a quorum.
 
-        ``with_memory`` fills in ``memoryBytes``, which etcd and members up to 0.4.0 leave at 0.
+        ``with_memory`` fills in ``memoryBytes``, which etcd and old members leave at 0.
         """
         return await self._connections.unary(
             methods.STATUS,
@@ -89,9 +89,9 @@ class MaintenanceCalls:
         prefix: bytes = b"",
         timeout_s: float | None = None,
     ) -> load_pb2.TopResponse:
-        """Return the clients and prefixes that load this member most.  This needs kvcluster 0.3.0.
+        """Return the clients and prefixes that load this member most.  etcd doesn't have this call.
 
-        With a ``prefix``, members from 0.4.0 on also list the heaviest folders and keys in it.
+        With a ``prefix``, the answer also lists the heaviest folders and keys in it.
         """
         request = load_pb2.TopRequest(limit=limit, prefix=prefix)
         return await self._connections.unary(methods.LOAD, request, timeout_s=timeout_s, endpoint=endpoint)
@@ -166,46 +166,46 @@ class MaintenanceCalls:
         import hashlib  # slow to import, and few programs need it
 
         digest = hashlib.sha256()
-        wanted = one_of("file_format", file_format, _FORMATS)
+        format_header = one_of("file_format", file_format, _FORMATS)
         async with AsyncExitStack() as stack:
             channel, source = await self._connections.channel(stack, endpoint)
             method = methods.SNAPSHOT
             call: aio.UnaryStreamCall[rpc_pb2.SnapshotRequest, rpc_pb2.SnapshotResponse]
             call = channel.unary_stream(method.path, method.serialize, method.deserialize)(
                 rpc_pb2.SnapshotRequest(),
-                metadata=aio.Metadata(wanted, *token_metadata(await self._snapshot_token(endpoint))),
+                metadata=aio.Metadata(format_header, *token_metadata(await self._snapshot_token(endpoint))),
             )
             try:
                 # The last message is the checksum.  Only its position tells it from data, so read one message
                 # ahead.
-                held = await _next_blob(call, source, stall_timeout_s)
-                if file_format == "etcd" and held is not None and held.blob.startswith(_OWN_MAGIC):
+                message = await _next_blob(call, source, stall_timeout_s)
+                if file_format == "etcd" and message is not None and message.blob.startswith(_OWN_MAGIC):
                     raise KvClientError(
                         "this member is too old to write etcd's format; save a snapshot in kvcluster's"
                         " format, and use `kvctl snapshot convert`",
                         code=StatusCode.UNIMPLEMENTED,
                         endpoint=source,
                     )
-                while held is not None:
-                    following = await _next_blob(call, source, stall_timeout_s)
-                    if following is None:
+                while message is not None:
+                    next_message = await _next_blob(call, source, stall_timeout_s)
+                    if next_message is None:
                         break
-                    digest.update(held.blob)
-                    yield SnapshotChunk(held.blob, held.remaining_bytes, False, source, held.version)
-                    held = following
+                    digest.update(message.blob)
+                    yield SnapshotChunk(message.blob, message.remaining_bytes, False, source, message.version)
+                    message = next_message
             finally:
                 call.cancel()
-            if held is None or len(held.blob) != _DIGEST_BYTES:
+            if message is None or len(message.blob) != _DIGEST_BYTES:
                 raise SnapshotDamagedError(
                     "the snapshot ended before its checksum", code=StatusCode.DATA_LOSS, endpoint=source
                 )
-            if held.blob != digest.digest():
+            if message.blob != digest.digest():
                 raise SnapshotDamagedError(
-                    f"the snapshot's SHA-256 is {digest.hexdigest()}, the server sent {held.blob.hex()}",
+                    f"the snapshot's SHA-256 is {digest.hexdigest()}, the server sent {message.blob.hex()}",
                     code=StatusCode.DATA_LOSS,
                     endpoint=source,
                 )
-            yield SnapshotChunk(held.blob, 0, True, source, held.version)
+            yield SnapshotChunk(message.blob, 0, True, source, message.version)
 
     async def downgrade(self, action: DowngradeAction, version: str = "") -> rpc_pb2.DowngradeResponse:
         """Check whether the cluster can be downgraded to ``version``, or start or cancel a downgrade."""

@@ -32,7 +32,7 @@ async def pinned(client: C) -> AsyncIterator[C]:
     shared = client._connections
     async with AsyncExitStack() as stack:
         _, endpoint = await shared.channel(stack)
-    own = _OneConnection(shared, endpoint)
+    own = _PinnedConnections(shared, endpoint)
     try:
         await own.only.connect()
         yield client._with_connections(own)
@@ -42,7 +42,7 @@ async def pinned(client: C) -> AsyncIterator[C]:
         await own.close()
 
 
-class _Once(Connection):
+class _PinnedConnection(Connection):
     has_connected = is_lost = False
     cause = ""
 
@@ -67,15 +67,18 @@ class _Once(Connection):
         return channel
 
 
-class _OneConnection(Connections):
+class _PinnedConnections(Connections):
     reconnects = False
 
     def __init__(self, shared: Connections, endpoint: str) -> None:
-        parsed, tls, options = shared.named(endpoint).endpoint, shared._tls, shared._options
+        parsed = shared.named(endpoint).endpoint
+        tls = shared._tls
+        options = shared._options
         credentials = shared._credentials if shared._secret is None else shared._secret.credentials()
         super().__init__([parsed], tls, timeout_s=shared.timeout_s, options=options, credentials=credentials)
         self.tokens.has_certificate = shared.tokens.has_certificate
-        self._shared, self.only = shared, _Once(parsed, tls, options, self.gate)
+        self._shared = shared
+        self.only = _PinnedConnection(parsed, tls, options, self.gate)
         self._connections = [self.only]
 
     def avoid(self, endpoint: str) -> None:

@@ -65,7 +65,8 @@ class QuotaCalls:
         return await self._call("Usage", request, pb.QuotaUsageResponse, timeout_s)
 
     async def _call(self, name: str, request: Req, response: type[Resp], timeout_s: float | None) -> Resp:
-        path, is_read = f"/kvcluster.Quotas/{name}", name in ("List", "Usage")
+        path = f"/kvcluster.Quotas/{name}"
+        is_read = name in ("List", "Usage")
         method: Method[Req, Resp] = Method(
             path, type(request).SerializeToString, response.FromString, is_read
         )

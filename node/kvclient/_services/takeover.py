@@ -1,4 +1,9 @@
-"""Checks that a watch can continue after a reconnect: the cluster may be a standby, restored or new."""
+"""Checks that a watch can continue after a reconnect: the cluster may be a standby, restored or new.
+
+A position is a revision together with the random IDs of its history and of the leader's term that made it.
+The watch may go on if the cluster's lineage, its list of those IDs, includes the last position (see
+`history`).
+"""
 
 from typing import Final
 
@@ -32,44 +37,48 @@ class Origin:
         self._revision = 0
         self._checks_history = checks_history
         self._position: Position | None = None
-        #: Up to this term of Raft, the revisions after the position have this term ID.  0 is unknown.
+        #: The latest Raft term that was seen, and its random ID. 0 means unknown.
         self._raft_term = self._term_id = 0
 
     def note(self, revision: int, raft_term: int = 0) -> None:
-        """Remember how far the cluster has come.  Older disks would reach that revision in another term."""
+        """Advance the position.  A cluster restarted from older disks would reach it in another term."""
         self._revision = max(self._revision, revision)
         if (position := self._position) is None or revision <= position.revision:
             return
         if raft_term > self._raft_term:
-            self._raft_term, self._term_id = raft_term, 0
+            self._raft_term = raft_term
+            self._term_id = 0
             in_background(self._learn_term(position, raft_term))
         elif self._term_id and raft_term == self._raft_term:
             self._position = Position(position.history_id, self._term_id, revision)
 
     async def continue_at(self, endpoint: str, header: rpc_pb2.ResponseHeader, next_revision: int) -> None:
-        """Accept a server's confirmation.  Raise WatchCanceledError if its cluster has another history."""
+        """Accept the server that has created the watch.  Raise WatchCanceledError for another history."""
         seen = min(self._revision, next_revision - 1)  # A watch may start in the future.
         if self._endpoint and header.cluster_id != self._cluster_id:
             state = await self._follow_state(endpoint)
             is_standby = state.source_id == self._cluster_id
             # At the same address, a cluster may also take over by a snapshot, which leaves no record.
             if not is_standby and self._endpoint not in self._connections.endpoints:
-                raise _ended("the Secret names another cluster, which is no standby of the last", endpoint)
+                raise _canceled_error(
+                    "the Secret names another cluster, which is no standby of the last", endpoint
+                )
             if state.was_forced and state.switched_revision < seen:
-                raise _behind("a standby has taken over", state.switched_revision, seen, endpoint)
+                raise _behind_error("a standby has taken over", state.switched_revision, seen, endpoint)
             if is_standby:
                 self._position = None  # It has the same revisions under another history ID.
         # A member that is only catching up has a lower revision too.
         if header.revision < seen and (revision := await self._newest_revision(endpoint)) < seen:
-            raise _behind("the cluster is back", revision, seen, endpoint)
+            raise _behind_error("the cluster is back", revision, seen, endpoint)
         if self._checks_history:
             await self._check_history(endpoint, seen, next_revision)
         self._raft_term = header.raft_term
-        self._endpoint, self._cluster_id = endpoint, header.cluster_id
+        self._endpoint = endpoint
+        self._cluster_id = header.cluster_id
         self.note(header.revision, header.raft_term)
 
     async def _check_history(self, endpoint: str, seen: int, next_revision: int) -> None:
-        """A restored cluster may have used the revisions up to ``seen`` again, for other changes."""
+        """Raise if the cluster was restored, and may have reused revisions up to ``seen``."""
         try:
             status = await HistoryCalls(self._connections).status(endpoint=endpoint)
         except KvClientError as error:
@@ -79,7 +88,7 @@ class Origin:
             return  # etcd, or a cluster that has no history ID yet
         is_compacted = status.compact_revision > next_revision  # The server reports that itself.
         if self._position and not is_compacted and not _continues(status.lineage, self._position, seen):
-            raise _ended(
+            raise _canceled_error(
                 f"the cluster was restored or replaced after this watch had reached revision {seen}", endpoint
             )
         self._move_to(status.lineage)
@@ -95,7 +104,8 @@ class Origin:
             self._move_to(lineage)
 
     def _move_to(self, lineage: Lineage) -> None:
-        self._position, self._term_id = position_of(lineage), lineage.terms[-1].id
+        self._position = position_of(lineage)
+        self._term_id = lineage.terms[-1].id
 
     async def _follow_state(self, endpoint: str) -> FollowState:
         try:
@@ -123,10 +133,10 @@ def _continues(lineage: Lineage, position: Position, seen: int) -> bool:
     return is_empty or (lineage.parent_id == position.history_id and lineage.branch_revision >= seen)
 
 
-def _behind(what: str, revision: int, seen: int, endpoint: str) -> WatchCanceledError:
-    return _ended(f"{what} at revision {revision}, but this watch had reached {seen}", endpoint)
+def _behind_error(what: str, revision: int, seen: int, endpoint: str) -> WatchCanceledError:
+    return _canceled_error(f"{what} at revision {revision}, but this watch had reached {seen}", endpoint)
 
 
-def _ended(reason: str, endpoint: str) -> WatchCanceledError:
+def _canceled_error(reason: str, endpoint: str) -> WatchCanceledError:
     text = f"{reason}. Read the keys again, and start a new watch"
     return WatchCanceledError(text, code=StatusCode.OUT_OF_RANGE, endpoint=endpoint)

@@ -162,7 +162,8 @@ class Client(client.Client):
     ) -> Records:
         """Like `kvclient.sync.Client.update_many`."""
         check_callback("function", function)
-        update, records = Update(self, keys, timeout_s, receipts, ttl_s), None
+        update = Update(self, keys, timeout_s, receipts, ttl_s)
+        records = None
         try:
             while records is None:
                 values = function(await update.read())

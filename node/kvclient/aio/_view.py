@@ -14,12 +14,18 @@ __all__ = ["View"]
 
 
 class View:
-    """Like `kvclient.sync.View`.  ``async with`` or ``start`` starts it.  ``async for`` yields states."""
+    """Like `kvclient.sync.View`.  ``async with`` or ``start`` starts it.  ``async for`` yields states.
+
+    async with kv.view("settings/") as settings:
+        print(settings.state.text("color", "blue"))
+    """
 
     def __init__(
         self, new_tracker: Callable[[], Tracker], callback: Callable[[State], object] | None
     ) -> None:
-        self._new_tracker, self._tracker, self._callback = new_tracker, new_tracker(), callback
+        self._new_tracker = new_tracker
+        self._tracker = new_tracker()
+        self._callback = callback
         self._calling: asyncio.Task[None] | None = None
 
     @property
@@ -44,7 +50,8 @@ class View:
     async def start(self) -> Self:
         """Read the keys and follow them, unless the view does so already."""
         if self._tracker.is_closed:
-            self._tracker, self._calling = self._new_tracker(), None
+            self._tracker = self._new_tracker()
+            self._calling = None
         await self._tracker.start()
         if self._callback is not None and self._calling is None:
             self._calling = in_background(_call(self._tracker, self._callback))
@@ -60,7 +67,8 @@ class View:
         await self.close()
 
     async def __aiter__(self) -> AsyncIterator[State]:
-        tracker, state = self._started(), None
+        tracker = self._started()
+        state = None
         while (state := await tracker.news(state)) is not None:
             yield state
 

@@ -35,7 +35,11 @@ class _InLoop(Leased):
 
 
 class Lease(_InLoop, BaseLease):
-    """Like `kvclient.sync.Lease`.  Its properties that ask the cluster are methods here."""
+    """Like `kvclient.sync.Lease`.  Its properties that ask the cluster are methods here.
+
+    async with kv.lease(ttl_s=10) as lease:
+        await kv.put("workers/a", "busy", lease=lease)
+    """
 
     @property
     def id(self) -> int:
@@ -90,7 +94,11 @@ class Leases(LeaseCalls):
 
 
 class Lock(_InLoop, BaseLock):
-    """Like `kvclient.sync.Lock`: one task of one process holds it at a time."""
+    """Like `kvclient.sync.Lock`: one task of one process holds it at a time.
+
+    async with kv.lock("billing") as lock:
+        await kv.txn([lock.held_condition], [op_put("invoices/7", "sent")])
+    """
 
     @also_named(timeout_s="timeout", blocking_timeout="timeout")
     async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
@@ -135,7 +143,12 @@ class Lock(_InLoop, BaseLock):
 
 
 class Candidate(_InLoop, BaseElection):
-    """Like `kvclient.sync.Election`.  `kvclient.aio.Election` is the class for a `Session` of your own."""
+    """Like `kvclient.sync.Election`.  `kvclient.aio.Election` is the class for a `Session` of your own.
+
+    async with kv.election("scheduler") as election:
+        await election.campaign("host-a")
+        await kv.txn([election.held_condition], [op_put("plan", "v2")])
+    """
 
     def __init__(self, client: Client, name: str, ttl_s: int, on_lost: OnLost | None) -> None:
         super().__init__(client, name, ttl_s, on_lost)

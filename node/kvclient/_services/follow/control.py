@@ -1,6 +1,7 @@
-"""The status of a cluster that follows, and the request to switch.
+"""Reads the status of a standby cluster, and asks it to switch: to take over from the source that it copies.
 
-These need only the cluster that follows.  The request is replicated there, and the follower carries it out.
+These calls go only to the standby.  Each request is a step in its Raft log.  The follower, a process that
+runs `kvtools.migrate`, carries the switch out.  A fill copies a snapshot of the source into the standby.
 """
 
 import asyncio
@@ -48,9 +49,9 @@ _STEP: Final = Method(
 )
 #: A step may delete 50,000 keys, on a slow disk.
 _STEP_TIMEOUT_S: Final = 30.0
-_LOOK_S: Final = 0.05
+_POLL_INTERVAL_S: Final = 0.05
 #: How long a switch waits for a follower that isn't connected, or has trouble.
-_PATIENCE_S: Final = 5.0
+_FOLLOWER_WAIT_S: Final = 5.0
 _TRIES: Final = 5
 _RETRY_S: Final = 1.0
 _FENCED: Final = ".  The source refuses writes until the follower has reached it"
@@ -77,7 +78,10 @@ def has_verdict(state: FollowState) -> bool:
 
 
 def is_lag_known(found: FollowStatusResponse) -> bool:
-    """If not, ``lag_s`` is a lower bound.  Version 0.2.0 doesn't tell, but knows it while all is well."""
+    """Whether ``lag_s`` is exact, and not just a lower bound.
+
+    Members of 0.2.0 don't set the field.  Their lag is exact while a follower runs without a problem.
+    """
     return found.is_lag_known or (found.has_follower and not found.problem and not found.has_level_2)
 
 
@@ -104,7 +108,7 @@ async def finish_refill(client: Client, state: FollowState) -> None:
 async def give_up(client: Client, attempt: int, reason: str) -> None:
     """Store why the follower ends.  A switch that waits is refused, so that it can't happen much later."""
     request = FollowRequest(step=FollowRequest.GIVE_UP, attempt=attempt, text=reason)
-    if switch_id := (await _insist(lambda: step(client, request))).state.switch_id:
+    if switch_id := (await _with_retries(lambda: step(client, request))).state.switch_id:
         await _refuse(client, switch_id, reason)
 
 
@@ -132,26 +136,26 @@ async def switch(client: Client, *, timeout_s: float = 300.0, skips_hash: bool =
         FollowError: The switch was refused or took too long, or the cluster stopped answering.
     """
     loop = asyncio.get_running_loop()
-    deadline_s, patient_s = loop.time() + timeout_s, loop.time() + _PATIENCE_S
-    while (found := await status(client)).state.phase == FollowState.FOLLOWING and found.problem:
-        if loop.time() >= patient_s:
-            problem = found.problem + (_FENCED if found.state.fence_id else "")
-            advice = "" if found.has_rival else ".  If the source is gone for good, use --force"
+    deadline_s, follower_deadline_s = loop.time() + timeout_s, loop.time() + _FOLLOWER_WAIT_S
+    while (response := await status(client)).state.phase == FollowState.FOLLOWING and response.problem:
+        if loop.time() >= follower_deadline_s:
+            problem = response.problem + (_FENCED if response.state.fence_id else "")
+            advice = "" if response.has_rival else ".  If the source is gone for good, use --force"
             raise FollowError(f"can't switch: {problem}{advice}")
-        await asyncio.sleep(_LOOK_S)
-    switch_id = await _insist(lambda: ask_switch(client, skips_hash=skips_hash))
+        await asyncio.sleep(_POLL_INTERVAL_S)
+    switch_id = await _with_retries(lambda: ask_switch(client, skips_hash=skips_hash))
     reason = "it was cancelled"
     try:
         while loop.time() < deadline_s:
             with suppress(KvClientError):  # a member may fail, and the switch go on
-                found = await status(client)
-                state = found.state
+                response = await status(client)
+                state = response.state
                 if state.phase == FollowState.SWITCHED:
                     return state
                 if state.switch_id != switch_id != state.fence_id:
                     break
-            await asyncio.sleep(_LOOK_S)
-        reason = f"it took more than {timeout_s:g} s" + (f"; {found.problem}" if found.problem else "")
+            await asyncio.sleep(_POLL_INTERVAL_S)
+        reason = f"it took more than {timeout_s:g} s" + (f"; {response.problem}" if response.problem else "")
     except asyncio.CancelledError:
         await _refuse(client, switch_id, reason)
         raise
@@ -164,10 +168,10 @@ async def switch(client: Client, *, timeout_s: float = 300.0, skips_hash: bool =
 
 async def _refuse(client: Client, switch_id: int, reason: str) -> FollowState:
     request = FollowRequest(step=FollowRequest.REFUSE_SWITCH, switch_id=switch_id, text=reason)
-    return (await _insist(lambda: step(client, request))).state
+    return (await _with_retries(lambda: step(client, request))).state
 
 
-async def _insist(take_step: Callable[[], Awaitable[T]]) -> T:
+async def _with_retries(take_step: Callable[[], Awaitable[T]]) -> T:
     """Repeat a step whose outcome is unknown.  Otherwise a switch could follow a report of its failure."""
     for tries_left in reversed(range(_TRIES)):
         try:

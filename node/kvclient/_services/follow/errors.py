@@ -1,4 +1,4 @@
-"""Errors of following."""
+"""Errors of a standby cluster that copies a source, and of its switch: the takeover from that source."""
 
 from kvnode.pb.follow_pb2 import FollowState
 
