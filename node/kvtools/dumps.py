@@ -91,7 +91,7 @@ def _command_fields(command: "DecodedCommand") -> Json:
     elif command.content is not None:
         fields["request"] = dict(command.content)
     else:
-        fields["payload"] = _text(command.payload)
+        fields["payload"] = _base64(command.payload)
     return fields
 
 
@@ -129,12 +129,12 @@ def state_documents(
         SnapshotFileError: The directory or its state can't be read.
     """
     with _inspecting(data_dir, wal_dir, scratch) as inspection, inspection.state() as state:
-        for section in (_whole, _members, _leases, _alarms, _users, _roles):
+        for section in (_summary, _members, _leases, _alarms, _users, _roles):
             yield from section(state)
         yield from _changes(state, key_prefix)
 
 
-def _whole(state: "ReadView") -> Iterator[Json]:
+def _summary(state: "ReadView") -> Iterator[Json]:
     from kvnode.apply.membership import Membership
     from kvnode.auth.store import AuthStore
     from kvnode.mvcc.compaction import COMPACT_KEY
@@ -241,11 +241,11 @@ def _changes(state: "ReadView", key_prefix: bytes) -> Iterator[Json]:
             "type": "tombstone" if is_tombstone else "put",
             "revision": main,
             "sub": sub,
-            "key": _text(pair.key),
+            "key": _base64(pair.key),
         }
         if not is_tombstone:
             document.update(
-                value=_text(pair.value), create_revision=pair.create_revision, version=pair.version
+                value=_base64(pair.value), create_revision=pair.create_revision, version=pair.version
             )
             if pair.lease:
                 document["lease"] = f"{pair.lease & (1 << 64) - 1:x}"
@@ -269,6 +269,6 @@ def _number(data: bytes | None, default: int) -> int:
     return default if data is None else int.from_bytes(data, "big", signed=True)
 
 
-def _text(data: bytes) -> str:
+def _base64(data: bytes) -> str:
     """Return bytes as base64, as in etcd's JSON."""
     return base64.b64encode(data).decode()

@@ -63,7 +63,8 @@ async def save_snapshot(
                 async for chunk in chunks:
                     whole.update(chunk.data)
                     size_bytes += len(chunk.data)
-                    served_by, version = chunk.endpoint, chunk.version or version
+                    served_by = chunk.endpoint
+                    version = chunk.version or version
                     pending += chunk.data
                     if len(pending) >= _WRITE_BYTES:
                         await asyncio.to_thread(file.write, bytes(pending))

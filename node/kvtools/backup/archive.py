@@ -1,5 +1,9 @@
 """Reads and writes the files of an archive.  docs/reference/backup-archive.md describes them.
 
+An archive has snapshots, segments (files of changes) and notes (empty files with metadata in their names).
+If the cluster's history starts anew, so does the archive, in a new generation.  A `Catalog` lists one
+generation.
+
 All calls block.  A file's SHA-256 is in its name or in its manifest, so damage is found without the key.
 """
 
@@ -15,13 +19,14 @@ from kvnode.backup.changes import Change, Hash, decode_changes
 
 from kvtools.backup.catalog import Catalog, Point, Segment, Snapshot, Window
 from kvtools.backup.listing import Listing
-from kvtools.backup.names import GENERATIONS_MARKER, folder_of, folder_of_generation
+from kvtools.backup.names import folder_of, folder_of_generation
 from kvtools.backup.notes import Branch, Note, Origin, name_of
 from kvtools.backup.plan import Request, choose_history
 from kvtools.backup.retention import SPARED_DOUBTS, Retention, before_doubts, files_before
 from kvtools.backup.subfolder import Subfolder
 from kvtools.changes.errors import DamagedFileError, ForeignArchiveError
 from kvtools.changes.threads import map_ahead
+from kvtools.old_releases import GENERATIONS_MARKER
 from kvtools.stores import (
     DamagedError,
     Key,
@@ -36,13 +41,13 @@ from kvtools.stores import (
 
 __all__ = ["Archive", "Manifest", "Progress"]
 
-#: Is called with the bytes that are done and the bytes that remain.
+#: A callback that gets the bytes that are done and the bytes that remain.
 Progress = Callable[[int, int], None] | None
 
 _DIGEST_DIGITS: Final = 32
 _REASON: Final = "reason.txt"
 #: `has_changed` covers at least this many segments: more than a day, for 25 requests.
-_WATCHED_SEGMENTS: Final = 25_000
+_CHECKED_SEGMENTS: Final = 25_000
 
 
 class Manifest(NamedTuple):
@@ -55,9 +60,9 @@ class Manifest(NamedTuple):
     hash: Hash | None
     #: CRC-32 of the events of that revision, or 0 if they are unknown.
     fingerprint: int = 0
-    #: The digests of the public keys for which the file is encrypted.  Version 0.2.0 recorded none.
+    #: The digests of the public keys for which the file is encrypted.  Empty in old manifests.
     recipients: tuple[str, ...] = ()
-    #: About the size before compression; 0 before version 0.4.0.
+    #: About the size before compression. 0 in old manifests.
     data_bytes: int = 0
 
 
@@ -68,11 +73,14 @@ class Archive:
     """
 
     def __init__(self, store: Store, key: Key | None = None) -> None:
-        self.store, self._key = store, key
+        self.store = store
+        self._key = key
         self.has_key = key is not None
         #: False if the key is a public one, which only writes.
         self.can_read = key is None or bool(key.identities)
-        self._recipients = tuple(_digest(str(each).encode()) for each in key.recipients) if key else ()
+        self._recipients = (
+            tuple(_digest(str(recipient).encode()) for recipient in key.recipients) if key else ()
+        )
 
     def generation(self, number: int) -> "Archive":
         """Return a generation as an archive of its own."""
@@ -113,8 +121,9 @@ class Archive:
 
     def has_changed(self, catalog: Catalog) -> bool:
         """Return whether snapshots have come or gone, or recent segments are gone, since a listing."""
-        last, folder = catalog.last_number, folder_of(catalog.segments.cluster_id)
-        first = max(min([last - _WATCHED_SEGMENTS, *(file.segment for file in catalog.snapshots[-1:])]), 0)
+        last = catalog.last_number
+        folder = folder_of(catalog.segments.cluster_id)
+        first = max(min([last - _CHECKED_SEGMENTS, *(file.segment for file in catalog.snapshots[-1:])]), 0)
         store = self.generation(catalog.generation).store
         try:
             tail = Catalog(store.scan_after(folder, f"{folder}/changes/{first:012}"))
@@ -192,12 +201,15 @@ class Archive:
             DamagedFileError: The snapshot that would replace the older ones is damaged, so they stay.
         """
         catalog = catalog or self.catalog()
-        names, later, to_spare = list[str](), list[Snapshot](), SPARED_DOUBTS
+        names = list[str]()
+        later = list[Snapshot]()
+        to_spare = SPARED_DOUBTS
         earlier = self.catalogs()[::-1] if catalog.generation > 1 else []
         # A generation that went on beside this one has a writer, and so a retention, of its own.
         earlier = [old for old in earlier if max(old.generation, old.outlived) < catalog.generation]
         for old in (catalog, *earlier):
-            files, kept = self.generation(old.generation), retention.oldest_kept(old, now_ms, later)
+            files = self.generation(old.generation)
+            kept = retention.oldest_kept(old, now_ms, later)
             later = old.snapshots + later
             if kept is not None:
                 spared = list(islice(filter(files._is_intact, before_doubts(old, kept)), to_spare))
@@ -233,11 +245,11 @@ class Archive:
 
     def manifest(self, snapshot: Snapshot) -> Manifest:
         fields = json.loads(self._read(snapshot.name))
-        found = fields["hash"] and Hash(**fields["hash"])
+        kv_hash = fields["hash"] and Hash(**fields["hash"])
         stored = fields["file"], fields["size_bytes"], fields["sha256"]
         return Manifest(
             *stored,
-            found,
+            kv_hash,
             fields["fingerprint"],
             tuple(fields.get("recipients", ())),
             fields.get("data_bytes", 0),
@@ -250,8 +262,8 @@ class Archive:
     def snapshot(self, snapshot: Snapshot, on_progress: Progress = None) -> Iterator[bytes]:
         """Yield a snapshot's bytes.  Damage may show only at the end."""
         manifest = self.manifest(snapshot)
-        with _blaming(snapshot.name):
-            stored = self._stored(snapshot, manifest, on_progress)
+        with _as_damaged_file(snapshot.name):
+            stored = self._verified_pieces(snapshot, manifest, on_progress)
             yield from unpack(stored, self._key, name=self.store.url(manifest.file))
 
     def stored_segment(self, segment: Segment) -> bytes:
@@ -260,7 +272,7 @@ class Archive:
     def changes(self, segment: Segment, stored: bytes) -> Iterator[Change]:
         """Yield the changes in what `stored_segment` has returned."""
         url = self.store.url(segment.name)
-        with _blaming(segment.name):
+        with _as_damaged_file(segment.name):
             try:
                 yield from decode_changes(unpack([stored], self._key, name=url))
             except ValueError as error:
@@ -271,7 +283,7 @@ class Archive:
         if isinstance(file, Segment):
             self._read(file.name)
         else:
-            for _ in self._stored(file, self.manifest(file), None):
+            for _ in self._verified_pieces(file, self.manifest(file), None):
                 pass
 
     def problem_of(self, snapshot: Snapshot, *, tries_key: bool) -> str:
@@ -289,15 +301,18 @@ class Archive:
         return ""
 
     def _read(self, name: str) -> bytes:
-        with _blaming(name):
+        with _as_damaged_file(name):
             data = self.store.read(name)
         if _digest(data) != name.rpartition("-")[2][:_DIGEST_DIGITS]:
             raise DamagedFileError(name, f"{self.store.url(name)} is damaged: its SHA-256 doesn't match")
         return data
 
-    def _stored(self, snapshot: Snapshot, manifest: Manifest, on_progress: Progress) -> Iterator[bytes]:
-        digest, done = hashlib.sha256(), 0
-        with _blaming(snapshot.name):
+    def _verified_pieces(
+        self, snapshot: Snapshot, manifest: Manifest, on_progress: Progress
+    ) -> Iterator[bytes]:
+        digest = hashlib.sha256()
+        done = 0
+        with _as_damaged_file(snapshot.name):
             for piece in self.store.get(manifest.file):
                 digest.update(piece)
                 done += len(piece)
@@ -314,7 +329,7 @@ def _digest(data: bytes) -> str:
 
 
 @contextmanager
-def _blaming(name: str) -> Iterator[None]:
+def _as_damaged_file(name: str) -> Iterator[None]:
     try:
         yield
     except (DamagedError, MissingError, WrongKeyError) as error:

@@ -1,4 +1,4 @@
-"""Keeps an archive up to date: snapshots on a schedule, the changes between them, proofs and retention.
+"""Keeps an archive up to date: scheduled snapshots, the changes between them, test restores and retention.
 
 Each job is a task of its own, so a long snapshot doesn't delay the changes.
 """
@@ -36,7 +36,7 @@ logger = logging.getLogger(__name__)
 _MAX_SNAPSHOT_RETRY_S: Final = 300.0
 #: The wall clock can jump, for example after a suspend, so a schedule is checked at least this often.
 #: So is the newest snapshot.
-_CHECK_S: Final = 30.0
+_CHECK_INTERVAL_S: Final = 30.0
 #: Time between the searches for files that a lifecycle rule has deleted, or that a clone has added.
 _AUDIT_S: Final = 120.0
 _CATCH_UP_POLL_S: Final = 0.05
@@ -47,14 +47,16 @@ class Archiver:
     """Backs up the client's cluster.  With authentication, the client needs the role root."""
 
     def __init__(self, client: Client, archive: Archive, settings: Settings) -> None:
-        self._client, self._archive, self._settings = client, archive, settings
+        self._client = client
+        self._archive = archive
+        self._settings = settings
         self.status = Status()
         self._needs_snapshot = asyncio.Event()
         #: Whether a snapshot that was needed has begun, but is not stored yet.
         self._lacks_base = False
         #: Callers of `snapshot_now` whose snapshot has not begun, and those whose snapshot has.
-        self._asking: list[asyncio.Future[Snapshot]] = []
-        self._waiting: list[asyncio.Future[Snapshot]] = []
+        self._queued_requests: list[asyncio.Future[Snapshot]] = []
+        self._running_requests: list[asyncio.Future[Snapshot]] = []
         self._barriers = BarrierRecorder(client, archive.store)
         self._has_warned_of_key = False
         self._upkeep = Upkeep(archive, settings, self.status)
@@ -86,7 +88,7 @@ class Archiver:
     async def snapshot_now(self) -> Snapshot:
         """Have `run` take a snapshot that begins after this call.  Raises BackupError if `run` ends first."""
         future: asyncio.Future[Snapshot] = asyncio.get_running_loop().create_future()
-        self._asking.append(future)
+        self._queued_requests.append(future)
         self._needs_snapshot.set()
         return await future
 
@@ -99,11 +101,12 @@ class Archiver:
         Raises:
             KvClientError: The cluster doesn't tell its revision.
         """
-        insists = bool(revision)
-        if not (insists or self.is_recording):
+        must_wait = bool(revision)
+        if not (must_wait or self.is_recording):
             return
-        revision, recorder = revision or (await current(self._client)).revision, self._recorder
-        while not recorder.stands_by and (insists or self.is_recording):
+        revision = revision or (await current(self._client)).revision
+        recorder = self._recorder
+        while not recorder.stands_by and (must_wait or self.is_recording):
             if self.is_recording and self._stored_revision >= revision:
                 return
             recorder.hurry(revision)
@@ -119,7 +122,7 @@ class Archiver:
         try:
             await self._run()
         finally:
-            for future in (*self._asking, *self._waiting):
+            for future in (*self._queued_requests, *self._running_requests):
                 if not future.done():
                     future.set_exception(BackupError("the archiver has stopped"))
 
@@ -131,7 +134,7 @@ class Archiver:
 
     async def _start(self) -> None:
         async with pinned(self._client) as client:
-            catalog = await self._join(client)
+            catalog = await self._join_generation(client)
             await self.status.clock.adjust(client)
         self.status.show(catalog)
         if not catalog.snapshots:
@@ -139,7 +142,8 @@ class Archiver:
         if self.status.refusal:
             self._needs_snapshot.set()
 
-    async def _join(self, client: Client) -> Catalog:
+    async def _join_generation(self, client: Client) -> Catalog:
+        """Return the catalog of the generation, or part of the archive, that has this cluster's history."""
         catalog = await join(client, self._archive, self._settings.scratch, self._recorder.witness)
         is_encrypted = any(file.name.endswith(".age") for file in catalog.snapshot_data)
         if is_encrypted and not (self._archive.has_key or self._has_warned_of_key):
@@ -162,20 +166,22 @@ class Archiver:
         if await in_thread(partial(self._archive.has_changed, catalog)):
             if witness := self._recorder.witness:  # a new snapshot may be a clone's
                 with suppress(ClientClosedError):  # the recorder then joins on its next connection
-                    catalog = await self._join(witness.client)
+                    catalog = await self._join_generation(witness.client)
             await self.status.refresh(self._archive, catalog.generation)
             if self.status.refusal:
                 logger.warning("%s; taking a new snapshot", self.status.refusal)
                 self._needs_snapshot.set()
 
     async def _watch_barriers(self) -> None:
+        """Keep recording whether the cluster takes no writes, as a standby or after a switch to one."""
+
         async def update() -> None:
             with suppress(KvClientError):  # the other jobs report a cluster that doesn't answer
                 await self._barriers.update()
 
         while True:
             await retry(self.status, "record of switches", update)
-            await asyncio.sleep(_BARRIER_POLL_S if self._settings.is_continuous else _CHECK_S)
+            await asyncio.sleep(_BARRIER_POLL_S if self._settings.is_continuous else _CHECK_INTERVAL_S)
 
     async def _take_snapshots(self) -> None:
         await self._check_snapshot(tries_key=True)
@@ -183,12 +189,12 @@ class Archiver:
             last = self.status.snapshot
             wait_s = self._settings.schedule.wait_s(last.time_ms if last else 0, self.status.clock.now_ms())
             if wait_s > 0 and not self._needs_snapshot.is_set():
-                await wait_for_event(self._needs_snapshot, min(wait_s, _CHECK_S))
+                await wait_for_event(self._needs_snapshot, min(wait_s, _CHECK_INTERVAL_S))
                 await self._check_snapshot(tries_key=False)
                 continue
             snapshot = await retry(self.status, "snapshot", self._snapshot_when_ready, _MAX_SNAPSHOT_RETRY_S)
-            while self._waiting:
-                if not (future := self._waiting.pop()).done():
+            while self._running_requests:
+                if not (future := self._running_requests.pop()).done():
                     future.set_result(snapshot)
             self._upkeep.has_new_snapshot.set()
 
@@ -215,7 +221,7 @@ class Archiver:
                 self._needs_snapshot.set()
 
     async def _snapshot_when_ready(self) -> Snapshot:
-        """Each try waits for the recorder, whose connection may be the only proof of the history."""
+        """Take a snapshot once the recorder runs.  Its connection may be the only proof of the history."""
         if self._settings.is_continuous:
             await self._recorder.is_recording.wait()
         return await self._snapshot()
@@ -223,17 +229,18 @@ class Archiver:
     async def _snapshot(self, on_progress: Progress = None) -> Snapshot:
         self._lacks_base |= self._needs_snapshot.is_set()
         self._needs_snapshot.clear()
-        self._waiting, self._asking = [*self._waiting, *self._asking], []
+        self._running_requests, self._queued_requests = [*self._running_requests, *self._queued_requests], []
         await spare_leader(self._client)
         await self.status.clock.adjust(self._client)
         async with pinned(self._client) as client:
-            catalog = await self._join(client)
+            catalog = await self._join_generation(client)
             if catalog.generation != self.status.generation:
                 self.status.show(catalog)
             snapshot = await save_snapshot(client, self._archive, catalog, on_progress)
         with suppress(StoreError):
             if not (await self.status.refresh(self._archive)).snapshots:
                 raise BackupError(f"{self._archive.store} doesn't list the new snapshot; check its endpoint")
-        self.status.snapshot, self._lacks_base = snapshot, False
+        self.status.snapshot = snapshot
+        self._lacks_base = False
         logger.info("saved a snapshot of revision %d in %s", snapshot.revision, self._archive.store)
         return snapshot

@@ -1,4 +1,9 @@
-"""What one generation of an archive holds, and what can be restored from it, by its files' names alone."""
+"""Lists one generation of an archive, and works out from the file names what can be restored.
+
+A generation has one history of a cluster: snapshots, numbered segments of changes, and `notes` with metadata,
+such as a writer's `Claim` or a `Doubt` about continuity.  A `Window` is a snapshot with the segments after
+it.
+"""
 
 import re
 from collections.abc import Collection, Iterable, Iterator
@@ -9,7 +14,6 @@ from kvtools.backup.clock import PRECISION_MS
 from kvtools.backup.holes import ClockHole, clock_jumps, outages
 from kvtools.backup.names import (
     FORMAT_VERSION,
-    GENERATIONS_MARKER,
     Segment,
     Segments,
     Snapshot,
@@ -21,6 +25,7 @@ from kvtools.backup.notes import Branch, Claim, Doubt, Hole, LagHole, Note, Orig
 from kvtools.backup.refusal import refusal
 from kvtools.backup.window import Point, Window, time_text
 from kvtools.changes.errors import BackupError, ForeignArchiveError
+from kvtools.old_releases import GENERATIONS_MARKER
 from kvtools.stores import Entry
 
 __all__ = ["Catalog", "Point", "Segment", "Snapshot", "Window", "time_text"]
@@ -62,8 +67,8 @@ class Catalog:
 
     def add(self, name: str, size_bytes: int) -> None:
         """Add a file to a catalog that was made without any.  Call `finish` after the last."""
-        if (found := _FOLDER.match(name)) and name != GENERATIONS_MARKER:
-            self._check_folder(name, int(found[1]), int(found[2], 16))
+        if (match := _FOLDER.match(name)) and name != GENERATIONS_MARKER:
+            self._check_folder(name, int(match[1]), int(match[2], 16))
             if segment := Segments.pack(name, size_bytes):
                 self._packed.append(segment)
             elif snapshot := parse_snapshot(name):
@@ -82,7 +87,7 @@ class Catalog:
         self.segments = Segments.join(listed.cluster_id, self._packed) if strays else listed
         self._packed = []
         #: The segments up to this number are from version 0.2.0, which noted no holes.
-        self.unclaimed = min(each.segment for each in claims) - 1 if claims else self.last_number
+        self.unclaimed = min(claim.segment for claim in claims) - 1 if claims else self.last_number
         unnoted = outages(self.until(self.unclaimed).segments)
         self._doubts = self.notes(Doubt)
         self._holes = [*self.notes(Hole), *unnoted, *clock_jumps(self.segments)]
@@ -97,22 +102,23 @@ class Catalog:
         self.cluster_id = cluster_id
 
     def notes(self, kind: type[N]) -> list[N]:
-        return sorted(each for each in self._notes if isinstance(each, kind))
+        return sorted(note for note in self._notes if isinstance(note, kind))
 
     @property
     def history_ids(self) -> set[int]:
-        return {each.history_id for each in self.notes(Origin)} - {0}
+        return {origin.history_id for origin in self.notes(Origin)} - {0}
 
     @property
     def last_history_ids(self) -> set[int]:
-        """The IDs that no other one here is known to continue.  There should be at most one."""
+        """The history IDs that have no known successor in this generation.  There should be at most one."""
         ids = self.history_ids
         return ids - {branch.parent_id for branch in self.notes(Branch) if branch.history_id in ids}
 
     @property
     def end(self) -> Origin:
         """What a cluster must have to continue the generation."""
-        origins, ids = self.notes(Origin), self.last_history_ids
+        origins = self.notes(Origin)
+        ids = self.last_history_ids
         last = max((origin for origin in origins if origin.history_id in ids), default=Origin(0, 0, 0, 0))
         # An origin is noted before its snapshot or segment, which may still arrive.
         return last._replace(
@@ -122,7 +128,7 @@ class Catalog:
 
     @property
     def outlived(self) -> int:
-        """The last generation beside which this one is known to have gone on, or 0."""
+        """The newest generation during which this one was still written, or 0."""
         return max((note.generation for note in self.notes(Resumed)), default=0)
 
     @property
@@ -135,7 +141,7 @@ class Catalog:
         return doubt if doubt and (before is None or doubt.snapshot < before.number) else None
 
     def synced_ms(self, time_ms: int) -> int:
-        """Return this time, or for a standby that lagged then, when it last had all writes of its source."""
+        """Return ``time_ms``.  If the cluster was a lagging standby then, return when the lag began."""
         return min([time_ms, *(lag.from_ms for lag in self.notes(LagHole) if time_ms < lag.to_ms)])
 
     @property
@@ -146,7 +152,7 @@ class Catalog:
     def last_number(self) -> int:
         """The highest number that a segment has had."""
         listed = max((number for number, _, _, _ in self.segments.spans()), default=0)
-        return max([listed, *(each.segment for each in self.snapshots)])
+        return max([listed, *(snapshot.segment for snapshot in self.snapshots)])
 
     @property
     def last_segment(self) -> Segment | None:
@@ -157,18 +163,19 @@ class Catalog:
     @property
     def last_revision(self) -> int:
         segment = self.last_segment
-        return max([segment.last if segment else 0, *(each.revision for each in self.snapshots[-1:])])
+        return max([segment.last if segment else 0, *(snapshot.revision for snapshot in self.snapshots[-1:])])
 
     @property
     def without_data(self) -> list[str]:
         """The manifests whose snapshot's file is gone."""
-        present = {each[:4] for each in self.snapshot_data}
-        return [each.name for each in self.snapshots if each[:4] not in present]
+        present = {file[:4] for file in self.snapshot_data}
+        return [file.name for file in self.snapshots if file[:4] not in present]
 
     @property
     def extent(self) -> str:
-        """Its times and revisions, for a person who has to choose.  It must have a snapshot."""
-        first, last = self.snapshots[0], next(self.windows())
+        """The range of times and revisions, as text.  The catalog must have a snapshot."""
+        first = self.snapshots[0]
+        last = next(self.windows())
         times = f"{time_text(first.time_ms)} to {time_text(last.last_time_ms)}"
         return f"{times}, revisions {first.revision} to {last.last_revision}"
 
@@ -179,15 +186,15 @@ class Catalog:
         last one, the next segment continues it.
         """
         rest = copy(self)
-        rest.snapshots = [each for each in self.snapshots if each[:2] >= kept[:2]]
-        rest.snapshot_data = [each for each in self.snapshot_data if each[:2] >= kept[:2]]
+        rest.snapshots = [file for file in self.snapshots if file[:2] >= kept[:2]]
+        rest.snapshot_data = [file for file in self.snapshot_data if file[:2] >= kept[:2]]
         rest.segments = self.segments[max(rest._starts()[0] - 1, 0) :]
         return rest
 
     def until(self, number: int) -> "Catalog":
         """Return the files before the first segment that has a higher number."""
         rest = copy(self)
-        higher = (index for index, (each, _, _, _) in enumerate(self.segments.spans()) if each > number)
+        higher = (index for index, (listed, _, _, _) in enumerate(self.segments.spans()) if listed > number)
         rest.segments = self.segments[: next(higher, None)]
         return rest
 
@@ -212,9 +219,10 @@ class Catalog:
 
     def gaps(self, damaged: Collection[str] = ()) -> list[tuple[int, int]]:
         """Return the periods between the first and the last time that no window can restore."""
-        gaps, reached_ms = [], 0
+        gaps = []
+        reached_ms = 0
         for first_ms, last_ms in sorted(
-            period for each in self.windows(damaged) for period in each.periods()
+            period for window in self.windows(damaged) for period in window.periods()
         ):
             if 0 < reached_ms < first_ms:
                 gaps.append((reached_ms, first_ms))
@@ -232,7 +240,8 @@ class Catalog:
         """
         if not self.snapshots:
             raise BackupError("there is no backup at this place")
-        latest, tried = self.last_revision, []
+        latest = self.last_revision
+        tried = []
         for window in self.windows(damaged):
             is_short = bool(window.problem) or window.last_revision < latest
             if window.has(point) and not (point.is_latest and is_short):
@@ -242,7 +251,8 @@ class Catalog:
 
     def _starts(self) -> list[int]:
         """Return for each snapshot the index of the first segment that may have changes which it lacks."""
-        starts, waiting = [], self.snapshots[::-1]
+        starts = []
+        waiting = self.snapshots[::-1]
         for index, (number, _, last, _) in enumerate(self.segments.spans()):
             while waiting and (last, number) > (waiting[-1].revision, waiting[-1].segment):
                 starts.append(index)
@@ -253,14 +263,18 @@ class Catalog:
 
     def _run(self, snapshot: Snapshot, start: int, later: _Run | None, damaged: Collection[str]) -> _Run:
         """Follow the segments after a snapshot, up to a break or to the run of a later snapshot."""
-        revision, end_ms, doubt = snapshot.revision, 0, self.doubt_after(snapshot)
+        revision = snapshot.revision
+        end_ms = 0
+        doubt = self.doubt_after(snapshot)
         highest = max(snapshot.segment, self.segments[start - 1].number if start else 0)
         for index, (number, after, last, time_ms) in enumerate(self.segments[start:].spans(), start):
-            problem, lacks_files = "", True
+            problem = ""
+            lacks_files = True
             # A segment without a revision may have had users.  Numbers from version 0.2.0 are less exact.
             is_needed = after > revision or index > start or (after == revision and number > self.unclaimed)
             if doubt and number > doubt.segment:
-                problem, lacks_files = f"the cluster was not proven to continue revision {revision}", False
+                problem = f"the cluster was not proven to continue revision {revision}"
+                lacks_files = False
             elif number > highest + 1 and is_needed:
                 problem = f"{folder_of(self.segments.cluster_id)}/changes/{number - 1:012}-* is missing"
             elif after > revision:
@@ -273,11 +287,14 @@ class Catalog:
             if later is not None and index == later.start:
                 # Taking the later run's end also drops the times of a clock that was ahead before it.
                 return later._replace(start=start)
-            revision, end_ms, highest = max(revision, last), max(end_ms, time_ms), max(highest, number)
+            revision = max(revision, last)
+            end_ms = max(end_ms, time_ms)
+            highest = max(highest, number)
         return _Run(start, len(self.segments), revision, end_ms)
 
     def _window(self, snapshot: Snapshot, run: _Run) -> Window:
-        segments, first_ms = self.segments[run.start : run.stop], snapshot.time_ms
+        segments = self.segments[run.start : run.stop]
+        first_ms = snapshot.time_ms
         before_ms = self.segments[run.start - 1].time_ms if run.start else 0
         if segments and first_ms + PRECISION_MS < before_ms <= segments[0].time_ms:
             first_ms = segments[0].time_ms  # the snapshot's clock was behind
@@ -312,19 +329,19 @@ class Catalog:
 
 def _strays(segments: Segments, claims: list[Claim]) -> list[int]:
     """Return the indexes of the segments whose number a claim gives to another file that exists."""
-    rivals: dict[int, dict[int, int]] = {claim.segment: {} for claim in claims}
+    candidates: dict[int, dict[int, int]] = {claim.segment: {} for claim in claims}
     for index, (number, _, _, _) in enumerate(segments.spans()):
-        if number in rivals:
-            rivals[number][index] = digest_in(segments[index].name)
+        if number in candidates:
+            candidates[number][index] = digest_in(segments[index].name)
     winners = {}
     for claim in claims:
-        if claim.digest in rivals[claim.segment].values():
+        if claim.digest in candidates[claim.segment].values():
             winners[claim.segment] = claim.digest
             if claim.segment - 1 in winners:
                 winners[claim.segment - 1] = claim.former_digest
     return sorted(
         index
         for number, winner in winners.items()
-        for index, each in rivals[number].items()
-        if each != winner
+        for index, digest in candidates[number].items()
+        if digest != winner
     )

@@ -1,5 +1,7 @@
 """Lets one writer at a time add segments, without needing a lock from the store.
 
+A segment is a numbered file of changes.  A claim is an empty file whose name says who writes the next ones.
+
 A writer looks for a higher claim before each upload.  So after a takeover, the former writer can finish only
 the one upload that it had begun, however long it was frozen.  That segment has the same number as the new
 writer's first.  The claim names the right one, and catalogs ignore the other.
@@ -26,9 +28,9 @@ from kvtools.changes.threads import in_thread
 __all__ = ["Guard", "SupersededError", "take_over"]
 
 #: A cluster that hangs delays the upload of its last changes by this much.
-_ANSWER_S: Final = 2.0
+_STATUS_TIMEOUT_S: Final = 2.0
 #: Less than an election takes, and rare enough to cost a busy cluster nothing.
-_ASK_EVERY_S: Final = 0.1
+_STATUS_INTERVAL_S: Final = 0.1
 
 
 class SupersededError(BackupError):
@@ -43,7 +45,8 @@ def take_over(archive: Archive, cluster_id: int, end: Segment, former: Claim | N
     """
     first = Segment(end.number + 1, end.last, end.last, end.time_ms, end.fingerprint)
     name, data = archive.pack_segment(cluster_id, first, ())
-    sequence, former_digest = former.sequence + 1 if former else 1, digest_in(end.name) if end.name else 0
+    sequence = former.sequence + 1 if former else 1
+    former_digest = digest_in(end.name) if end.name else 0
     claim = Claim(sequence, secrets.randbits(32), first.number, digest_in(name), former_digest)
     archive.put_note(cluster_id, claim)
     listed = archive.catalog(generation=1)
@@ -54,21 +57,28 @@ def take_over(archive: Archive, cluster_id: int, end: Segment, former: Claim | N
 
 
 class Guard:
-    """Admits the uploads of a writer that reads from the pinned ``client``, and notes their origin."""
+    """Checks before each upload that the writer's claim still holds.
+
+    It also stores the segment's `Origin`: the IDs of the history and the term that made its last revision.
+    ``client`` must be pinned to the connection from which the writer reads.
+    """
 
     def __init__(self, client: Client, archive: Archive, cluster_id: int, claim: Claim) -> None:
-        self._client, self._archive, self._cluster_id, self._claim = client, archive, cluster_id, claim
+        self._client = client
+        self._archive = archive
+        self._cluster_id = cluster_id
+        self._claim = claim
         self._origin = Origin(0, 0, 0, 0)
         self._lineage: Lineage | None = None
-        self._asked_s = 0.0
+        self._refreshed_s = 0.0
 
     async def learn_term(self, revision: int) -> None:
         """Ask now which term has made a revision.  At the time of its upload, the member may be gone."""
-        is_due = asyncio.get_running_loop().time() > self._asked_s + _ASK_EVERY_S
+        is_due = asyncio.get_running_loop().time() > self._refreshed_s + _STATUS_INTERVAL_S
         if (known := self._lineage) and revision > known.revision and is_due:
             with suppress(KvClientError, TimeoutError):
-                await self._ask()
-            self._asked_s = asyncio.get_running_loop().time()
+                await self._refresh_lineage()
+            self._refreshed_s = asyncio.get_running_loop().time()
 
     async def admit(self, segment: Segment, auth_revision: int) -> None:
         """Raise SupersededError if the segment may not be uploaded."""
@@ -80,24 +90,24 @@ class Guard:
             return
         # The cluster may have gone back to the archive's end, and somebody may have saved its new history.
         notes = await in_thread(partial(self._archive.list_notes, self._cluster_id, "notes"))
-        for each in notes.notes(Origin):
-            is_ours = each == self._origin or 0 != each.term_id == self._origin.term_id
-            if each.revision > segment.after and not is_ours:
+        for origin in notes.notes(Origin):
+            is_ours = origin == self._origin or 0 != origin.term_id == self._origin.term_id
+            if origin.revision > segment.after and not is_ours:
                 raise SupersededError(f"{self._archive.store} has a newer snapshot")
         if self._lineage is not None:
-            await self._note(segment.last, auth_revision)
+            await self._store_origin(segment.last, auth_revision)
 
     async def note_origin(self, revision: int, auth_revision: int) -> None:
-        await self._ask()
-        await self._note(revision, auth_revision)
+        await self._refresh_lineage()
+        await self._store_origin(revision, auth_revision)
 
-    async def _ask(self) -> None:
-        async with asyncio.timeout(_ANSWER_S):
+    async def _refresh_lineage(self) -> None:
+        async with asyncio.timeout(_STATUS_TIMEOUT_S):
             status = await history_of(self._client)
         if status and (self._lineage is None or status.lineage.revision >= self._lineage.revision):
             self._lineage = status.lineage
 
-    async def _note(self, revision: int, auth_revision: int) -> None:
+    async def _store_origin(self, revision: int, auth_revision: int) -> None:
         known = self._lineage
         history_id, term_id, _ = position_of(known, min(revision, known.revision)) if known else (0, 0, 0)
         origin = Origin(revision, auth_revision or self._origin.auth_revision, history_id, term_id)

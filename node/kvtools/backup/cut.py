@@ -1,4 +1,8 @@
-"""Cuts a window's changes at a point.  What follows the point tells how certain its state is."""
+"""Reads the archived changes after a snapshot, up to the revision or time to restore: the point.
+
+Users and quotas have no revision, so the archiver polls them, and ends each poll with a PROGRESS record.  A
+change before the point may therefore be archived after it.  To find those, the cut reads a little further.
+"""
 
 import zlib
 from collections.abc import Iterator
@@ -12,11 +16,11 @@ from kvnode.pb.quota_pb2 import QuotaRules
 from kvtools.backup.archive import Archive
 from kvtools.backup.clock import PRECISION_MS, end_of_second
 from kvtools.backup.notes import Hole, UsersHole
-from kvtools.backup.unproven import DEFAULT_POLL_MS, Interruptions
 from kvtools.backup.users import may_withdraw_access, period_of_change
 from kvtools.backup.window import HoleError, Point, Window
 from kvtools.changes.errors import DamagedFileError
 from kvtools.changes.threads import map_ahead
+from kvtools.old_releases import DEFAULT_POLL_MS, Interruptions, is_outage
 
 __all__ = ["Cut"]
 
@@ -30,15 +34,18 @@ class _Poll(NamedTuple):
 
 
 class Cut:
-    """One pass over the segments of a window.  ``unclaimed`` is the catalog's."""
+    """One pass over the segments of a window.  For ``unclaimed``, see `Catalog.unclaimed`."""
 
     def __init__(self, archive: Archive, window: Window, point: Point, unclaimed: int) -> None:
-        self._archive, self._window, self._point, self._unclaimed = archive, window, point, unclaimed
+        self._archive = archive
+        self._window = window
+        self._point = point
+        self._unclaimed = unclaimed
         #: The last change and the last poll before the point.
         self._last = self._progress = Change(Kind.PROGRESS, window.snapshot.revision, window.first_time_ms)
         self._poll_ms = DEFAULT_POLL_MS
         self._former_progress = self._progress
-        #: Those of version 0.2.0, up to the point.
+        #: The outages of an old archiver before the point.
         self.interruptions = Interruptions(window.snapshot.revision, window.first_time_ms)
         self._is_past = self._is_unclaimed = False
         self._later_quotas: list[Change] = []
@@ -62,7 +69,12 @@ class Cut:
                 self._poll_ms = max(change.time_ms - self._progress.time_ms, DEFAULT_POLL_MS)
                 self._former_progress, self._progress = self._progress, change
             if self._is_unclaimed:
-                self.interruptions.add(change)
+                self.interruptions.add(
+                    change.revision,
+                    change.time_ms,
+                    is_start=change.kind is Kind.ALL_LEASES,
+                    ends_poll=change.kind is Kind.PROGRESS,
+                )
             self._last = change
             yield change
 
@@ -94,11 +106,14 @@ class Cut:
         return None
 
     def last_poll_before_end(self, replay: Replay) -> Change | None:
-        """Return the last poll with the revision before it, unless it began after the replay's last write."""
+        """Return the last poll, unless it began after the replay's last write.
+
+        The result has the revision of the poll before it, which is the last one known to precede it.
+        """
         *_, former, last = (
             self._former_progress,
             self._progress,
-            *(each.progress for each in self._later_polls),
+            *(poll.progress for poll in self._later_polls),
         )
         return last._replace(revision=former.revision) if former.revision < replay.revision else None
 
@@ -125,8 +140,11 @@ class Cut:
 
     def _read(self) -> Iterator[Change]:
         """Yield the changes that the snapshot may lack."""
-        archive, snapshot, segments = self._archive, self._window.snapshot, self._window.segments
-        fingerprint, needed = archive.manifest(snapshot).fingerprint, self._window.segments_to(self._point)
+        archive = self._archive
+        snapshot = self._window.snapshot
+        segments = self._window.segments
+        fingerprint = archive.manifest(snapshot).fingerprint
+        needed = self._window.segments_to(self._point)
         downloads = chain(
             map_ahead(archive.stored_segment, needed, lambda segment: segment.size_bytes),
             map(archive.stored_segment, segments[len(needed) :]),
@@ -149,7 +167,9 @@ class Cut:
             self.has_met_damage = True
 
     def _look_ahead(self, first: Change, rest: Iterator[Change]) -> None:
-        is_unclaimed, users, has_restarted = self._is_unclaimed, None, False
+        is_unclaimed = self._is_unclaimed
+        users = None
+        has_restarted = False
         for change in chain([first], rest):
             if change.kind is Kind.USERS:
                 users = change
@@ -167,15 +187,12 @@ class Cut:
             )
 
     def _refuse_outage(self, first: Change, caught_up: Change, has_restarted: bool) -> None:
-        """Version 0.2.0 gave the writes of an outage the time of its return, and noted no hole."""
-        last, time_ms = self._last, self._point.time_ms
-        was_away = has_restarted or first.time_ms - last.time_ms > 2 * self._poll_ms
-        if (
-            time_ms
-            and was_away
-            and caught_up.revision > last.revision
-            and time_ms > last.time_ms + PRECISION_MS
-        ):
+        """Raise HoleError for a time during an old archiver's outage (see `kvtools.old_releases`)."""
+        last = self._last
+        time_ms = self._point.time_ms
+        was_away = is_outage(first.time_ms - last.time_ms, self._poll_ms, has_restarted=has_restarted)
+        missed_writes = was_away and caught_up.revision > last.revision
+        if missed_writes and time_ms and time_ms > last.time_ms + PRECISION_MS:
             raise HoleError(
                 self._point, Hole(last.time_ms, caught_up.time_ms, last.revision, caught_up.revision)
             )

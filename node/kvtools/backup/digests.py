@@ -1,4 +1,8 @@
-"""Digests of the keys in a backup.  Unlike HashKV, they don't depend on compactions."""
+"""Digests of the keys in a backup.  Unlike HashKV, they don't depend on compactions.
+
+A digest is the sum of the hashes of all live key-value pairs.  A replay is a snapshot with later changes
+applied.
+"""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -32,15 +36,16 @@ def digests_of(replay: Replay, window: Window) -> Digests:
     # Create revision, version and digest of each key.  As one number, they need a third of a tuple's memory.
     live: dict[bytes, int] = {}
     leases, orphans = set[bytes](), set[bytes]()
-    total = of_snapshot = misfit = 0
+    total = snapshot_total = misfit = 0
     for db_key, record in replay.records():
         if db_key.startswith(LEASE_PREFIX):
             leases.add(db_key)
         if not db_key.startswith(REVISION_PREFIX) or is_seal_key(db_key):
             continue
-        (revision, _, is_deletion), pair = split_revision_key(db_key), parse_record(record)
-        life, digest = divmod(live.pop(pair.key, 0), 1 << 64)
-        created, version = divmod(life, 1 << 64)
+        revision, _, is_deletion = split_revision_key(db_key)
+        pair = parse_record(record)
+        packed, digest = divmod(live.pop(pair.key, 0), 1 << 64)
+        created, version = divmod(packed, 1 << 64)
         total -= digest
         orphans.discard(pair.key)
         if is_deletion:
@@ -52,23 +57,23 @@ def digests_of(replay: Replay, window: Window) -> Digests:
             if pair.lease and lease_key(pair.lease % (1 << 64)) not in leases:
                 orphans.add(pair.key)
         if revision <= window.snapshot.revision:
-            of_snapshot = total
+            snapshot_total = total
         elif not fits:
             misfit = misfit or revision
-    return Digests(of_snapshot, total, misfit, bool(orphans))
+    return Digests(snapshot_total, total, misfit, bool(orphans))
 
 
 def could_lead_to(pairs: Sequence[KeyValue], replay: Replay, _: Window) -> bool:
     """Return whether the replay has these later pairs, or earlier versions of them."""
-    had = {pair.key: KeyValue() for pair in pairs}
+    archived = {pair.key: KeyValue() for pair in pairs}
     for db_key, record in replay.records():
         is_pair = db_key.startswith(REVISION_PREFIX) and not is_seal_key(db_key)
-        if is_pair and (pair := parse_record(record)).key in had:
-            had[pair.key] = pair
+        if is_pair and (pair := parse_record(record)).key in archived:
+            archived[pair.key] = pair
     return all(
-        had[pair.key] == pair
+        archived[pair.key] == pair
         if pair.mod_revision <= replay.revision
-        else had[pair.key].create_revision == pair.create_revision
+        else archived[pair.key].create_revision == pair.create_revision
         for pair in pairs
     )
 
@@ -80,7 +85,8 @@ def advance(keys: Keys | None, change: Change) -> tuple[Keys | None, Change]:
     """
     if change.kind is not Kind.EVENTS:
         return keys, change
-    message, difference = WatchResponse.FromString(change.data), 0
+    message = WatchResponse.FromString(change.data)
+    difference = 0
     for event in message.events:
         if event.type == Event.PUT:
             difference += digest_of(event.kv)

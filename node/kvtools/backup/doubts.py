@@ -1,4 +1,8 @@
-"""Warns or refuses if the archive doesn't know all of a point.  All calls block."""
+"""Warns or refuses if the archive is unsure of the state to restore.  All calls block.
+
+Users are polled, so those of an exact revision or time may be unknown.  Restoring earlier ones could bring
+back access that was withdrawn.  `Cut` collects the evidence while it reads the changes.
+"""
 
 import logging
 from collections.abc import Iterator
@@ -24,14 +28,14 @@ logger = logging.getLogger(__name__)
 
 
 def report_inexact_time(point: Point, catalog: Catalog, revision: int) -> None:
-    if not any(each.history_id and each.revision <= revision for each in catalog.notes(Origin)):
+    if not any(origin.history_id and origin.revision <= revision for origin in catalog.notes(Origin)):
         logger.warning(
             "the cluster recorded no times, so the last few seconds before %s may be missing", point
         )
 
 
 def report_interruptions(cut: Cut, catalog: Catalog, window: Window) -> None:
-    later = next((each for each in catalog.snapshots if each > window.snapshot), None)
+    later = next((snapshot for snapshot in catalog.snapshots if snapshot > window.snapshot), None)
     if cut.interruptions.any_since(0) and is_unchecked(catalog, window, later):
         logger.warning(
             "version 0.2.0 archived these changes across an interruption, so they may join two histories;"
@@ -58,7 +62,7 @@ def refuse_lost_users(
         return
     users = replay.users
     state = auth_state(users)
-    if any(each.auth_revision > state[0] for each in catalog.notes(Origin)) or any(
+    if any(origin.auth_revision > state[0] for origin in catalog.notes(Origin)) or any(
         auth_state(later) > state and may_withdraw_access(users, later)
         for later in _users_since(files, catalog, replay.revision)
     ):
@@ -76,15 +80,15 @@ def _users_since(files: Archive, catalog: Catalog, revision: int) -> Iterator[di
     def users_in(segment: Segment) -> list[dict[bytes, bytes]]:
         with suppress(DamagedFileError):
             changes = files.changes(segment, files.stored_segment(segment))
-            return [decode_records(each.data) for each in changes if each.kind is Kind.USERS]
+            return [decode_records(change.data) for change in changes if change.kind is Kind.USERS]
         return []
 
-    for snapshot in (each for each in catalog.snapshots if each.revision >= revision):
+    for snapshot in (file for file in catalog.snapshots if file.revision >= revision):
         with suppress(DamagedFileError, SnapshotError):
             yield Replay(snapshot.name, files.snapshot(snapshot), tuple).users
             if snapshot.revision > revision:
                 return
-    segments = (each for each in catalog.segments if each.last >= revision)
+    segments = (segment for segment in catalog.segments if segment.last >= revision)
     for found in map_ahead(users_in, segments, lambda segment: segment.size_bytes):
         yield from found
 

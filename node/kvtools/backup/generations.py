@@ -1,7 +1,8 @@
-"""Keeps histories apart.
+"""Decides which generation of an archive a cluster writes to, so that two histories never mix.
 
-A cluster that contradicts its archive begins a new generation.  If it only can't be compared any more, the
-generation goes on after a `Doubt`, across which no changes are replayed.
+A cluster that contradicts its archive, as after a restore, begins a new generation.  If a compaction only
+prevents the comparison, the generation goes on after a `Doubt`: a marker across which no changes are
+replayed.  The checks return a `Break` with the reason, or None if the cluster continues the generation.
 """
 
 import logging
@@ -70,16 +71,16 @@ async def join(
             with suppress(KvClientError, ClientClosedError):
                 # The cluster is the same, but a clone may have added files.
                 manifest = await in_thread(lambda: _manifest_at(archive, catalog, catalog.last_revision))
-                found = await check(
+                mismatch = await check(
                     witness.client, _mark(catalog, catalog.end, manifest)._replace(cluster_id=cluster_id)
                 )
-                return None if found is None or found.cause is Cause.UNPROVEN else found
+                return None if mismatch is None or mismatch.cause is Cause.UNPROVEN else mismatch
         return await check_end(client, archive, catalog, scratch)
 
-    if (found := await verdict(newest)) is None:
+    if (mismatch := await verdict(newest)) is None:
         return newest
-    if found.cause is Cause.UNPROVEN:
-        logger.warning("%s; backups go on from a new snapshot", found.text)
+    if mismatch.cause is Cause.UNPROVEN:
+        logger.warning("%s; backups go on from a new snapshot", mismatch.text)
         return await note(newest, Doubt(newest.last_snapshot_number, newest.last_number))
     # Otherwise a cluster and its clone would each begin a generation with every backup.
     for earlier in reversed(catalogs[-_TRIED_GENERATIONS:-1]):
@@ -97,26 +98,26 @@ async def join(
             files = 0 if await _has_run_since(client, earlier) else newest.files_written
             return await note(earlier, Resumed(newest.generation, files))
         return await in_thread(partial(archive.catalog, generation=earlier.generation))
-    has_rival = await _has_run_since(client, newest) or await _came_first(client, newest, found)
-    begun = await in_thread(partial(archive.begin_generation, catalogs, found.text))
-    if has_rival:
+    has_clone = await _has_run_since(client, newest) or await _came_first(client, newest, mismatch)
+    begun = await in_thread(partial(archive.begin_generation, catalogs, mismatch.text))
+    if has_clone:
         await note(newest, Resumed(begun.generation, 0))
     logger.warning(
-        "%s; backups go on in generation %d, and the earlier ones stay", found.text, begun.generation
+        "%s; backups go on in generation %d, and the earlier ones stay", mismatch.text, begun.generation
     )
     return await join(client, archive, scratch)  # another writer may have begun it too
 
 
 async def _has_run_since(client: Client, catalog: Catalog) -> bool:
-    """Whether the cluster's present term has written to a generation.  Other disks would have ended it."""
+    """Whether the current term has written to the generation.  A restart from other disks ends a term."""
     status = await history_of(client)
     term_id = status.lineage.terms[-1].id if status else 0
     return term_id != 0 and any(origin.term_id == term_id for origin in catalog.notes(Origin))
 
 
-async def _came_first(client: Client, catalog: Catalog, found: Break) -> bool:
+async def _came_first(client: Client, catalog: Catalog, mismatch: Break) -> bool:
     """Whether the cluster made its own version of a generation's last revision before that was archived."""
-    if found.cause is Cause.DIFFERENT:
+    if mismatch.cause is Cause.DIFFERENT:
         with suppress(NoHistoryError):
             for stamp in await client.history.stamps(catalog.end.revision, catalog.end.revision):
                 return stamp.time_ms > 0 and end_of_second(stamp.time_ms) < History(catalog).end_ms
@@ -136,31 +137,31 @@ async def check_end(
             return Break(
                 Cause.OTHER_HISTORY, f"two histories were written to generation {catalog.generation}"
             )
-    found = await _check(client, archive, catalog, end, scratch)
-    if found and found.cause is Cause.BRANCHED:
+    mismatch = await _check(client, archive, catalog, end, scratch)
+    if mismatch and mismatch.cause is Cause.BRANCHED:
         # After a switch or a recovery, the cluster has forgotten the earlier terms.  So the data decide.
         return await _check(client, archive, catalog, end._replace(history_id=0, term_id=0), scratch)
-    return found
+    return mismatch
 
 
 async def check_cluster(client: Client, archive: Archive, generation: int, revision: int) -> Break | None:
     """Return None if an archived revision is proven to be in the cluster's history, or in its parent's."""
     catalog = await in_thread(lambda: archive.catalog_for(Point(generation=generation)))
-    origins = [each for each in catalog.notes(Origin) if each.history_id]
-    earlier = [each._replace(revision=revision) for each in origins if each.revision <= revision]
+    origins = [origin for origin in catalog.notes(Origin) if origin.history_id]
+    earlier = [origin._replace(revision=revision) for origin in origins if origin.revision <= revision]
     # A cluster that has a later revision of the generation has this one too.
-    later = [each for each in origins if each.revision > revision]
+    later = [origin for origin in origins if origin.revision > revision]
     verdicts = []
     for origin in [*(earlier[-1:] or [Origin(revision, 0, 0, 0)]), *later[:1], *later[1:][-1:]]:
         try:
-            found = await _check(client, archive, catalog, origin._replace(auth_revision=0), None)
+            mismatch = await _check(client, archive, catalog, origin._replace(auth_revision=0), None)
         except PermissionDeniedError:
-            found = Break(
+            mismatch = Break(
                 Cause.UNPROVEN, "this user may not read enough to compare the cluster with the archive"
             )
-        if found is None or found.cause is Cause.BRANCHED:
+        if mismatch is None or mismatch.cause is Cause.BRANCHED:
             return None
-        verdicts.append(found)
+        verdicts.append(mismatch)
     return verdicts[0]
 
 
@@ -198,7 +199,8 @@ async def _check(
 
 
 def _mark(catalog: Catalog, origin: Origin, manifest: Manifest | None) -> Mark:
-    (revision, auth_revision, history_id, term_id), last = origin, catalog.last_segment
+    revision, auth_revision, history_id, term_id = origin
+    last = catalog.last_segment
     ending = manifest or (last if last and last.last == revision else None)
     fingerprint = ending.fingerprint if ending else 0
     return Mark(catalog.cluster_id or 0, revision, history_id, term_id, fingerprint, auth_revision)
@@ -207,7 +209,10 @@ def _mark(catalog: Catalog, origin: Origin, manifest: Manifest | None) -> Mark:
 async def _sample_fits(
     client: Client, archive: Archive, catalog: Catalog, revision: int, scratch: Path | None
 ) -> bool | None:
-    """Keys that were created up to a revision outlast its compaction, and must be in its backup."""
+    """Compare a sample of the cluster's keys with the backup.  Return None if that is impossible.
+
+    Keys that were created up to a revision outlast its compaction, and must be in its backup.
+    """
     pairs = (await client.range(everything(), max_create_revision=revision, limit=_SAMPLED_KEYS)).kvs
     compare = partial(could_lead_to, pairs)
     with suppress(BackupError):
@@ -219,10 +224,10 @@ async def _sample_fits(
 
 
 async def _has_noted_keys(client: Client, catalog: Catalog, revision: int) -> bool | None:
-    noted = {each.digest for each in catalog.notes(Keys) if each.revision == revision}
-    if not noted or (found := await digest_at(client, revision)) is None:
+    noted = {note.digest for note in catalog.notes(Keys) if note.revision == revision}
+    if not noted or (digest := await digest_at(client, revision)) is None:
         return None
-    return noted == {found}
+    return noted == {digest}
 
 
 def _manifest_at(archive: Archive, catalog: Catalog, revision: int) -> Manifest | None:

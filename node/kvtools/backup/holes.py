@@ -1,18 +1,18 @@
-"""Finds the holes that no writer has noted, from the times in the segments' names."""
+"""Finds the holes that no writer has noted, from the times in the segments' names.
+
+A hole is a period that can't be restored by time, because the times of its writes are unknown.  A segment is
+a file of changes.
+"""
 
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
-from statistics import median_low
-from typing import Final
 
 from kvtools.backup.clock import is_ahead
 from kvtools.backup.names import Segments
 from kvtools.backup.notes import Hole
+from kvtools.old_releases import max_segment_pause_ms
 
 __all__ = ["ClockHole", "clock_jumps", "merged", "outages"]
-
-#: Version 0.2.0 wrote a segment each minute even if the cluster was idle.
-_IDLE_MS: Final = 60_000
 
 
 class ClockHole(Hole):
@@ -20,10 +20,10 @@ class ClockHole(Hole):
 
 
 def outages(segments: Segments) -> Iterator[Hole]:
-    """Yield the long pauses after which a writer of version 0.2.0 found new revisions."""
+    """Yield the long pauses after which an old archiver found new revisions."""
     if len(segments) > 1:
-        usual_ms = median_low(step.to_ms - step.from_ms for step in _steps(segments))
-        for step in _steps(segments, longer_than_ms=1.2 * max(usual_ms, _IDLE_MS)):
+        limit_ms = max_segment_pause_ms(step.to_ms - step.from_ms for step in _steps(segments))
+        for step in _steps(segments, longer_than_ms=limit_ms):
             if step.to_revision > step.from_revision:
                 yield step
 
@@ -41,7 +41,7 @@ def clock_jumps(segments: Segments) -> Iterator[Hole]:
 def merged(holes: Iterable[Hole]) -> list[Hole]:
     """Return the holes in order, with those that overlap as one."""
     result: list[Hole] = []
-    for hole in sorted(each for each in holes if each.from_ms < each.to_ms):
+    for hole in sorted(known for known in holes if known.from_ms < known.to_ms):
         if not result or hole.from_ms >= result[-1].to_ms:
             result.append(hole)
         elif (hole.to_ms, hole.to_revision) > (result[-1].to_ms, result[-1].to_revision):
@@ -50,6 +50,7 @@ def merged(holes: Iterable[Hole]) -> list[Hole]:
 
 
 def _steps(segments: Segments, longer_than_ms: float = float("-inf")) -> Iterator[Hole]:
+    """Yield the period between each segment and the next."""
     for (_, _, _, from_ms), (number, after, last, to_ms) in pairwise(segments.spans()):
         if to_ms - from_ms > longer_than_ms:
             yield Hole(from_ms, to_ms, after, last, number)

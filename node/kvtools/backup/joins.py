@@ -1,4 +1,7 @@
-"""Looks for two histories in one generation.  All calls block."""
+"""Detects an archive that has continued one cluster's history with another's.  All calls block.
+
+Each window, a snapshot with the changes after it, is replayed and compared with the next snapshot.
+"""
 
 import logging
 from collections.abc import Iterator
@@ -31,35 +34,42 @@ def check_history(archive: Archive, catalog: Catalog, scratch: Path | None) -> l
     if len(catalog.last_history_ids) > 1:
         # Version 0.3.0 didn't note that a switch changes the ID, so only the data are evidence.
         logger.warning("%s has several history IDs, which a switch or a recovery explains", archive.store)
-    later, later_digest, unproven = None, None, []
+    later = None
+    later_digest = None
+    unproven = []
     for window in catalog.windows() if catalog.segments else ():
         revision = min(window.last_revision, later.revision) if later else window.last_revision
         has_next = later is not None and revision == later.revision and later_digest is not None
         has_next = has_next and not catalog.doubt_after(window.snapshot, later)
         is_unproven = not has_next and is_unchecked(catalog, window, later)
         cut = _PolledCut(archive, window, Point(revision), catalog.unclaimed)
-        found = _check_window(archive, window, cut, scratch, is_unproven=is_unproven)
-        if found and has_next and later_digest != found.result:
-            raise _joined(archive, f"the changes up to revision {revision} don't lead to its snapshot")
+        digests = _check_window(archive, window, cut, scratch, is_unproven=is_unproven)
+        if digests and has_next and later_digest != digests.result:
+            raise _mixed_histories_error(
+                archive, f"the changes up to revision {revision} don't lead to its snapshot"
+            )
         proven = max(window.snapshot.revision, 0 if later else cut.hashed_revision)
-        if found and is_unproven and proven < revision:
+        if digests and is_unproven and proven < revision:
             reason = Reason.INTERRUPTED if cut.interruptions.any_since(proven) else Reason.UNCHECKED
             unproven.append(Unproven(proven + 1, revision, reason))
-        later, later_digest = window.snapshot, found.snapshot if found else None
+        later = window.snapshot
+        later_digest = digests.snapshot if digests else None
     return unproven[::-1]
 
 
 class _PolledCut(Cut):
     """Remembers the last hash and the last users, and counts polls."""
 
-    _users, _polls = (0, 0), 0
+    _users = (0, 0)
+    _polls = 0
     polls_since_leases = hashed_revision = 0
 
     def changes(self) -> Iterator[Change]:
         for change in super().changes():
             if change.kind is Kind.USERS:
-                found = change.revision, auth_state(decode_records(change.data))[0]
-                self._users, self._polls = max(self._users, found), 0
+                users = change.revision, auth_state(decode_records(change.data))[0]
+                self._users = max(self._users, users)
+                self._polls = 0
             elif change.kind in (Kind.LEASES, Kind.ALL_LEASES):
                 self.polls_since_leases = 0
             elif change.kind is Kind.PROGRESS:
@@ -68,7 +78,11 @@ class _PolledCut(Cut):
             yield change
 
     def went_back_at(self, replay: Replay) -> int:
-        """One poll may be older than the snapshot, or than another writer's.  The next would correct it."""
+        """Return the revision at which the archived auth revision went backwards, or 0.
+
+        That takes two polls of the users.  A single one may be older than the snapshot, or than another
+        writer's poll.
+        """
         revision, auth_revision = self._users
         return revision if self._polls > 1 and auth_revision < auth_state(replay.users)[0] else 0
 
@@ -76,10 +90,13 @@ class _PolledCut(Cut):
 def _check_window(
     archive: Archive, window: Window, cut: _PolledCut, scratch: Path | None, *, is_unproven: bool
 ) -> Digests | None:
-    """Return None if the window has a former key, or retention has just deleted it."""
+    """Replay a window, and return its digests.  Raise BackupError if its changes contradict each other.
+
+    Return None if the window is encrypted with a former key, or retention has just deleted it.
+    """
     try:
         with replay_of(archive, window, cut, scratch) as replay:
-            found = digests_of(replay, window)
+            digests = digests_of(replay, window)
             cut.hashed_revision = replay.hash.revision if replay.hash else 0
     except SnapshotError as error:
         raise BackupError(str(error)) from error
@@ -87,15 +104,15 @@ def _check_window(
         if isinstance(error.__cause__, WrongKeyError) or not archive.store.exists(window.snapshot.name):
             return None
         raise
-    if found.misfit:
-        raise _joined(archive, f"revision {found.misfit} doesn't fit the keys before it")
+    if digests.misfit:
+        raise _mixed_histories_error(archive, f"revision {digests.misfit} doesn't fit the keys before it")
     # A standby tells its source's leases, which end a moment before it deletes their keys.
-    if is_unproven and found.has_orphans and cut.polls_since_leases > 1:
-        raise _joined(archive, f"revision {replay.revision} has keys whose lease has ended")
+    if is_unproven and digests.has_orphans and cut.polls_since_leases > 1:
+        raise _mixed_histories_error(archive, f"revision {replay.revision} has keys whose lease has ended")
     if is_unproven and (back := cut.went_back_at(replay)) > window.snapshot.revision:
-        raise _joined(archive, f"the auth revision goes back at revision {back}")
-    return found
+        raise _mixed_histories_error(archive, f"the auth revision goes back at revision {back}")
+    return digests
 
 
-def _joined(archive: Archive, evidence: str) -> BackupError:
+def _mixed_histories_error(archive: Archive, evidence: str) -> BackupError:
     return BackupError(f"{archive.store} joins two histories: {evidence}")

@@ -1,6 +1,7 @@
-"""Sorts the files of a place into histories, by their names alone.
+"""Groups the files at a backup URL into histories, by their names alone.
 
-The place is one archive, or has a folder with an archive for each cluster that ever had one name.
+The URL has one archive, or a folder for each cluster that has had the same name.  An archive has a generation
+for each history of its cluster: a new one begins if the cluster goes back to older data.
 """
 
 import re
@@ -59,7 +60,7 @@ class History:
         return bool(self.catalog.snapshots) or any(after < last for _, after, last, _ in spans)
 
     def has_outlasted(self, rival: "History") -> bool:
-        """False for a rival that has only just begun, and has no file yet."""
+        """Whether this history went on long after ``rival`` ended.  False if that has no file yet."""
         return 0 < rival.end_ms < self.end_ms - _RIVAL_SILENCE_MS
 
     def is_named(self, names: Collection[str]) -> bool:
@@ -68,7 +69,7 @@ class History:
 
 
 class Listing:
-    """What the place ``url`` has at one moment.  With ``is_one_archive``, subfolders are ignored."""
+    """The backups at ``url`` at one moment.  With ``is_one_archive``, subfolders are ignored."""
 
     def __init__(self, files: Iterable[Entry], url: str = "", *, is_one_archive: bool = False) -> None:
         self.url = url
@@ -92,9 +93,10 @@ class Listing:
         self.histories.sort(key=lambda history: (ends_ms[history.folder], self._rank(history)), reverse=True)
 
     def _rank(self, history: History) -> tuple[int, bool]:
-        """A generation that was resumed comes after the one that interrupted it, unless that went on too.
+        """Return the sort key of a history among the generations of its folder.
 
-        Return the number of a generation, and whether ``history`` comes after it instead of being it.
+        That is usually ``(its number, False)``.  If it was resumed after generation N, and N has ended, it is
+        ``(N, True)``, which sorts just after N.
         """
         others = self._catalogs[history.folder]
 
@@ -113,17 +115,18 @@ class Listing:
         return listing
 
     def _add(self, file: Entry, is_one_archive: bool) -> None:
-        if (found := _ARCHIVED.fullmatch(file.name)) and not (is_one_archive and found[1]):
-            generations, number = self._catalogs.setdefault(found[1] or "", {}), int(found[2] or 1)
+        if (match := _ARCHIVED.fullmatch(file.name)) and not (is_one_archive and match[1]):
+            generations = self._catalogs.setdefault(match[1] or "", {})
+            number = int(match[2] or 1)
             if number not in generations:
                 generations[number] = Catalog((), number)
-            generations[number].add(found[3], file.size)
+            generations[number].add(match[3], file.size)
             self.modified_s = max(self.modified_s, file.modified)
-        elif found := _BARRIER.fullmatch(file.name):
-            key = found[1] or "", Barrier(found[2])
-            self._barriers[key] = max(self.barrier(*key), (int(found[3]), found[4] == "up"))
-        elif found := _REPLACES.fullmatch(file.name):
-            self._replacements.add((found[1], int(found[2], 16), int(found[3])))
+        elif match := _BARRIER.fullmatch(file.name):
+            key = match[1] or "", Barrier(match[2])
+            self._barriers[key] = max(self.barrier(*key), (int(match[3]), match[4] == "up"))
+        elif match := _REPLACES.fullmatch(file.name):
+            self._replacements.add((match[1], int(match[2], 16), int(match[3])))
             return
         self.names.add(file.name.partition("/")[0].removesuffix(".sha256"))
 
@@ -135,7 +138,7 @@ class Listing:
         return [history for history in self.histories if history.catalog.cluster_id == cluster_id]
 
     def unreplaced(self, ignored: Collection[str] = (), running: str = "") -> list[History]:
-        """Return the histories whose place no cluster has taken.
+        """Return the histories that no later cluster has replaced.
 
         For example, ``b/replaces/a-100`` leaves out the histories of cluster a.  It doesn't count if a went
         on to revision 101.  Nor does it count until b has a snapshot or is the folder of the ``running``

@@ -9,7 +9,6 @@ from typing import Final, NamedTuple, overload
 
 __all__ = [
     "FORMAT_VERSION",
-    "GENERATIONS_MARKER",
     "Segment",
     "Segments",
     "Snapshot",
@@ -21,9 +20,7 @@ __all__ = [
 ]
 
 FORMAT_VERSION: Final = 1
-#: Version 0.2.0 sees only the first generation, and would restore its end as the latest state.  It takes this
-#: file for one of a later format, and refuses the archive.
-GENERATIONS_MARKER: Final = "v2-0000000000000000/snapshots/see-the-later-generations"
+
 
 _SNAPSHOT: Final = re.compile(
     r"[^/]+/snapshots/(\d{19})-(\d{12})-(\d{12})-(\d{13})(?:-[0-9a-f]{32}\.json|\.snapshot\.zst(?:\.age)?)",
@@ -47,8 +44,8 @@ def folder_of_generation(number: int) -> str:
 
 
 def generation_in(folder: str) -> int | None:
-    found = re.fullmatch(r"generation-([1-9][0-9]{0,8})", folder)
-    return int(found[1]) if found else None
+    match = re.fullmatch(r"generation-([1-9][0-9]{0,8})", folder)
+    return int(match[1]) if match else None
 
 
 def digest_in(name: str) -> int:
@@ -73,8 +70,8 @@ class Snapshot(NamedTuple):
 
 
 def parse_snapshot(name: str) -> Snapshot | None:
-    found = _SNAPSHOT.fullmatch(name)
-    return found and Snapshot(int(found[1]), int(found[2]), int(found[3]), int(found[4]), name)
+    match = _SNAPSHOT.fullmatch(name)
+    return match and Snapshot(int(match[1]), int(match[2]), int(match[3]), int(match[4]), name)
 
 
 class Segment(NamedTuple):
@@ -105,10 +102,10 @@ class Segments(Sequence[Segment]):
     @staticmethod
     def pack(name: str, size_bytes: int) -> bytes | None:
         """Return the bytes for a file, or None if it is not a segment."""
-        if not (found := _SEGMENT.fullmatch(name)):
+        if not (match := _SEGMENT.fullmatch(name)):
             return None
-        numbers = map(int, found.group(2, 1, 3, 4))
-        return _PACKED.pack(*numbers, int(found[5], 16), bytes.fromhex(found[6]), found[7], size_bytes)
+        numbers = map(int, match.group(2, 1, 3, 4))
+        return _PACKED.pack(*numbers, int(match[5], 16), bytes.fromhex(match[6]), match[7], size_bytes)
 
     @classmethod
     def join(cls, cluster_id: int, packed: list[bytes]) -> "Segments":

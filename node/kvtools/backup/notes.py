@@ -1,6 +1,7 @@
-"""Notes: extra metadata, stored in the names of empty files.
+"""Notes: an archive's metadata, stored in the names of empty files.
 
-So one listing tells everything, even to a writer that has only the public key.
+One listing therefore reads them all, even for a writer that can't decrypt.  They refer to segments (numbered
+files of changes) and to generations (the parts of an archive that each have one history).
 """
 
 from contextlib import suppress
@@ -26,7 +27,7 @@ __all__ = [
 
 
 class Claim(NamedTuple):
-    """A writer has taken over the segments.  The highest claim holds."""
+    """A writer has taken over the upload of segments.  The highest claim wins."""
 
     sequence: int
     #: Random, to order the claims of writers that start together.
@@ -84,12 +85,13 @@ class Resumed(NamedTuple):
     """A cluster has continued this generation after the named one began."""
 
     generation: int
-    #: That one's `Catalog.files_written` then.  If it grows, both clusters run.  0 if they are known to.
+    #: The other generation's `Catalog.files_written` at that time.  If it grows, both clusters still run. 0
+    #: if that is known already.
     files: int
 
 
 class Damage(NamedTuple):
-    """A proof has found the file with this digest damaged, so every later proof reads it."""
+    """A verification has found the file with this digest damaged, so every later one reads it again."""
 
     digest: int
 
@@ -124,9 +126,9 @@ def name_of(cluster_id: int, note: Note) -> str:
 
 
 def parse_note(name: str) -> Note | None:
-    found, *fields = name.partition("/")[2].split("-")
+    prefix, *fields = name.partition("/")[2].split("-")
     for kind, (start, bases) in _FORMS.items():
-        if found == start:
+        if prefix == start:
             with suppress(ValueError):
                 pairs = zip(fields, bases, strict=True)
                 return kind._make(int(field, 16 if base == "x" else 10) for field, base in pairs)

@@ -1,5 +1,8 @@
 """Answers "what would a restore give?" from a request and a listing.  It reads no file and no clock.
 
+A plan names one history of one cluster, and a window in it: a snapshot with the changes that lead to the
+point.
+
 Every restore carries out such a plan, and every check and status asks for one.
 """
 
@@ -17,10 +20,10 @@ __all__ = ["NoBackupError", "Plan", "Purpose", "Request", "choose_history", "con
 #: More than a cluster can make.  At this rate, revisions stay exact in a double for a thousand years.
 _REVISIONS_PER_MS: Final = 250
 #: Covers a clock that is an hour behind.
-_MARGIN: Final = 1_000_000_000
+_REVISION_MARGIN: Final = 1_000_000_000
 #: A continuous archiver adds a file at least this often.
 _IDLE_MS: Final = 60_000
-_SHOWN: Final = 5
+_MAX_LISTED: Final = 5
 
 
 class Purpose(Enum):
@@ -40,7 +43,7 @@ _HOW_TO_CHOOSE: Final = {
     Purpose.IN_PLACE: "Name one as the archive",
     Purpose.AUTOMATIC: "To leave one out, add its name to spec.backup.ignoredArchives",
 }
-#: What each barrier means, and what to do before deleting its file.
+#: For each reason why a cluster took no writes: its description, and what to do before deleting its file.
 _BARRIERS: Final = {
     Barrier.FENCE: (
         "was switched to a standby",
@@ -89,7 +92,8 @@ class NoBackupError(BackupError):
 
 def plan_restore(request: Request, listing: Listing) -> Plan:
     """Return what to restore.  Raises BackupError, which names the choices or the nearest points."""
-    history, point = choose_history(request, listing), request.point
+    history = choose_history(request, listing)
+    point = request.point
     catalog, lost = history.catalog, history.catalog.without_data
     try:
         window = catalog.choose(point, lost)
@@ -115,25 +119,29 @@ def choose_history(request: Request, listing: Listing) -> History:
     """The first step of a plan: return the only history that the request can mean."""
     if request.purpose is Purpose.AUTOMATIC:
         return _lost_history(request, listing)
-    point, found = request.point, _candidates(request, listing)
+    point = request.point
+    candidates = _candidates(request, listing)
     if request.cluster_id is not None and request.name is None:
-        fitting = _own_past(request, listing, found)
-    elif len(found) == 1:
-        fitting = found
+        fitting = _own_past(request, listing, candidates)
+    elif len(candidates) == 1:
+        fitting = candidates
     elif point.is_latest and request.purpose is Purpose.COPY:
-        fitting = [found[0], *(other for other in found[1:] if conflict(listing, found[0], other))]
-    elif point.time_ms is None and len({history.folder for history in found}) > 1:
-        fitting = found  # revisions of different clusters have nothing in common
+        fitting = [
+            candidates[0],
+            *(other for other in candidates[1:] if conflict(listing, candidates[0], other)),
+        ]
+    elif point.time_ms is None and len({history.folder for history in candidates}) > 1:
+        fitting = candidates  # revisions of different clusters have nothing in common
     else:
         # If the point is in a hole or a gap, its history has the better message.
-        fitting = [history for history in found if history.catalog.has(point)]
-        fitting = fitting or [history for history in found if _surrounds(history.catalog, point)]
+        fitting = [history for history in candidates if history.catalog.has(point)]
+        fitting = fitting or [history for history in candidates if _surrounds(history.catalog, point)]
     if not fitting:
-        raise BackupError(f"cannot restore {point}: no history has it. There are: {_listed(found)}")
+        raise BackupError(f"cannot restore {point}: no history has it. There are: {_describe(candidates)}")
     if len(fitting) > 1:
         raise BackupError(
             f"{point} is ambiguous, because {listing.url} has several histories."
-            f" {_HOW_TO_CHOOSE[request.purpose]}: {_listed(fitting)}"
+            f" {_HOW_TO_CHOOSE[request.purpose]}: {_describe(fitting)}"
         )
     return fitting[0]
 
@@ -160,34 +168,36 @@ def _candidates(request: Request, listing: Listing) -> list[History]:
     if request.cluster_id is None:
         usable = [history for history in usable if not history.folder] or usable
     name, generation = request.name, request.point.generation
-    found = [history for history in usable if name is None or history.is_named([name])]
-    if found := [history for history in found if generation in (None, history.catalog.generation)]:
-        return found
-    raise BackupError(f"{name or f'generation {generation}'} has no backup. There are: {_listed(usable)}")
+    candidates = [history for history in usable if name is None or history.is_named([name])]
+    if candidates := [history for history in candidates if generation in (None, history.catalog.generation)]:
+        return candidates
+    raise BackupError(f"{name or f'generation {generation}'} has no backup. There are: {_describe(usable)}")
 
 
-def _own_past(request: Request, listing: Listing, found: list[History]) -> list[History]:
+def _own_past(request: Request, listing: Listing, candidates: list[History]) -> list[History]:
     """Prefer the cluster's own archive.  Earlier points may be in that of a predecessor."""
-    having = [history for history in found if history.catalog.has(request.point)]
+    with_point = [history for history in candidates if history.catalog.has(request.point)]
     for related in ({request.cluster_id}, listing.predecessors(request.cluster_id)):
-        if fitting := [history for history in having if history.catalog.cluster_id in related]:
+        if fitting := [history for history in with_point if history.catalog.cluster_id in related]:
             return fitting
-    if having:
+    if with_point:
         raise BackupError(
             f"only clusters that this one doesn't continue have {request.point}."
-            f" {_HOW_TO_CHOOSE[request.purpose]}: {_listed(having)}"
+            f" {_HOW_TO_CHOOSE[request.purpose]}: {_describe(with_point)}"
         )
-    # Its refusal names the nearest points.
-    return [history for history in found if history.catalog.cluster_id == request.cluster_id][:1]
+    # No history has the point.  Return the cluster's own, whose error will name the nearest points.
+    return [history for history in candidates if history.catalog.cluster_id == request.cluster_id][:1]
 
 
 def _lost_history(request: Request, listing: Listing) -> History:
-    found, advice = listing.unreplaced(request.ignored), _HOW_TO_CHOOSE[request.purpose]
-    if not found:
+    """Return the history for an automatic restore.  Raise BackupError if a person has to choose."""
+    candidates = listing.unreplaced(request.ignored)
+    advice = _HOW_TO_CHOOSE[request.purpose]
+    if not candidates:
         if others := ", ".join(sorted(listing.names - {PROBE, *request.ignored})):
             raise BackupError(f"{listing.url} has files, but no archive to restore. {advice}: {others}")
         raise NoBackupError(f"there is no backup in {listing.url}")
-    newest = found[0]
+    newest = candidates[0]
     for barrier, (state, remedy) in _BARRIERS.items():
         number, is_up = listing.barrier(newest.folder, barrier)
         if is_up:
@@ -195,9 +205,9 @@ def _lost_history(request: Request, listing: Listing) -> History:
                 f"cluster {newest.folder} {state}, so both would take writes."
                 f" {remedy} delete {listing.url}/{newest.folder}/{barrier}/{number}-up"
             )
-    conflicts = filter(None, (conflict(listing, newest, other) for other in found[1:]))
+    conflicts = filter(None, (conflict(listing, newest, other) for other in candidates[1:]))
     if problem := next(conflicts, "") if newest.catalog.snapshots else "has writes, but no snapshot":
-        raise BackupError(f"the newest history in {listing.url} {problem}. {advice}: {_listed(found)}")
+        raise BackupError(f"the newest history in {listing.url} {problem}. {advice}: {_describe(candidates)}")
     return newest
 
 
@@ -209,10 +219,10 @@ def _first_revision(request: Request, listing: Listing, history: History) -> tup
         request.ignored
     )
     unseen_ms = max(request.now_ms - history.end_ms, 0) if is_lost else 0
-    wanted = highest + _REVISIONS_PER_MS * unseen_ms + _MARGIN
+    wanted = highest + _REVISIONS_PER_MS * unseen_ms + _REVISION_MARGIN
     # Half of what remains is for the cluster's writes, and for later restores.
     limit = (highest + request.max_revision) // 2
-    if limit < highest + _MARGIN:
+    if limit < highest + _REVISION_MARGIN:
         raise BackupError(
             f"clients have seen revision {highest}, and these members serve none above"
             f" {request.max_revision}. Set spec.version to 0.4.0 or later"
@@ -226,7 +236,7 @@ def _warnings(point: Point, listing: Listing, history: History, time_ms: int) ->
     if len(others) > 1 and point.generation is None:
         yield (
             f"the cluster has had several histories; taking {point} from generation"
-            f" {history.catalog.generation}. There are: {_listed(others)}"
+            f" {history.catalog.generation}. There are: {_describe(others)}"
         )
     if (synced_ms := history.catalog.synced_ms(time_ms)) < time_ms and point.revision is None:
         yield f"the cluster was a standby that lagged: writes after {time_text(synced_ms)} may be missing"
@@ -241,6 +251,6 @@ def _surrounds(catalog: Catalog, point: Point) -> bool:
     return catalog.snapshots[0].time_ms <= point.time_ms <= next(catalog.windows()).last_time_ms
 
 
-def _listed(histories: list[History]) -> str:
-    more = [f"{len(histories) - _SHOWN} earlier ones"] if len(histories) > _SHOWN else []
-    return "; ".join([*map(str, histories[:_SHOWN]), *more])
+def _describe(histories: list[History]) -> str:
+    more = [f"{len(histories) - _MAX_LISTED} earlier ones"] if len(histories) > _MAX_LISTED else []
+    return "; ".join([*map(str, histories[:_MAX_LISTED]), *more])

@@ -1,4 +1,6 @@
-"""Archives a cluster's changes, on one connection after another.
+"""Watches a cluster, and uploads its changes to the archive in files called segments.
+
+Only the process with the newest claim uploads (see `claims`).  Any other stands by.
 
 Each connection begins with the proof that the cluster continues the archive.  If the store is slow, the
 recorder stops reading its watch.  The cluster then sends the rest from its history later.
@@ -41,7 +43,7 @@ _LAST_FLUSH_S: Final = 5.0
 
 
 class Recorder:
-    """The continuous part of an archiver.  It sets ``needs_snapshot`` if its changes follow none."""
+    """The continuous part of an archiver.  It sets ``needs_snapshot`` if its changes lack a base snapshot."""
 
     def __init__(
         self,
@@ -51,14 +53,18 @@ class Recorder:
         status: Status,
         needs_snapshot: asyncio.Event,
     ) -> None:
-        self._client, self._archive, self._settings, self._status = client, archive, settings, status
+        self._client = client
+        self._archive = archive
+        self._settings = settings
+        self._status = status
         self._needs_snapshot = needs_snapshot
         #: Set while changes are recorded.  A snapshot that begins then is followed by segments without a gap.
         self.is_recording = asyncio.Event()
         self.witness: Witness | None = None
         self._claim: Claim | None = None
         self._generation = 0
-        #: It outlives its connection, because its changes may be all that is left of them.
+        #: The writer outlives its connection: if the cluster is lost, it has the only copy of the last
+        #: changes.
         self._writer: SegmentWriter | None = None
         self._hash: Hash | None = None
         #: The digest of the keys at the writer's end, if nothing else will prove the next connection.
@@ -81,12 +87,12 @@ class Recorder:
     async def run(self) -> None:
         """Work until cancelled."""
         try:
-            await retry(self._status, "watch", self._connections)
+            await retry(self._status, "watch", self._reconnect_forever)
         finally:
             with suppress(*FAILURES):
                 await asyncio.wait_for(self._upload_rest(), _LAST_FLUSH_S)
 
-    async def _connections(self) -> None:
+    async def _reconnect_forever(self) -> None:
         while True:
             await self._upload_rest()
             await spare_leader(self._client)
@@ -105,29 +111,31 @@ class Recorder:
         await self._status.clock.adjust(client)
         self._status.show_end(catalog)
         if catalog.generation != self._generation or not catalog.notes(Claim):  # a lifecycle rule deletes it
-            self._generation, self._claim = catalog.generation, None
+            self._generation = catalog.generation
+            self._claim = None
         if self._claim is not None and catalog.notes(Claim)[-1:] != [self._claim]:
             await self._stand_by(client, catalog)
             return
-        writer = self._writer = await self._open(client, catalog)
+        writer = self._writer = await self._open_writer(client, catalog)
         if self._status.unproven:
             await self._status.refresh(self._archive)  # the claim has proven the archive's end
-        if (
-            (newest := next(catalog.windows(), None)) is None
-            or newest.problem
-            or catalog.doubt_after(newest.snapshot)
-        ):
+        newest = next(catalog.windows(), None)
+        if newest is None or newest.problem or catalog.doubt_after(newest.snapshot):
             self._needs_snapshot.set()
         self.is_recording.set()
-        known = (each.auth_revision for each in catalog.notes(Origin) if each.revision <= writer.open.last)
+        known = (
+            origin.auth_revision for origin in catalog.notes(Origin) if origin.revision <= writer.open.last
+        )
         reading = self._read(client, writer, max(known, default=0))
         self._hash = None
         await until_one_fails(reading, self._upload(writer), self._ask_hashes(client, writer))
 
-    async def _open(self, client: Client, catalog: Catalog) -> SegmentWriter:
-        archive, now_ms = self._archive.generation(catalog.generation), self._status.clock.now_ms()
+    async def _open_writer(self, client: Client, catalog: Catalog) -> SegmentWriter:
+        archive = self._archive.generation(catalog.generation)
+        now_ms = self._status.clock.now_ms()
         header = await current(client)
-        end, doubt = catalog.last_segment, max(catalog.notes(Doubt), default=Doubt(0, 0))
+        end = catalog.last_segment
+        doubt = max(catalog.notes(Doubt), default=Doubt(0, 0))
         if end is None or end.number <= doubt.segment:
             newest = max((file for file in catalog.snapshots if file.number > doubt.snapshot), default=None)
             revision, time_ms = (newest.revision, newest.time_ms) if newest else (header.revision, now_ms)
@@ -147,7 +155,8 @@ class Recorder:
         self._status.note_success("watch")
         self.is_recording.set()
         while True:
-            number, revision = catalog.last_number, (await current(client)).revision
+            number = catalog.last_number
+            revision = (await current(client)).revision
             await asyncio.sleep(2 * self._settings.idle_s + 1)
             catalog = await join(client, self._archive, self._settings.scratch, self.witness)
             keeps_up = catalog.last_number != number and catalog.last_revision >= revision
@@ -163,7 +172,8 @@ class Recorder:
             except ForeignArchiveError as error:
                 raise BackupError(str(error)) from error  # the next connection's check decides
             except CompactedError:
-                now_ms, revision = self._status.clock.now_ms(), (await current(client)).revision
+                now_ms = self._status.clock.now_ms()
+                revision = (await current(client)).revision
                 logger.warning(
                     "revisions %d to %d are a gap in the archive, because a compaction came first;"
                     " taking a new snapshot",
@@ -181,17 +191,17 @@ class Recorder:
         keys = self._keys = await self._digest_if_needed(client, writer.open.last)
         keeps_digest = keys is not None
         async with aclosing(reader.changes(prev_kv=keeps_digest)) as changes:
-            async for seen in changes:
-                change, holes = await timekeeper.timed(seen)
+            async for untimed in changes:
+                change, holes = await timekeeper.timed(untimed)
                 if keeps_digest:
                     keys, change = advance(keys, change)
                 await writer.add(change, holes)
                 self._keys = keys
                 if change.kind is Kind.PROGRESS:
                     self._status.note_success("watch")
-                    found, self._hash = self._hash, None
-                    if found is not None:
-                        await writer.add(change._replace(kind=Kind.HASH, data=found.encode()))
+                    kv_hash, self._hash = self._hash, None
+                    if kv_hash is not None:
+                        await writer.add(change._replace(kind=Kind.HASH, data=kv_hash.encode()))
 
     async def _digest_if_needed(self, client: Client, revision: int) -> Keys | None:
         if self._archive.can_read or await history_of(client):
@@ -220,7 +230,8 @@ class Recorder:
             await in_thread(partial(files.put_note, writer.cluster_id, self._keys))
 
     async def _flush(self, writer: SegmentWriter) -> None:
-        status, former = self._status, writer.stored
+        status = self._status
+        former = writer.stored
         await writer.flush()
         if status.generation != self._generation:
             return
@@ -230,7 +241,7 @@ class Recorder:
             self._needs_snapshot.set()
         if status.snapshot and former.time_ms <= status.snapshot.time_ms < writer.stored.time_ms:
             await status.refresh(self._archive)  # the last listing has a gap before that snapshot
-        # The shown window grows again once a hole has ended and is listed.
+        # The status reports later restorable times only after a period with unknown times has ended.
         if writer.hole_number < writer.stored.number:
             if writer.hole_number:
                 await status.refresh(self._archive)

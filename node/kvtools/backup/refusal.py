@@ -1,4 +1,4 @@
-"""Says why a point can't be restored, and which points near it can."""
+"""Builds the error for a revision or time that can't be restored, with the nearest ones that can."""
 
 from typing import NamedTuple
 
@@ -9,7 +9,7 @@ __all__ = ["refusal"]
 
 
 class _End(NamedTuple):
-    """The first or the last point of a window."""
+    """One end of a window, which is a range that can be restored."""
 
     revision: int
     time_ms: int
@@ -17,8 +17,8 @@ class _End(NamedTuple):
 
 
 def refusal(point: Point, windows: list[Window], latest: int) -> BackupError:
-    ends = [_End(each.last_revision, each.last_time_ms, each.problem) for each in windows]
-    ends += [_End(each.snapshot.revision, each.first_time_ms) for each in windows]
+    ends = [_End(window.last_revision, window.last_time_ms, window.problem) for window in windows]
+    ends += [_End(window.snapshot.revision, window.first_time_ms) for window in windows]
     if not ends:
         return BackupError(f"cannot restore {point}, nor any other point")
     for window in windows:

@@ -1,6 +1,7 @@
-"""Carries out a restore's plan, from an archive alone.  All calls block.
+"""Restores a snapshot file or a data directory from an archive, without a cluster.  All calls block.
 
-Each function takes a plan, or makes one for a point: in ``catalog`` if that is given.
+A restore replays the archived changes onto a snapshot.  Each function takes a `Plan`, or a `Point` (a
+revision or time) for which it makes one.  With ``catalog``, it uses only the files listed there.
 """
 
 import logging
@@ -122,7 +123,7 @@ def replayed(
     on_progress: Progress = None,
     needs_users: bool = False,
 ) -> T:
-    """Return what ``use`` makes of the state at a point.  If a file is damaged, try to do without it.
+    """Call ``use`` with the state at a point, and return its result.  Avoid damaged files if possible.
 
     With ``needs_users``, this warns or refuses if the users of the point are unknown.
     """

@@ -1,4 +1,8 @@
-"""Decides which files of an archive are no longer needed."""
+"""Decides which files of an archive are no longer needed.
+
+A window is a snapshot with the segments of changes after it.  A doubt marks where the archiver couldn't prove
+that the cluster still had the same history.  `notes` describes the other markers.
+"""
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
@@ -30,11 +34,14 @@ class Retention:
 
         The snapshots of ``later`` generations count too, but never replace this generation's last one.
         """
-        snapshots, positions = [*catalog.snapshots, *later], []
+        snapshots = [*catalog.snapshots, *later]
+        positions = []
         if self.count is not None:
             positions.append(len(snapshots) - max(self.count, 1))
         if self.days is not None and snapshots:
-            positions.append(_first_needed([each.time_ms for each in snapshots], now_ms, self.days * _DAY_MS))
+            positions.append(
+                _first_needed([snapshot.time_ms for snapshot in snapshots], now_ms, self.days * _DAY_MS)
+            )
         if not (catalog.snapshots and positions):
             return None
         return snapshots[max(min(*positions, len(catalog.snapshots) - 1), 0)]

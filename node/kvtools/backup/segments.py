@@ -1,4 +1,8 @@
-"""Collects changes and uploads them as segments, in bounded memory."""
+"""Collects changes and uploads them as segments, in bounded memory.
+
+A segment is one numbered file of an archive.  Holes, the periods in which the times of writes are unknown,
+are stored before their segment.  A PROGRESS change ends each poll of the cluster, even an idle one.
+"""
 
 import asyncio
 import zlib
@@ -45,7 +49,10 @@ class SegmentWriter:
         guard: Guard | None = None,
         idle_s: float = 60,
     ) -> None:
-        self._archive, self.cluster_id, self._guard, self._idle_s = archive, cluster_id, guard, idle_s
+        self._archive = archive
+        self.cluster_id = cluster_id
+        self._guard = guard
+        self._idle_s = idle_s
         #: The segment that is being filled.
         self.open = last._replace(number=last.number + 1, after=last.last)
         #: The last segment that is in the store.
@@ -58,7 +65,7 @@ class SegmentWriter:
         self._auth_revision = 0
         self._changes: list[bytes] = []
         self._size_bytes = 0
-        self._has_news = False
+        self._needs_upload = False
         #: The segment whose upload has not succeeded yet.
         self._upload: _Upload | None = None
         self.is_full = asyncio.Event()
@@ -85,7 +92,7 @@ class SegmentWriter:
             known = self._holes.setdefault(type(hole), [])
             known[:] = merged([*known, hole._replace(segment=number)])
         self.open = Segment(number, after, change.revision, change.time_ms, fingerprint)
-        self._has_news |= (
+        self._needs_upload |= (
             change.kind is not Kind.PROGRESS or bool(change.data) or idle_ms >= 1000 * self._idle_s
         )
         self._changes.append(change.encode())
@@ -95,12 +102,12 @@ class SegmentWriter:
             self.is_full.set()
 
     def upload_soon(self) -> None:
-        if self._has_news:  # Otherwise no flush would clear the event.
+        if self._needs_upload:  # Otherwise no flush would clear the event.
             self.is_full.set()
 
     def finish(self) -> None:
         """Have the next flush upload everything, even if it only says that nothing was written."""
-        self._has_news = bool(self._changes)
+        self._needs_upload = bool(self._changes)
 
     async def skip_to(self, revision: int, time_ms: int = 0) -> None:
         """Go on after a gap.  It must be between two segments."""
@@ -113,14 +120,16 @@ class SegmentWriter:
     async def flush(self) -> None:
         """Upload what was added.  After a StoreError, the next call repeats the same upload."""
         await self._send()
-        if self._has_news:
+        if self._needs_upload:
             name, data = self._archive.pack_segment(self.cluster_id, self.open, self._changes)
             holes, self._holes = [hole for known in self._holes.values() for hole in known], {}
             self._upload = _Upload(
                 self.open._replace(name=name), data, holes, self._progress_ms, self._auth_revision
             )
             self.open = self.open._replace(number=self.open.number + 1, after=self.open.last)
-            self._changes, self._size_bytes, self._has_news = [], 0, False
+            self._changes = []
+            self._size_bytes = 0
+            self._needs_upload = False
             self.is_full.clear()
             self._is_empty.set()
             await self._send()
@@ -134,4 +143,6 @@ class SegmentWriter:
             await in_thread(partial(self._archive.put_note, self.cluster_id, hole))
             self.hole_number = hole.segment
         await in_thread(partial(self._archive.store.put, upload.segment.name, upload.data))
-        self.stored, self.complete_ms, self._upload = upload.segment, upload.progress_ms, None
+        self.stored = upload.segment
+        self.complete_ms = upload.progress_ms
+        self._upload = None

@@ -48,22 +48,25 @@ async def take_snapshot(
     Raises:
         BackupError, KvClientError, StoreError: The archive has no new snapshot.
     """
-    async with pinned(client) as one:
-        catalog = await join(one, archive, scratch, witness)
-        return await save_snapshot(one, archive, catalog, on_progress)
+    async with pinned(client) as pinned_client:
+        catalog = await join(pinned_client, archive, scratch, witness)
+        return await save_snapshot(pinned_client, archive, catalog, on_progress)
 
 
 async def save_snapshot(
     client: Client, archive: Archive, catalog: Catalog, on_progress: Progress
 ) -> Snapshot:
     """Like `take_snapshot`, for a pinned client that has joined the catalog's generation."""
-    archive, lag_ms = archive.generation(catalog.generation), await standby_lag_ms(client)
+    archive = archive.generation(catalog.generation)
+    lag_ms = await standby_lag_ms(client)
     await (clock := ClusterClock()).adjust(client)
-    before, asked_ms = await current(client), clock.now_ms()
+    before = await current(client)
+    asked_ms = clock.now_ms()
     number = catalog.last_snapshot_number + 1
-    former_ms = max((each.time_ms for each in catalog.snapshots[-1:]), default=0)
+    former_ms = max((file.time_ms for file in catalog.snapshots[-1:]), default=0)
     async with aclosing(client.maintenance.snapshot()) as chunks:
-        first, reader = await anext(chunks), SnapshotReader(allows_digest=True)
+        first = await anext(chunks)
+        reader = SnapshotReader(allows_digest=True)
         try:
             reader.feed(first.data)
         except SnapshotError:
@@ -74,7 +77,7 @@ async def save_snapshot(
         if (time_ms := clock.now_ms()) > asked_ms + PRECISION_MS:
             # This process may have stalled before the snapshot began, or after it.
             made_ms = (
-                asked_ms if header.revision == before.revision else await _made_by(client, header.revision)
+                asked_ms if header.revision == before.revision else await _time_after(client, header.revision)
             )
             time_ms = min(time_ms, max(asked_ms, made_ms or time_ms))
         snapshot = Snapshot(header.revision, number, catalog.last_number, steady(time_ms, former_ms))
@@ -96,7 +99,7 @@ async def save_snapshot(
                     header.cluster_id, snapshot, pieces(), first.remaining_bytes
                 )
             )
-            found, fingerprint = await hashing
+            kv_hash, fingerprint = await hashing
         finally:
             hashing.cancel()
             feeding.cancel()
@@ -109,7 +112,7 @@ async def save_snapshot(
         revisions = before.revision, header.revision
         lag = LagHole(asked_ms - lag_ms, snapshot.time_ms + 1, *revisions, snapshot.segment + 1)
         await in_thread(lambda: archive.put_note(header.cluster_id, lag))
-    manifest = manifest._replace(hash=found, fingerprint=fingerprint)
+    manifest = manifest._replace(hash=kv_hash, fingerprint=fingerprint)
     return await in_thread(lambda: archive.put_manifest(snapshot, manifest))
 
 
@@ -122,7 +125,7 @@ async def ask_hash(client: Client, endpoint: str | None, revision: int) -> Hash 
     return Hash(revision, answer.compact_revision, answer.hash)
 
 
-async def _made_by(client: Client, revision: int) -> int:
+async def _time_after(client: Client, revision: int) -> int:
     """Return a time shortly after a revision was made, or 0 if the cluster doesn't know."""
     with suppress(NoHistoryError):
         for stamp in await client.history.stamps(revision, revision):
@@ -131,8 +134,9 @@ async def _made_by(client: Client, revision: int) -> int:
 
 
 async def _identify(client: Client, archive: Archive, revision: int) -> tuple[Hash | None, int]:
-    """Note a revision's origin, and return its hash and its fingerprint."""
-    found, mark = await ask_hash(client, None, revision), await mark_of(client, revision)
+    """Store which history and term made a revision.  Return its HashKV, and the CRC-32 of its events."""
+    kv_hash = await ask_hash(client, None, revision)
+    mark = await mark_of(client, revision)
     origin = Origin(revision, mark.auth_revision, mark.history_id, mark.term_id)
     status = await history_of(client)
     parent_id = status.lineage.parent_id if status and status.lineage.id == mark.history_id else 0
@@ -140,8 +144,8 @@ async def _identify(client: Client, archive: Archive, revision: int) -> tuple[Ha
     # If the connection still stands, the writer of any later history will find the note.
     await current(client)
     with suppress(BackupError, KvClientError):  # a snapshot is worth having without a fingerprint
-        return found, mark.fingerprint or await fingerprint_at(client, revision)
-    return found, 0
+        return kv_hash, mark.fingerprint or await fingerprint_at(client, revision)
+    return kv_hash, 0
 
 
 async def _feed(
@@ -151,14 +155,17 @@ async def _feed(
     on_progress: Progress,
 ) -> None:
     """Put the snapshot into the queue, and then empty bytes or the error."""
-    pending, done, sent = [first.data], len(first.data), 0
+    pending = [first.data]
+    done = len(first.data)
+    sent = 0
     try:
         async for chunk in chunks:
             pending.append(chunk.data)
             done += len(chunk.data)
             if done - sent >= _PIECE_BYTES or chunk.is_digest:
                 await queue.put(b"".join(pending))
-                pending, sent = [], done
+                pending = []
+                sent = done
                 if on_progress is not None:
                     on_progress(done, chunk.remaining_bytes)
         await queue.put(b"")

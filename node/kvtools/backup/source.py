@@ -29,14 +29,17 @@ _STANDBY_PHASES: Final = (FollowState.FILLING, FollowState.FOLLOWING)
 
 async def standby_lag_ms(client: Client) -> int:
     """Return how far the cluster is behind its source; 0 if it keeps up, or is no standby."""
-    found = await _follow_status(client)
-    keeps_up = control.is_lag_known(found) and found.lag_s <= _USUAL_LAG_S
-    return 0 if keeps_up or found.state.phase not in _STANDBY_PHASES else int(1000 * found.lag_s) + 1
+    status = await _follow_status(client)
+    keeps_up = control.is_lag_known(status) and status.lag_s <= _USUAL_LAG_S
+    return 0 if keeps_up or status.state.phase not in _STANDBY_PHASES else int(1000 * status.lag_s) + 1
 
 
 class BarrierRecorder:
+    """Records each barrier, or reason why the cluster takes no writes, so that a restore can warn of it."""
+
     def __init__(self, client: Client, store: Store) -> None:
-        self._client, self._store = client, store
+        self._client = client
+        self._store = store
         self._recorded: dict[Barrier, bool] = {}
         self._was_fenced = False
 
@@ -46,12 +49,12 @@ class BarrierRecorder:
 
     async def update(self) -> None:
         """Ask the cluster, and record what has changed."""
-        found = await _follow_status(self._client)
+        status = await _follow_status(self._client)
         # Below feature level 2, the fence is an alarm.
         is_fenced = (
-            bool(found.state.fenced_by) if found.has_level_2 else await Fence(self._client, 0).has_rival()
+            bool(status.state.fenced_by) if status.has_level_2 else await Fence(self._client, 0).has_rival()
         )
-        present = {Barrier.FENCE: is_fenced, Barrier.STANDBY: found.state.phase in _STANDBY_PHASES}
+        present = {Barrier.FENCE: is_fenced, Barrier.STANDBY: status.state.phase in _STANDBY_PHASES}
         if present != self._recorded:
             await in_thread(partial(self._record, present))
             self._recorded = present

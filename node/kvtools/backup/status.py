@@ -1,4 +1,7 @@
-"""What an archiver is told to do, and how it is doing."""
+"""The settings and the status of an archiver.
+
+A proof is a test restore (see `verify`).  A segment is a file of changes.
+"""
 
 import asyncio
 import logging
@@ -25,13 +28,13 @@ __all__ = ["FAILURES", "Settings", "Status"]
 
 logger = logging.getLogger(__name__)
 
-#: What a job reports and tries again.
+#: The errors after which a job is retried.
 FAILURES: Final = (BackupError, KvClientError, StoreError, OSError)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """What an archiver does."""
+    """When an archiver takes snapshots, what it verifies, and what it keeps."""
 
     schedule: Schedule = field(default_factory=lambda: Schedule("0 0 * * *"))
     is_continuous: bool = False
@@ -101,18 +104,20 @@ class Status:
         return catalog
 
     def show(self, catalog: Catalog) -> None:
+        """Update the status from a new listing of the archive."""
         if self.generation not in (0, catalog.generation):
             self.revision = self.stored_ms = self.complete_ms = self.proven_ms = 0
             self.unreadable = []
         self._loose_ends = loose_ends(catalog)
         self.catalog, self.snapshot = catalog, max(catalog.snapshots, default=None)
         try:
-            self.plan, self.refusal = plan_restore(Request(), Listing.of(catalog, "the target")), ""
+            self.plan = plan_restore(Request(), Listing.of(catalog, "the target"))
+            self.refusal = ""
         except BackupError as error:
             self.plan, self.refusal = None, str(error)
 
     def show_end(self, catalog: Catalog) -> None:
-        """Show a listing, and take from it how far the changes are archived."""
+        """Like `show`, and also take from the listing how far the changes are archived."""
         self.show(catalog)
         if newest := next(catalog.windows(), None):
             self.revision = newest.last_revision

@@ -10,7 +10,8 @@ __all__ = ["Subfolder"]
 
 class Subfolder(Store):
     def __init__(self, store: Store, folder: str) -> None:
-        self._store, self._folder = store, folder
+        self._store = store
+        self._folder = folder
 
     def url(self, name: str = "") -> str:
         return self._store.url(self._inside(name))

@@ -1,4 +1,4 @@
-"""The store's side of a restore that replaces a cluster.  All calls block."""
+"""Checks and updates the archives when a restored cluster replaces another.  All calls block."""
 
 import logging
 from collections.abc import Collection
@@ -37,7 +37,8 @@ class Archives:
     """The archives of all clusters that have had one name.  Raises StoreError if they can't be listed."""
 
     def __init__(self, store: Store, key: Key | None = None) -> None:
-        self._store, self._key = store, key
+        self._store = store
+        self._key = key
         self.listing = self._list()
 
     def _list(self) -> Listing:
@@ -69,7 +70,10 @@ class Archives:
                 )
 
     def require_true_listing(self) -> None:
-        """To the S3 library, any web page is an empty listing.  So write a file, and look for it."""
+        """Check that an empty listing is real, by writing a file and looking for it.
+
+        The S3 library takes any web page for an empty listing.
+        """
         if self.listing.names:
             return
         self._store.put(PROBE, b"")
@@ -95,15 +99,16 @@ class Archives:
         catalog = archive.catalog(cluster_id)
         if catalog.cluster_id is not None and not _continues(state, revision, catalog):
             catalog = archive.begin_generation(archive.catalogs(), "the state before a restore in place")
-        files, auth_revision = archive.generation(catalog.generation), AuthStore.open(state.engine).revision
+        files = archive.generation(catalog.generation)
+        auth_revision = AuthStore.open(state.engine).revision
         files.put_note(cluster_id, Origin(revision, auth_revision, *_origin(state, revision)))
         time_ms = steady(now_ms(), max((history.end_ms for history in own), default=0))
         snapshot = Snapshot(revision, catalog.last_snapshot_number + 1, catalog.last_number, time_ms)
         writer = SnapshotWriter(BackupView(state.engine), header, data_bytes=state.store.retained_bytes)
         manifest = files.put_snapshot_data(cluster_id, snapshot, writer, writer.size_bytes)
         hashing = RevisionHash(state.store, revision)
-        found = Hash(revision, hashing.compact_revision, hashing.finish())
-        files.check(files.put_manifest(snapshot, manifest._replace(hash=found)))
+        kv_hash = Hash(revision, hashing.compact_revision, hashing.finish())
+        files.check(files.put_manifest(snapshot, manifest._replace(hash=kv_hash)))
         return folder if catalog.generation == 1 else f"{folder}/{folder_of_generation(catalog.generation)}"
 
 

@@ -1,4 +1,9 @@
-"""Gives each change the time at which the cluster made it, however late the archiver reads it."""
+"""Gives each change the time at which the cluster made it, however late the archiver reads it.
+
+The cluster keeps stamps: the second in which each run of revisions was made.  A period for which the times
+are unknown is a hole, and can be restored only by revision.  A PROGRESS change ends each poll of leases and
+users.
+"""
 
 from collections import deque
 
@@ -33,9 +38,11 @@ class Timekeeper:
     def __init__(
         self, client: Client, clock: ClusterClock, end: Segment, auth_revision: int, poll_s: float
     ) -> None:
-        self._client, self._clock, self._poll_ms = client, clock, int(1000 * poll_s)
-        #: The cluster's last two answers.  The revisions that are new in the second came after the first.
-        self._answers = Hole(end.time_ms, end.time_ms, end.last, end.last)
+        self._client = client
+        self._clock = clock
+        self._poll_ms = int(1000 * poll_s)
+        #: The period between the last two status requests.  The revisions in it were made during that period.
+        self._interval = Hole(end.time_ms, end.time_ms, end.last, end.last)
         self._stamps = deque[Stamp]()
         self._last = self._progress = Change(Kind.PROGRESS, end.last, end.time_ms)
         self._allowed_delay_ms = PRECISION_MS
@@ -54,11 +61,11 @@ class Timekeeper:
             # A late time would also delay the revision that uses the lease.
             return change._replace(time_ms=self._last.time_ms), holes
         next_revision = change.revision + (change.kind is not Kind.EVENTS)
-        is_stale = abs(change.time_ms + self._clock.offset_ms - self._answers.to_ms) > PRECISION_MS
-        if is_stale and next_revision > self._answers.to_revision:
-            holes += await self._ask()
+        is_stale = abs(change.time_ms + self._clock.offset_ms - self._interval.to_ms) > PRECISION_MS
+        if is_stale and next_revision > self._interval.to_revision:
+            holes += await self._fetch_stamps()
         change = change._replace(time_ms=change.time_ms + self._clock.offset_ms)
-        if change.kind is Kind.EVENTS and change.revision <= self._answers.to_revision:
+        if change.kind is Kind.EVENTS and change.revision <= self._interval.to_revision:
             change = await self._stamped(change, holes)
         elif change.kind is Kind.USERS:
             self._new_auth = auth_state(decode_records(change.data))
@@ -70,7 +77,7 @@ class Timekeeper:
         return change, holes
 
     async def _lag_until(self, change: Change) -> list[Hole]:
-        """A standby that lags looks idle, while its source may take writes."""
+        """Return the hole up to this change if the cluster is a lagging standby, which only looks idle."""
         lag = self._lag
         if change.kind is Kind.PROGRESS:
             if lag_ms := await standby_lag_ms(self._client):
@@ -78,16 +85,18 @@ class Timekeeper:
             self._lag = lag if lag_ms else None
         return [lag._replace(to_ms=change.time_ms + 1, to_revision=change.revision)] if lag else []
 
-    async def _ask(self) -> list[Hole]:
+    async def _fetch_stamps(self) -> list[Hole]:
         """Get the stamps of the revisions since the last answer.  Return a hole if the clock was set back."""
-        former, now_ms = self._answers, self._clock.now_ms()
+        former = self._interval
+        now_ms = self._clock.now_ms()
         if status := await self._clock.adjust(self._client):
-            now_ms, revision = status.time_ms, status.lineage.revision
+            now_ms = status.time_ms
+            revision = status.lineage.revision
             if revision > self._last.revision:
                 self._stamps = deque(await self._client.history.stamps(self._last.revision + 1, revision))
         else:
             revision = (await current(self._client)).revision
-        self._answers = Hole(former.to_ms, now_ms, former.to_revision, revision)
+        self._interval = Hole(former.to_ms, now_ms, former.to_revision, revision)
         step_ms = former.to_ms - now_ms
         if step_ms > PRECISION_MS:
             self._hole_end_ms = 0
@@ -97,29 +106,31 @@ class Timekeeper:
         return []
 
     async def _stamped(self, change: Change, holes: list[Hole]) -> Change:
+        """Return the change with the time of its stamp.  If it has none and is late, add to ``holes``."""
         stamps = self._stamps
         while stamps and stamps[0].last_revision < change.revision:
             stamps.popleft()
         if stamps and (stamp_ms := stamps[0].time_ms):
-            self._answers = self._answers._replace(from_ms=stamp_ms, from_revision=change.revision)
+            self._interval = self._interval._replace(from_ms=stamp_ms, from_revision=change.revision)
             time_ms = min(change.time_ms, end_of_second(stamp_ms))
             return change._replace(time_ms=max(time_ms, stamp_ms, self._hole_end_ms))
         # The change came before the next one whose time is known.
         if next_ms := next((stamp.time_ms for stamp in stamps if stamp.time_ms), 0):
             change = change._replace(time_ms=min(change.time_ms, end_of_second(next_ms)))
-        is_late = change.time_ms - self._answers.from_ms > self._allowed_delay_ms
+        is_late = change.time_ms - self._interval.from_ms > self._allowed_delay_ms
         if is_late and stamps and self._overlap.revision < stamps[0].first_revision == change.revision:
             await self._find_overlap(change)
         if change.revision <= self._overlap.revision:
-            change, is_late = change._replace(time_ms=min(change.time_ms, self._overlap.time_ms)), True
+            change = change._replace(time_ms=min(change.time_ms, self._overlap.time_ms))
+            is_late = True
         if is_late:
             self._hole_end_ms = change.time_ms
-            holes.append(self._answers._replace(to_ms=change.time_ms + 1, to_revision=change.revision))
+            holes.append(self._interval._replace(to_ms=change.time_ms + 1, to_revision=change.revision))
         return change
 
     async def _find_overlap(self, change: Change) -> None:
         """Search for the seconds that a clock has repeated, or the hole would reach to the next writes."""
-        first_s, last_s = self._answers.from_ms // 1000, change.time_ms // 1000
+        first_s, last_s = self._interval.from_ms // 1000, change.time_ms // 1000
         while first_s <= last_s:
             middle_s = (first_s + last_s) // 2
             try:
@@ -129,8 +140,8 @@ class Timekeeper:
                 if not (before.revision and after.revision):
                     return
                 if before.revision < change.revision <= after.revision:
-                    if before.time_ms > self._answers.from_ms:
-                        self._answers = self._answers._replace(
+                    if before.time_ms > self._interval.from_ms:
+                        self._interval = self._interval._replace(
                             from_ms=before.time_ms, from_revision=before.revision
                         )
                     self._overlap = after
@@ -141,6 +152,7 @@ class Timekeeper:
             )
 
     async def _with_users_log(self, progress: Change, holes: list[Hole]) -> Change:
+        """If the poll found new users, attach the cluster's log of when they changed."""
         if (after := self._new_auth) is None:
             return progress
         before, self._auth, self._new_auth = self._auth, after, None

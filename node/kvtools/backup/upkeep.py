@@ -1,4 +1,7 @@
-"""Proves an archive and deletes its old files.  One task does both, so a proof never misses a file."""
+"""Verifies an archive with a test restore, called a proof, and deletes its expired files.
+
+One task does both, so that no file is deleted while a proof reads it.
+"""
 
 import asyncio
 import logging
@@ -25,10 +28,12 @@ _MAX_RETRY_S: Final = 3600.0
 
 
 class Upkeep:
-    """The work that follows snapshots."""
+    """Runs proofs and applies the retention, after each snapshot or on a schedule."""
 
     def __init__(self, archive: Archive, settings: Settings, status: Status) -> None:
-        self._archive, self._settings, self._status = archive, settings, status
+        self._archive = archive
+        self._settings = settings
+        self._status = status
         #: Set this after each snapshot.
         self.has_new_snapshot = asyncio.Event()
         self._has_proven = False
@@ -41,12 +46,14 @@ class Upkeep:
         """Work until cancelled.  A failed deletion is repeated after the next snapshot or proof."""
         settings, status = self._settings, self._status
         is_unproven = status.snapshot is not None and status.proven_ms < status.snapshot.time_ms
-        retry_at_s, backoff = 0.0, Backoff(_FIRST_RETRY_S, _MAX_RETRY_S)
+        retry_at_s = 0.0
+        backoff = Backoff(_FIRST_RETRY_S, _MAX_RETRY_S)
         while True:
             is_new = self.has_new_snapshot.is_set()
             self.has_new_snapshot.clear()
             is_unproven |= is_new
-            wait_s, proven = _MAX_RETRY_S, None
+            wait_s = _MAX_RETRY_S
+            proven = None
             if settings.proves and status.snapshot is not None:
                 if "proof" in status.errors:
                     wait_s = 0 if is_new else retry_at_s - time.monotonic()
@@ -78,7 +85,7 @@ class Upkeep:
         return self._archive.catalog(generation=self._status.generation)
 
     async def _prove(self) -> Catalog:
-        """Prove what retention will keep, or one damaged file would prevent all deletions, also its own."""
+        """Prove only the files that retention keeps.  A damaged old file must not block its own deletion."""
         catalog = await in_thread(self._list)
         await in_thread(lambda: self._check_room(catalog))
         kept = self._settings.retention.oldest_kept(catalog, self._status.clock.now_ms())
@@ -93,9 +100,10 @@ class Upkeep:
                 rest = rest.since(later.snapshot)
                 break
         # The proofs of version 0.2.0 didn't look for joined histories, so they don't count.
-        has_old_segments = any(each.number <= rest.unclaimed for each in rest.segments[:1])
+        has_old_segments = any(segment.number <= rest.unclaimed for segment in rest.segments[:1])
         since_ms = None if has_old_segments and not self._has_proven else self._status.proven_ms
-        scratch, runs = self._settings.scratch, list[Unproven]()
+        scratch = self._settings.scratch
+        runs = list[Unproven]()
         proof = await in_thread(
             lambda: prove(
                 self._archive, catalog=rest, scratch=scratch, since_ms=since_ms, on_unproven=runs.append
@@ -110,7 +118,10 @@ class Upkeep:
         return catalog
 
     def _check_room(self, catalog: Catalog) -> None:
-        """An eviction would interrupt the backup, and the next pod would begin the same proof."""
+        """Refuse a proof that would exceed the pod's ephemeral storage.
+
+        An eviction would interrupt the backup, and the next pod would begin the same proof.
+        """
         if (limit := self._settings.scratch_bytes) and catalog.snapshots:
             manifest = self._archive.generation(catalog.generation).manifest(catalog.snapshots[-1])
             if (needed := 2 * max(manifest.data_bytes, manifest.size_bytes)) > limit:

@@ -1,6 +1,6 @@
-"""Places a change of users, which the archiver finds only at its next poll.
+"""Finds out when users or roles changed.  The archiver notices that only at its next poll.
 
-The PROGRESS of that poll has the cluster's list of such changes, if the cluster keeps one.
+The PROGRESS record that ends the poll has the cluster's log of such changes, if the cluster keeps one.
 """
 
 from collections.abc import Sequence
@@ -16,7 +16,7 @@ from kvtools.backup.notes import UsersHole
 
 __all__ = ["MAX_DOUBT_MS", "encode_log", "may_withdraw_access", "period_of_change"]
 
-#: If users are in doubt for longer, the period is a hole.
+#: If the users are unknown for longer than this, the period can't be restored by time.
 MAX_DOUBT_MS: Final = 10_000
 
 #: The auth revision, and whether authentication is on.

@@ -1,4 +1,4 @@
-"""Proves that an archive can be restored.  All calls block."""
+"""Proves that an archive can be restored, with checksums and a test restore.  All calls block."""
 
 import random
 import shutil
@@ -37,7 +37,7 @@ __all__ = ["Proof", "prove", "remove_leftovers"]
 
 #: The memory that reading a snapshot from a bucket may need.
 _SNAPSHOT_BYTES: Final = 8 << 20
-#: How many of the files that earlier proofs have read a routine proof reads again.
+#: A routine proof reads this many of the older files again.
 _SAMPLED_SNAPSHOTS: Final = 1
 _SAMPLED_SEGMENTS: Final = 100
 _LISTED_KEYS: Final = 10
@@ -136,7 +136,8 @@ def remove_leftovers(scratch: Path) -> None:
 def _hash_and_use(data_dir: Path, revision: int) -> int:
     """Return the hash of a restored copy at a revision.  Then write a key to the copy, and list it."""
     with DataDirectory(data_dir, DiskEngines()) as directory, closing(directory.open()) as opened:
-        engine, key = opened.state_engine, _PREFIX.encode()
+        engine = opened.state_engine
+        key = _PREFIX.encode()
         store, seal = Store(engine), read_seal(engine)
         value = RevisionHash(store, revision).finish()
         store.begin(batch := engine.batch())
@@ -152,7 +153,11 @@ def _hash_and_use(data_dir: Path, revision: int) -> int:
 
 
 def _with_other_key(archive: Archive, catalog: Catalog, *, tries_all: bool) -> Iterator[Unproven]:
-    """A key that was given up has made the oldest files, so a routine proof stops at the first that opens."""
+    """Yield the revisions that the present keys can't decrypt.
+
+    A retired key has encrypted the oldest files.  So without ``tries_all``, stop at the first snapshot that
+    opens.
+    """
     for snapshot, later in pairwise(catalog.snapshots):
         if _lacks_key(archive, snapshot):
             if snapshot.revision < later.revision:
@@ -171,7 +176,7 @@ def _lacks_key(archive: Archive, snapshot: Snapshot) -> bool:
 
 
 def _recent(catalog: Catalog, since_ms: int) -> Catalog:
-    older = [each for each in catalog.snapshots[:-1] if not since_ms or each.time_ms <= since_ms]
+    older = [file for file in catalog.snapshots[:-1] if not since_ms or file.time_ms <= since_ms]
     return catalog.since(older[-1]) if older else catalog
 
 
@@ -179,12 +184,12 @@ def _sample(catalog: Catalog, recent: Catalog) -> set[Snapshot | Segment]:
     """Return some of the files before the recent ones, and those that seem to be damaged."""
     snapshots = catalog.snapshots[: -len(recent.snapshots)]
     segments = catalog.segments[: len(catalog.segments) - len(recent.segments)]
-    suspects = {each.digest for each in catalog.notes(Damage)} | set(map(digest_in, catalog.without_data))
+    suspects = {note.digest for note in catalog.notes(Damage)} | set(map(digest_in, catalog.without_data))
     old = chain[Snapshot | Segment](snapshots, segments) if suspects else ()
     return {
         *random.sample(snapshots, min(len(snapshots), _SAMPLED_SNAPSHOTS)),
         *random.sample(segments, min(len(segments), _SAMPLED_SEGMENTS)),
-        *(each for each in old if digest_in(each.name) in suspects),
+        *(file for file in old if digest_in(file.name) in suspects),
     }
 
 
@@ -204,7 +209,7 @@ def _damaged(archive: Archive, files: Iterable[Snapshot | Segment]) -> dict[str,
 
 
 def _report_damage(catalog: Catalog, damaged: dict[str, str]) -> None:
-    lost = {each.problem for each in catalog.windows() if each.lacks_files}
+    lost = {window.problem for window in catalog.windows() if window.lacks_files}
     problems = [*damaged.values(), *sorted(lost)]
     if problems:
         try:

@@ -1,4 +1,8 @@
-"""A point to restore, and the points that one snapshot leads to."""
+"""A point to restore, and a window: the range of points that one snapshot leads to.
+
+Segments are the files with the changes after a snapshot.  A hole is a period in which the times of writes are
+unknown, so it can be restored only by revision.
+"""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -79,8 +83,8 @@ class Window:
         return self.first_time_ms <= point.time_ms <= self.last_time_ms and not self.hole_at(point.time_ms)
 
     def hole_at(self, time_ms: int) -> Hole | None:
-        holes = merged(each for each in self.holes if not isinstance(each, UsersHole))
-        return next((each for each in holes if each.from_ms < time_ms < each.to_ms), None)
+        holes = merged(hole for hole in self.holes if not isinstance(hole, UsersHole))
+        return next((hole for hole in holes if hole.from_ms < time_ms < hole.to_ms), None)
 
     def periods(self) -> Iterator[tuple[int, int]]:
         """Yield the first and the last time of each period that can be restored."""

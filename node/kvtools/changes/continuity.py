@@ -1,4 +1,4 @@
-"""Proves that a source still has the history that a copy was made from.
+"""Proves that a source cluster still has the history from which a copy, a backup or a standby, was made.
 
 A cluster's ID doesn't prove it: the ID stays when a cluster is recreated with the same flags, or goes back to
 an older copy of its disks.  Run the check on each new connection, with a client from `kvclient.pinned`.
@@ -58,12 +58,12 @@ _MARK: Final = struct.Struct(">QqQQIQ")
 
 
 class Mark(NamedTuple):
-    """What a copy knows of its source.  0 means unknown."""
+    """The position in the source's history that a copy has reached.  In each field, 0 means unknown."""
 
     cluster_id: int
     revision: int
     history_id: int = 0
-    #: The random ID of the term that made the revision.  With that of an earlier term, the data decide.
+    #: The random ID of the leader's term that made the revision.  If it is outdated, the keys are compared.
     term_id: int = 0
     #: CRC-32 of the revision's events.
     fingerprint: int = 0
@@ -116,8 +116,8 @@ async def check(source: Client, mark: Mark, compare: Compare | None = None) -> B
     """
     status = await history_of(source)
     header, lineage = (status.header, status.lineage) if status else (await current(source), Lineage())
-    if found := _other_identity(mark, header.cluster_id, lineage):
-        return found
+    if mismatch := _other_identity(mark, header.cluster_id, lineage):
+        return mismatch
     if header.revision < mark.revision:
         reached = f"the source is at revision {header.revision}, but had reached {mark.revision}"
         return Break(Cause.BEHIND, f"{reached}: it was recreated or restored, or has lost data")
@@ -131,8 +131,8 @@ async def check(source: Client, mark: Mark, compare: Compare | None = None) -> B
 
 async def require(source: Client, mark: Mark, compare: Compare | None = None) -> None:
     """Like `check`, but raise OtherHistoryError."""
-    if found := await check(source, mark, compare):
-        raise OtherHistoryError(found)
+    if mismatch := await check(source, mark, compare):
+        raise OtherHistoryError(mismatch)
 
 
 async def mark_of(source: Client, revision: int = 0) -> Mark:
@@ -168,8 +168,8 @@ async def same_keys(source: Client, copy: Client, revision: int) -> bool | None:
             return True
     if (expected := await digest_at(source, revision)) is None:
         return None
-    found = await digest_at(copy, revision, is_serializable=True)
-    return None if found is None else found == expected
+    actual = await digest_at(copy, revision, is_serializable=True)
+    return None if actual is None else actual == expected
 
 
 async def digest_at(client: Client, revision: int, *, is_serializable: bool = False) -> int | None:
@@ -184,7 +184,8 @@ async def pages_at(
     client: Client, revision: int, *, is_serializable: bool = False
 ) -> AsyncIterator[RangeResponse]:
     """Yield all keys at a revision, in pages of a few megabytes.  Raises CompactedError."""
-    rest, limit = everything(), _FIRST_PAGE_KEYS
+    rest = everything()
+    limit = _FIRST_PAGE_KEYS
     while True:
         page = await client.range(rest, limit=limit, revision=revision, is_serializable=is_serializable)
         yield page
@@ -220,8 +221,8 @@ def _other_identity(mark: Mark, cluster_id: int, lineage: Lineage) -> Break | No
 
 async def _check_data(source: Client, mark: Mark, compare: Compare | None) -> Break | None:
     is_same = await compare(mark.revision) if compare else None
-    if is_same is None and mark.fingerprint and (found := await fingerprint_at(source, mark.revision)):
-        if found != mark.fingerprint:
+    if is_same is None and mark.fingerprint and (fingerprint := await fingerprint_at(source, mark.revision)):
+        if fingerprint != mark.fingerprint:
             is_same = False
         elif compare is None and not mark.term_id:
             is_same = True

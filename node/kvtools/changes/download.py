@@ -52,7 +52,8 @@ async def read_users(client: Client, scratch: Path | None) -> dict[bytes, bytes]
 
 async def _users_of_member(client: Client) -> dict[bytes, bytes] | None:
     """Read only the beginning of a member's snapshot.  Return None if the server is etcd."""
-    reader, records = SnapshotReader(allows_digest=True), dict[bytes, bytes]()
+    reader = SnapshotReader(allows_digest=True)
+    records = dict[bytes, bytes]()
     async with aclosing(client.maintenance.snapshot()) as chunks:
         async for chunk in chunks:
             if reader.header is None and not chunk.data.startswith(MAGIC):

@@ -37,7 +37,7 @@ T = TypeVar("T")
 #: How many leases to ask about at once.
 _PARALLEL_CALLS: Final = 64
 #: Give up on a watch that lacks revisions and sends nothing for this long.
-_STALL_S: Final = 30.0
+_STALL_TIMEOUT_S: Final = 30.0
 
 
 def now_ms() -> int:
@@ -59,7 +59,7 @@ async def events_at(client: Client, revision: int, *, is_serializable: bool = Fa
         # A compaction at exactly this revision may have dropped some of its events.
         await client.range(b"\0", revision=revision - 1, count_only=True, is_serializable=is_serializable)
         async with client.watch(everything(), start_revision=revision) as watcher:
-            batch = await _next(watcher, asyncio.get_running_loop().time() + _STALL_S)
+            batch = await _next(watcher, asyncio.get_running_loop().time() + _STALL_TIMEOUT_S)
     except CompactedError:
         return None
     if batch is None:
@@ -95,18 +95,21 @@ class ChangeReader:
         auth: tuple[int, bool] | None = None,
         scratch: Path | None = None,
     ) -> None:
-        self._client, self._cluster_id, self._poll_s = client, cluster_id, poll_s
+        self._client = client
+        self._cluster_id = cluster_id
+        self._poll_s = poll_s
         self._revision = revision
-        #: The TTLs of the leases that the stream has told of.
+        #: The TTLs of the leases that the stream has reported.
         self._leases: dict[int, int] = {}
         #: The leases that events have used since the last poll began.
-        self._used: set[int] = set()
-        self._auth, self._scratch = auth, scratch
+        self._used_leases: set[int] = set()
+        self._auth = auth
+        self._scratch = scratch
         self._names: list[str] = []
         #: How many polls have begun.  Each ends with a PROGRESS.
         self.polls = 0
         self._is_poll_due = asyncio.Event()
-        self._wants_whole = True
+        self._wants_full_poll = True
         self._compact_revision = 0
         #: Whether the stream may have QUOTAS.  A cluster below feature level 2 would refuse them.
         self.tells_quotas = True
@@ -132,9 +135,9 @@ class ChangeReader:
             while True:
                 next_poll_s = loop.time() + self._poll_s
                 self.polls += 1
-                self._used.clear()
+                self._used_leases.clear()
                 self._is_poll_due.clear()
-                is_whole, self._wants_whole = self._wants_whole, False
+                is_whole, self._wants_full_poll = self._wants_full_poll, False
                 # Revisions go on meanwhile, because clients of a cluster that follows wait for them.
                 async with _running(self._poll(is_whole)) as polling:
                     while not polling.done() and (batch := await _next_unless(watcher, polling)):
@@ -142,11 +145,11 @@ class ChangeReader:
                             yield change
                     listed, granted, others, polled_ms, target = polling.result()
                 while self._revision < target:
-                    if (batch := await _next(watcher, loop.time() + _STALL_S)) is None:
+                    if (batch := await _next(watcher, loop.time() + _STALL_TIMEOUT_S)) is None:
                         raise BackupError(f"the watch did not send revision {self._revision + 1}")
                     for change in await self._changes_of(batch):
                         yield change
-                ended = dict.fromkeys(self._leases.keys() - listed - self._used, 0)
+                ended = dict.fromkeys(self._leases.keys() - listed - self._used_leases, 0)
                 self._leases = {
                     key: ttl_s for key, ttl_s in (self._leases | granted | ended).items() if ttl_s
                 }
@@ -166,7 +169,7 @@ class ChangeReader:
 
         With ``is_whole``, it asks for the TTLs of known leases too: a lease's ID may have been used again.
         """
-        self._wants_whole |= is_whole
+        self._wants_full_poll |= is_whole
         self._is_poll_due.set()
         return self.polls + 1
 
@@ -205,7 +208,7 @@ class ChangeReader:
     async def _changes_of(self, batch: WatchBatch) -> list[Change]:
         self._check(batch.response.header)
         used = {event.kv.lease for event in batch.events} - {0}
-        self._used |= used
+        self._used_leases |= used
         ttls_s = await self._ttls(used - self._leases.keys())
         changes = []
         for revision, group in groupby(batch.events, lambda event: event.kv.mod_revision):
@@ -222,25 +225,26 @@ class ChangeReader:
 
     async def _ttls(self, lease_ids: Iterable[int]) -> dict[int, int]:
         """Return the granted TTLs of those leases that still exist."""
-        wanted, ttls_s = list(lease_ids), {}
+        wanted = list(lease_ids)
+        ttls_s = {}
         for start in range(0, len(wanted), _PARALLEL_CALLS):
             calls = map(self._client.lease.time_to_live, wanted[start : start + _PARALLEL_CALLS])
             ttls_s.update(
-                {life.ID: life.grantedTTL for life in await asyncio.gather(*calls) if life.grantedTTL}
+                {lease.ID: lease.grantedTTL for lease in await asyncio.gather(*calls) if lease.grantedTTL}
             )
         return ttls_s
 
     async def _poll_others(self, is_whole: bool) -> list[tuple[Kind, bytes]]:
-        found = []
+        changes = []
         if (records := await self._changed_users(is_whole)) is not None:
-            found.append((Kind.USERS, encode_records(records)))
+            changes.append((Kind.USERS, encode_records(records)))
         if (rules := await self._quotas()) != self.told_quotas and self.tells_quotas and rules is not None:
             self.told_quotas = rules
-            found.append((Kind.QUOTAS, rules))
+            changes.append((Kind.QUOTAS, rules))
         if (mark := await self._compaction_mark()) > self._compact_revision:
             self._compact_revision = mark
-            found.append((Kind.COMPACTION, mark.to_bytes(8, "big", signed=True)))
-        return found
+            changes.append((Kind.COMPACTION, mark.to_bytes(8, "big", signed=True)))
+        return changes
 
     async def _quotas(self) -> bytes | None:
         if self.has_quotas is not None:
@@ -274,7 +278,7 @@ class ChangeReader:
         return records
 
     async def _compaction_mark(self) -> int:
-        """Return the mark.  A read tells whether it has moved, and a refused watch tells where."""
+        """Return the compact revision.  A read tells whether it has moved, and a refused watch where to."""
         known = max(self._compact_revision, 1)
         try:
             await self._client.range(b"\0", revision=known, count_only=True)

@@ -1,4 +1,4 @@
-"""Runs calls to a store in threads, and waits."""
+"""Helpers for concurrency: blocking calls in threads, reading ahead, and groups of tasks."""
 
 import asyncio
 import threading
@@ -22,7 +22,10 @@ _AHEAD_BYTES: Final = 32 << 20
 
 
 def return_large_blocks() -> None:
-    """Without this, glibc keeps freed buffers in each thread's heap: 120 MiB after 25 tiny snapshots."""
+    """Make the allocator return large buffers to the system.
+
+    Without this, glibc keeps freed buffers in each thread's heap: 120 MiB after 25 tiny snapshots.
+    """
     tune_allocator("MMAP_THRESHOLD", 1 << 20)
 
 

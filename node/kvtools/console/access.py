@@ -43,9 +43,9 @@ async def learn_permissions(store: Store) -> None:
         if await _is_enabled(store):
             roles = (await store.client.auth.user(store.user)).roles
             if "root" not in roles:
-                granted = [each for role in roles for each in (await store.client.auth.role(role)).perm]
+                granted = [perm for role in roles for perm in (await store.client.auth.role(role)).perm]
                 readable, writable = (
-                    merged([KeyRange(each.key, each.range_end) for each in granted if each.permType != other])
+                    merged([KeyRange(perm.key, perm.range_end) for perm in granted if perm.permType != other])
                     for other in (auth_pb2.Permission.WRITE, auth_pb2.Permission.READ)
                 )
     except KvClientError:
@@ -70,17 +70,21 @@ async def access(store: Store) -> Answers:
     auth = store.client.auth
     names: Sequence[str]
     try:
-        names, role_names, is_own = (await auth.users()).users, list((await auth.roles()).roles), False
+        names = (await auth.users()).users
+        role_names = list((await auth.roles()).roles)
+        is_own = False
     except PermissionDeniedError:
         if not store.user:
             raise
-        names, role_names, is_own = [store.user], list((await auth.user(store.user)).roles), True
+        names = [store.user]
+        role_names = list((await auth.user(store.user)).roles)
+        is_own = True
     yield {
         "is_enabled": await _is_enabled(store),
         "is_own": is_own,
         "users": [{"name": name, "roles": list((await auth.user(name)).roles)} for name in names],
         "roles": [
-            {"name": name, "permissions": [_permission(each) for each in (await auth.role(name)).perm]}
+            {"name": name, "permissions": [_permission(perm) for perm in (await auth.role(name)).perm]}
             for name in role_names
         ],
     }

@@ -81,11 +81,11 @@ class Calls:
             "user": store.user,
             "can_write": bool(writable),
             "is_confined": not store.sees_all(b""),
-            "writable": [(to_wire(each.key), to_wire(each.range_end)) for each in writable],
+            "writable": [(to_wire(keys.key), to_wire(keys.range_end)) for keys in writable],
         }
 
     async def _cluster(self) -> Answers:
-        """This is apart from `_hello`, which waits for a quorum."""
+        """Answer with the cluster's name.  Unlike `_hello`, this doesn't wait for a quorum."""
         yield {"name": self._cluster_name}
 
     async def _answer(self, socket: web.WebSocketResponse, request: Json) -> None:
@@ -119,7 +119,9 @@ class Calls:
             given = signature.bind(**arguments).arguments
         except TypeError as error:
             raise RefusedError(f"{name}: {error}") from None
-        return call(**{each: _checked(signature.parameters[each], value) for each, value in given.items()})
+        return call(
+            **{argument: _checked(signature.parameters[argument], value) for argument, value in given.items()}
+        )
 
 
 def _default_name(endpoints: Sequence[str]) -> str:

@@ -13,9 +13,9 @@ __all__ = ["compare"]
 
 _CONTEXT_LINES: Final = 3
 # Matching takes at least quadratic time.  A longer change is shown as removed and added as a whole.
-_MATCHED_LINES: Final = 1500
-_SHOWN_LINES: Final = 2000
-_SHOWN_LINE_CHARACTERS: Final = 2000
+_WINDOW_LINES: Final = 1500
+_MAX_LINES: Final = 2000
+_MAX_LINE_CHARACTERS: Final = 2000
 
 
 def _exact_form(*values: bytes) -> str:
@@ -29,7 +29,7 @@ def _exact_form(*values: bytes) -> str:
 
 def _lines(text: str) -> list[str]:
     """Split long lines too, so that a change at their end is shown."""
-    step = _SHOWN_LINE_CHARACTERS
+    step = _MAX_LINE_CHARACTERS
     return [line[at : at + step] for line in text.split("\n") for at in range(0, len(line) or 1, step)]
 
 
@@ -48,7 +48,8 @@ def compare(key: bytes, old: bytes, new: bytes, *, reveals: bool, is_exact: bool
         for value in (old, new)
     )
     lines: list[str | None] = []
-    is_cut, half = False, _SHOWN_LINES // 2
+    is_cut = False
+    half = _MAX_LINES // 2
     for group in _Matcher(before, after).get_grouped_opcodes(_CONTEXT_LINES):
         lines += [None] if lines else []
         for action, old_start, old_end, new_start, new_end in group:
@@ -58,7 +59,7 @@ def compare(key: bytes, old: bytes, new: bytes, *, reveals: bool, is_exact: bool
                 if len(part) > half:
                     is_cut = True
                     lines.append(None)
-    shown = lines[:_SHOWN_LINES]
+    shown = lines[:_MAX_LINES]
     return {"lines": shown, "is_cut": is_cut or shown != lines, "is_same": old == new, "is_masked": is_masked}
 
 
@@ -67,27 +68,33 @@ class _Matcher(SequenceMatcher[str]):
 
     def __init__(self, before: list[str], after: list[str]) -> None:
         super().__init__()
-        self._before, self._after = before, after
+        self._before = before
+        self._after = after
 
     def get_matching_blocks(self) -> list[Match]:
-        before, after = self._before, self._after
-        old = new = matched = _shared(before, after)
-        tail = _shared(before[old:][::-1], after[new:][::-1])
+        before = self._before
+        after = self._after
+        old = new = matched = _count_equal_lines(before, after)
+        tail = _count_equal_lines(before[old:][::-1], after[new:][::-1])
         before, after = before[: len(before) - tail], after[: len(after) - tail]
         blocks = [Match(0, 0, matched)]
-        while old + new - 2 * matched < _SHOWN_LINES:
-            windows = before[old : old + _MATCHED_LINES], after[new : new + _MATCHED_LINES]
+        while old + new - 2 * matched < _MAX_LINES:
+            windows = before[old : old + _WINDOW_LINES], after[new : new + _WINDOW_LINES]
             found = SequenceMatcher(None, *windows).get_matching_blocks()[:-1]
             if not found:
                 break
-            blocks += [Match(old + each.a, new + each.b, each.size) for each in found]
+            blocks += [Match(old + block.a, new + block.b, block.size) for block in found]
             old, new, _ = blocks.pop()
-            size = _shared(before[old:], after[new:])  # The last block may go on beyond the window.
+            size = _count_equal_lines(
+                before[old:], after[new:]
+            )  # The last block may go on beyond the window.
             blocks.append(Match(old, new, size))
-            old, new, matched = old + size, new + size, sum(each.size for each in blocks)
+            old = old + size
+            new = new + size
+            matched = sum(block.size for block in blocks)
         return [*blocks, Match(len(before), len(after), tail), Match(len(self._before), len(self._after), 0)]
 
 
-def _shared(one: list[str], other: list[str]) -> int:
+def _count_equal_lines(before: list[str], after: list[str]) -> int:
     """Return how many lines at the start are equal."""
-    return sum(1 for _ in takewhile(bool, map(eq, one, other)))
+    return sum(1 for _ in takewhile(bool, map(eq, before, after)))

@@ -70,7 +70,7 @@ def parsed_json(text: str | None) -> Any:
         return None
     level = [data]
     for _ in range(_MAX_DEPTH):
-        inner = (each.values() if isinstance(each, dict) else each for each in level)
+        inner = (node.values() if isinstance(node, dict) else node for node in level)
         level = [item for items in inner for item in items if isinstance(item, dict | list)]
     return None if level else data
 
@@ -89,7 +89,8 @@ def as_json(data: Any) -> str:
 
 def indented(text: str) -> str:
     """Indent valid JSON."""
-    parts, depth = [], 0
+    parts = []
+    depth = 0
     for token in _JSON_TOKEN.findall(text):
         if token in ("{", "[", ","):
             depth += token != ","
@@ -123,7 +124,7 @@ def syntax_error(text: str, language: str) -> str:
 
 def _check_json(text: str) -> None:
     def refuse(constant: str) -> NoReturn:
-        found = next(each for each in _JSON_TOKEN.finditer(text) if each[0].startswith(constant))
+        found = next(token for token in _JSON_TOKEN.finditer(text) if token[0].startswith(constant))
         raise json.JSONDecodeError(f"JSON has no {constant}", text, found.start())
 
     json.loads(text, parse_int=str, parse_constant=refuse)
@@ -131,7 +132,8 @@ def _check_json(text: str) -> None:
 
 def _check_yaml(text: str) -> None:
     """Look only at events, so that unknown tags pass and no alias is expanded."""
-    anchors, depth = set(), 0
+    anchors = set()
+    depth = 0
     for event in yaml.parse(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader)):
         if isinstance(event, yaml.AliasEvent) and event.anchor not in anchors:
             mark: Any = event.start_mark

@@ -21,10 +21,10 @@ __all__ = ["leases", "locks", "time_left"]
 
 _PAGE_LEASES: Final = 50
 _SHOWN_KEYS: Final = 5
-_CALLS_AT_ONCE: Final = 10
+_PARALLEL_CALLS: Final = 10
 # Each lease costs a request.  With more of them, it is cheaper to read the names of all keys.
-_ASKED_LEASES: Final = 1000
-_MAX_PLACES: Final = 1000
+_MAX_LEASE_LOOKUPS: Final = 1000
+_MAX_QUEUE_KEYS: Final = 1000
 _SHOWN_VALUE_BYTES: Final = 200
 
 
@@ -46,10 +46,12 @@ async def _hides_leases(store: Store, page: Sequence[kv_pb2.KeyValue]) -> bool:
 
 async def _leased_keys(store: Store) -> AsyncIterator[tuple[bytes, int]]:
     """Yield the readable keys that have a lease.  Values are read only if the server makes that necessary."""
-    pages, has_leases = store.pages(b"", keys_only=True), False
+    pages = store.pages(b"", keys_only=True)
+    has_leases = False
     while page := await anext(pages, None):
         if not has_leases and await _hides_leases(store, page):
-            pages, has_leases = store.pages(b"", page[0].key, keys_only=False), True
+            pages = store.pages(b"", page[0].key, keys_only=False)
+            has_leases = True
             continue
         for record in page:
             if record.lease:
@@ -87,8 +89,10 @@ async def _lease(store: Store, lease_id: int) -> tuple[rpc_pb2.LeaseTimeToLiveRe
 async def _each_lease(
     store: Store, ids: Sequence[int]
 ) -> AsyncIterator[tuple[rpc_pb2.LeaseTimeToLiveResponse, bool]]:
-    for first in range(0, len(ids), _CALLS_AT_ONCE):
-        for found in await asyncio.gather(*(_lease(store, each) for each in ids[first:][:_CALLS_AT_ONCE])):
+    for first in range(0, len(ids), _PARALLEL_CALLS):
+        for found in await asyncio.gather(
+            *(_lease(store, lease_id) for lease_id in ids[first:][:_PARALLEL_CALLS])
+        ):
             if found[0].grantedTTL:  # Otherwise it has just expired.
                 yield found
 
@@ -98,7 +102,7 @@ async def leases(store: Store, page: int = 0, text: str = "") -> Answers:
     wanted = text.strip().lower().lstrip("0")
     listed = await _lease_ids(store)
     known = await _own_lease_ids(store, wanted) if listed is None else listed
-    ids = sorted(each for each in known if wanted in hex_id(each))
+    ids = sorted(lease_id for lease_id in known if wanted in hex_id(lease_id))
     pages = max(-(-len(ids) // _PAGE_LEASES), 1)
     page = min(max(page, 0), pages - 1)
     rows = [
@@ -114,60 +118,61 @@ async def leases(store: Store, page: int = 0, text: str = "") -> Answers:
     yield {"leases": rows, "total": len(ids), "page": page, "pages": pages, "is_own": listed is None}
 
 
-def _is_place(key: bytes, lease_id: int) -> bool:
+def _is_queue_key(key: bytes, lease_id: int) -> bool:
     """Return whether the key is a place in the queue of a lock or election: ``<name>/<lease ID>``."""
     return lease_id != 0 and key.endswith(b"/%x" % lease_id)
 
 
-async def _place_keys(store: Store) -> AsyncIterator[bytes]:
+async def _queue_keys(store: Store) -> AsyncIterator[bytes]:
     ids = await _lease_ids(store)
     if ids is None:
         async for key, lease_id in _leased_keys(store):
-            if _is_place(key, lease_id):
+            if _is_queue_key(key, lease_id):
                 yield key
         return
-    if len(ids) <= _ASKED_LEASES:
+    if len(ids) <= _MAX_LEASE_LOOKUPS:
         keys: list[bytes] = []
         async for lease, has_keys in _each_lease(store, ids):
             if not has_keys:
                 break
-            keys += [key for key in lease.keys if _is_place(key, lease.ID)]
+            keys += [key for key in lease.keys if _is_queue_key(key, lease.ID)]
         else:
             for key in sorted(keys):
                 yield key
             return
-    # The names must do, because etcd 3.7 sends no leases with them.
-    endings = {b"%x" % each for each in ids}
+    # Match by the keys' names, because etcd 3.7 leaves out the leases in a keys-only range.
+    endings = {b"%x" % lease_id for lease_id in ids}
     async for page in store.pages(b"", keys_only=True):
         for record in page:
             if record.key.rpartition(b"/")[2] in endings:
                 yield record.key
 
 
-async def _places(store: Store) -> AsyncIterator[kv_pb2.KeyValue]:
-    async for key in _place_keys(store):
+async def _queue_records(store: Store) -> AsyncIterator[kv_pb2.KeyValue]:
+    async for key in _queue_keys(store):
         for record in (await store.get(key)).kvs:
-            if _is_place(key, record.lease):
+            if _is_queue_key(key, record.lease):
                 yield record
 
 
 async def locks(store: Store) -> Answers:
     """Answer with each queue in the order of arrival.  The first in a queue holds the lock, or leads."""
     queues: defaultdict[bytes, list[Json]] = defaultdict(list)
-    count, is_cut = 0, False
-    async for record in _places(store):
+    count = 0
+    is_cut = False
+    async for record in _queue_records(store):
         name = record.key.rpartition(b"/")[0]
         count += 1
-        if is_cut := count > _MAX_PLACES:
+        if is_cut := count > _MAX_QUEUE_KEYS:
             queues.pop(name, None)  # Its holder may be among the keys that were not read.
             break
-        shown = MASK.encode() if is_secret(record.key, record.value) else record.value[:_SHOWN_VALUE_BYTES]
+        preview = MASK.encode() if is_secret(record.key, record.value) else record.value[:_SHOWN_VALUE_BYTES]
         queues[name].append(
             {
                 "key": to_wire(record.key),
                 "lease": hex_id(record.lease),
                 "since": record.create_revision,
-                "value": to_wire(shown),
+                "value": to_wire(preview),
             }
         )
     rows: list[Json] = [

@@ -1,4 +1,4 @@
-"""Who loads the cluster, and how full its quotas are."""
+"""The call behind the Load page: the heaviest clients and prefixes, and the usage of quotas."""
 
 import asyncio
 import time
@@ -16,7 +16,7 @@ from kvtools.load.view import lines_of, tables_of
 
 __all__ = ["load"]
 
-_EVERY_S: Final = 2.0
+_REFRESH_INTERVAL_S: Final = 2.0
 _MAX_ROWS: Final = 100
 
 
@@ -26,7 +26,7 @@ async def load(store: Store, limit: int = 10, order: str = "cost") -> Answers:
         raise RefusedError(f"limit must be from 1 to {_MAX_ROWS}, and order one of {', '.join(ORDERS)}")
     while True:
         report = await survey(store.client, limit, order)
-        tables = [asdict(one) for one in tables_of(report)]
+        tables = [asdict(table) for table in tables_of(report)]
         for row in (row for table in tables for row in table["rows"]):
             row["prefix"] = to_wire(as_bytes(row["prefix"]))
         space = report.space
@@ -39,4 +39,4 @@ async def load(store: Store, limit: int = 10, order: str = "cost") -> Answers:
             "tables": tables,
             "has_no_quotas": not (report.quotas or report.error or report.quota_error),
         }
-        await asyncio.sleep(_EVERY_S)
+        await asyncio.sleep(_REFRESH_INTERVAL_S)

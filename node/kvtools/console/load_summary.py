@@ -40,7 +40,7 @@ def _measured(loads: Sequence[Load], order: str) -> Json:
 
 
 def _forecast(space: Space) -> Forecast:
-    """The longer period includes compactions.  The shorter one counts if a surge soon fills the store."""
+    """Prefer the long-term forecast, which includes compactions, unless a surge will soon fill the store."""
     recent, lasting = space.recent, space.lasting
     is_urgent = recent.full_in_s is not None and recent.full_in_s < _DAY_S
     return recent if is_urgent and recent.bytes_per_s > 2 * lasting.bytes_per_s else lasting

@@ -41,7 +41,7 @@ class Members:
         """Return a row for each member."""
         asked = list(self._client.endpoints)
         reached = {self._ids.get(endpoint) for endpoint in asked}
-        others = (url for each in self._listed if each.ID not in reached for url in each.clientURLs)
+        others = (url for member in self._listed if member.ID not in reached for url in member.clientURLs)
         asked = list(dict.fromkeys([*asked, *others]))
         is_first = not self._listed
         _, found = await asyncio.gather(self._list(), asyncio.gather(*map(self._status, asked)))
@@ -49,10 +49,10 @@ class Members:
             return await self.ask()
         answers = dict(zip(asked, found, strict=True))
         statuses = [answer for answer in found if isinstance(answer, rpc_pb2.StatusResponse)]
-        self.revision = max([each.header.revision for each in statuses], default=self.revision)
+        self.revision = max([status.header.revision for status in statuses], default=self.revision)
         # A deposed leader may not know it yet.  The answers with the highest term do.
-        newest = max(statuses, key=lambda each: (each.raftTerm, each.leader != 0), default=None)
-        commit_index = max((each.raftIndex for each in statuses), default=0)
+        newest = max(statuses, key=lambda status: (status.raftTerm, status.leader != 0), default=None)
+        commit_index = max((status.raftIndex for status in statuses), default=0)
         return [
             self._row(member, answers, newest.leader if newest else 0, commit_index)
             for member in sorted(self._listed, key=lambda member: (member.name, member.ID))
@@ -86,9 +86,9 @@ class Members:
     def _row(
         self, member: rpc_pb2.Member, answers: dict[str, _Answer], leader: int, commit_index: int
     ) -> Json:
-        own = [each for each in answers if self._ids.get(each) == member.ID]
-        own += [each for each in member.clientURLs if each in answers and each not in self._ids]
-        endpoint = min(own, key=lambda each: isinstance(answers[each], KvClientError), default="")
+        own = [url for url in answers if self._ids.get(url) == member.ID]
+        own += [url for url in member.clientURLs if url in answers and url not in self._ids]
+        endpoint = min(own, key=lambda url: isinstance(answers[url], KvClientError), default="")
         answer = answers.get(endpoint)
         row = {
             "id": hex_id(member.ID),

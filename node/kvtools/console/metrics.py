@@ -43,20 +43,22 @@ class Scraper:
 
     def __init__(self, fetch: Fetch) -> None:
         self._fetch = fetch
-        self._open: dict[str, asyncio.Future[Metrics | None]] = {}
+        self._pending: dict[str, asyncio.Future[Metrics | None]] = {}
 
     async def read(self, endpoints: Sequence[str]) -> dict[str, Metrics]:
         """Return what arrives in time.  An endpoint may serve no metrics, as behind a gRPC proxy."""
-        for endpoint in set(endpoints) - set(self._open):
+        for endpoint in set(endpoints) - set(self._pending):
             result: Future[Metrics | None] = Future()
             result.set_running_or_notify_cancel()
-            self._open[endpoint] = asyncio.wrap_future(result)
+            self._pending[endpoint] = asyncio.wrap_future(result)
             # Not a thread of the event loop, which would wait for a frozen member at the exit.
             threading.Thread(target=self._read_one, args=(endpoint, result), daemon=True).start()
-        if self._open:
-            await asyncio.wait(self._open.values(), timeout=_WAIT_S)
+        if self._pending:
+            await asyncio.wait(self._pending.values(), timeout=_WAIT_S)
         ended = {
-            name: self._open.pop(name).result() for name, each in list(self._open.items()) if each.done()
+            name: self._pending.pop(name).result()
+            for name, request in list(self._pending.items())
+            if request.done()
         }
         return {endpoint: metrics for endpoint, metrics in ended.items() if metrics}
 

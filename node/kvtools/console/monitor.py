@@ -18,7 +18,7 @@ __all__ = ["Monitor"]
 _STATUS_EVERY_S: Final = 0.4
 _SAMPLE_EVERY_S: Final = 1.0
 _PROBE_TIMEOUT_S: Final = 2.0
-_PAUSE_S: Final = 10.0
+_MAX_SAMPLE_GAP_S: Final = 10.0
 _OVERLOADED: Final = (StatusCode.DEADLINE_EXCEEDED, StatusCode.RESOURCE_EXHAUSTED)
 _KEPT_SAMPLES: Final = 300
 _KEPT_EVENTS: Final = 20
@@ -38,7 +38,7 @@ class Monitor:
         self._is_slow = False
         self._samples: deque[Json] = deque(maxlen=_KEPT_SAMPLES)
         self._events: deque[Json] = deque(maxlen=_KEPT_EVENTS)
-        self._pages = 0
+        self._open_pages = 0
         self._is_watched = asyncio.Event()
         self._updated = asyncio.Event()
 
@@ -50,7 +50,7 @@ class Monitor:
 
     async def overview(self) -> Answers:
         """Answer after each round with the state, and with the samples that this page doesn't have yet."""
-        self._pages += 1
+        self._open_pages += 1
         self._is_watched.set()
         sent_s = 0.0
         try:
@@ -68,8 +68,8 @@ class Monitor:
                     "events": list(self._events),
                 }
         finally:
-            self._pages -= 1
-            if not self._pages:
+            self._open_pages -= 1
+            if not self._open_pages:
                 self._is_watched.clear()
 
     async def _follow_members(self) -> None:
@@ -91,7 +91,8 @@ class Monitor:
         before = {row["id"]: row for row in self._rows}
         events = []
         for row in rows if before else ():
-            name, old = row["name"] or row["id"], before.pop(row["id"], None)
+            name = row["name"] or row["id"]
+            old = before.pop(row["id"], None)
             if old is None:
                 events.append(("good", f"{name} was added"))
             elif row["role"] != old["role"]:
@@ -105,29 +106,34 @@ class Monitor:
         self._events.extendleft({"time": time.time(), "level": level, "text": text} for level, text in events)
 
     async def _follow_traffic(self) -> None:
-        last_s, last_revision = 0.0, (0, 0.0)
+        last_s = 0.0
+        last_revision = (0, 0.0)
         while await self._is_watched.wait():
-            if time.monotonic() - last_s > _PAUSE_S:
+            if time.monotonic() - last_s > _MAX_SAMPLE_GAP_S:
                 await self._updated.wait()  # The probe needs a recent revision to compare with.
             due_s = time.monotonic() + _SAMPLE_EVERY_S
             # One after the other, because writing its metrics delays a member's answer to the probe.
             sample: Json = {"read_ms": await self._probe(), "time": time.time()}
-            now_s, revision = time.monotonic(), self._revision_at
+            now_s = time.monotonic()
+            revision = self._revision_at
             up = [row["endpoint"] for row in self._rows if row["role"] not in ("no answer", "not started")]
             metrics = await self._scraper.read(up)
             # After a pause, a rate would be the mean of a time that the chart doesn't show.
-            if now_s - last_s < _PAUSE_S:
+            if now_s - last_s < _MAX_SAMPLE_GAP_S:
                 sample |= _rates(self._metrics, metrics, now_s - last_s)
-            if 0 < revision[1] - last_revision[1] < _PAUSE_S:
+            if 0 < revision[1] - last_revision[1] < _MAX_SAMPLE_GAP_S:
                 sample["writes"] = max(revision[0] - last_revision[0], 0) / (revision[1] - last_revision[1])
             self._samples.append(sample)
-            self._metrics, last_s, last_revision = metrics, now_s, revision
+            self._metrics = metrics
+            last_s = now_s
+            last_revision = revision
             await asyncio.sleep(due_s - time.monotonic())
 
     async def _probe(self) -> float | None:
         """Return the milliseconds of a linearizable read, which needs a quorum."""
         key = self._store.readable[0].key if self._store.readable else b""
-        begun_s, revision = time.monotonic(), self._members.revision
+        begun_s = time.monotonic()
+        revision = self._members.revision
         try:
             await self._store.client.range(key or b"\x00", count_only=True, timeout_s=_PROBE_TIMEOUT_S)
         except PermissionDeniedError:
@@ -135,9 +141,12 @@ class Monitor:
         except KvClientError as error:
             # Only a quorum makes new revisions.
             self._is_slow = error.code in _OVERLOADED and 0 < revision < self._members.revision
-            self._failure, self._store.has_quorum = "" if self._is_slow else error.text, self._is_slow
+            self._failure = "" if self._is_slow else error.text
+            self._store.has_quorum = self._is_slow
             return None
-        self._failure, self._store.has_quorum, self._is_slow = "", True, False
+        self._failure = ""
+        self._store.has_quorum = True
+        self._is_slow = False
         return (time.monotonic() - begun_s) * 1000
 
 

@@ -19,13 +19,13 @@ _HISTORY_PAGE: Final = 25
 _REPORT_EVERY_S: Final = 0.3
 
 
-def _facts(found: kv_pb2.KeyValue) -> Json:
+def _metadata(pair: kv_pb2.KeyValue) -> Json:
     return {
-        "revision": found.mod_revision,
-        "created": found.create_revision,
-        "version": found.version,
-        "lease": hex_id(found.lease),
-        "size": len(found.value),
+        "revision": pair.mod_revision,
+        "created": pair.create_revision,
+        "version": pair.version,
+        "lease": hex_id(pair.lease),
+        "size": len(pair.value),
     }
 
 
@@ -43,11 +43,11 @@ async def _record_at(store: Store, key: bytes, revision: int) -> kv_pb2.KeyValue
         return found[0]
 
 
-async def _written_at(store: Store, key: bytes, revision: int) -> bytes:
-    found = await _record_at(store, key, revision)
-    if found is None:
+async def _value_at(store: Store, key: bytes, revision: int) -> bytes:
+    pair = await _record_at(store, key, revision)
+    if pair is None:
         raise RefusedError(f"the key doesn't exist at revision {revision}")
-    return found.value
+    return pair.value
 
 
 async def _compact_revision(store: Store, key: bytes) -> int:
@@ -64,7 +64,7 @@ async def record(store: Store, key: bytes) -> Answers:
     """Answer with the key's current record, and again whenever it changes."""
     response = await store.get(key)
     start = response.header.revision + 1
-    yield {"record": _facts(response.kvs[0]) if response.kvs else None}
+    yield {"record": _metadata(response.kvs[0]) if response.kvs else None}
     async with store.client.watch(key, start_revision=start, require_leader=False) as watcher:
         latest: asyncio.Queue[kv_pb2.Event] = asyncio.Queue(1)
 
@@ -81,7 +81,10 @@ async def record(store: Store, key: bytes) -> Answers:
                 if latest.full():
                     event = latest.get_nowait()
                     is_put = event.type == kv_pb2.Event.PUT
-                    yield {"record": _facts(event.kv) if is_put else None, "revision": event.kv.mod_revision}
+                    yield {
+                        "record": _metadata(event.kv) if is_put else None,
+                        "revision": event.kv.mod_revision,
+                    }
             collecting.result()
         finally:
             collecting.cancel()
@@ -97,17 +100,17 @@ async def value(
     is_whole: bool = False,
 ) -> Answers:
     """Answer with the value as text."""
-    found = await _written_at(store, key, revision)
-    yield await asyncio.to_thread(show, key, found, View(form, reveals, has_managed_fields, is_whole))
+    data = await _value_at(store, key, revision)
+    yield await asyncio.to_thread(show, key, data, View(form, reveals, has_managed_fields, is_whole))
 
 
 async def raw(store: Store, key: bytes, revision: int, reveals: bool = False) -> Answers:
     """Answer with the exact bytes, to download or edit, unless they are masked."""
-    found = await _written_at(store, key, revision)
-    if not reveals and is_secret(key, found):
+    data = await _value_at(store, key, revision)
+    if not reveals and is_secret(key, data):
         yield {"is_masked": True}
         return
-    yield {"base64": base64.b64encode(found).decode(), "is_text": as_plain_text(found) is not None}
+    yield {"base64": base64.b64encode(data).decode(), "is_text": as_plain_text(data) is not None}
 
 
 async def history(store: Store, key: bytes, revision: int = 0) -> Answers:
@@ -116,12 +119,12 @@ async def history(store: Store, key: bytes, revision: int = 0) -> Answers:
     end = "more"
     try:
         while end == "more" and len(versions) < _HISTORY_PAGE:
-            found = await _record_at(store, key, revision)
-            versions += [_facts(found)] if found else []
-            if found is None or found.version == 1:
+            pair = await _record_at(store, key, revision)
+            versions += [_metadata(pair)] if pair else []
+            if pair is None or pair.version == 1:
                 end = "created"
             else:
-                revision = found.mod_revision - 1
+                revision = pair.mod_revision - 1
     except CompactedError:
         end = "compacted"
     if store.has_quorum:
@@ -138,6 +141,6 @@ async def _add_times(store: Store, versions: list[Json]) -> None:
 
 async def difference(store: Store, key: bytes, old: int, new: int, reveals: bool = False) -> Answers:
     """Answer with the changed lines between two revisions.  ``old`` is 0 for the time before the key."""
-    before = await _written_at(store, key, old) if old else b""
-    after = await _written_at(store, key, new)
+    before = await _value_at(store, key, old) if old else b""
+    after = await _value_at(store, key, new)
     yield await asyncio.to_thread(compare, key, before, after, reveals=reveals)

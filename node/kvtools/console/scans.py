@@ -31,7 +31,9 @@ async def search(
         return wanted in as_text(data).casefold()
 
     found: list[str] = []
-    scanned, total, is_due = 0, await store.count(key, start), pace()
+    scanned = 0
+    total = await store.count(key, start)
+    is_due = pace()
     async for page in store.pages(key, start, keys_only=not in_values):
         for record in page:
             # A match in a masked value would give away its content.
@@ -61,11 +63,11 @@ class _Entry:
         return {"key": to_wire(self.key), "is_folder": self.is_folder, **numbers}
 
 
-def _keep(largest: list[_Entry], entry: _Entry, count: int) -> None:
+def _keep_largest(largest: list[_Entry], entry: _Entry, count: int) -> None:
     (heapq.heappush if len(largest) < count else heapq.heappushpop)(largest, entry)
 
 
-async def _first_fork(store: Store, key: bytes) -> bytes:
+async def _skip_single_folders(store: Store, key: bytes) -> bytes:
     """Descend while a folder has nothing but one subfolder, which would be the whole answer."""
     while True:
         rows: list[Json] = []
@@ -80,12 +82,15 @@ async def _first_fork(store: Store, key: bytes) -> bytes:
 
 async def usage(store: Store, key: bytes) -> Answers:
     """Add up the bytes of keys and current values for each entry of a folder, and find its largest keys."""
-    key = await _first_fork(store, key)
+    key = await _skip_single_folders(store, key)
     entries: list[_Entry] = []
     keys: list[_Entry] = []
     # Keys come in order, so only one entry is incomplete at a time.
     current: _Entry | None = None
-    scanned, size, total, is_due = 0, 0, await store.count(key), pace()
+    scanned = 0
+    size = 0
+    total = await store.count(key)
+    is_due = pace()
 
     def report() -> Json:
         largest = heapq.nlargest(_LARGEST_ENTRIES, [*entries, current] if current else [])
@@ -103,7 +108,7 @@ async def usage(store: Store, key: bytes) -> Answers:
             name = record.key
             if current is None or not (current.is_folder and name.startswith(current.key)):
                 if current is not None:
-                    _keep(entries, current, _LARGEST_ENTRIES)
+                    _keep_largest(entries, current, _LARGEST_ENTRIES)
                 current = _Entry(0, *child_of(key, name))
             record_size = len(name) + len(record.value)
             current.size += record_size
@@ -111,7 +116,7 @@ async def usage(store: Store, key: bytes) -> Answers:
             current.writes += record.version
             size += record_size
             if len(keys) < _LARGEST_KEYS or record_size > keys[0].size:
-                _keep(keys, _Entry(record_size, name, False, 1, record.version), _LARGEST_KEYS)
+                _keep_largest(keys, _Entry(record_size, name, False, 1, record.version), _LARGEST_KEYS)
         scanned += len(page)
         if is_due():
             yield report()

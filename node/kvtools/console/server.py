@@ -41,7 +41,7 @@ class _Site:
     def __init__(self, calls: Calls, host: str, address: str) -> None:
         self.token = secrets.token_urlsafe(24)
         self._calls = calls
-        self._is_everywhere = ipaddress.ip_address(address).is_unspecified
+        self._is_wildcard_address = ipaddress.ip_address(address).is_unspecified
         self._hosts = {"localhost", "127.0.0.1", "::1", host.lower(), address}
         self._files = {
             path.relative_to(_STATIC).as_posix(): path for path in _STATIC.rglob("*") if path.suffix in _TYPES
@@ -85,7 +85,7 @@ class _Site:
             ipaddress.ip_address(name)
         except ValueError:
             return False
-        return self._is_everywhere
+        return self._is_wildcard_address
 
     async def _add_headers(self, _: web.Request, response: web.StreamResponse) -> None:
         response.headers.update(_HEADERS)
@@ -110,7 +110,7 @@ class _Site:
 
     async def _close_sockets(self, _: web.Application) -> None:
         await asyncio.gather(
-            *(each.close(code=WSCloseCode.GOING_AWAY, drain=False) for each in self._sockets)
+            *(connection.close(code=WSCloseCode.GOING_AWAY, drain=False) for connection in self._sockets)
         )
 
 
@@ -146,8 +146,8 @@ async def serve(
     await runner.setup()
     try:
         await web.SockSite(runner, listener).start()
-        shown = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address, host)
-        announce(f"http://{f'[{shown}]' if ':' in shown else shown}:{port}/?token={site.token}")
+        url_host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address, host)
+        announce(f"http://{f'[{url_host}]' if ':' in url_host else url_host}:{port}/?token={site.token}")
         await monitor.run()
     finally:
         await runner.cleanup()

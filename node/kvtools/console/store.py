@@ -29,18 +29,20 @@ def _is_before(key: bytes, end: bytes) -> bool:
     return end == NO_END or key < end
 
 
-def _first_end(one: bytes, other: bytes) -> bytes:
-    return one if one != NO_END and _is_before(one, other) else other
+def _first_end(end: bytes, other: bytes) -> bytes:
+    return end if end != NO_END and _is_before(end, other) else other
 
 
 def merged(ranges: Sequence[KeyRange]) -> list[KeyRange]:
     """Return the same keys as ordered ranges that don't touch each other."""
     result: list[KeyRange] = []
-    for each in sorted(ranges, key=lambda each: each.key):
-        start, end = each.key, each.range_end or each.key + b"\x00"
+    for keys in sorted(ranges, key=lambda keys: keys.key):
+        start = keys.key
+        end = keys.range_end or keys.key + b"\x00"
         if result and (start == result[-1].range_end or _is_before(start, result[-1].range_end)):
             last = result.pop()
-            start, end = last.key, end if _first_end(last.range_end, end) != end else last.range_end
+            start = last.key
+            end = end if _first_end(last.range_end, end) != end else last.range_end
         result.append(KeyRange(start, end))
     return result
 
@@ -48,8 +50,8 @@ def merged(ranges: Sequence[KeyRange]) -> list[KeyRange]:
 def overlap(ones: Sequence[KeyRange], others: Sequence[KeyRange]) -> list[KeyRange]:
     """Return the keys that are in both.  Each is a result of `merged`."""
     parts = (
-        KeyRange(max(one.key, other.key), _first_end(one.range_end, other.range_end))
-        for one in ones
+        KeyRange(max(own.key, other.key), _first_end(own.range_end, other.range_end))
+        for own in ones
         for other in others
     )
     return [part for part in parts if _is_before(part.key, part.range_end)]
@@ -88,7 +90,8 @@ class Store:
         self, folder: bytes, start: bytes = b"", *, keys_only: bool
     ) -> AsyncIterator[Sequence[kv_pb2.KeyValue]]:
         """Yield the records of ``folder``.  Each page is current, so a compaction can't end a long scan."""
-        cursor, limit = Cursor(self, folder), _FIRST_PAGE_KEYS
+        cursor = Cursor(self, folder)
+        limit = _FIRST_PAGE_KEYS
         while page := await cursor.read(start, limit, keys_only=keys_only):
             yield page.kvs
             start = page.kvs[-1].key + b"\x00"
@@ -114,7 +117,8 @@ class Cursor:
 
     async def read(self, start: bytes, limit: int, *, keys_only: bool = True) -> rpc_pb2.RangeResponse | None:
         """Return up to ``limit`` records from ``start`` on, but at least one; None if there is none."""
-        origin, misses = max(start, self._folder), 0
+        origin = max(start, self._folder)
+        misses = 0
         while parts := self._store.ranges(self._folder, start):
             start = parts[0].key
             end = _first_end(_window_end(start, self._bits), parts[0].range_end)

@@ -32,7 +32,8 @@ def child_of(parent: bytes, key: bytes) -> tuple[bytes, bool]:
 
 async def children(store: Store, parent: bytes, start: bytes = b"") -> AsyncIterator[list[Json]]:
     """Yield the entries of a folder.  A subfolder costs one request, however many keys it has."""
-    cursor, limit = Cursor(store, parent), _PAGE_KEYS
+    cursor = Cursor(store, parent)
+    limit = _PAGE_KEYS
     while page := await cursor.read(start, limit):
         rows: list[Json] = []
         for (key, is_folder), records in groupby(page.kvs, lambda record: child_of(parent, record.key)):
@@ -47,22 +48,24 @@ async def children(store: Store, parent: bytes, start: bytes = b"") -> AsyncIter
 
 async def folder(store: Store, key: bytes, start: bytes = b"", limit: int = 100) -> Answers:
     """Answer with the entries as they are found, then with where the next page starts, then with counts."""
-    room, following = min(max(limit, 1), _MAX_ROWS), None
+    rows_left = min(max(limit, 1), _MAX_ROWS)
+    next_key = None
     uncounted: list[str] = []
     found: list[Json] = []
-    total, is_due = 0, pace()
+    total = 0
+    is_due = pace()
     async for rows in children(store, key, start):
-        found += rows[:room]
+        found += rows[:rows_left]
         if is_due():
             yield {"rows": found}
             found = []
-        uncounted += [row["key"] for row in rows[:room] if row["count"] is None]
-        total += sum(row["count"] or 0 for row in rows[:room])
-        if len(rows) > room:
-            following = rows[room]["key"]
+        uncounted += [row["key"] for row in rows[:rows_left] if row["count"] is None]
+        total += sum(row["count"] or 0 for row in rows[:rows_left])
+        if len(rows) > rows_left:
+            next_key = rows[rows_left]["key"]
             break
-        room -= len(rows)
-    yield {"rows": found, "next": following}
+        rows_left -= len(rows)
+    yield {"rows": found, "next": next_key}
     counts: list[tuple[str, int]] = []
     for name in uncounted:
         counts.append((name, await store.count(from_wire(name))))
@@ -72,7 +75,7 @@ async def folder(store: Store, key: bytes, start: bytes = b"", limit: int = 100)
             counts = []
     if not key:
         # etcd walks all keys to count them.
-        yield {"total": await store.count(key) if start or following else total}
+        yield {"total": await store.count(key) if start or next_key else total}
 
 
 async def changes(store: Store) -> Answers:

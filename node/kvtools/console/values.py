@@ -62,7 +62,8 @@ def show(key: bytes, value: bytes, view: View) -> Json:
     text = as_plain_text(value)
     decoded = kubernetes.decode(value)
     data = parsed_json(text) if decoded is None else decoded
-    kind, secret = _kind(data), is_secret(key, value)
+    kind = _kind(data)
+    secret = is_secret(key, value)
     is_masked = secret and not view.reveals
 
     if data is not None:
@@ -70,7 +71,9 @@ def show(key: bytes, value: bytes, view: View) -> Json:
     else:
         forms = ["yaml"] if text and "\n" in text and _YAML_START.match(text[:4096]) else []
     if is_masked and kind != "v1 Secret":
-        forms, data, text = ["text"], None, MASK
+        forms = ["text"]
+        data = None
+        text = MASK
     elif not is_masked:
         forms += ["hex"] if text is None else ["text", "hex"]
     form = view.form if view.form in forms else forms[0]

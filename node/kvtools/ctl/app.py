@@ -20,7 +20,7 @@ from kvtools.ctl.session import CommandFailedError, Session, describe, say
 from kvtools.ctl.values import HEX_ID, REVISION
 from kvtools.output.stdout import flush, for_stderr
 
-# With the names of `commands` and `options` that were released here.
+# Some of these are defined in `commands` and `options`.  Released programs import them from here.
 __all__ = [
     "KvctlCommand",
     "LazyGroup",

@@ -124,7 +124,8 @@ def print_result(text: str, **fields: object) -> None:
 @contextmanager
 def logging_to_stderr(level: int = logging.WARNING) -> Iterator[None]:
     """Print the messages of `kvtools.backup` on standard error."""
-    logger, handler = logging.getLogger("kvtools"), logging.StreamHandler(sys.stderr)
+    logger = logging.getLogger("kvtools")
+    handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
     former = logger.level, logger.handlers
     logger.setLevel(level)

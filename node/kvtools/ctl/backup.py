@@ -135,9 +135,11 @@ def list_(archive: "Archive") -> None:
     """Show the snapshots at URL, and the revisions and times that can be restored from each."""
     listing = archive.listing()
     catalogs = _generations(listing)
-    lines, windows = [f"Backups of cluster {catalogs[-1].cluster_id:x}"], []
+    lines = [f"Backups of cluster {catalogs[-1].cluster_id:x}"]
+    windows = []
     for catalog in catalogs:
-        files, lost = archive.generation(catalog.generation), catalog.without_data
+        files = archive.generation(catalog.generation)
+        lost = catalog.without_data
         for name in lost:
             click.echo(f"Warning: the snapshot of {files.store.url(name)} is missing", err=True)
         if len(catalogs) > 1 or catalog.generation > 1:
@@ -178,13 +180,16 @@ def verify_(archive: "Archive", generation: int | None, scratch_dir: Path | None
     else:
         catalogs = _generations(listing := archive.listing())
         _report_latest(listing)
-    lines, unproven, total, has_failed = [], [], 0, False
+    lines = []
+    unproven = []
+    total = 0
+    has_failed = False
     for catalog in catalogs:
         label = f"Generation {catalog.generation}: " if len(catalogs) > 1 or catalog.generation > 1 else ""
         runs: list[Unproven] = []
         try:
             with progress("snapshot") as report:
-                files, revision, found = prove(
+                files, revision, kv_hash = prove(
                     archive, catalog=catalog, scratch=scratch_dir, on_progress=report, on_unproven=runs.append
                 )
         except BackupError as error:
@@ -194,9 +199,9 @@ def verify_(archive: "Archive", generation: int | None, scratch_dir: Path | None
         total += files
         lines.append(
             f"{label}Checked {files} files and restored revision {revision}."
-            f" At revision {found.revision}, the hash is the cluster's: {found.value}"
+            f" At revision {kv_hash.revision}, the hash is the cluster's: {kv_hash.value}"
             + ". The archive has no hash of the later revisions"
-            * (found.revision < revision)
+            * (kv_hash.revision < revision)
         )
         unproven += [{"generation": catalog.generation, **run._asdict()} for run in runs]
         lines += [f"{label}{run}" for run in runs]
@@ -206,8 +211,8 @@ def verify_(archive: "Archive", generation: int | None, scratch_dir: Path | None
         "\n".join(lines),
         files=total,
         revision=revision,
-        hash=found.value,
-        hash_revision=found.revision,
+        hash=kv_hash.value,
+        hash_revision=kv_hash.revision,
         unproven=unproven,
         generation=catalog.generation,
     )
@@ -218,9 +223,9 @@ def verify_(archive: "Archive", generation: int | None, scratch_dir: Path | None
     params=[
         click.Option(["--data-dir"], type=click.Path(path_type=Path), help="Data directory to create."),
         *(
-            each
-            for each in restore_snapshot.params[2:]
-            if each.expose_value and each.name != "skip_hash_check"
+            param
+            for param in restore_snapshot.params[2:]
+            if param.expose_value and param.name != "skip_hash_check"
         ),
     ],
 )
@@ -270,11 +275,11 @@ def restore(
         if not snapshot_file.parent.is_dir():
             raise CommandFailedError(f"the directory {snapshot_file.parent} does not exist")
         with progress("snapshot") as report:
-            found = restore_file(archive, plan, snapshot_file, scratch=scratch_dir, on_progress=report)
-        at = time_text(found.time_ms)
+            state = restore_file(archive, plan, snapshot_file, scratch=scratch_dir, on_progress=report)
+        at = time_text(state.time_ms)
         print_result(
-            f"Restored revision {found.revision} of {at} to {snapshot_file}\n{_age_of(found, catalog)}",
-            revision=found.revision,
+            f"Restored revision {state.revision} of {at} to {snapshot_file}\n{_age_of(state, catalog)}",
+            revision=state.revision,
             time=at,
             generation=catalog.generation,
         )
@@ -284,7 +289,7 @@ def restore(
     member["wal_dir"] = Path(member["wal_dir"]) if member["wal_dir"] else None
     try:
         with progress("snapshot") as report:
-            found, made = restore_directory(
+            state, made = restore_directory(
                 archive, plan, data_dir, scratch=scratch_dir, on_progress=report, **member
             )
     except ValueError as error:
@@ -294,7 +299,7 @@ def restore(
     session().printer().snapshot_restored(made)
     if session().is_plain:
         click.echo(
-            f"Restored revision {found.revision} of {time_text(found.time_ms)}\n{_age_of(found, catalog)}"
+            f"Restored revision {state.revision} of {time_text(state.time_ms)}\n{_age_of(state, catalog)}"
         )
 
 
@@ -321,7 +326,7 @@ def _report_latest(listing: "Listing") -> dict[str, Any] | None:
 
 def _generations(listing: "Listing") -> list["Catalog"]:
     catalogs = [history.catalog for history in reversed(listing.histories)]
-    if not (usable := [each for each in catalogs if each.snapshots]):
+    if not (usable := [catalog for catalog in catalogs if catalog.snapshots]):
         raise CommandFailedError(f"there is no backup at {listing.url}")
     if not catalogs[-1].snapshots:
         click.echo(f"Warning: the newest generation, {catalogs[-1].generation}, has no backup yet", err=True)
@@ -340,18 +345,18 @@ def _fields_of(window: "Window") -> dict[str, Any]:
         "problem": window.problem,
         "generation": window.generation,
         "holes": [
-            {"from": time_text(each.from_ms), "to": time_text(each.to_ms)} for each in merged(window.holes)
+            {"from": time_text(hole.from_ms), "to": time_text(hole.to_ms)} for hole in merged(window.holes)
         ],
     }
 
 
-def _age_of(found: "Restored", catalog: "Catalog") -> str:
+def _age_of(state: "Restored", catalog: "Catalog") -> str:
     def ago(time_ms: int) -> str:
         age_s = round(time.time() - time_ms / 1000)
         return f"{timedelta(seconds=abs(age_s))} {'ago' if age_s >= 0 else 'ahead of this clock'}"
 
     end = next(catalog.windows())
     return (
-        f"That was {ago(found.time_ms)}. Generation {catalog.generation} of the archive ends"
+        f"That was {ago(state.time_ms)}. Generation {catalog.generation} of the archive ends"
         f" {ago(end.last_time_ms)}, at revision {end.last_revision}."
     )

@@ -48,7 +48,7 @@ _LOADS: Final = {
 
 
 class _Load(NamedTuple):
-    #: A second, or in total.
+    #: Writes per second for `perf`, and in total for `datascale`.
     writes: int
     clients: int
 
@@ -65,16 +65,16 @@ _SCALE_BYTES: Final = 1024
 
 
 @dataclass(slots=True)
-class _Measured:
+class _Results:
     """The results of the writes."""
 
     took_s: list[float] = field(default_factory=list)
     errors: Counter[str] = field(default_factory=Counter)
-    whole_s: float = 0.0
+    elapsed_s: float = 0.0
 
     @property
     def writes_per_s(self) -> float:
-        return len(self.took_s) / self.whole_s if self.whole_s else 0.0
+        return len(self.took_s) / self.elapsed_s if self.elapsed_s else 0.0
 
     @property
     def slowest_s(self) -> float:
@@ -123,7 +123,7 @@ def perf(load: str, prefix: str, auto_compact: bool, auto_defrag: bool, duration
     """
     wanted = _PERF[_LOADS[load]]
 
-    async def measure() -> _Measured:
+    async def measure() -> _Results:
         async with _clients(wanted.clients) as clients:
             await _require_unused(clients[0], prefix)
             try:
@@ -134,10 +134,10 @@ def perf(load: str, prefix: str, auto_compact: bool, auto_defrag: bool, duration
                 if auto_defrag:
                     await _defragment(clients[0])
 
-    _judge(asyncio.run(measure()), wanted)
+    _print_verdict(asyncio.run(measure()), wanted)
 
 
-def _judge(measured: _Measured, wanted: _Load) -> None:
+def _print_verdict(measured: _Results, wanted: _Load) -> None:
     is_good = not measured.errors
     _print_errors(measured)
     rate = int(measured.writes_per_s) + 1
@@ -161,7 +161,7 @@ def _judge(measured: _Measured, wanted: _Load) -> None:
         raise CommandFailedError("")
 
 
-def _print_errors(measured: _Measured) -> None:
+def _print_errors(measured: _Results) -> None:
     if measured.errors:
         write_line("FAIL: too many errors")
     for text, count in measured.errors.items():
@@ -174,7 +174,7 @@ def datascale(load: str, prefix: str, auto_compact: bool, auto_defrag: bool) -> 
     """Measure how much memory the member at the first endpoint needs for many keys."""
     wanted = _SCALE[_LOADS[load]]
 
-    async def measure() -> tuple[float, _Measured]:
+    async def measure() -> tuple[float, _Results]:
         async with _clients(wanted.clients) as clients:
             await _require_unused(clients[0], prefix)
             before = await _resident_bytes("before")
@@ -185,7 +185,7 @@ def datascale(load: str, prefix: str, auto_compact: bool, auto_defrag: bool) -> 
             flush()
             try:
                 with _progress(wanted.writes) as advance:
-                    measured = await _whole_load(clients, wanted, prefix, advance)
+                    measured = await _bulk_load(clients, wanted, prefix, advance)
                 after = await _resident_bytes("after")
             finally:
                 await _clean_up(clients[0], prefix, is_compacted=auto_compact)
@@ -226,10 +226,10 @@ async def _steady_load(
     prefix: str,
     duration_s: float,
     advance: Callable[[int], None],
-) -> _Measured:
+) -> _Results:
     """Write at the rate of ``wanted.writes`` a second, with at most ``wanted.clients`` unfinished writes."""
-    measured = _Measured()
-    room = asyncio.Semaphore(wanted.clients)
+    measured = _Results()
+    semaphore = asyncio.Semaphore(wanted.clients)
     value = bytes(1024)
     started_s = time.monotonic()
     tasks: set[asyncio.Task[None]] = set()
@@ -241,9 +241,9 @@ async def _steady_load(
         # Start several writes per pause, because a pause for each would be too slow for thousands per second.
         due = int(passed_s * wanted.writes) + 1 - sent
         for _ in range(due):
-            await room.acquire()
+            await semaphore.acquire()
             client = clients[sent % len(clients)]
-            task = asyncio.create_task(_write(client, _key(prefix, 256), value, measured, room))
+            task = asyncio.create_task(_write(client, _key(prefix, 256), value, measured, semaphore))
             tasks.add(task)
             task.add_done_callback(tasks.discard)
             sent += 1
@@ -252,15 +252,15 @@ async def _steady_load(
         await asyncio.sleep(min(1 / wanted.writes, 0.01))
     if tasks:
         await asyncio.gather(*tasks)
-    measured.whole_s = time.monotonic() - started_s
+    measured.elapsed_s = time.monotonic() - started_s
     return measured
 
 
-async def _whole_load(
+async def _bulk_load(
     clients: Sequence[Client], wanted: _Load, prefix: str, advance: Callable[[int], None]
-) -> _Measured:
+) -> _Results:
     """Make ``wanted.writes`` writes as fast as possible, ``wanted.clients`` at a time."""
-    measured = _Measured()
+    measured = _Results()
     left = wanted.writes
     value = bytes(_SCALE_BYTES // 2)
     started_s = time.monotonic()
@@ -273,12 +273,12 @@ async def _whole_load(
             advance(1)
 
     await asyncio.gather(*(write_on(clients[n % len(clients)]) for n in range(wanted.clients)))
-    measured.whole_s = time.monotonic() - started_s
+    measured.elapsed_s = time.monotonic() - started_s
     return measured
 
 
 async def _write(
-    client: Client, key: bytes, value: bytes, measured: _Measured, room: asyncio.Semaphore | None
+    client: Client, key: bytes, value: bytes, measured: _Results, semaphore: asyncio.Semaphore | None
 ) -> None:
     started_s = time.monotonic()
     try:
@@ -288,8 +288,8 @@ async def _write(
     else:
         measured.took_s.append(time.monotonic() - started_s)
     finally:
-        if room is not None:
-            room.release()
+        if semaphore is not None:
+            semaphore.release()
 
 
 def _key(prefix: str, size: int) -> bytes:
@@ -327,14 +327,14 @@ async def _resident_bytes(when: str) -> float:
         raise CommandFailedError("") from None
 
 
-def _fetched_metric(found: Session) -> float:
+def _fetched_metric(options: Session) -> float:
     """Return the memory use that the first endpoint reports in its metrics.
 
     Raises:
         OSError: The endpoint can't be reached.
         ValueError: The metric is missing.
     """
-    for line in found.fetch(found.endpoint_list[0], "/metrics").decode().splitlines():
+    for line in options.fetch(options.endpoint_list[0], "/metrics").decode().splitlines():
         if line.startswith(f"{_MEMORY_METRIC} "):
             return float(line.split()[1])
     raise ValueError(f"could not find: {_MEMORY_METRIC}")

@@ -25,9 +25,9 @@ def completion(shell: str) -> None:
       zsh:  source <(kvctl completion zsh)
       fish: kvctl completion fish | source
     """
-    found = get_completion_class(shell)
-    if found is None:
+    completion_class = get_completion_class(shell)
+    if completion_class is None:
         raise CommandFailedError(f"no completion for {shell}")
     # Not `source`, which would run the installed shell to check its version.
-    maker = found(kvctl(), {}, "kvctl", _VARIABLE)
-    click.echo(maker.source_template % maker.source_vars())
+    completer = completion_class(kvctl(), {}, "kvctl", _VARIABLE)
+    click.echo(completer.source_template % completer.source_vars())

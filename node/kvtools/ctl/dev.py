@@ -58,7 +58,8 @@ def dev(members: int | None, data_dir: Path | None, port: int | None, listen: st
             click.echo(f"This cluster is not on the port {_USUAL_PORT}, so kvctl needs this line:", err=True)
         click.echo(f"export KVCTL_ENDPOINTS={','.join(cluster.endpoints)}")
         # Endpoints and TLS files in the environment belong to another cluster.
-        given, context = session(), click.get_current_context()
+        given = session()
+        context = click.get_current_context()
         context.obj = Session(
             endpoints=tuple(cluster.endpoints),
             user=given.user,

@@ -1,4 +1,4 @@
-"""Keys and changed values, for a person at a terminal."""
+"""Formats keys, and the difference between two values, for a terminal."""
 
 import difflib
 import re

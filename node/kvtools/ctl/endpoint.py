@@ -115,13 +115,13 @@ async def _endpoints(client: Client) -> list[str]:
 async def ask_each(
     endpoints: Sequence[str], ask: Callable[[str], Awaitable[T]]
 ) -> list[tuple[str, T | KvClientError]]:
-    async def one(name: str) -> tuple[str, T | KvClientError]:
+    async def answer_of(name: str) -> tuple[str, T | KvClientError]:
         try:
             return name, await ask(name)
         except KvClientError as error:
             return name, error
 
-    return await asyncio.gather(*(one(name) for name in endpoints))
+    return await asyncio.gather(*(answer_of(name) for name in endpoints))
 
 
 async def check_quorum(client: Client) -> None:
@@ -161,12 +161,15 @@ async def follow_state(client: Client) -> FollowState:
 
 
 async def _alarm_failure(client: Client) -> str:
-    """A fence with feature level 2 is listed among the alarms, but the member is healthy."""
+    """Return etcdctl's text for the active alarms, or "".
+
+    The fence that stops writes after `kvctl migrate switch` is listed as an alarm, but the member is healthy.
+    """
     try:
         alarms = list((await client.maintenance.alarms()).alarms)
-        may_be_fenced = any(one.alarm == rpc_pb2.AlarmType.CORRUPT for one in alarms)
+        may_be_fenced = any(alarm.alarm == rpc_pb2.AlarmType.CORRUPT for alarm in alarms)
         if may_be_fenced and (owner := (await follow_state(client)).fenced_by):
-            alarms = [one for one in alarms if one.memberID != owner]
+            alarms = [alarm for alarm in alarms if alarm.memberID != owner]
     except KvClientError:
         return "Unable to fetch the alarm list"
     if not alarms:

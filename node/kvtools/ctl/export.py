@@ -1,4 +1,4 @@
-"""export."""
+"""export: write the keys of a prefix to a JSON or YAML file."""
 
 import os
 import sys
@@ -64,7 +64,8 @@ def export(
         raise UnsupportedFormatError("kvctl export writes only --format json or --format yaml")
     if nested and prefix:
         prefix = prefix.removesuffix("/") + "/"
-    start, chosen = as_bytes(prefix), file_format or format_of(file) or "json"
+    start = as_bytes(prefix)
+    chosen = file_format or format_of(file) or "json"
     counts = Counter[str]()
 
     def includes(pair: KeyValue) -> bool:

@@ -1,4 +1,4 @@
-"""import: a rollback to the state that a file describes."""
+"""import: write the keys of a file.  It runs as a rollback to the state that the file describes."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -33,7 +33,7 @@ _SAMPLED_NAMES = 1000
 
 
 def _only_prefix(_: click.Context, option: click.Parameter, prefixes: tuple[str, ...]) -> str | None:
-    """The prefix decides what is pruned, so a second one must not replace the first."""
+    """Refuse a repeated option.  The prefix decides what is pruned, so the last one must not just win."""
     if len(prefixes) > 1:
         raise click.UsageError(f"this command takes only one {option.opts[0]}")
     return prefixes[0] if prefixes else None
@@ -121,24 +121,24 @@ def import_(
     if session().write_out not in (None, "simple", "json"):
         raise UnsupportedFormatError("kvctl import has only the output formats simple and json")
     name = "standard input" if file == "-" else file
-    doubling = _Doubling(under or "")
+    prefix_check = _DoublePrefixCheck(under or "")
     try:
         with Spool[Entry](scratch_dir) as spool:
             with progress(name) as report:
                 found = read_entries(
-                    doubling.looking_at(_pieces(file, report)),
+                    prefix_check.sniff(_pieces(file, report)),
                     file_format or format_of(file),
                     ignores_metadata=ignore_metadata,
                     encoding=encoding,
                     nulls=nulls,
                     warn=lambda text: click.echo(f"Warning: {text}", err=True),
-                    on_name=doubling.add,
+                    on_name=prefix_check.add,
                 )
                 if under:
                     found = ((joined(as_bytes(under), key), line, value) for key, line, value in found)
                 entries = SortedEntries(found, as_bytes(prefix or ""), spool)
             if under:
-                doubling.check(name, prefix or "")
+                prefix_check.check(name, prefix or "")
             scope = (prefix or "") if prune else as_text(entries.common_prefix)
             with Job(
                 scope, Mode.PRUNE if prune else Mode.IMPORT, scratch_dir, shows_values=shows_values
@@ -158,7 +158,7 @@ def import_(
     _report(job, is_dry_run=dry_run)
 
 
-class _Doubling:
+class _DoublePrefixCheck:
     """Notices a file whose outermost names begin with the prefix of --under already."""
 
     def __init__(self, under: str) -> None:
@@ -168,7 +168,7 @@ class _Doubling:
         self._first_names: list[bytes] = []
         self._has_other_names = self._is_export = False
 
-    def looking_at(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
+    def sniff(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
         for number, piece in enumerate(pieces):
             self._is_export |= not number and begins_like_export(piece)
             yield piece
@@ -181,7 +181,7 @@ class _Doubling:
             self._first_names.append(name)
 
     def check(self, file_name: str, prefix: str) -> None:
-        """Refuse an export of the prefix.  Any other file may be meant so, and 0.4.0 imported it."""
+        """Refuse an export of the same prefix.  For any other file, only warn: it may be intended."""
         doubled = as_text(joined(as_bytes(self._under), self._stem))
         if not self._first_names or prefix.startswith(doubled):
             return
@@ -211,7 +211,8 @@ async def _has_any(client: Client, keys: list[bytes]) -> bool:
 
 
 def _pieces(name: str, report: Callable[[int, int], None] | None) -> Iterator[bytes]:
-    done_bytes, size_bytes = 0, 0 if name == "-" else os.path.getsize(name)
+    done_bytes = 0
+    size_bytes = 0 if name == "-" else os.path.getsize(name)
     with click.open_file(name, "rb") as file:
         if file.isatty():
             say("Type the keys, and press Ctrl-D on an empty line to end them.")

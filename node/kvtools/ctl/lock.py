@@ -55,7 +55,8 @@ class _LockCommand(KvctlCommand):
             if isinstance(param, click.Option) and not param.is_flag
             for name in param.opts
         }
-        words, has_name = iter(args), False
+        words = iter(args)
+        has_name = False
         for word in takewhile("--".__ne__, words):
             if word in with_value:
                 next(words, None)
@@ -94,9 +95,9 @@ def lock(name: str, program: tuple[str, ...], ttl_s: int) -> None:
 
 async def _hold(client: Client, name: str, program: Sequence[str], ttl_s: int) -> None:
     # The end of the session releases the lock.
-    async with _signals() as stopped, Session(client, ttl_s=ttl_s) as held:
+    async with _signals() as stopped, Session(client, ttl_s=ttl_s) as lease_session:
         lost = asyncio.Event()
-        mutex = Mutex(held, name, on_lost=lost.set)
+        mutex = Mutex(lease_session, name, on_lost=lost.set)
         say(f"Waiting for the lock {name}.")
         await _run_unless_stopped(stopped, mutex.lock(), "interrupted while waiting for the lock")
         if program:
@@ -169,9 +170,9 @@ def elect(name: str, proposal: str | None, listen: bool) -> None:
 
 
 async def _campaign(client: Client, name: str, proposal: str) -> None:
-    async with _signals() as stopped, Session(client) as held:
+    async with _signals() as stopped, Session(client) as lease_session:
         lost = asyncio.Event()
-        election = Election(held, name, on_lost=lost.set)
+        election = Election(lease_session, name, on_lost=lost.set)
         say(f"Waiting to be elected as the leader of {name}.")
         await _run_unless_stopped(
             stopped, election.campaign(proposal), "interrupted while waiting to be elected"

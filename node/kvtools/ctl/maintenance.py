@@ -122,13 +122,13 @@ def alarm_disarm() -> None:
         from kvnode.pb import rpc_pb2
 
         # Combines several responses, so it has no header.
-        done = rpc_pb2.AlarmResponse()
+        cleared = rpc_pb2.AlarmResponse()
         state = await follow_state(client)
-        raised = await client.maintenance.alarms()
-        for member_alarm in raised.alarms:
+        active = await client.maintenance.alarms()
+        for member_alarm in active.alarms:
             response = await client.maintenance.disarm(member_alarm)
-            done.alarms.extend(response.alarms)
-        session().printer().alarms(done)
+            cleared.alarms.extend(response.alarms)
+        session().printer().alarms(cleared)
         if state.fenced_by:
             click.echo(
                 f"This cluster takes writes again.  It had been switched to {state.replaced_by}.", err=True

@@ -1,4 +1,9 @@
-"""migrate, migrate status, migrate switch."""
+"""migrate, migrate status, migrate switch.
+
+`migrate` runs the follower: the process that copies a source into this cluster, and keeps the copy up to
+date.  The switch stops the source's writes with a fence, and lets this cluster take over.  See
+`kvtools.migrate`.
+"""
 
 import asyncio
 import json
@@ -35,11 +40,11 @@ T = TypeVar("T")
 
 #: A server tells a lease's remaining time in whole seconds, so a shorter watch could miss any renewal.
 _MIN_WATCH_S = 3
-_PROBES = (
+_PROBES_WARNING = (
     "the switch stops the source with an alarm, which fails its health probes.  First turn off its liveness"
     " probe, hooks that remove members, and automatic restores, or the way back can be lost"
 )
-_ALARM_ONLY = (
+_ALARM_ONLY_WARNING = (
     "the source's alarm stops neither renewals of leases nor changes of users.  It is unknown whether"
     " clients are left there, who would believe in locks that this cluster hands on.  Shut the source down,"
     " or look for them with `kvctl migrate switch --watch-source 1m`"
@@ -69,7 +74,8 @@ def _follow(**params: Any) -> None:
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
     logger = logging.getLogger("kvtools.migrate")
-    logger.handlers, logger.propagate = [handler], False
+    logger.handlers = [handler]
+    logger.propagate = False
     logger.setLevel(logging.INFO)
 
     async def follow(target: Client) -> None:
@@ -88,7 +94,7 @@ def _follow(**params: Any) -> None:
     _run(follow)
 
 
-async def _follow_and_look_back(follower: "Follower", source: Client) -> None:
+async def _follow_then_watch_source(follower: "Follower", source: Client) -> None:
     from kvtools.migrate.fence import has_own_fence
     from kvtools.migrate.stragglers import find_stragglers, renewal_period_s
 
@@ -96,11 +102,11 @@ async def _follow_and_look_back(follower: "Follower", source: Client) -> None:
     try:
         if state.was_forced or await has_own_fence(source):
             return
-        warn(_ALARM_ONLY)
+        warn(_ALARM_ONLY_WARNING)
         if duration_s := await renewal_period_s(source):
             click.echo(f"Watching the source's leases for {duration_s:g} s.", err=True)
-            if found := await find_stragglers(source, duration_s):
-                warn(found)
+            if problem := await find_stragglers(source, duration_s):
+                warn(problem)
     except (FollowError, KvClientError) as error:
         warn(f"it is unknown whether clients are left at the source: {error}")
 
@@ -120,7 +126,7 @@ async def _run_until_signal(follower: "Follower", source: Client) -> None:
         await follower.leave()
         running.cancel()
 
-    running = asyncio.create_task(_follow_and_look_back(follower, source))
+    running = asyncio.create_task(_follow_then_watch_source(follower, source))
     stopping = asyncio.create_task(stop())
     await asyncio.wait([running])
     stopping.cancel()
@@ -181,29 +187,30 @@ migrate = LazyGroup(
 @migrate.command("status")
 def status() -> None:
     """Show whether the cluster follows a source, and its lag."""
-    found = _run(control.status)
-    state = found.state
+    response = _run(control.status)
+    state = response.state
     if not session().is_plain:
-        write_line(json.dumps(_fields(found)))
+        write_line(json.dumps(_fields(response)))
         return
     if state.phase == FollowState.NONE:
         write_line("This cluster follows no source.")
     elif state.phase == FollowState.SWITCHED:
-        write_line(f"{_switched(state)}  {_past_move(state)}")
+        write_line(f"{_switched_text(state)}  {_past_move_text(state)}")
     else:
-        _print_following(found)
+        _print_following(response)
     if state.fenced_by:
         write_line(f"Writes: refused, because this cluster was switched to {state.replaced_by}")
-    if found.problem:
-        write_line(f"Problem: {found.problem}")
+    if response.problem:
+        write_line(f"Problem: {response.problem}")
 
 
-def _print_following(found: FollowStatusResponse) -> None:
-    state, revision = found.state, found.header.revision
+def _print_following(response: FollowStatusResponse) -> None:
+    state = response.state
+    revision = response.header.revision
     doing = "Following" if state.phase == FollowState.FOLLOWING else "Being filled from"
     write_line(f"{doing} {state.source} at revision {revision}")
-    revisions = ("at least " if found.problem else "") + str(found.source_revision - revision)
-    seconds = ("" if control.is_lag_known(found) else "at least ") + f"{found.lag_s:.1f}"
+    revisions = ("at least " if response.problem else "") + str(response.source_revision - revision)
+    seconds = ("" if control.is_lag_known(response) else "at least ") + f"{response.lag_s:.1f}"
     write_line(f"Lag: {revisions} revisions, {seconds} s")
     if state.fence_id:
         write_line(
@@ -211,20 +218,20 @@ def _print_following(found: FollowStatusResponse) -> None:
             " the switch"
         )
     elif state.phase == FollowState.FOLLOWING:
-        passing = "fail until the problem is solved" if found.problem else "passed on to the source"
-        passes_on = state.passes_on and not found.is_auth_enabled
-        write_line("Writes: " + (passing if passes_on else "wait for the switch"))
+        forwarding = "fail until the problem is solved" if response.problem else "passed on to the source"
+        forwards_writes = state.passes_on and not response.is_auth_enabled
+        write_line("Writes: " + (forwarding if forwards_writes else "wait for the switch"))
     if state.switch_id:
-        write_line("Switch: " + ("interrupted" if found.problem else "under way"))
+        write_line("Switch: " + ("interrupted" if response.problem else "under way"))
     elif state.refusal:
         write_line(f"Switch: refused: {state.refusal}")
-    if not found.problem:
-        _warn_of_probes(found)
+    if not response.problem:
+        _warn_of_probes(response)
 
 
-def _warn_of_probes(found: FollowStatusResponse) -> None:
-    if found.state.phase == FollowState.FOLLOWING and not found.spares_probes:
-        warn(_PROBES)
+def _warn_of_probes(response: FollowStatusResponse) -> None:
+    if response.state.phase == FollowState.FOLLOWING and not response.spares_probes:
+        warn(_PROBES_WARNING)
 
 
 @migrate.command("switch")
@@ -250,7 +257,8 @@ def switch(force: bool, skip_hash_check: bool, timeout: float, watch_source: flo
     source_options = parent.params if parent else {}
 
     async def take_over(client: Client) -> None:
-        before, lacks_users = await control.status(client), False
+        before = await control.status(client)
+        lacks_users = False
         if before.state.phase == FollowState.SWITCHED:
             lacks_users = await _repeat_switch(before, source_options, force=force)
         elif force:
@@ -259,7 +267,7 @@ def switch(force: bool, skip_hash_check: bool, timeout: float, watch_source: flo
             _warn_of_probes(before)
             _print_switched(await control.switch(client, timeout_s=timeout, skips_hash=skip_hash_check))
             if not before.spares_probes:
-                warn(_ALARM_ONLY)
+                warn(_ALARM_ONLY_WARNING)
         if watch_source:
             await _watch_source(before.state, source_options, watch_source)
         if lacks_users:
@@ -276,16 +284,18 @@ async def _watch_source(state: FollowState, params: dict[str, Any], duration_s: 
 
     try:
         async with _former_source(state, params) as source:
-            found = await find_stragglers(source, duration_s)
+            problem = await find_stragglers(source, duration_s)
     except (FollowError, KvClientError) as error:
-        found = f"it is unknown whether clients are left at the source: {error}"
-    if found:
-        raise FollowError(f"this cluster has taken over, but {found}")
+        problem = f"it is unknown whether clients are left at the source: {error}"
+    if problem:
+        raise FollowError(f"this cluster has taken over, but {problem}")
     click.echo(f"For {duration_s:g} s, the source showed no renewal and no change of users.", err=True)
 
 
 async def _repeat_switch(status: FollowStatusResponse, params: dict[str, Any], *, force: bool) -> bool:
-    """A script may retry after a timeout, but a person may also want a new move.  Only the source tells.
+    """Handle `switch` on a cluster that has switched already.
+
+    A script may retry after a timeout, but a person may also want a new move.  Only the source tells.
 
     Return whether the source's users have changed since the switch.
     """
@@ -294,18 +304,18 @@ async def _repeat_switch(status: FollowStatusResponse, params: dict[str, Any], *
 
     state = status.state
     if force:
-        past = f"{_switched(state)}  {_past_move(state)}"
+        past = f"{_switched_text(state)}  {_past_move_text(state)}"
         write_line(past if session().is_plain else json.dumps(_state_fields(state)))
         return False
     refusal = (
-        f"this cluster has switched already, at revision {state.switched_revision}.  {_past_move(state)}"
+        f"this cluster has switched already, at revision {state.switched_revision}.  {_past_move_text(state)}"
     )
     try:
         async with _former_source(state, params) as source:
             await check_finished_move(source, state)
             lacks_users = await has_missed_users(source, status)
             if not await has_own_fence(source):
-                warn(_ALARM_ONLY)
+                warn(_ALARM_ONLY_WARNING)
     except FollowError as error:
         raise FollowError(f"{refusal}  Another move needs a new cluster ({error})") from None
     except (KvClientError, click.UsageError) as error:
@@ -318,7 +328,10 @@ async def _repeat_switch(status: FollowStatusResponse, params: dict[str, Any], *
 
 
 def _former_source(state: FollowState, params: dict[str, Any]) -> Client:
-    """Without --from options, the cluster's own may do: its users came from the source."""
+    """Return a client of the source from which the cluster has taken over.
+
+    Without --from options, the cluster's own may do: its users came from the source.
+    """
     endpoints = params["from"] or state.source
     credentials = _credentials(params["from_user"], params["from_password"])
     if endpoints.startswith("http:") or credentials or params["from_cacert"] or params["from_cert"]:
@@ -357,18 +370,18 @@ def _print_switched(state: FollowState) -> None:
     else:
         unasked = "may or may not be stopped" if state.fence_id else "was not stopped"
         source = unasked if state.was_forced else "takes no more writes of keys"
-        write_line(f"{_switched(state)}  The source {source}.")
+        write_line(f"{_switched_text(state)}  The source {source}.")
     sys.stdout.flush()  # the command may go on to watch the source
 
 
-def _switched(state: FollowState) -> str:
+def _switched_text(state: FollowState) -> str:
     if state.was_forced:
         return f"Switched by force at revision {state.switched_revision}."
     return f"Switched at revision {state.switched_revision}, after a pause of {state.pause_ms} ms."
 
 
-def _past_move(state: FollowState) -> str:
-    """The cluster doesn't know what has become of its source."""
+def _past_move_text(state: FollowState) -> str:
+    """Say since when the cluster has not followed.  It doesn't know what has become of its source."""
     since = f"{datetime.fromtimestamp(state.synced_ms // 1000, UTC):%FT%TZ}" if state.synced_ms else "then"
     return f"It has not followed {state.source} since {since}."
 
@@ -388,14 +401,14 @@ def _state_fields(state: FollowState) -> dict[str, object]:
     }
 
 
-def _fields(found: FollowStatusResponse) -> dict[str, object]:
-    return _state_fields(found.state) | {
-        "revision": found.header.revision,
-        "source_revision": found.source_revision,
-        "lag_s": round(found.lag_s, 3),
-        "is_lag_known": control.is_lag_known(found),
-        "has_follower": found.has_follower,
-        "problem": found.problem,
+def _fields(response: FollowStatusResponse) -> dict[str, object]:
+    return _state_fields(response.state) | {
+        "revision": response.header.revision,
+        "source_revision": response.source_revision,
+        "lag_s": round(response.lag_s, 3),
+        "is_lag_known": control.is_lag_known(response),
+        "has_follower": response.has_follower,
+        "problem": response.problem,
     }
 
 
@@ -409,15 +422,15 @@ def _credentials(user: str | None, password: str | None) -> Credentials | None:
 
 
 def _source(params: dict[str, Any], credentials: Credentials | None) -> Client:
-    found = session()
+    options = session()
     try:
-        tls = found.tls(params["from_cacert"], params["from_cert"], params["from_key"])
+        tls = options.tls(params["from_cacert"], params["from_cert"], params["from_key"])
         return Client(
             params["from"],
             tls=tls,
             credentials=credentials,
-            timeout_s=found.command_timeout_s or 5.0,
-            connecting=found.connecting(),
+            timeout_s=options.command_timeout_s or 5.0,
+            connecting=options.connecting(),
         )
     except ValueError as error:
         raise click.UsageError(f"--from: {error}") from None

@@ -1,4 +1,4 @@
-"""make-mirror."""
+"""make-mirror: copy keys to another cluster, and keep the copy up to date."""
 
 import asyncio
 from typing import Any, Final
@@ -76,7 +76,7 @@ def make_mirror(destination: str, **params: Any) -> None:
 
 
 def _destination(endpoint: str, params: dict[str, Any]) -> Client:
-    found = session()
+    options = session()
     credentials = None
     if params["dest_user"]:
         name, separator, password = params["dest_user"].partition(":")
@@ -86,13 +86,13 @@ def _destination(endpoint: str, params: dict[str, Any]) -> Client:
             password = ask_password("Destination Password: ")
         credentials = Credentials(name, password)
     try:
-        tls = found.tls(
+        tls = options.tls(
             params["dest_cacert"],
             params["dest_cert"],
             params["dest_key"],
             is_wanted=not params["dest_insecure_transport"],
         )
-        return Client(endpoint, tls=tls, credentials=credentials, connecting=found.connecting())
+        return Client(endpoint, tls=tls, credentials=credentials, connecting=options.connecting())
     except ValueError as error:
         raise click.UsageError(str(error)) from None
 

@@ -154,9 +154,9 @@ def global_options(*, has_environment: bool) -> list[click.Option]:
 
 
 def _remember(ctx: click.Context, param: click.Parameter, value: Any) -> None:
-    found = ctx.ensure_object(Session)
+    session = ctx.ensure_object(Session)
     if param.name == "endpoints" and value and not "".join(value).strip(", \t"):
         # Probably a shell variable that isn't set.  The default might be another cluster.
         warn("--endpoints is empty, so the default applies")
     if value not in (None, ()):
-        setattr(found, param.name or "", value)
+        setattr(session, param.name or "", value)

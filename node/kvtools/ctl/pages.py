@@ -15,7 +15,7 @@ _TIMEOUT_S: Final = 5.0
 
 
 def fetch(endpoint: Endpoint, path: str, tls: TlsConfig | None, tunnel: Tunnel | None) -> bytes:
-    """Raises OSError or ValueError if the page can't be read."""
+    """Return the body of a page.  Raise OSError or ValueError if it can't be read."""
     host, port = _split(endpoint.target)
     address = _split((tunnel and tunnel.local_address(endpoint.target)) or endpoint.target)
     with closing(http.client.HTTPConnection(host, port)) as connection:

@@ -17,10 +17,12 @@ _MAX_FRAME_BYTES = 1 << 14
 
 
 class PlainGrpc:
-    """Its calls raise TimeoutError, another OSError, or ValueError if the server refuses."""
+    """One connection.  Calls raise TimeoutError, another OSError, or ValueError if the server refuses."""
 
     def __init__(self, connection: socket.socket, scheme: str, authority: str, timeout_s: float) -> None:
-        self._connection, self._scheme, self._authority = connection, scheme, authority
+        self._connection = connection
+        self._scheme = scheme
+        self._authority = authority
         self._timeout_s = timeout_s
         self._stream = -1
         self.token = b""
@@ -40,7 +42,9 @@ class PlainGrpc:
             b"token": self.token,
         }
         block = b"".join(b"\0" + _literal(name) + _literal(value) for name, value in headers.items() if value)
-        message = b"".join(_varint(at << 3 | 2) + _varint(len(one)) + one for at, one in enumerate(values, 1))
+        message = b"".join(
+            _varint(at << 3 | 2) + _varint(len(value)) + value for at, value in enumerate(values, 1)
+        )
         self._connection.sendall(
             _frame(_HEADERS, _END_HEADERS, self._stream, block)
             + _frame(_DATA, _END_STREAM, self._stream, len(message).to_bytes(5) + message)
@@ -54,7 +58,9 @@ class PlainGrpc:
         answer = b""
         while True:
             head = self._read(9, deadline_s)
-            size, kind, flags = int.from_bytes(head[:3]), head[3], head[4]
+            size = int.from_bytes(head[:3])
+            kind = head[3]
+            flags = head[4]
             if size + len(answer) > _MAX_FRAME_BYTES or kind in (_RESET, _GOAWAY):
                 raise ValueError("an unusual answer")
             body = self._read(size, deadline_s)
@@ -79,7 +85,8 @@ class PlainGrpc:
 
 def fields(message: bytes, number: int) -> list[bytes]:
     """Return the strings or messages in a field.  Raises ValueError or IndexError."""
-    stream, found = BytesIO(message), []
+    stream = BytesIO(message)
+    found = []
     while stream.tell() < len(message):
         (field, kind), size = divmod(_read_varint(stream), 8), _read_varint(stream)
         if kind not in (0, 2):

@@ -18,7 +18,7 @@ from kvtools.output.stdout import flush, write_bytes
 
 __all__ = ["get", "probe"]
 
-_TEXTS = (
+_VALUE_OPTIONS = (
     "endpoints",
     "user",
     "password",
@@ -29,8 +29,8 @@ _TEXTS = (
     "command-timeout",
     "write-out",
 )
-_SWITCHES = ("cluster", "insecure-skip-tls-verify")
-# These delay the full command, which asks other members too.
+_FLAGS = ("cluster", "insecure-skip-tls-verify")
+# Short, because after a timeout the full command still has to run and try the other members.
 _GET_TIMEOUTS = {"dial-timeout": "250ms", "command-timeout": "250ms"}
 
 Options = dict[str, str]
@@ -40,15 +40,15 @@ def probe(arguments: Sequence[str]) -> int | None:
     """Return the exit status, or None if the full command must run.  Then nothing was printed."""
     endpoints: list[str] = []
     try:
-        words, options = _parsed(arguments, _TEXTS, _SWITCHES)
+        words, options = _parsed(arguments, _VALUE_OPTIONS, _FLAGS)
         if words != ["endpoint", "health"]:
             return None
         endpoints = options.get("endpoints", "127.0.0.1:2379").split(",")
         if options.get("cluster") == "true":
             with _connected(endpoints[0], options) as member:
                 members = fields(member.call("Cluster/MemberList"), 2)
-            endpoints = [url.decode() for each in members for url in fields(each, 4)]
-        times = {endpoint: _time_to_confirm(endpoint, options) for endpoint in endpoints}
+            endpoints = [url.decode() for message in members for url in fields(message, 4)]
+        times = {endpoint: _check_health(endpoint, options) for endpoint in endpoints}
     except TimeoutError:
         if len(endpoints) > 1 or options.get("write-out") == "json":
             return None
@@ -96,7 +96,8 @@ def _parsed(
 ) -> tuple[list[str], Options]:
     """Return the words and the options.  Raise ValueError unless all options are known here."""
     given: Options = {}
-    words, rest = [], list(arguments)
+    words = []
+    rest = list(arguments)
     while rest:
         name, has_value, value = (argument := rest.pop(0)).partition("=")
         name = "write-out" if name == "-w" else name.removeprefix("--")
@@ -126,7 +127,8 @@ def _parsed(
     return words, options
 
 
-def _time_to_confirm(endpoint: str, options: Options) -> str:
+def _check_health(endpoint: str, options: Options) -> str:
+    """Return how long the check took, as etcdctl prints it.  Raise if the endpoint is unhealthy."""
     started_s = time.monotonic()
     with _connected(endpoint, options) as member:
         member.call("KV/Range", b"health")
@@ -138,7 +140,10 @@ def _time_to_confirm(endpoint: str, options: Options) -> str:
 def _endpoint(endpoint: str) -> tuple[str | None, str, str, int]:
     if not (parts := re.fullmatch(r"(?:(https?)://)?(([\w.-]+|\[[\w:]+\]):(\d+))/?", endpoint, re.ASCII)):
         raise ValueError("an unusual endpoint")
-    scheme, authority, host, port = parts[1], parts[2], parts[3].strip("[]"), int(parts[4])
+    scheme = parts[1]
+    authority = parts[2]
+    host = parts[3].strip("[]")
+    port = int(parts[4])
     if not 0 < port <= 0xFFFF:
         raise ValueError("no port")
     return scheme, authority, host, port
@@ -166,7 +171,8 @@ def _secured(plain: socket.socket, host: str, options: Options) -> socket.socket
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.set_alpn_protocols(["h2"])
     if options.get("insecure-skip-tls-verify") == "true":
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
     else:
         context.load_verify_locations(options["cacert"])
     if options.keys() & {"cert", "key"}:

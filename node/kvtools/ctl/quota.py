@@ -22,7 +22,7 @@ from kvtools.output.table import TablePrinter
 __all__ = ["quota"]
 
 _POLL_S: Final = 0.5
-_SHOWN: Final = 20
+_MAX_ROWS: Final = 20
 _LIMIT_COLUMNS: Final = ("MAX KEYS", "MAX BYTES", "MAX BYTES/S", "MODE")
 
 quota = LazyGroup("quota", help="Limit the keys, bytes and write rate of prefixes.")
@@ -61,18 +61,18 @@ def set_rule(prefix: str, **options: Any) -> None:
         await client.quotas.set(prefix, **limits)
         if old.owner:
             _warn(f"{old.owner} no longer manages this rule; delete it to hand it back")
-        if (found := await client.quotas.usage(prefix, limit=_SHOWN)).is_counting:
+        if (response := await client.quotas.usage(prefix, limit=_MAX_ROWS)).is_counting:
             say("The rule is set.  The cluster is counting the keys, and goes on if you press Ctrl-C.")
-        while found.is_counting:
+        while response.is_counting:
             await asyncio.sleep(_POLL_S)
-            found = await client.quotas.usage(prefix, limit=_SHOWN)
-        return found
+            response = await client.quotas.usage(prefix, limit=_MAX_ROWS)
+        return response
 
-    found = session().run(change)
+    response = session().run(change)
     if not is_json:
         write_line(f'Quota for "{prefix}" set')
-    _print_usage(found, is_json=is_json)
-    for usage in found.usages:
+    _print_usage(response, is_json=is_json)
+    for usage in response.usages:
         if usage.used_ratio >= 1 and not usage.rule.report_only:
             _warn(f'"{as_text(usage.prefix)}" is already full, and takes no new keys')
 
@@ -130,15 +130,19 @@ def _is_json() -> bool:
     return session().write_out == "json"
 
 
-def _print_usage(found: QuotaUsageResponse, *, is_json: bool) -> None:
+def _print_usage(response: QuotaUsageResponse, *, is_json: bool) -> None:
     if is_json:
-        usages = [_fields(usage) | {"rule": _fields(usage.rule)} for usage in found.usages]
-        write_line(json.dumps({"usages": usages, "count": found.count, "is_counting": found.is_counting}))
+        usages = [_fields(usage) | {"rule": _fields(usage.rule)} for usage in response.usages]
+        write_line(
+            json.dumps({"usages": usages, "count": response.count, "is_counting": response.is_counting})
+        )
         return
-    _print_table(("PREFIX", "USED", "KEYS", "BYTES", *_LIMIT_COLUMNS), [_row(each) for each in found.usages])
-    if more := found.count - len(found.usages):
+    _print_table(
+        ("PREFIX", "USED", "KEYS", "BYTES", *_LIMIT_COLUMNS), [_row(usage) for usage in response.usages]
+    )
+    if more := response.count - len(response.usages):
         write_line(f"{more} more prefixes are not shown; see `kvctl quota usage --limit`.")
-    if found.is_counting:
+    if response.is_counting:
         write_line("The cluster is still counting keys, so the true usage may be higher.")
 
 

@@ -98,7 +98,8 @@ def revoke_permission(name: str, **params: Any) -> None:
         params["range_end"] = None
     keys = _keys(params)
     response = session().run(lambda client: client.auth.revoke_permission(name, keys))
-    key, end = params["key"], keys.range_end.decode("utf-8", "surrogateescape")
+    key = params["key"]
+    end = keys.range_end.decode("utf-8", "surrogateescape")
     if not keys.range_end:
         text = f"Permission of key {key} is revoked from role {name}"
     elif keys.range_end == _NUL:

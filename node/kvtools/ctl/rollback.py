@@ -1,4 +1,4 @@
-"""rollback, and backup undelete."""
+"""rollback, backup undelete: bring earlier keys back into a running cluster."""
 
 from pathlib import Path
 from typing import Any
@@ -153,7 +153,7 @@ def undelete(
 def _confirm(job: Job, prefix: str, past: Past, *, asks: bool) -> None:
     what = repr(prefix) if prefix else "ALL keys"
     confirm(job, f"Roll {what} back to revision {past.revision} ({_tally(job)})?" if asks else None)
-    # Said now, because a killed process can't say it, and `--to 10m` will mean another time.
+    # Print this before writing, because the process may be killed, and `--to 10m` means another time later.
     options = f"--revision {past.revision} --keep-changes-after {job.seen_revision}"
     if past.generation:
         options += f" --generation {past.generation}"

@@ -34,9 +34,9 @@ from kvtools.output.stdout import is_terminal
 __all__ = ["Job"]
 
 _VERIFY_TRIES = 3
-#: With less than this part of its store free, a member may allow a prefix only a small part of the room.
-#: Both are a little stricter than in `kvnode.api.quotas.history`.
-_TIGHT_PART, _ALLOWED_PART = 0.2, 0.05
+#: If less than the first fraction of its store is free, a member may limit a prefix to the second fraction of
+#: the free space.  Both are a little stricter than in `kvnode.api.quotas.history`.
+_LOW_SPACE_RATIO, _PREFIX_SHARE = 0.2, 0.05
 _RECORD_BYTES = 32
 
 
@@ -45,7 +45,9 @@ class Job(ExitStack):
 
     def __init__(self, prefix: str, mode: Mode, scratch: Path | None, *, shows_values: bool) -> None:
         super().__init__()
-        self._prefix, self._mode, self._scratch = as_bytes(prefix), mode, scratch
+        self._prefix = as_bytes(prefix)
+        self._mode = mode
+        self._scratch = scratch
         self._shows_values = shows_values
         self._shows_difference = mode not in (Mode.UNDELETE, Mode.OVERWRITE)
         self._largest_put: Step | None = None
@@ -67,7 +69,7 @@ class Job(ExitStack):
         #: How many keys have their old value again, although somebody has deleted them meanwhile.
         self.maybe_back = 0
         #: The keys that were shown as not having their old state.
-        self._left: set[bytes] = set()
+        self._reported_keys: set[bytes] = set()
         self._put_bytes = 0
 
     @property
@@ -79,9 +81,9 @@ class Job(ExitStack):
             past = from_archive(
                 archive, point, self._prefix, self._versions, scratch=self._scratch, on_progress=report
             )
-        if found := self._link.run(lambda client: _check_history(client, archive, past)):
-            problem = f"{archive.store} is not proven to be a backup of this cluster: {found.text}"
-            if not allows_other_history and found.cause is not Cause.UNPROVEN:
+        if mismatch := self._link.run(lambda client: _check_history(client, archive, past)):
+            problem = f"{archive.store} is not proven to be a backup of this cluster: {mismatch.text}"
+            if not allows_other_history and mismatch.cause is not Cause.UNPROVEN:
                 raise CommandFailedError(f"{problem}. Check --endpoints, or add --allow-other-history")
             click.echo(f"Warning: {problem}", err=True)
         return past
@@ -126,7 +128,7 @@ class Job(ExitStack):
             self._print(map(Step._make, steps))
 
     def check_writable(self) -> None:
-        """Refuse an endpoint on which `write` couldn't keep its promises."""
+        """Refuse an endpoint that would hide a restore of the cluster during `write`."""
         self._link.refuse_proxy()
 
     def oversized_put(self) -> Step | None:
@@ -155,7 +157,7 @@ class Job(ExitStack):
             await send(client, frozenset({Outcome.REMOVED}) if puts_first else wanted)
 
         async def send(client: Client, wanted: frozenset[Outcome]) -> None:
-            planned = self._room_first() if was_shown else map(Step._make, self._steps.read())
+            planned = self._shrinking_steps_first() if was_shown else map(Step._make, self._steps.read())
             batches = rounds.write(client, (step for step in planned if step.outcome in wanted))
             async with aclosing(batches):
                 async for steps in batches:
@@ -181,7 +183,8 @@ class Job(ExitStack):
                     changed = [
                         step._replace(outcome=Outcome.CHANGED, reason="")
                         for step in steps
-                        if (step.outcome in WRITES or step.keeps_newer_value) and step.key not in self._left
+                        if (step.outcome in WRITES or step.keeps_newer_value)
+                        and step.key not in self._reported_keys
                     ]
                     self._count(changed)
                     self._print(changed)
@@ -192,15 +195,18 @@ class Job(ExitStack):
         raise CommandFailedError("the keys were written, but compactions kept the result from being checked")
 
     async def _may_lack_room(self, client: Client) -> bool:
-        """Removals free nothing in the store, and add to the history for which a prefix is refused."""
+        """Whether the store may be too full for the puts, which must then come before the removals.
+
+        Removals free nothing in the store, and add to the history for which a prefix is refused.
+        """
         with suppress(KvClientError):  # not every user may ask
             status = await client.maintenance.status()
             room_bytes = status.dbSizeQuota - max(status.dbSize, status.dbSizeInUse) - self._put_bytes
-            needed_bytes = min(_TIGHT_PART * status.dbSizeQuota, self._put_bytes / _ALLOWED_PART)
+            needed_bytes = min(_LOW_SPACE_RATIO * status.dbSizeQuota, self._put_bytes / _PREFIX_SHARE)
             return status.dbSizeQuota > 0 and room_bytes < needed_bytes
         return False
 
-    def _room_first(self) -> Iterator[Step]:
+    def _shrinking_steps_first(self) -> Iterator[Step]:
         """Yield the plan in an order in which every write fits into the quotas if the result does."""
         for makes_room in (True, False):
             yield from (step for step in map(Step._make, self._steps.read()) if step.makes_room is makes_room)
@@ -210,7 +216,7 @@ class Job(ExitStack):
         self.with_newer_value += sum(step.keeps_newer_value for step in steps if step.lease_id)
         if self._mode is Mode.ROLLBACK:
             failures = Outcome.CHANGED, Outcome.REFUSED
-            self._left.update(
+            self._reported_keys.update(
                 step.key for step in steps if step.outcome in failures or step.keeps_newer_value
             )
 
@@ -233,17 +239,17 @@ class Job(ExitStack):
     def _print(self, steps: Iterable[Step]) -> None:
         text_of = bytes.hex if session().is_hex else _escaped
         if not session().is_plain:
-            lines = [_json_line(step, self._shown(step)) for step in steps]
+            lines = [_json_line(step, self._printed_fields(step)) for step in steps]
         elif is_terminal() and not session().is_hex:  # Scripts rely on one line for each key.
-            lines = [_readable_lines(step, *self._shown(step).values()) for step in steps]
+            lines = [_readable_lines(step, *self._printed_fields(step).values()) for step in steps]
         elif self._shows_values:
-            lines = [_text_line(step, *map(text_of, self._shown(step).values())) for step in steps]
+            lines = [_text_line(step, *map(text_of, self._printed_fields(step).values())) for step in steps]
         else:
             lines = [_text_line(step, text_of(step.key)) for step in steps]
         if lines:
             click.echo("\n".join(lines))
 
-    def _shown(self, step: Step) -> dict[str, bytes]:
+    def _printed_fields(self, step: Step) -> dict[str, bytes]:
         if not self._shows_values:
             return {"key": step.key}
         if self._shows_difference and step.outcome is Outcome.OVERWRITTEN:
@@ -272,10 +278,10 @@ def _json_line(step: Step, shown: dict[str, bytes]) -> str:
 
 
 async def _check_history(client: Client, archive: Archive, past: Past) -> Break | None:
-    found = await check_cluster(client, archive, past.generation, past.revision)
-    if found and found.cause is Cause.UNPROVEN:
+    mismatch = await check_cluster(client, archive, past.generation, past.revision)
+    if mismatch and mismatch.cause is Cause.UNPROVEN:
         # The cluster has often compacted the wanted revision, but not the archive's last one.
         last = archive.catalog_for(Point(generation=past.generation)).choose(Point()).last_revision
         if last > past.revision:
             return await check_cluster(client, archive, past.generation, last)
-    return found
+    return mismatch

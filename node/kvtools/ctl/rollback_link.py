@@ -1,4 +1,4 @@
-"""Keeps the phases of a rollback or an undelete on one history."""
+"""Connects the phases of a rollback to the cluster, so that a restore between them can't go unnoticed."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -25,18 +25,19 @@ class Link:
     """Runs each phase with a client.  If the cluster can't prove its history, all share one connection."""
 
     def __init__(self, prefix: bytes, stack: ExitStack) -> None:
-        self._held: tuple[asyncio.Runner, Client] | None = None
-        #: Where the cluster was before the first phase.
+        self._pinned: tuple[asyncio.Runner, Client] | None = None
+        #: The cluster's history and revision before the first phase.
         self.start = self.run(lambda client: status_of(client, prefix))
         if not can_reconnect(self.start):
-            runner, clients = stack.enter_context(asyncio.Runner()), AsyncExitStack()
+            runner = stack.enter_context(asyncio.Runner())
+            clients = AsyncExitStack()
             stack.callback(lambda: runner.run(clients.aclose()))
-            self._held = runner, runner.run(_connect(clients, prefix))
+            self._pinned = runner, runner.run(_connect(clients, prefix))
             self.start = self.run(lambda client: status_of(client, prefix))
 
     def refuse_proxy(self) -> None:
-        """etcd's proxy continues even watches on the next server, and doesn't pass the history's calls on."""
-        if self._held is not None and not self.run(member_ids):
+        """Refuse etcd's gRPC proxy.  It silently moves watches to other servers, and lacks History calls."""
+        if self._pinned is not None and not self.run(member_ids):
             raise CommandFailedError(
                 "the endpoint is etcd's gRPC proxy, which hides whether the cluster is restored or replaced"
                 " meanwhile. Nothing was written. Give --endpoints the members' own addresses"
@@ -44,14 +45,14 @@ class Link:
 
     def run(self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
         try:
-            if self._held is None:
+            if self._pinned is None:
                 return session().run(work)
-            runner, client = self._held
+            runner, client = self._pinned
             return runner.run(work(client))
         except BackupError as error:
             raise CommandFailedError(str(error)) from None
         except KvClientError as error:
-            if self._held is None or not is_transient(error):
+            if self._pinned is None or not is_transient(error):
                 raise
             raise CommandFailedError(
                 f"{error.text}. This cluster can't prove that it wasn't restored or replaced meanwhile."
@@ -61,11 +62,12 @@ class Link:
 
 async def _connect(stack: AsyncExitStack, prefix: bytes) -> Client:
     client = await stack.enter_async_context(session().client())
-    one = await stack.enter_async_context(pinned(client))
-    # A load balancer keeps the connection when its server goes, but ends the streams.  That ends `one`.
-    watcher = await stack.enter_async_context(one.watch(prefix_range(prefix).key, no_puts=True))
+    pinned_client = await stack.enter_async_context(pinned(client))
+    # A load balancer keeps the connection when its server goes, but ends the streams.  This watch notices
+    # that, and makes the pinned client fail.
+    watcher = await stack.enter_async_context(pinned_client.watch(prefix_range(prefix).key, no_puts=True))
     stack.callback(asyncio.create_task(_read_to_end(watcher)).cancel)
-    return one
+    return pinned_client
 
 
 async def _read_to_end(watcher: Watcher) -> None:

@@ -1,4 +1,4 @@
-"""The question before a job writes, and the summary afterwards."""
+"""The confirmation before a rollback or an import writes, and the summary afterwards."""
 
 import sys
 

@@ -99,14 +99,17 @@ class Session:
 
         given = self._given = self._given or self._access()
         try:
-            found = given.with_secret()
-            self.endpoints, self.user = tuple(found.endpoints), found.user
-            self.password = found.password or self.password
-            self.ca_file, self.cert_file, self.key_file = found.ca_file, found.cert_file, found.key_file
+            access = given.with_secret()
+            self.endpoints = tuple(access.endpoints)
+            self.user = access.user
+            self.password = access.password or self.password
+            self.ca_file = access.ca_file
+            self.cert_file = access.cert_file
+            self.key_file = access.key_file
             client = self.client_of(*self.endpoint_list)
-            if found != given:
+            if access != given:
                 # A password that was typed at the prompt counts like one in the options.
-                typed = None if found.password else self.password
+                typed = None if access.password else self.password
                 FollowedSecret(replace(given, password=given.password or typed)).attach(client)
         except ValueError as error:
             raise click.UsageError(str(error)) from None
@@ -221,10 +224,10 @@ class Session:
 
         logging.basicConfig(level=logging.DEBUG, stream=sys.stderr)
         # Like etcdctl's --debug, print the effective options, but never the password.  --user may contain it.
-        shown = replace(self, user=self.user and self.user.partition(":")[0])
+        redacted = replace(self, user=self.user and self.user.partition(":")[0])
         for name in self.__slots__:
             if name not in ("password", "_given"):
-                click.echo(f"{name}={getattr(shown, name)}", err=True)
+                click.echo(f"{name}={getattr(redacted, name)}", err=True)
 
     def printer(self, *, for_people: str = "simple") -> "Printer":
         """Return the printer for ``--write-out``.
@@ -234,8 +237,8 @@ class Session:
         from kvtools.output.formats import printer_for
         from kvtools.output.stdout import is_terminal
 
-        is_free = self.write_out is None and not self.etcd_name  # Scripts also run `docker exec -t`.
-        if is_free and for_people == "table" and is_terminal() and not self.is_hex:
+        may_choose = self.write_out is None and not self.etcd_name  # Scripts also run `docker exec -t`.
+        if may_choose and for_people == "table" and is_terminal() and not self.is_hex:
             from kvtools.output.table import TablePrinter
 
             return TablePrinter(fits_window=True)

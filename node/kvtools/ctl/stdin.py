@@ -46,7 +46,8 @@ def _read_pending(descriptor: int) -> bytes:
     if sys.platform == "win32":  # It can wait with a timeout only for sockets.
         return b"" if os.isatty(descriptor) else sys.stdin.buffer.read()
     deadline_s = time.monotonic() + (_PASTE_WAIT_S if os.isatty(descriptor) else _PIPE_WAIT_S)
-    rest, was_blocking = b"", os.get_blocking(descriptor)
+    rest = b""
+    was_blocking = os.get_blocking(descriptor)
     os.set_blocking(descriptor, False)
     try:
         while (piece := sys.stdin.buffer.read(_PIECE_BYTES)) != b"":

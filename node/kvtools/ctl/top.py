@@ -70,7 +70,7 @@ def top(prefix: str, once: bool, interval_s: float | None, limit: int | None, so
         while interval_s:
             show(await ask())
         if not report.is_complete:
-            missing = [one.name for one in report.members if one.state != "counted"]
+            missing = [member.name for member in report.members if member.state != "counted"]
             raise CommandFailedError(f"the report lacks {', '.join(missing) or 'the quotas'}")
         return None
 

@@ -34,7 +34,7 @@ _PIPE_WIDTH: Final = 10_000
 
 
 class Screen:
-    """Standard output."""
+    """Prints reports on standard output, once or as a live display."""
 
     def __init__(self) -> None:
         self._console = Console(width=None if is_terminal() else _PIPE_WIDTH)
@@ -44,7 +44,7 @@ class Screen:
 
     @property
     def rows(self) -> int:
-        """How many rows of each table fit, besides a gap, its head and the rest."""
+        """How many rows of each table fit, besides a blank line, its header and the row for all others."""
         return max((self._console.height - self._lines - 1) // self._tables - 3, 1)
 
     def print(self, report: Report) -> None:
@@ -67,9 +67,10 @@ class Screen:
             await drawing
 
     def _drawn(self, report: Report, *, is_live: bool) -> Group:
-        console, tables = self._console, tables_of(report)
-        lines = [Text(one.text, _STYLES[one.level]) for one in lines_of(report)]
-        self._lines = sum(len(one.wrap(console, console.width)) for one in lines)
+        console = self._console
+        tables = tables_of(report)
+        lines = [Text(line.text, _STYLES[line.level]) for line in lines_of(report)]
+        self._lines = sum(len(line.wrap(console, console.width)) for line in lines)
         self._tables = max(len(tables), 3)
         parts: list[RenderableType] = [*lines]
         for table in tables:
@@ -78,7 +79,7 @@ class Screen:
 
 
 def _grid(table: Table, width: int, *, cuts_names: bool) -> Grid:
-    heads = [one.upper() for one in (table.title, *table.columns[1:])]
+    heads = [title.upper() for title in (table.title, *table.columns[1:])]
     columns = zip(heads, *(row.cells for row in table.rows), strict=True)
     name_width, *widths = (max(map(cell_len, column)) for column in columns)
     room = width - sum(widths) - _GAP * len(widths)
@@ -100,7 +101,8 @@ def _on_quit_key(stop: Callable[[], object]) -> Iterator[None]:
     if sys.platform == "win32" or not sys.stdin.isatty():
         yield
         return
-    loop, keyboard = asyncio.get_running_loop(), sys.stdin.fileno()
+    loop = asyncio.get_running_loop()
+    keyboard = sys.stdin.fileno()
 
     def read() -> None:
         with suppress(OSError):  # The terminal is gone.

@@ -29,7 +29,7 @@ def warn_of_lone_password(user: str | None, password: str | None, option_prefix:
 
 
 def check_global_options(ctx: click.Context) -> None:
-    """For a command on a line of standard input, which can't have its own cluster, user or output.
+    """Check a command from standard input, which can't have its own cluster, user or output format.
 
     Raises:
         click.UsageError: The line would run elsewhere than it says, or as another user.
@@ -47,7 +47,7 @@ def _addresses(options: Session) -> set[str]:
 
 
 def warn_of_repeats(ctx: click.Context, args: list[str]) -> None:
-    """An option's last value counts.  But with a prefix or a list, people expect all values to count."""
+    """Warn of a repeated prefix or list option.  Only its last value counts, but people expect all to."""
     if ctx.resilient_parsing:
         return
     _, _, typed = ctx.command.make_parser(ctx).parse_args(list(args))

@@ -70,7 +70,8 @@ class _Time(click.ParamType[int]):
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> int:
         if isinstance(value, int):
             return value
-        text, name = str(value), param.opts[0] if param else "The time"
+        text = str(value)
+        name = param.opts[0] if param else "The time"
         try:
             time_ms = parse_time(text)
         except ValueError as error:

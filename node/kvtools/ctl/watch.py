@@ -44,7 +44,7 @@ class _WatchCommand(KvctlCommand):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Wanted:
+class _WatchSpec:
     """The options of one watch, and the program to run for its events."""
 
     keys: KeyRange
@@ -104,12 +104,14 @@ def watch(interactive: bool, more_keys: tuple[str, ...], **params: Any) -> None:
             # An error in one watch ends all of them; report the first error.
             raise group.exceptions[0] from None
         return
-    wanted = _wanted(program, more_keys, params)
+    specs = _watch_specs(program, more_keys, params)
     say("Waiting for changes. Press Ctrl-C to stop.")
-    session().run(lambda client: _follow_all(client, wanted))
+    session().run(lambda client: _follow_all(client, specs))
 
 
-def _wanted(program: tuple[str, ...], more_keys: Sequence[str], params: Mapping[str, Any]) -> list[_Wanted]:
+def _watch_specs(
+    program: tuple[str, ...], more_keys: Sequence[str], params: Mapping[str, Any]
+) -> list[_WatchSpec]:
     """Return a watch for KEY, and one for each ``--also``."""
     ranges = [params] if params["key"] is not None else []
     ranges += [{**params, "key": key, "range_end": None} for key in more_keys]
@@ -119,30 +121,30 @@ def _wanted(program: tuple[str, ...], more_keys: Sequence[str], params: Mapping[
     if since_ms is not None and params["rev"]:
         raise click.UsageError("--since and --rev can't be used together")
     return [
-        _Wanted(
-            keys=key_range_of({**one, "from_key": False}),
+        _WatchSpec(
+            keys=key_range_of({**selection, "from_key": False}),
             start_revision=params["rev"],
             since_s=None if since_ms is None else max(since_ms, 0) / 1000,
             prev_kv=params["prev_kv"],
             progress_notify=params["progress_notify"],
             program=program,
         )
-        for one in ranges
+        for selection in ranges
     ]
 
 
-def _watcher(client: Client, wanted: _Wanted) -> Watcher:
+def _watcher(client: Client, spec: _WatchSpec) -> Watcher:
     return client.watch(
-        wanted.keys,
-        start_revision=wanted.start_revision,
-        since=wanted.since_s,
-        prev_kv=wanted.prev_kv,
-        progress_notify=wanted.progress_notify,
+        spec.keys,
+        start_revision=spec.start_revision,
+        since=spec.since_s,
+        prev_kv=spec.prev_kv,
+        progress_notify=spec.progress_notify,
     )
 
 
-async def _follow_all(client: Client, wanted: Sequence[_Wanted]) -> None:
-    tasks = [asyncio.create_task(_follow(_watcher(client, one), one.program)) for one in wanted]
+async def _follow_all(client: Client, specs: Sequence[_WatchSpec]) -> None:
+    tasks = [asyncio.create_task(_follow(_watcher(client, spec), spec.program)) for spec in specs]
     try:
         # If one watch fails, end all, because the user would not notice the missing keys.
         await asyncio.gather(*tasks)
@@ -226,17 +228,17 @@ async def _interactive(client: Client) -> None:
                     for watcher in watchers:
                         await watcher.request_progress()
                     continue
-                wanted = _parse_line(words)
+                specs = _parse_line(words)
             except click.exceptions.Exit:
                 continue  # after ``watch --help``
             except (ValueError, click.UsageError) as error:
                 message = error.format_message() if isinstance(error, click.UsageError) else str(error)
                 click.echo(f"Invalid command {line.strip()!r}: {message}", err=True)
                 continue
-            for one in wanted:
-                watcher = _watcher(client, one)
+            for spec in specs:
+                watcher = _watcher(client, spec)
                 watchers.append(watcher)
-                group.create_task(_follow(watcher, one.program))
+                group.create_task(_follow(watcher, spec.program))
         raise CommandFailedError("error reading watch request line: EOF", exit_code=_EXIT_INVALID_INPUT)
 
 
@@ -270,9 +272,9 @@ async def _lines_of_stdin() -> AsyncIterator[str]:
         yield rest.decode("utf-8", "surrogateescape")
 
 
-def _parse_line(words: Sequence[str]) -> list[_Wanted]:
+def _parse_line(words: Sequence[str]) -> list[_WatchSpec]:
     if words[0] != "watch":
         raise ValueError("use watch or progress")
     ctx = watch.make_context("watch", list(words[1:]))
     check_global_options(ctx)
-    return _wanted(ctx.meta.get(_EXEC, ()), ctx.params["more_keys"], ctx.params)
+    return _watch_specs(ctx.meta.get(_EXEC, ()), ctx.params["more_keys"], ctx.params)

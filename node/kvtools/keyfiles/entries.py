@@ -23,7 +23,7 @@ __all__ = [
 ]
 
 Format = Literal["json", "yaml"]
-#: Of the values in a list of records.
+#: The encoding of the values in a list of records.
 Encoding = Literal["text", "base64"]
 #: What becomes of a key that has no value.
 Nulls = Literal["empty", "skip"]
@@ -31,9 +31,9 @@ Nulls = Literal["empty", "skip"]
 Entry = tuple[bytes, int, bytes]
 _Text = TypeVar("_Text", str, bytes)
 
-#: Of nested values; well below Python's limit for recursion.
+#: The deepest nesting of values, well below Python's recursion limit.
 MAX_DEPTH: Final = 100
-#: Base64 follows.  This is YAML's tag; in JSON, it is the start of a string.
+#: Marks base64 data.  In YAML it is a tag; in JSON, the start of a string.
 BINARY: Final = "!!binary "
 #: Without these lines, half of a YAML export would be valid, and `import --prune` would delete the rest.
 YAML_START: Final = '# kvctl export, complete only with the line "# end"\n'

@@ -21,14 +21,14 @@ __all__ = ["Encoder", "NestingEncoder", "begins_like_export", "export_keys", "pr
 _INVISIBLE: Final = re.compile(r"[\x7f-\xa0\u200b\u2028-\u202e\u2066-\u2069\ufeff\ufffe\uffff]")
 #: Every YAML parser takes this for a string without quotes.
 _PLAIN: Final = re.compile(r"(?!(?:y|n|yes|no|on|off|true|false|null)$)[a-z/][\w./-]*", re.I | re.ASCII)
-#: A block would lose these when an editor trims lines, or would need an indentation indicator.
+#: Text that can't be a YAML block: editors would trim it, or it would need an indentation indicator.
 _UNFIT_FOR_BLOCK: Final = re.compile(r"\A\s| $|\n\n\Z", re.MULTILINE)
 #: YAML parsers look only 1024 bytes ahead for a key's colon, and a character has up to four.
 _SIMPLE_KEY_CHARACTERS: Final = 250
 #: A byte order mark may come first, and the last line may be cut.
 _JSON_EXPORT: Final = re.compile(rb'[\x80-\xff]*\{\n(?:  ".*",?\n)*+(?:\}\n*|  ".*| *)')
 _PLAIN_JSON_KEY: Final = re.compile(rb'\n  "([\w./:-]+)": ')
-#: A nested file has these without quotes.  Programs that rewrite the file keep them as they are.
+#: Values that a nested file writes without quotes, because formatters leave them unchanged.
 _LITERAL: Final = re.compile(rb"true|false|\{\}|\[\]|0|-?[1-9]\d{0,14}|-?(0|[1-9]\d{0,8})\.\d{0,3}[1-9]")
 
 
@@ -108,7 +108,7 @@ class NestingEncoder(Encoder):
 
 
 def begins_like_export(start: bytes) -> bool:
-    """JSON has no comment that says so.  There, the lines and their order must be as in an export."""
+    """Whether a file begins like an export.  YAML has a comment; JSON is known by its layout and order."""
     text = start.replace(b"\0", b"")  # so that UTF-16 and UTF-32 match too
     keys = _PLAIN_JSON_KEY.findall(text)
     is_json_export = bool(_JSON_EXPORT.fullmatch(text.replace(b"\r", b""))) and keys == sorted(keys)

@@ -25,9 +25,9 @@ from kvtools.keyfiles.json_stream import JsonStream, Number
 
 __all__ = ["read_json"]
 
-#: Every cluster assigns these itself.
+#: Fields that an import ignores, because every cluster assigns them itself.
 _REVISIONS: Final = {"create_revision", "mod_revision", "version"}
-#: These mean something to programs, and an import can't keep them.
+#: Fields that matter to programs, but that an import can't keep.
 _METADATA: Final = {"lease", "flags", "namespace", "partition"}
 _HEADER: Final = {b"header/cluster_id", b"header/member_id", b"header/revision", b"header/raft_term"}
 _TEXT_ADVICE: Final = "If they are text, add --encoding text"
@@ -146,7 +146,8 @@ class _Reader:
         self.has_unknown_origin = count > 0 and not (totals or self.is_from_etcdctl)
 
     def _kvs(self) -> Generator[Entry, None, int]:
-        count, has_values = 0, False
+        count = 0
+        has_values = False
         for line in self.stream.items("[", "]"):
             record = self._record(line)
             yield self._entry(record, line, self._decode)
@@ -167,7 +168,9 @@ class _Reader:
         return record
 
     def _entry(self, record: dict[str, Any], line: int, decode_key: Callable[[str, int], bytes]) -> Entry:
-        key, value, is_text = decode_key(record["key"], line), record.get("value"), self.encoding == "text"
+        key = decode_key(record["key"], line)
+        value = record.get("value")
+        is_text = self.encoding == "text"
         if not isinstance(value, str | None) or (isinstance(value, Number) and not is_text):
             raise BadFileError(line, '"value" must be a string' + ("" if is_text else " in base64"))
         for name in sorted(record.keys() & _METADATA):

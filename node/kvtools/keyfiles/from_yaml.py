@@ -38,14 +38,19 @@ def read_yaml(
     on_name: Callable[[bytes], object],
     read_records: Callable[[Iterator[str]], Iterator[Entry]],
 ) -> Iterator[Entry]:
-    """``read_records`` gets a list of records as JSON, so that both formats have the same rules."""
-    events, has_mapping = yaml_events(_complete(pieces)), False
+    """Yield the entries of a YAML file.  ``on_name`` gets each outermost name.
+
+    ``read_records`` gets a list of records as JSON, so that both formats have the same rules.
+    """
+    events = yaml_events(_checked_for_truncation(pieces))
+    has_mapping = False
     for event in events:
-        if not isinstance(event, yaml.NodeEvent) or _is_nothing(event):
+        if not isinstance(event, yaml.NodeEvent) or _is_empty_scalar(event):
             continue
         if has_mapping:
             raise BadFileError(_line(event), "a second document begins. Remove the --- before it")
-        has_mapping, composer = True, _Composer(events, knows_null=nulls is not None)
+        has_mapping = True
+        composer = _Composer(events, knows_null=nulls is not None)
         if isinstance(event, yaml.SequenceStartEvent):
             yield from read_records(composer.records_as_json())
             continue
@@ -60,11 +65,14 @@ def read_yaml(
         raise BadFileError(1, "the file has only comments. For no keys, write {}")
 
 
-def _complete(pieces: Iterator[str]) -> Iterator[str]:
+def _checked_for_truncation(pieces: Iterator[str]) -> Iterator[str]:
     """Pass the pieces on, and raise at the end of an export that was cut off."""
-    window, lines, is_open = "\n", 0, False
+    window = "\n"
+    lines = 0
+    is_open = False
     for piece in pieces:
-        window, lines = window[-len(YAML_START) :] + piece, lines + piece.count("\n")
+        window = window[-len(YAML_START) :] + piece
+        lines = lines + piece.count("\n")
         start, end = (window.rfind("\n" + mark.rstrip()) for mark in (YAML_START, YAML_END))
         is_open = is_open if start == end else start > end
         yield piece
@@ -95,10 +103,13 @@ class _Composer:
 
     def records_as_json(self) -> Iterator[str]:
         """Yield the rest of a list, with each record on the line that it has in the file."""
-        line, separator, self._knows_null = 1, "", True
+        line = 1
+        separator = ""
+        self._knows_null = True
         yield "["
         while not isinstance(event := next(self._events), yaml.SequenceEndEvent):
-            node, record = self._node(event, 0), {}
+            node = self._node(event, 0)
+            record = {}
             if not isinstance(node, dict):
                 raise BadFileError(_line(event), "expected lines like `key: value`")
             for name, (at, value) in node.items():
@@ -106,11 +117,13 @@ class _Composer:
                     raise BadFileError(at, "the fields of a record can't be nested")
                 record[to_string(name)] = None if value is None else to_string(value)
             yield separator + "\n" * (_line(event) - line) + json.dumps(record)
-            line, separator = _line(event), ","
+            line = _line(event)
+            separator = ","
         yield "]"
 
     def _node(self, event: Any, depth: int, *, is_name: bool = False) -> Node:
-        line, nodes_before = _line(event), self._nodes + self._copies
+        line = _line(event)
+        nodes_before = self._nodes + self._copies
         if isinstance(event, yaml.AliasEvent):
             return self._alias(str(event.anchor), line)
         if event.tag not in _TAGS:
@@ -127,7 +140,7 @@ class _Composer:
                 node.append((_line(item), self._node(item, depth + 1)))
         elif _is_null(event) and not is_name:
             node = None if self._knows_null else event.value.encode()
-        elif not _is_nothing(event):
+        elif not _is_empty_scalar(event):
             node = (from_base64 if event.tag == _TAG + "binary" else from_string)(event.value, line)
         if event.anchor:
             self._anchors[event.anchor] = node, self._nodes + self._copies - nodes_before
@@ -174,7 +187,7 @@ def _entries(key: bytes, line: int, node: Node, nulls: Nulls | None, depth: int 
             yield from _entries(joined(key, name), *part, nulls, depth + 1)
 
 
-def _is_nothing(event: Any) -> bool:
+def _is_empty_scalar(event: Any) -> bool:
     return isinstance(event, yaml.ScalarEvent) and not (event.value or event.style or event.tag)
 
 

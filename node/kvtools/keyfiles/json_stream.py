@@ -10,7 +10,7 @@ from kvtools.keyfiles.entries import BadFileError
 __all__ = ["JsonStream", "Number"]
 
 _TOKEN: Final = re.compile(r"[^ \t\n]")
-#: So near the end of a piece, a number, a word or an escape may continue in the next one.
+#: Within this many characters of a piece's end, a token may continue in the next piece.
 _MARGIN: Final = 16
 
 
@@ -19,10 +19,11 @@ class Number(str):
 
 
 class JsonStream:
-    """A position in the text."""
+    """A cursor over JSON text that arrives in pieces."""
 
     def __init__(self, pieces: Iterator[str]) -> None:
-        self._pieces, self._text = pieces, ""
+        self._pieces = pieces
+        self._text = ""
         self._position = self._counted = 0
         self._line = 1
         self._decode = json.JSONDecoder(

@@ -9,11 +9,14 @@ __all__ = ["Tree", "nest"]
 Tree: TypeAlias = "bytes | list[Tree] | dict[bytes, Tree]"
 
 #: Nested at the top, these would make the file look like the output of `etcdctl get -w json`.
-_OF_ETCDCTL: Final = {b"kvs": b"0", b"header": b"revision"}
+_ETCDCTL_FIELDS: Final = {b"kvs": b"0", b"header": b"revision"}
 
 
 def nest(values: dict[bytes, bytes], *, has_parent: bool, depth: int = 0) -> dict[bytes, Tree]:
-    """A name can't have both a value and parts, so the parts of such a key keep their slashes."""
+    """Split the keys at their slashes, and return them as a tree.
+
+    A name can't have both a value and parts, so the parts of such a key keep their slashes.
+    """
     tree: dict[bytes, Tree] = {}
     folders: dict[bytes, dict[bytes, bytes]] = {}
     for name, value in values.items():
@@ -25,7 +28,7 @@ def nest(values: dict[bytes, bytes], *, has_parent: bool, depth: int = 0) -> dic
     for head, parts in folders.items():
         inner = nest(parts, has_parent=True, depth=depth + 1)
         numbers = [b"%d" % number for number in range(len(inner))]
-        if not depth and _OF_ETCDCTL.get(head) in inner:
+        if not depth and _ETCDCTL_FIELDS.get(head) in inner:
             tree |= {head + b"/" + rest: value for rest, value in parts.items()}
         else:
             tree[head] = [inner[number] for number in numbers] if inner.keys() == set(numbers) else inner

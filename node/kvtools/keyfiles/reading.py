@@ -21,7 +21,7 @@ from kvtools.keyfiles.from_yaml import read_yaml
 __all__ = ["SortedEntries", "format_of", "read_entries"]
 
 _SUFFIXES: Final[dict[str, Format]] = {".json": "json", ".yaml": "yaml", ".yml": "yaml"}
-#: By their first line that is no comment.
+#: Unsupported formats, recognized by the first line that is not a comment.
 _OTHER_FORMATS: Final = {
     "TOML or INI": r"\[\[?[A-Za-z_][\w. \"-]*\]",
     "a .env or properties file": r"(export +)?[\w./-]+=",
@@ -50,7 +50,8 @@ def read_entries(
 
     ``on_name`` gets each outermost name.
     """
-    pieces, start = _decoded(data), ""
+    pieces = _decoded(data)
+    start = ""
     while not start.strip():
         if (piece := next(pieces, None)) is None:
             raise BadFileError(1, "the file is empty. For no keys, write {}")
@@ -94,7 +95,8 @@ class SortedEntries:
 
     def pairs(self) -> Iterator[KeyValue]:
         """Yield the pairs in key order.  Raises BadFileError at a key that occurs twice."""
-        last_key, last_line = b"", 0
+        last_key = b""
+        last_line = 0
         for key, line, value in heapq.merge(*(self._spool.read(*run) for run in self._runs)):
             if key == last_key:
                 raise BadFileError(line, f"the key {to_string(key)!r} is already on line {last_line}")
@@ -125,11 +127,13 @@ def _decoded(data: Iterator[bytes]) -> Iterator[str]:
     first = next(data, b"")
     encoding = json.detect_encoding(first).removesuffix("-sig")  # YAML has the same rules.
     decoder = io.IncrementalNewlineDecoder(codecs.getincrementaldecoder(encoding)(), translate=True)
-    line, last = 1, ""
+    line = 1
+    last = ""
     try:
         for piece in chain([first], data, [b""]):
             if text := decoder.decode(piece, final=not piece):
-                line, last = line + text.count("\n"), text[-1]
+                line = line + text.count("\n")
+                last = text[-1]
                 yield text
     except UnicodeDecodeError as error:
         line += error.object[: error.start].decode(error.encoding, "replace").count("\n")

@@ -14,7 +14,7 @@ __all__ = ["yaml_events"]
 
 #: The parser takes the last three for line breaks, and would change a value that has one.
 _FORBIDDEN: Final = re.compile(Reader.NON_PRINTABLE.pattern + r"|[\x85\u2028\u2029]")
-#: A file that has no tab in so many characters gets the parser in C, which is much faster.
+#: A file without a tab within this many characters gets the C parser, which is much faster.
 _LOOKAHEAD: Final = 4 << 20
 
 
@@ -35,7 +35,8 @@ class _Input:
     """Gives the pieces to the parser, which would name no line for a forbidden character."""
 
     def __init__(self, pieces: Iterator[str]) -> None:
-        self._pieces, self._line = pieces, 1
+        self._pieces = pieces
+        self._line = 1
 
     def read(self, _size: int = -1, /) -> str:
         piece = next(self._pieces, "")

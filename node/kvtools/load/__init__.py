@@ -1,1 +1,1 @@
-"""Who loads a cluster: the model that `kvctl top` and the console share."""
+"""The load on a cluster by client and prefix: the model that `kvctl top` and the console share."""

@@ -1,4 +1,4 @@
-"""Adds up the members' answers.  These classes' fields are the JSON of `kvctl top`."""
+"""Adds up the load that each member reports.  These classes' fields are the JSON of `kvctl top`."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -24,7 +24,7 @@ __all__ = [
     "quota_of",
 ]
 
-#: A member that has run for less has an incomplete period of growth, which includes its catching up.
+#: The period over which growth is measured.  A member that started within it also counts its catching up.
 GROWTH_S: Final = 30
 #: The fields whose sum sorts the rows.
 ORDERS: Final = {
@@ -50,7 +50,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """What one client or prefix asks of all members."""
+    """The load from one client or on one prefix, summed over all members."""
 
     kind: Kind
     name: str
@@ -85,7 +85,7 @@ class Forecast:
 
 @dataclass(frozen=True, slots=True)
 class Space:
-    """Of the member with the least room, because that one stops all writes."""
+    """The store of the member with the least free space, because a full member stops all writes."""
 
     used_bytes: int
     quota_bytes: int
@@ -105,7 +105,7 @@ class Cpu:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Memory:
-    """What the data needs of the memory that the smallest member has for it."""
+    """The memory that the data needs, and the capacity of the fullest member."""
 
     needed_bytes: int
     capacity_bytes: int
@@ -133,7 +133,7 @@ class Report:
     #: Why there are no figures at all.
     error: str = ""
     space: Space | None = None
-    #: None if a member is older than 0.4.0.
+    #: None if a member is too old to report it.
     cpu: Cpu | None = None
     memory: Memory | None = None
     clients: list[Load] = field(default_factory=list)
@@ -152,35 +152,41 @@ class Report:
 
     @property
     def is_complete(self) -> bool:
-        return not (self.error or self.quota_error) and all(one.state == "counted" for one in self.members)
+        return not (self.error or self.quota_error) and all(
+            member.state == "counted" for member in self.members
+        )
 
 
 def add_up(answers: Sequence[TopResponse], limit: int, order: str = "cost") -> Report:
-    """``answers`` has one answer of each member, and at least one."""
+    """Combine the answers, one from each member and at least one, into a report."""
     # All members apply the same changes, unless they are cut off or have just started.
-    witness = max(
+    reference = max(
         answers,
-        key=lambda one: (one.header.raft_term, one.lasting.period_ms >= GROWTH_S * 1000, one.header.revision),
+        key=lambda answer: (
+            answer.header.raft_term,
+            answer.lasting.period_ms >= GROWTH_S * 1000,
+            answer.header.revision,
+        ),
     )
-    named = [row for row in witness.growth if not row.is_rest]
-    rest = named[limit:] + [row for row in witness.growth if row.is_rest]
-    growth = [_growth("prefix", [row], witness.growth_ms) for row in named]
-    gaining = [one for one in growth if one.keys_per_s > 0]
+    named = [row for row in reference.growth if not row.is_rest]
+    rest = named[limit:] + [row for row in reference.growth if row.is_rest]
+    growth = [_growth("prefix", [row], reference.growth_ms) for row in named]
+    gaining = [row for row in growth if row.keys_per_s > 0]
 
     def heaviest(table: str) -> list[Load]:
         rows = ((row, answer.usage_ms) for answer in answers for row in getattr(answer, table))
         return _heaviest(rows, limit, order)
 
     return Report(
-        space=_space(answers, witness),
+        space=_space(answers, reference),
         cpu=_cpu(answers) if all(answer.cpu_us for answer in answers) else None,
         memory=_memory(answers),
         clients=heaviest("clients"),
         prefixes=heaviest("prefixes"),
         folders=heaviest("folders")[:limit],
         keys=heaviest("keys")[:limit],
-        growth=growth[:limit] + ([_growth("rest", rest, witness.growth_ms)] if rest else []),
-        most_new_keys=max(gaining, key=lambda one: one.keys_per_s, default=None),
+        growth=growth[:limit] + ([_growth("rest", rest, reference.growth_ms)] if rest else []),
+        most_new_keys=max(gaining, key=lambda row: row.keys_per_s, default=None),
     )
 
 
@@ -199,7 +205,7 @@ def quota_of(usage: QuotaUsage) -> Quota:
 
 
 def _rate(count: int, period_ms: int) -> float:
-    """One request in a member's first millisecond is not a thousand a second."""
+    """Return the count per second.  A shorter period counts as a second, or a start would show a spike."""
     return count * 1000 / max(period_ms, 1000)
 
 
@@ -211,9 +217,9 @@ def _heaviest(rows: Iterable[tuple[LoadRow, int]], limit: int, order: str) -> li
     rest = groups.pop(("rest", ""), [])
     loads = sorted(
         (_load(kind, name, group) for (kind, name), group in groups.items()),
-        key=lambda one: (-sum(getattr(one, name) for name in ORDERS[order]), -one.watches, one.name),
+        key=lambda load: (-sum(getattr(load, name) for name in ORDERS[order]), -load.watches, load.name),
     )
-    rest += (row for one in loads[limit:] for row in groups[one.kind, one.name])
+    rest += (row for load in loads[limit:] for row in groups[load.kind, load.name])
     return loads[:limit] + ([_load("rest", "", rest)] if rest else [])
 
 
@@ -275,8 +281,10 @@ def _memory(answers: Sequence[TopResponse]) -> Memory | None:
     )
 
 
-def _space(answers: Sequence[TopResponse], witness: TopResponse) -> Space:
-    fullest = min(answers, key=lambda one: (not one.quota_bytes, one.quota_bytes - one.used_bytes))
+def _space(answers: Sequence[TopResponse], reference: TopResponse) -> Space:
+    fullest = min(
+        answers, key=lambda answer: (not answer.quota_bytes, answer.quota_bytes - answer.used_bytes)
+    )
     room_bytes = fullest.quota_bytes - fullest.used_bytes
 
     def forecast(trend: Trend) -> Forecast:
@@ -284,4 +292,6 @@ def _space(answers: Sequence[TopResponse], witness: TopResponse) -> Space:
         full_in_s = 0.0 if room_bytes <= 0 else room_bytes / pace if pace > 0 else None
         return Forecast(trend.period_ms / 1000, pace, full_in_s if fullest.quota_bytes else None)
 
-    return Space(fullest.used_bytes, fullest.quota_bytes, forecast(witness.recent), forecast(witness.lasting))
+    return Space(
+        fullest.used_bytes, fullest.quota_bytes, forecast(reference.recent), forecast(reference.lasting)
+    )

@@ -29,7 +29,7 @@ async def survey(client: Client, limit: int, order: str = "cost", prefix: bytes 
     )
     report.inside = as_text(prefix)
     if not isinstance(usage, KvClientError):
-        report.quotas = [quota_of(one) for one in usage.usages]
+        report.quotas = [quota_of(row) for row in usage.usages]
         report.quota_count, report.is_counting_quotas = usage.count, usage.is_counting
     elif usage.code is not StatusCode.UNIMPLEMENTED:  # A cluster with such a member has no quotas.
         report.quota_error = usage.text
@@ -40,9 +40,9 @@ async def _load(client: Client, limit: int, order: str, prefix: bytes) -> Report
     outcomes: dict[str, TopResponse | KvClientError] = {}
 
     async def ask(endpoints: Iterable[str]) -> None:
-        new = [one for one in dict.fromkeys(endpoints) if one not in outcomes]
+        new = [url for url in dict.fromkeys(endpoints) if url not in outcomes]
         calls = (
-            client.maintenance.load(one, limit=max(limit, _ROWS_PER_MEMBER), prefix=prefix) for one in new
+            client.maintenance.load(url, limit=max(limit, _ROWS_PER_MEMBER), prefix=prefix) for url in new
         )
         outcomes.update(zip(new, await asyncio.gather(*map(_outcome, calls)), strict=True))
 
@@ -53,14 +53,15 @@ async def _load(client: Client, limit: int, order: str, prefix: bytes) -> Report
     if isinstance(listed, KvClientError):
         return Report(error=str(listed))
     answers = _by_member(outcomes.values(), listed)
-    await ask(url for one in listed.members if one.ID not in answers for url in one.clientURLs)
+    await ask(url for member in listed.members if member.ID not in answers for url in member.clientURLs)
     answers = _by_member(outcomes.values(), listed)
-    failures = {url: one for url, one in outcomes.items() if isinstance(one, KvClientError)}
+    failures = {url: outcome for url, outcome in outcomes.items() if isinstance(outcome, KvClientError)}
     report = add_up(list(answers.values()), limit, order) if answers else Report(error=_why_none(failures))
     # A member that was added, but has never started, has no clients.
-    started = (one for one in listed.members if one.clientURLs or one.ID in answers)
+    started = (member for member in listed.members if member.clientURLs or member.ID in answers)
     report.members = sorted(
-        (_member(one, answers.get(one.ID), failures) for one in started), key=lambda one: one.name
+        (_member(member, answers.get(member.ID), failures) for member in started),
+        key=lambda member: member.name,
     )
     return report
 
@@ -77,14 +78,14 @@ async def _outcome(call: Awaitable[T]) -> T | KvClientError:
 def _by_member(outcomes: Iterable[object], listed: rpc_pb2.MemberListResponse) -> dict[int, TopResponse]:
     """Two addresses may lead to one member, and an old address to another cluster."""
     return {
-        one.header.member_id: one
-        for one in outcomes
-        if isinstance(one, TopResponse) and one.header.cluster_id == listed.header.cluster_id
+        outcome.header.member_id: outcome
+        for outcome in outcomes
+        if isinstance(outcome, TopResponse) and outcome.header.cluster_id == listed.header.cluster_id
     }
 
 
 def _why_none(failures: Mapping[str, KvClientError]) -> str:
-    if any(one.code is StatusCode.UNIMPLEMENTED for one in failures.values()):
+    if any(error.code is StatusCode.UNIMPLEMENTED for error in failures.values()):
         return f"the server is etcd or an older kvcluster: {_UNSUPPORTED}"
     return str(next(iter(failures.values()), "another cluster answers at the members' addresses"))
 
@@ -96,6 +97,6 @@ def _member(
     if answer is not None:
         return Member(name, "counted", period_s=answer.lasting.period_ms / 1000)
     errors = [failures[url] for url in member.clientURLs if url in failures]
-    if any(one.code is StatusCode.UNIMPLEMENTED for one in errors):
+    if any(error.code is StatusCode.UNIMPLEMENTED for error in errors):
         return Member(name, "unsupported", _UNSUPPORTED)
     return Member(name, "silent", errors[0].text if errors else "another member answers at its address")

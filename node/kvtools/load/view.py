@@ -1,4 +1,4 @@
-"""A report as sentences and tables, for the terminal and the browser.  All their text is printable."""
+"""Formats a load report as sentences and tables, for the terminal and the browser.  All text is printable."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -75,10 +75,10 @@ def tables_of(report: Report) -> list[Table]:
         Table(
             f"Quotas ({len(report.quotas)} of {report.quota_count})" if is_cut else "Quotas",
             ("Prefix", "Used", "Mode", "Keys", "Bytes", "Max bytes/s", "Rule"),
-            [_quota_row(one) for one in report.quotas],
+            [_quota_row(quota) for quota in report.quotas],
         ),
     )
-    return [_without_empty_columns(one) for one in tables if one.rows]
+    return [_without_empty_columns(table) for table in tables if table.rows]
 
 
 def _without_empty_columns(table: Table) -> Table:
@@ -88,12 +88,14 @@ def _without_empty_columns(table: Table) -> Table:
 
 
 def _members(report: Report) -> Iterator[Line]:
-    counted = [one for one in report.members if one.state == "counted"]
+    counted = [member for member in report.members if member.state == "counted"]
     yield Line(f"The load of {len(counted)} of {len(report.members)} members, in the last 5 to 10 s.")
-    for one in report.members:
-        if one.state != "counted":
-            yield Line(_printable(f"The requests to {one.name} are missing: {one.error}"), "warning")
-    if new := [f"{one.name} ({one.period_s:.0f} s ago)" for one in counted if one.period_s < GROWTH_S]:
+    for member in report.members:
+        if member.state != "counted":
+            yield Line(_printable(f"The requests to {member.name} are missing: {member.error}"), "warning")
+    if new := [
+        f"{member.name} ({member.period_s:.0f} s ago)" for member in counted if member.period_s < GROWTH_S
+    ]:
         yield Line(_printable(f"Counting only since the start: {', '.join(new)}."), "warning")
 
 
@@ -127,48 +129,48 @@ def _space(space: Space) -> Iterator[Line]:
         return
     yield Line(f"The store has {used} ({int(100 * ratio)}%).", "warning" if ratio >= _NEARLY_FULL else "")
     has_lasting = space.lasting.period_s > 2 * space.recent.period_s
-    for one in (space.recent, space.lasting) if has_lasting else (space.recent,):
-        period = f"the last {_duration(one.period_s)}"
-        if one.full_in_s is None:
+    for forecast in (space.recent, space.lasting) if has_lasting else (space.recent,):
+        period = f"the last {_duration(forecast.period_s)}"
+        if forecast.full_in_s is None:
             yield Line(f"The store has not grown in {period}.")
         else:
-            pace = f"At the pace of {period} ({size(round(one.bytes_per_s))}/s)"
-            level: Level = "warning" if one.full_in_s < _DAY_S else ""
-            yield Line(f"{pace}, the store is full in {_duration(one.full_in_s)}.", level)
+            pace = f"At the pace of {period} ({size(round(forecast.bytes_per_s))}/s)"
+            level: Level = "warning" if forecast.full_in_s < _DAY_S else ""
+            yield Line(f"{pace}, the store is full in {_duration(forecast.full_in_s)}.", level)
 
 
 def _fastest(report: Report) -> Iterator[Line]:
     paces: dict[str, list[str]] = {}
-    for one in report.growth[:1]:
-        if one.kind == "prefix" and one.written_bytes_per_s:
-            paces[_name(one)] = [f"{_bytes(one.written_bytes_per_s)}/s"]
+    for row in report.growth[:1]:
+        if row.kind == "prefix" and row.written_bytes_per_s:
+            paces[_name(row)] = [f"{_bytes(row.written_bytes_per_s)}/s"]
     if most := report.most_new_keys:
         paces.setdefault(_name(most), []).append(f"{_number(most.keys_per_s)} keys/s")
-    if named := [f"{name} ({', '.join(each)})" for name, each in paces.items()]:
+    if named := [f"{name} ({', '.join(rates)})" for name, rates in paces.items()]:
         yield Line(f"Growing fastest: {' and '.join(named)}.")
 
 
 def _load_rows(loads: Sequence[Load]) -> Iterator[Row]:
-    total = sum(one.cores for one in loads) or 1
-    for one in loads:
+    total = sum(load.cores for load in loads) or 1
+    for load in loads:
         cells = (
-            _name(one),
-            f"{one.cores:.3f}",
-            *map(_number, (one.reads_per_s, one.writes_per_s, one.refused_per_s, one.watches)),
-            _bytes(one.received_bytes_per_s + one.sent_bytes_per_s),
-            f"{_number(one.latency_ms)} ms" if one.latency_ms else "",
-            *map(_number, (one.other_requests_per_s, one.events_per_s)),
+            _name(load),
+            f"{load.cores:.3f}",
+            *map(_number, (load.reads_per_s, load.writes_per_s, load.refused_per_s, load.watches)),
+            _bytes(load.received_bytes_per_s + load.sent_bytes_per_s),
+            f"{_number(load.latency_ms)} ms" if load.latency_ms else "",
+            *map(_number, (load.other_requests_per_s, load.events_per_s)),
         )
-        prefix = one.name if one.kind == "prefix" else ""
-        yield Row(cells, one.cores / total, prefix, "warning" if one.refused_per_s else "")
+        prefix = load.name if load.kind == "prefix" else ""
+        yield Row(cells, load.cores / total, prefix, "warning" if load.refused_per_s else "")
 
 
 def _growth_rows(growth: Sequence[Growth]) -> Iterator[Row]:
-    total = sum(one.written_bytes_per_s for one in growth) or 1
-    for one in growth:
-        keys = "" if one.keys is None else f"{one.keys:,}"
-        cells = (_name(one), _bytes(one.written_bytes_per_s), _number(one.keys_per_s), keys)
-        yield Row(cells, one.written_bytes_per_s / total, one.name)
+    total = sum(row.written_bytes_per_s for row in growth) or 1
+    for row in growth:
+        keys = "" if row.keys is None else f"{row.keys:,}"
+        cells = (_name(row), _bytes(row.written_bytes_per_s), _number(row.keys_per_s), keys)
+        yield Row(cells, row.written_bytes_per_s / total, row.name)
 
 
 def _quota_row(quota: Quota) -> Row:
@@ -208,5 +210,5 @@ def _duration(seconds: float) -> str:
     if seconds > 365 * _DAY_S:
         return "more than a year"
     units = ((_DAY_S, "days"), (3600, "h"), (60, "min"))
-    length_s, unit = next((one for one in units if seconds >= 2 * one[0]), (1, "s"))
+    length_s, unit = next((entry for entry in units if seconds >= 2 * entry[0]), (1, "s"))
     return f"{seconds / length_s:.0f} {unit}"

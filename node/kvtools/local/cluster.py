@@ -64,7 +64,9 @@ class LocalCluster(Members[Member]):
         with ExitStack() as self._resources:
             self.directory = self._temporary_folder() if directory is None else self._locked(Path(directory))
             ports = self._reserve_ports(size, port, preferred_port)
-            super().__init__(Member(f"m{n}", self.directory, each) for n, each in enumerate(ports, 1))
+            super().__init__(
+                Member(f"m{n}", self.directory, member_ports) for n, member_ports in enumerate(ports, 1)
+            )
             for member in self.members:
                 member.flags.update({name.lstrip("-"): value for name, value in (flags or {}).items()})
             self._resources = self._resources.pop_all()
@@ -128,11 +130,11 @@ class LocalCluster(Members[Member]):
         wanted = saved or [[0, 0, 0] for _ in range(size or 1)]
         _check_range("the port", first_port, _MAX_PORT + 1 - len(wanted))
         if first_port:
-            wanted = [[first_port + n, *each[1:]] for n, each in enumerate(wanted)]
+            wanted = [[first_port + n, *member_ports[1:]] for n, member_ports in enumerate(wanted)]
         elif preferred_port and not saved and reserve_port(preferred_port):
             release_port(preferred_port)
             wanted[0][0] = preferred_port
-        ports = [[self._reserve(port) for port in each] for each in wanted]
+        ports = [[self._reserve(port) for port in member_ports] for member_ports in wanted]
         if ports != saved:
             write_file(path, json.dumps(ports).encode())
         return ports
@@ -157,7 +159,7 @@ def _read_ports(path: Path) -> list[list[int]]:
 
 
 def _check_no_data(folder: Path) -> None:
-    """A new cluster would look as if it had lost the keys that are in the folder."""
+    """Refuse a folder with other data.  A new cluster there would seem to have lost those keys."""
     if (folder / "identity.json").exists() or (folder / "member" / "wal").exists():
         raise ValueError(f"{folder} is the data directory of a single kvnode or etcd: choose another folder")
     if any(folder.glob("m[1-9].data")):

@@ -59,7 +59,8 @@ class _Leftovers:
     def leave_to_parent(self) -> None:
         """In a forked child, forget all entries, and close the copy of the pipe."""
         inherited, self._reaper = self._reaper, None
-        self._lock, self._entries = threading.RLock(), {}
+        self._lock = threading.RLock()
+        self._entries = {}
         if inherited is not None and inherited.stdin is not None:
             inherited.stdin.close()
             inherited.poll()  # or Popen would warn that it still runs

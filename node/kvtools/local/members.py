@@ -11,7 +11,7 @@ M = TypeVar("M", bound=Member)
 
 
 class Members(Generic[M]):
-    """The members that found a cluster.  A ``with`` block starts them, and kills them at its end."""
+    """The initial members of a cluster.  A ``with`` block starts them, and kills them at its end."""
 
     def __init__(self, members: Iterable[M]) -> None:
         self.members = list(members)
@@ -43,7 +43,9 @@ class Members(Generic[M]):
         for member in self.members:
             member.wait_serving(timeout_s)
         # A member may serve before the others know its client URL. A client would then find too few.
-        everyone = {url for each in self.members for url in each.flags["advertise-client-urls"].split(",")}
+        everyone = {
+            url for member in self.members for url in member.flags["advertise-client-urls"].split(",")
+        }
         for member in self.members:
             member.wait_knowing(everyone, timeout_s)
 
@@ -61,7 +63,7 @@ class Members(Generic[M]):
 
         def one_leads() -> bool:
             nonlocal found
-            found = next((each for each in self.members if each.is_running and each.leads()), None)
+            found = next((member for member in self.members if member.is_running and member.leads()), None)
             return found is not None
 
         wait_until(one_leads, what="a member leads", timeout_s=timeout_s)
@@ -71,7 +73,7 @@ class Members(Generic[M]):
     def followers(self) -> list[M]:
         """Return the running members other than the leader."""
         leader = self.leader()
-        return [each for each in self.members if each is not leader and each.is_running]
+        return [member for member in self.members if member is not leader and member.is_running]
 
     def print_logs(self) -> None:
         """Print the end of each log. In a fixture's teardown, pytest shows it only for a failed test."""

@@ -28,16 +28,17 @@ _held: Final[dict[int, object]] = {}
 
 def free_port() -> int:
     """Reserve any port on which nothing listens."""
-    chance = random.SystemRandom()  # Parallel test runs may all have seeded the shared generator alike.
+    rng = random.SystemRandom()  # Parallel test runs may all have seeded the shared generator alike.
     for _ in range(_ATTEMPTS):
-        if reserve_port(port := chance.choice(_PORTS)):
+        if reserve_port(port := rng.choice(_PORTS)):
             return port
     raise RuntimeError(f"no free port among {_ATTEMPTS} tried in {_PORTS.start}..{_PORTS.stop}")
 
 
 def reserve_port(port: int) -> bool:
     """Reserve ``port``; return False if it is reserved or in use."""
-    locks, mine = _lock_file(), object()
+    locks = _lock_file()
+    mine = object()
     if _held.setdefault(port, mine) is not mine:
         return False
     try:
@@ -58,6 +59,6 @@ def release_port(port: int) -> None:
 
 @functools.cache
 def _lock_file() -> int:
-    """It stays open, because closing it would release all locks.  Other users could not write to it."""
+    """Open this user's lock file.  It stays open, because closing it would release all locks."""
     path = Path(tempfile.gettempdir(), f"kvcluster-ports-{os.getuid()}.locks")
     return os.open(path, os.O_CREAT | os.O_RDWR | os.O_NOFOLLOW, 0o600)

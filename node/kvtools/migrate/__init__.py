@@ -1,4 +1,4 @@
 """Lets a cluster follow a running etcd or kvcluster, its source, and take over from it.
 
-`follower` is the process that connects the two.
+Start with `follower`, the process that connects the two.  It also explains the terms.
 """

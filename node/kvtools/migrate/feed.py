@@ -1,4 +1,4 @@
-"""Puts the source's stream of changes through the cluster's log."""
+"""Replicates the source's stream of changes into the standby cluster, through its Raft log."""
 
 import asyncio
 from collections import deque
@@ -15,15 +15,16 @@ from kvtools.migrate.steps import PART_BYTES, Steps
 
 __all__ = ["Feed"]
 
-#: Beyond this, the source has to hold its changes back.
+#: With more than this in the queue, the feed stops reading the source's watch.
 _QUEUED_BYTES: Final = 8 << 20
 
 
 class Feed:
-    """One step is under way at a time, and the next takes all changes that have come meanwhile."""
+    """A queue between `read` and `write`.  One request is in flight at a time, and the next takes a batch."""
 
     def __init__(self, reader: ChangeReader, steps: Steps, revision: int) -> None:
-        self._reader, self._steps = reader, steps
+        self._reader = reader
+        self._steps = steps
         #: The last revision that was read, and the last that the cluster has applied.
         self.read_revision = self.revision = revision
         #: Encoded changes, and the numbers of the polls that end between them.
@@ -47,7 +48,8 @@ class Feed:
         while True:
             while not self._queue:
                 await self._wait()
-            data, poll = bytearray(), self._applied_poll
+            data = bytearray()
+            poll = self._applied_poll
             while self._queue:
                 if isinstance(item := self._queue[0], int):
                     poll = item

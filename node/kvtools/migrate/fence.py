@@ -1,4 +1,7 @@
-"""Stops a source's writes on behalf of one switch, whose ID names the fence's owner.
+"""A fence stops a source cluster's writes during a switch, in which a standby takes over from it.
+
+The ID of the switch names the fence's owner, so that only one of several standbys wins.  There are three
+kinds:
 
 - A kvcluster with feature level 2 stores the owner itself, and stays healthy.
 - etcd gets a CORRUPT alarm with the owner as its member ID.  NOSPACE would allow deletions and expiries.
@@ -55,8 +58,9 @@ class Fence:
     """
 
     def __init__(self, source: Client, owner: int, raised: set[int] | None = None) -> None:
-        self._source, self._owner = source, owner
-        self._raised = set() if raised is None else raised
+        self._source = source
+        self._owner = owner
+        self._alarm_owners = set() if raised is None else raised
         self._claim = _CLAIM << 32 | owner & 0xFFFFFFFF
 
     async def obstacle(self) -> str:
@@ -80,7 +84,7 @@ class Fence:
             return True
         owners = {alarm.memberID for alarm in await self._alarms()} - await member_ids(self._source)
         if _NO_ID in owners:
-            return bool(claims := await self._best_claims()) and self._claim not in claims
+            return bool(claims := await self._winning_claims()) and self._claim not in claims
         return bool(owners - {self._owner})
 
     async def check_in_charge(self) -> None:
@@ -98,7 +102,8 @@ class Fence:
 
     async def put_up(self, successor: str) -> None:
         """Stop the source.  Only `confirm` tells whether this switch has won."""
-        source, status = self._source, await _status(self._source)
+        source = self._source
+        status = await _status(self._source)
         if status.has_level_2:
             if not await self.is_up():  # it is an alarm if the level has risen since
                 stop = FollowRequest(step=FollowRequest.STOP_WRITES, switch_id=self._owner, text=successor)
@@ -133,7 +138,7 @@ class Fence:
             if not own:
                 return
             if own[0].memberID == _NO_ID and await _members_differ(self._source):
-                self._raised.discard(self._owner)  # the members' own alarm would be this very one
+                self._alarm_owners.discard(self._owner)  # the members' own alarm would be this very one
             else:
                 await self._source.maintenance.disarm(own[0])
 
@@ -144,31 +149,34 @@ class Fence:
     async def _owns(self, alarm: AlarmMember) -> bool:
         if alarm.memberID != _NO_ID:
             return alarm.memberID == self._owner
-        return self._owner in self._raised and self._claim in await self._best_claims()
+        return self._owner in self._alarm_owners and self._claim in await self._winning_claims()
 
     async def _claims(self) -> set[int]:
         return {lease.ID for lease in (await self._source.lease.list()).leases if is_claim(lease.ID)}
 
     async def _alarm_claims(self) -> set[int]:
-        return {one.memberID for one in await self._alarms(AlarmType.NOSPACE) if is_claim(one.memberID)}
+        return {alarm.memberID for alarm in await self._alarms(AlarmType.NOSPACE) if is_claim(alarm.memberID)}
 
-    async def _best_claims(self) -> set[int]:
-        """Of several claims by alarm, one at most was ever alone, and only its switch is in ``raised``."""
+    async def _winning_claims(self) -> set[int]:
+        """Return the lowest claim that is a lease, or else all claims that are alarms.
+
+        At most one of those alarms was ever the only claim, and only its switch is in `_alarm_owners`.
+        """
         return {min(leases)} if (leases := await self._claims()) else await self._alarm_claims()
 
     async def _claim_by_alarm(self) -> None:
-        self._raised.discard(self._owner)
+        self._alarm_owners.discard(self._owner)
         claim = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=self._claim, alarm=AlarmType.NOSPACE)
         await self._source.call(ALARM, claim)
-        if await self._best_claims() != {self._claim} or await self._alarms():
+        if await self._winning_claims() != {self._claim} or await self._alarms():
             raise FollowError(
                 "another cluster has begun to take over from the source.  If that cluster is gone, run"
                 " `kvctl alarm disarm` at the source"
             )
-        self._raised.add(self._owner)
+        self._alarm_owners.add(self._owner)
 
     async def _grant_claim(self) -> None:
-        self._raised.add(self._owner)
+        self._alarm_owners.add(self._owner)
         await self._revoke_claim()  # that of an earlier follower may be about to expire
         try:
             await self._source.call(LEASE_GRANT, LeaseGrantRequest(ID=self._claim, TTL=_CLAIM_TTL_S))
@@ -183,7 +191,7 @@ class Fence:
     async def _revoke_claim(self) -> None:
         if self._claim in await self._alarm_claims() and not await self.is_up():
             await self._source.maintenance.disarm(AlarmMember(memberID=self._claim, alarm=AlarmType.NOSPACE))
-        if self._owner in self._raised and self._claim in await self._claims():
+        if self._owner in self._alarm_owners and self._claim in await self._claims():
             try:
                 await self._source.lease.revoke(self._claim)
             except KvClientError as error:
@@ -227,12 +235,16 @@ async def _status(source: Client) -> FollowStatusResponse:
 async def _members_differ(source: Client) -> bool:
     """Whether the voters that answer have different data at one revision, and no majority agrees."""
     voters = [
-        one for one in (await source.call(MEMBER_LIST, MemberListRequest())).members if not one.isLearner
+        member
+        for member in (await source.call(MEMBER_LIST, MemberListRequest())).members
+        if not member.isLearner
     ]
     if len(voters) == 1:
         return False
     answers = await asyncio.gather(*(_hash_of(source, voter) for voter in voters))
-    votes = Counter((one.hash_revision, one.compact_revision, one.hash) for one in answers if one)
+    votes = Counter(
+        (answer.hash_revision, answer.compact_revision, answer.hash) for answer in answers if answer
+    )
     return len(votes) > len({vote[:2] for vote in votes}) and 2 * max(votes.values()) <= len(voters)
 
 
@@ -246,7 +258,10 @@ async def _hash_of(source: Client, member: Member) -> HashKVResponse | None:
 
 
 async def _may_be_kvcluster(source: Client) -> bool:
-    """Only the format of its snapshot tells version 0.1.0 from etcd, and a proxy hides even that."""
+    """Whether a source without the Follow service may be a kvcluster.
+
+    Only the format of its snapshot tells version 0.1.0 from etcd, and a proxy hides even that.
+    """
     if not await member_ids(source):
         return True
     async with aclosing(source.maintenance.snapshot()) as chunks:

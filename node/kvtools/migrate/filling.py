@@ -1,4 +1,4 @@
-"""Fills the cluster from a snapshot of the source.
+"""Fills a standby cluster from a snapshot of its source, in steps that go through its Raft log.
 
 Only the records after the cluster's revision are sent.  So the same code goes on after an interrupted fill,
 and catches up with a source that has compacted the revisions that the cluster needed next.
@@ -56,7 +56,7 @@ async def fill(
     """Bring a cluster that is at ``revision`` to the source's current state.
 
     Args:
-        mark: The cluster stores it together with the first records.
+        mark: The source's position in its history, which the cluster stores with the first records.
         is_unchecked: Whether the cluster must refuse to switch until the result has been compared.
         stages: Whether the cluster gets all steps before it carries out the first.
         digests: See `fill_requests`.
@@ -64,10 +64,12 @@ async def fill(
     log.info("filling the cluster from a snapshot of %s", ",".join(source.endpoints))
     loop = asyncio.get_running_loop()
     async with downloaded(source, scratch) as path:
-        requests, thread = _requests_of(path, revision, digests), ThreadPoolExecutor(1)
+        requests = _requests_of(path, revision, digests)
+        thread = ThreadPoolExecutor(1)
         reading = loop.run_in_executor(thread, next, requests, None)
         try:
-            reported_s, sent_bytes = loop.time(), 0
+            reported_s = loop.time()
+            sent_bytes = 0
             while (request := await reading) is not None:
                 reading = loop.run_in_executor(thread, next, requests, None)
                 request.source_mark, request.is_unchecked = mark, is_unchecked
@@ -106,8 +108,8 @@ def fill_requests(
     """Yield the steps that bring a cluster at ``revision`` to the state in a snapshot's records.
 
     Args:
-        digests: Those of the cluster's keys, if the snapshot may be of another history.  The older keys are
-            not sent, so the cluster must have them already.
+        digests: The hashes of the cluster's pairs, if the snapshot may be of another history.  Older keys
+            are not sent, so the cluster must have them already.
     """
     if snapshot_revision < revision:
         raise BackupError(f"the source's snapshot has only revision {snapshot_revision}, not {revision}")
@@ -141,7 +143,7 @@ def fill_requests(
     if revision == 1 and users:
         # Otherwise anybody could end the fill, and read what has arrived.
         yield FollowRequest(step=FollowRequest.CHANGES, data=users_change.encode())
-    revisions = ((main, dict(group)) for main, group in groupby(newer, _main_of))
+    revisions = ((main, dict(group)) for main, group in groupby(newer, _main_revision))
     pieces: Iterable[tuple[int, dict[bytes, bytes]]] = revisions
     if kept is not None:
         first = next(revisions, (0, {}))
@@ -150,8 +152,8 @@ def fill_requests(
         yield FollowRequest(step=FollowRequest.REFILL, data=data, kept=b"".join(sorted(kept.values())))
         pieces = revisions if is_next else chain([first], revisions)
     piece = bytearray()
-    for _, some in pieces:
-        piece += encode_records(some)
+    for _, revision_records in pieces:
+        piece += encode_records(revision_records)
         if len(piece) >= _PIECE_BYTES:
             yield FollowRequest(step=FollowRequest.FILL, data=bytes(piece))
             piece.clear()
@@ -165,5 +167,5 @@ def fill_requests(
     yield FollowRequest(step=FollowRequest.END_FILL, revision=snapshot_revision, data=data)
 
 
-def _main_of(record: Record) -> int:
+def _main_revision(record: Record) -> int:
     return int.from_bytes(record[0][1:9], "big")

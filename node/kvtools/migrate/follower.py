@@ -1,7 +1,15 @@
-"""The follower: a client of a source and of the cluster that follows it.
+"""The follower: the process that replicates a source (etcd or kvcluster) into a target cluster.
 
-It keeps no state of its own.  Each attempt begins with what the cluster has, and ends at the first error.
-All calls to the source use one connection, and each new connection needs a new proof of the history.
+It is a client of both, not a Raft follower, and keeps all its state in the target.  One attempt does this:
+
+1.  Attach: register with the target, which then refuses the requests (`Steps`) of earlier attempts.
+2.  Fill: copy a snapshot of the source, if the target has no complete copy yet.
+3.  Prove that the source still has the history from which the copy was made (`Proof`).
+4.  Follow: apply the source's changes (`Feed`), and forward clients' writes to it (`Relays`, `Forwarder`).
+5.  Switch, on request: stop the source's writes with a `Fence`, and promote the target (`Switch`).
+
+An error ends the attempt, and the next one starts from what the target has.  All calls to the source use one
+connection.  A new connection needs a new proof, because the source may have been restored meanwhile.
 """
 
 import asyncio
@@ -41,14 +49,14 @@ from kvtools.migrate.voters import prefer_voter
 __all__ = ["Follower"]
 
 #: How often to report the source's revision, and to look for a request to switch.
-_LOOK_S: Final = 0.5
+_STATUS_INTERVAL_S: Final = 0.5
 #: How often to poll leases, users and the compaction mark.
-_POLL_S: Final = 1.0
+_POLL_INTERVAL_S: Final = 1.0
 _FIRST_RETRY_S: Final = 0.05
 _MAX_RETRY_S: Final = 2.0
 _REPORT_TIMEOUT_S: Final = 2.0
 #: How often to ask whether something else has stopped the source.  etcd puts that question through its log.
-_LOOKS_PER_FENCE_CHECK: Final = 4
+_TICKS_PER_FENCE_CHECK: Final = 4
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +65,7 @@ class Follower:
     """Fills ``target`` from ``source``, keeps it up to date, and carries out its switch.
 
     Args:
-        passes_on: Whether the cluster's writes and linearizable reads go to the source.
+        passes_on: Whether to forward the target's writes and linearizable reads to the source (--pass-on).
         scratch: The directory for the source's snapshot.
         max_pause_s: A switch is refused if it would stop writes for longer.
         replaces_at: While the copy has this revision, it may be replaced from a source that is not proven to
@@ -74,19 +82,24 @@ class Follower:
         max_pause_s: float = 5.0,
         replaces_at: int = 0,
     ) -> None:
-        self._source, self._target = source, target
-        self._passes_on, self._scratch, self._max_pause_s = passes_on, scratch, max_pause_s
+        self._source = source
+        self._target = target
+        self._forwards_requests = passes_on
+        self._scratch = scratch
+        self._max_pause_s = max_pause_s
         self._id = control.new_id()
         self._forwarder = Forwarder(source)
         self._relays = Relays(target, self._forwarder, self._id)
         #: Set once this follower has attached.
         self._steps: Steps | None = None
-        self._replaces_at = replaces_at
+        self._replace_copy_at = replaces_at
         self._proof: Proof | None = None
-        self._raised: set[int] = set()
+        #: The IDs of the switches that have raised an anonymous alarm at the source; see `Fence`.
+        self._alarm_owners: set[int] = set()
         #: Whether something else has stopped the source, whose revision then says nothing about the lag.
         self._is_source_stopped = False
-        self._has_begun = False
+        #: False if the target may have switched before this process started.
+        self._saw_unswitched = False
         self._backoff = Backoff(_FIRST_RETRY_S, _MAX_RETRY_S)
 
     async def run(self) -> FollowState:
@@ -96,7 +109,7 @@ class Follower:
             FollowError: The cluster can't follow this source, or has another follower now.
         """
         try:
-            await until_one_fails(self._attempts(), self._relays.run(), self._report())
+            await until_one_fails(self._reconnect_forever(), self._relays.run(), self._report_forever())
         except SwitchedError as switched:
             self._forwarder.is_fencing = False
             if not switched.state.was_forced:
@@ -118,7 +131,7 @@ class Follower:
             log.warning("it is unknown whether users were changed at the source after the switch")
 
     async def leave(self) -> None:
-        """Prepare for cancelling `run`: finish the calls that were passed on, and a switch's pause."""
+        """Prepare for cancelling `run`: wait for forwarded calls, and for a running switch."""
         await self._relays.leave()
         if (feed := self._forwarder.feed) is not None:
             with suppress(TimeoutError, BackupError):
@@ -129,21 +142,21 @@ class Follower:
                 while self._forwarder.is_fencing:
                     await asyncio.sleep(_FIRST_RETRY_S)
 
-    async def _attempts(self) -> None:
+    async def _reconnect_forever(self) -> None:
         while True:
             try:
-                await control.finish_refill(self._target, (await self._status()).state)
+                await control.finish_refill(self._target, (await self._checked_status()).state)
                 async with pinned(self._source) as source:
-                    await self._use_connection(source)
+                    await self._retry_on_connection(source)
             except SwitchedError:
                 await self._relays.leave()
                 raise
             except (KvClientError, BackupError) as error:
                 await self._back_off(error)
 
-    async def _use_connection(self, source: Client) -> None:
-        """A proof can take long, so it outlasts the failures that are not the connection's."""
-        proof = self._proof = Proof(source, self._target, self._replaces_at, self._scratch)
+    async def _retry_on_connection(self, source: Client) -> None:
+        """Repeat attempts until the connection is lost.  They share one proof, which can take long."""
+        proof = self._proof = Proof(source, self._target, self._replace_copy_at, self._scratch)
         while True:
             try:
                 await self._attempt(proof)
@@ -154,17 +167,18 @@ class Follower:
             except (ConnectionLostError, ForeignArchiveError):
                 self._proof = None
                 with suppress(TimeoutError):  # the writes under way may still get their answers
-                    await asyncio.wait_for(self._forwarder.drain(), _LOOK_S)
+                    await asyncio.wait_for(self._forwarder.drain(), _STATUS_INTERVAL_S)
                 raise
             except (KvClientError, BackupError) as error:
                 await self._back_off(error)
 
     async def _give_up(self, source: Client, error: FollowError) -> None:
+        """Store the error in the target, and let the source take writes again."""
         if self._steps is not None:
             await control.give_up(self._target, self._steps.attempt, str(error))
             state = (await control.status(self._target)).state
-            if state.phase != FollowState.SWITCHED and state.fence_id not in (0, state.switch_id):
-                await lift_fence(source, self._steps, state.fence_id, self._raised)
+            if state.phase != FollowState.SWITCHED and _has_stale_fence(state):
+                await lift_fence(source, self._steps, state.fence_id, self._alarm_owners)
                 self._forwarder.is_fencing = False
 
     async def _back_off(self, error: Exception) -> None:
@@ -180,23 +194,29 @@ class Follower:
         self._forwarder.problem, self._relays.has_rival = problem, has_rival
         self._relays.report()
 
-    async def _status(self) -> FollowStatusResponse:
+    async def _checked_status(self) -> FollowStatusResponse:
+        """Return the target's status.  Raise if it has switched, or if this follower must stop."""
         status = await control.status(self._target)
         state = status.state
         if state.phase == FollowState.SWITCHED:
-            if not self._has_begun:
+            if not self._saw_unswitched:
                 await self._check_finished(state)
             raise SwitchedError(state)
         if self._steps is not None and state.follower != self._id:
             raise FollowError("another follower has taken over")
-        self._has_begun, self._forwarder.is_fencing = True, bool(state.fence_id)
-        self._raised |= {state.alarm_id} - {0}
-        if control.has_verdict(state) and status.header.revision != self._replaces_at:
+        self._saw_unswitched = True
+        self._forwarder.is_fencing = bool(state.fence_id)
+        if state.alarm_id:
+            self._alarm_owners.add(state.alarm_id)
+        if control.has_verdict(state) and status.header.revision != self._replace_copy_at:
             raise FollowError(state.problem)
         return status
 
     async def _check_finished(self, state: FollowState) -> None:
-        """A supervisor may restart the follower after its switch, but a person may also want a new move."""
+        """Raise unless the source is still stopped by the target's earlier switch.
+
+        If it is, a supervisor has merely restarted the follower.  If not, somebody expects a new migration.
+        """
         try:
             await check_finished_move(self._source, state)
         except (FollowError, KvClientError) as error:
@@ -206,26 +226,30 @@ class Follower:
             ) from None
 
     async def _attempt(self, proof: Proof) -> None:
-        source, forwarder = proof.source, self._forwarder
+        source = proof.source
+        forwarder = self._forwarder
         steps, state = await self._attach(proof)
-        if state.fence_id not in (0, state.switch_id):
-            await lift_fence(source, steps, state.fence_id, self._raised)
+        if _has_stale_fence(state):
+            await lift_fence(source, steps, state.fence_id, self._alarm_owners)
         await control.finish_refill(self._target, state)
-        status = await self._status()
+        status = await self._checked_status()
         if status.state.phase == FollowState.FILLING:
             forwarder.problem = ""
             await proof.complete(steps, status)
         if not proof.is_proven:
             forwarder.problem = "the follower is comparing the source's history with the copy"
             self._relays.report()
-        await proof.prepare(steps, await self._status())
+        await proof.prepare(steps, await self._checked_status())
         if steps.attempt > control.UNCHECKED:
-            return  # the next attempt tells the cluster that its copy is proven
-        forwarder.source, forwarder.source_id = source, state.source_id
+            # This attempt's ID marks the copy as unchecked.  Attaching with a new ID clears the mark.
+            return
+        forwarder.source = source
+        forwarder.source_id = state.source_id
         await self._follow(proof, steps)
 
     async def _attach(self, proof: Proof) -> tuple[Steps, FollowState]:
-        source, status = proof.source, await self._status()
+        source = proof.source
+        status = await self._checked_status()
         await prefer_voter(self._target)
         header = await current(source)
         if (header.cluster_id, header.revision) == (status.header.cluster_id, 1):
@@ -235,21 +259,28 @@ class Follower:
             source=",".join(self._source.endpoints),
             follower=self._id,
             attempt=proof.new_attempt(status),
-            passes_on=self._passes_on,
+            passes_on=self._forwards_requests,
         )
-        attach = FollowRequest(step=FollowRequest.ATTACH, attach=wanted, revision=self._replaces_at)
+        attach = FollowRequest(step=FollowRequest.ATTACH, attach=wanted, revision=self._replace_copy_at)
         attached = await Steps(self._target, status.state.attempt).send(attach)
         self._steps = Steps(self._target, wanted.attempt)
         return self._steps, attached.state
 
     async def _follow(self, proof: Proof, steps: Steps) -> None:
-        source, status = proof.source, await self._status()
+        source = proof.source
+        status = await self._checked_status()
         revision = status.header.revision
         auth = (status.auth_revision, status.is_auth_enabled) if proof.has_users else None
         reader = ChangeReader(
-            source, status.state.source_id, revision, poll_s=_POLL_S, auth=auth, scratch=self._scratch
+            source,
+            status.state.source_id,
+            revision,
+            poll_s=_POLL_INTERVAL_S,
+            auth=auth,
+            scratch=self._scratch,
         )
-        reader.tells_quotas, reader.told_quotas = status.has_level_2, None
+        reader.tells_quotas = status.has_level_2
+        reader.told_quotas = None
         if status.has_level_2:
             await proof.note(steps, revision)
         feed = self._forwarder.feed = Feed(reader, steps, revision)
@@ -273,40 +304,45 @@ class Follower:
             feed.close()
 
     async def _serve_switches(self, proof: Proof, steps: Steps, feed: Feed) -> None:
+        """Poll the target for a request to switch, and carry it out."""
         source = proof.source
         await feed.sync()
         proof.has_users = True
         self._backoff.reset()
         log.info("following at revision %d", feed.revision)
-        for look in count():
-            status = await self._status()
+        for tick in count():
+            status = await self._checked_status()
             state = status.state
             if status.has_level_2:
                 feed.allow_quotas()
-            if self._is_source_stopped or look % _LOOKS_PER_FENCE_CHECK == 0:
-                await self._look_for_fences(source, state)
-            if state.fence_id not in (0, state.switch_id):
-                await lift_fence(source, steps, state.fence_id, self._raised)
+            if self._is_source_stopped or tick % _TICKS_PER_FENCE_CHECK == 0:
+                await self._check_other_fences(source, state)
+            if _has_stale_fence(state):
+                await lift_fence(source, steps, state.fence_id, self._alarm_owners)
             elif state.switch_id:
-                await Switch(source, steps, feed, self._forwarder, self._max_pause_s, self._raised).run(state)
+                await Switch(source, steps, feed, self._forwarder, self._max_pause_s, self._alarm_owners).run(
+                    state
+                )
             else:
-                await asyncio.sleep(_LOOK_S)
+                await asyncio.sleep(_STATUS_INTERVAL_S)
 
-    async def _look_for_fences(self, source: Client, state: FollowState) -> None:
+    async def _check_other_fences(self, source: Client, state: FollowState) -> None:
+        """Report whether another cluster's switch, or an alarm, has stopped the source."""
         self._forwarder.spares_probes = not await needs_alarm(source)
-        fence = Fence(source, state.fence_id, self._raised)
+        fence = Fence(source, state.fence_id, self._alarm_owners)
         obstacle = await fence.obstacle()
         self._is_source_stopped = bool(obstacle)
         self._set_problem(obstacle, has_rival=bool(obstacle) and await fence.has_rival())
 
-    async def _report(self) -> None:
+    async def _report_forever(self) -> None:
         while True:
             self._relays.report(await self._source_revision())
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_STATUS_INTERVAL_S)
 
     async def _source_revision(self) -> int:
-        """Return 0 unless the answer is fresh and says something about the copy."""
-        proof, loop = self._proof, asyncio.get_running_loop()
+        """Return the source's revision, from which members compute their lag; 0 if it can't be trusted."""
+        proof = self._proof
+        loop = asyncio.get_running_loop()
         if proof is not None and (proof.is_proven or proof.is_filling) and not self._is_source_stopped:
             deadline_s = loop.time() + _REPORT_TIMEOUT_S
             with suppress(KvClientError, ClientClosedError, TimeoutError):
@@ -315,6 +351,11 @@ class Follower:
                 if loop.time() < deadline_s:  # this process may have been frozen
                     return header.revision
         return 0
+
+
+def _has_stale_fence(state: FollowState) -> bool:
+    """Whether a switch that was refused may have left its fence at the source."""
+    return state.fence_id not in (0, state.switch_id)
 
 
 def _is_refused_login(error: Exception) -> bool:

@@ -1,4 +1,4 @@
-"""Makes the members' calls to the source."""
+"""Forwards the requests of a standby cluster's clients to its source, until the standby takes over."""
 
 import asyncio
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ from kvtools.migrate.fence import FENCED
 
 __all__ = ["FENCED", "Forwarder"]
 
-#: As long as a member waits.
+#: The same time for which a member waits for the answer.
 _TIMEOUT_S: Final = 7.0
 _TIMED_OUT: Final = "etcdserver: request timed out at the source of this cluster"
 
@@ -46,7 +46,7 @@ _LINEARIZABLE: Final = frozenset({RelayCall.REVISION, RelayCall.PUT, RelayCall.D
 
 
 class Forwarder:
-    """Calls pass only while there is a `feed`, because their revisions must come back through it."""
+    """Forwards calls only while `feed` replicates the source, because their revisions come back that way."""
 
     def __init__(self, source: Client) -> None:
         #: While there is a feed, this is pinned to the connection on which the history was proven.
@@ -55,16 +55,17 @@ class Forwarder:
         self.feed: Feed | None = None
         #: Why the cluster doesn't follow at the moment.
         self.problem = "the follower is starting"
+        #: Whether the source can be stopped without an alarm, which would fail its health probes.
         self.spares_probes = False
         #: Whether a switch of this cluster may have stopped the source.
         self.is_fencing = False
         self._is_paused = False
-        self._running = 0
+        self._writes_in_flight = 0
         self._is_idle = asyncio.Event()
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """Return writes to the members, which try again.
+        """Reject writes during this block.  The members retry them.
 
         Renewals go on.  Otherwise leases could expire at the source during a switch that is then refused.
         """
@@ -76,15 +77,16 @@ class Forwarder:
 
     async def drain(self) -> None:
         """Wait for the writes that began before the pause."""
-        while self._running:
+        while self._writes_in_flight:
             self._is_idle.clear()
             await self._is_idle.wait()
 
     async def answer(self, call: RelayCall) -> RelayAnswer:
-        feed, is_write = self.feed, call.method not in _REPEATABLE
+        feed = self.feed
+        is_write = call.method not in _REPEATABLE
         if feed is None or (self._is_paused and is_write):
             return RelayAnswer(id=call.id, may_repeat=True, text=self.problem or "the switch is under way")
-        self._running += is_write
+        self._writes_in_flight += is_write
         was_fencing = self.is_fencing
         try:
             return RelayAnswer(id=call.id, response=await self._call(self.source, call, feed))
@@ -95,16 +97,16 @@ class Forwarder:
             return RelayAnswer(id=call.id, may_repeat=True, text=str(error))
         except KvClientError as error:
             is_lost = error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
-            was_not_made = isinstance(error, ConnectionFailedError) or was_refused(error.text)
+            was_not_applied = isinstance(error, ConnectionFailedError) or was_refused(error.text)
             is_fenced = error.text == FENCED or (was_fencing and error.code is StatusCode.FAILED_PRECONDITION)
-            if was_not_made or is_fenced or (is_lost and not is_write):
+            if was_not_applied or is_fenced or (is_lost and not is_write):
                 return RelayAnswer(id=call.id, may_repeat=True, text=f"the source has failed: {error}")
             if is_lost and not error.text.startswith("etcdserver: "):
                 text = f"{_TIMED_OUT}: {error.text}"
                 return RelayAnswer(id=call.id, code=StatusCode.UNAVAILABLE, text=text)
             return RelayAnswer(id=call.id, code=error.code, text=error.text)
         finally:
-            self._running -= is_write
+            self._writes_in_flight -= is_write
             self._is_idle.set()
 
     async def _call(self, source: Client, call: RelayCall, feed: Feed) -> bytes:

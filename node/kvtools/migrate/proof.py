@@ -1,4 +1,8 @@
-"""Decides whether the source on one connection may change the cluster's copy."""
+"""Checks that a source still has the history of a standby's copy, before it may change that copy.
+
+The standby stores a mark: the IDs of the source's history and term.  A fill copies a snapshot of the source.
+A refill does that again, if the source has compacted revisions that the copy lacks.
+"""
 
 import asyncio
 import logging
@@ -32,15 +36,15 @@ from kvtools.migrate.steps import Steps
 __all__ = ["Proof", "check_finished_move", "has_missed_users"]
 
 #: How often to look for a new term of the source.
-_LOOK_S: Final = 1.0
-#: After a restart, a member's lag is too long by this many looks at most.
-_LOOKS_PER_NOTE: Final = 5
+_POLL_INTERVAL_S: Final = 1.0
+#: `note` runs at least this often.  After a restart, a member overstates its lag by at most that time.
+_POLLS_PER_NOTE: Final = 5
 
 log = logging.getLogger(__name__)
 
 
 class Proof:
-    """What is known about one connection to the source.
+    """The result of that check for one connection to the source, and the fills that depend on it.
 
     Args:
         source: A pinned client.
@@ -48,8 +52,10 @@ class Proof:
     """
 
     def __init__(self, source: Client, target: Client, replaces_at: int, scratch: Path | None) -> None:
-        self.source, self._target = source, target
-        self._replaces_at, self._scratch = replaces_at, scratch
+        self.source = source
+        self._target = target
+        self._replaces_at = replaces_at
+        self._scratch = scratch
         self._same_keys = partial(same_keys, source, target)
         #: Whether the source has passed through the copy's state.
         self.is_proven = False
@@ -71,37 +77,42 @@ class Proof:
         Raises:
             OtherSourceError: The source is not proven to continue the copy.
         """
-        if not self.is_proven and (found := await check(self.source, _mark_in(status), self._same_keys)):
-            await self._replace(steps, status, found)
+        if not self.is_proven and (
+            mismatch := await check(self.source, _mark_of_copy(status), self._same_keys)
+        ):
+            await self._replace(steps, status, mismatch)
         elif self.needs_refill:
             await self._refill(steps, status)
-        self.is_proven, self.needs_refill = True, False
+        self.is_proven = True
+        self.needs_refill = False
 
     async def note(self, steps: Steps, revision: int) -> FollowState:
         """Let the cluster store the source's mark, and the time at which the copy was last up to date."""
-        mark = (await self._mark(revision)).encode()
+        mark = (await self._source_mark(revision)).encode()
         return (await steps.send(FollowRequest(step=FollowRequest.NOTE, source_mark=mark))).state
 
     async def keep_notes(self, steps: Steps, feed: Feed) -> None:
         """Repeat `note` without end, as soon as the cluster's level allows it."""
         while not (await control.status(self._target)).has_level_2:
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_INTERVAL_S)
         while True:
             state = await self.note(steps, feed.revision)
-            for _ in range(_LOOKS_PER_NOTE if state.synced_ms else 1):
-                await asyncio.sleep(_LOOK_S)
-                if (await self._mark(feed.revision)).encode() != state.source_mark:
+            for _ in range(_POLLS_PER_NOTE if state.synced_ms else 1):
+                await asyncio.sleep(_POLL_INTERVAL_S)
+                if (await self._source_mark(feed.revision)).encode() != state.source_mark:
                     break
 
     async def complete(self, steps: Steps, status: FollowStatusResponse) -> None:
         """Begin or resume a fill.  An incomplete copy can't be read, so `prepare` compares it afterwards."""
-        revision, mark = status.header.revision, await self._mark()
-        is_resumed, self.is_proven = revision > 1, False
+        revision = status.header.revision
+        mark = await self._source_mark()
+        is_resumed = revision > 1
+        self.is_proven = False
         if is_resumed:
-            found = await check(self.source, _mark_in(status))
-            if found and found.cause is not Cause.UNPROVEN:
-                raise OtherSourceError(found.text)
-            if found:
+            mismatch = await check(self.source, _mark_of_copy(status))
+            if mismatch and mismatch.cause is not Cause.UNPROVEN:
+                raise OtherSourceError(mismatch.text)
+            if mismatch:
                 mark = mark._replace(term_id=0)  # or the next follower would take the result as proven
                 self._is_unchecked = True
         self.is_filling = True
@@ -116,21 +127,22 @@ class Proof:
             )
         finally:
             self.is_filling = False
-        self.is_proven, self.needs_refill = not is_resumed, False
+        self.is_proven = not is_resumed
+        self.needs_refill = False
         self.has_users = True
 
-    async def _replace(self, steps: Steps, status: FollowStatusResponse, found: Break) -> None:
+    async def _replace(self, steps: Steps, status: FollowStatusResponse, mismatch: Break) -> None:
         """Follow an unproven source if a person has said so, and no revision would get a second meaning."""
         revision = status.header.revision
         if self._is_unchecked or status.state.is_unchecked or steps.attempt > control.UNCHECKED:
             await steps.send(FollowRequest(step=FollowRequest.FILL))  # refuses clients and switches again
-            raise OtherSourceError(f"{found.text}.  The fill was unfinished, so the copy can't be used")
-        is_possible = found.cause not in (Cause.DIFFERENT, Cause.OTHER_CLUSTER)
+            raise OtherSourceError(f"{mismatch.text}.  The fill was unfinished, so the copy can't be used")
+        is_possible = mismatch.cause not in (Cause.DIFFERENT, Cause.OTHER_CLUSTER)
         if not is_possible or (await current(self.source)).revision < revision:
-            raise OtherSourceError(found.text)
+            raise OtherSourceError(mismatch.text)
         if revision != self._replaces_at:
-            raise OtherSourceError(found.text, replaceable_at=revision)
-        log.warning("%s; the copy is replaced, as --replace-copy-at allows", found.text)
+            raise OtherSourceError(mismatch.text, replaceable_at=revision)
+        log.warning("%s; the copy is replaced, as --replace-copy-at allows", mismatch.text)
         if (is_same := await self._same_keys(revision)) is None:
             pages = pages_at(self._target, revision, is_serializable=True)
             await self._refill(steps, status, {digest_of(pair) async for page in pages for pair in page.kvs})
@@ -147,10 +159,11 @@ class Proof:
                 " lost if the source fails during a refill",
                 replaceable_at=revision,
             )
-        mark, stages = (await self._mark()).encode(), status.has_level_2 and revision > 1
+        mark = (await self._source_mark()).encode()
+        stages = status.has_level_2 and revision > 1
         await fill(self.source, steps, revision, self._scratch, mark=mark, stages=stages, digests=digests)
 
-    async def _mark(self, revision: int = 0) -> Mark:
+    async def _source_mark(self, revision: int = 0) -> Mark:
         """Return the part of a revision's mark that the cluster doesn't know anyway."""
         if (status := await history_of(self.source)) is None:
             return Mark(0, 0)
@@ -158,13 +171,13 @@ class Proof:
         return Mark(0, 0, position.history_id, position.term_id)
 
 
-def _noted(state: FollowState) -> Mark:
+def _stored_mark(state: FollowState) -> Mark:
     return Mark.decode(state.source_mark) if state.source_mark else Mark(0, 0)
 
 
-def _mark_in(status: FollowStatusResponse) -> Mark:
+def _mark_of_copy(status: FollowStatusResponse) -> Mark:
     state = status.state
-    return _noted(state)._replace(
+    return _stored_mark(state)._replace(
         cluster_id=state.source_id, revision=status.header.revision, auth_revision=status.auth_revision
     )
 
@@ -182,4 +195,4 @@ async def check_finished_move(source: Client, state: FollowState) -> None:
 async def has_missed_users(source: Client, status: FollowStatusResponse) -> bool:
     """Whether users or roles have changed at the source since the switch.  No fence stops a removal."""
     # Below feature level 2, the switch has left no mark.  The cluster's own auth revision was no higher then.
-    return await auth_revision_of(source) > (_noted(status.state).auth_revision or status.auth_revision)
+    return await auth_revision_of(source) > (_stored_mark(status.state).auth_revision or status.auth_revision)

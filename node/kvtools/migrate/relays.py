@@ -1,4 +1,7 @@
-"""Keeps a stream open to each member.  Calls for the source come in; answers and reports go out."""
+"""Keeps a stream open from `kvctl migrate` to each member of a standby cluster.
+
+Members send the client requests that must go to the source.  They get the answers, and status reports.
+"""
 
 import asyncio
 import logging
@@ -24,16 +27,16 @@ _PATH: Final = "/kvcluster.Follow/Relay"
 #: A member takes only small messages, so a larger answer goes in parts.
 _PIECE_BYTES: Final = PART_BYTES // 2
 _RETRY_S: Final = 0.2
-_MEMBERS_S: Final = 2.0
-_LEAVE_S: Final = 8.0
+_MEMBER_LIST_INTERVAL_S: Final = 2.0
+_LEAVE_TIMEOUT_S: Final = 8.0
 
 _Call = aio.StreamStreamCall[RelayRequest, RelayResponse]
 
 log = logging.getLogger(__name__)
 
 
-class _Stream:
-    """What waits to be sent to one member."""
+class _Outbox:
+    """The report and the answers that wait to be sent to one member."""
 
     def __init__(self, report: RelayRequest) -> None:
         self.report: RelayRequest | None = report
@@ -47,7 +50,8 @@ class _Stream:
         message = RelayRequest()
         if self.report is not None:
             message.CopyFrom(self.report)
-        self.report, size_bytes = None, 0
+        self.report = None
+        size_bytes = 0
         while self.answers and size_bytes < _PIECE_BYTES:
             message.answers.append(answer := self.answers.popleft())
             size_bytes += answer.ByteSize()
@@ -60,8 +64,10 @@ class Relays:
     """The streams to the cluster's endpoints, and to the client URLs that its members advertise."""
 
     def __init__(self, target: Client, forwarder: Forwarder, follower: int) -> None:
-        self._target, self._forwarder, self._follower = target, forwarder, follower
-        self._streams: set[_Stream] = set()
+        self._target = target
+        self._forwarder = forwarder
+        self._follower = follower
+        self._streams: set[_Outbox] = set()
         self._calls: set[asyncio.Task[None]] = set()
         self._is_leaving = self.has_rival = False
 
@@ -73,17 +79,22 @@ class Relays:
                 while True:
                     with suppress(KvClientError):
                         members = (await self._target.call(MEMBER_LIST, MemberListRequest())).members
-                        urls = {*self._target.endpoints, *(url for one in members for url in one.clientURLs)}
+                        urls = {
+                            *self._target.endpoints,
+                            *(url for member in members for url in member.clientURLs),
+                        }
                     for url in tasks.keys() - urls:
                         tasks.pop(url).cancel()
-                    tasks |= {url: group.create_task(self._keep(url)) for url in urls - tasks.keys()}
-                    await asyncio.sleep(_MEMBERS_S)
+                    tasks |= {
+                        url: group.create_task(self._keep_connected(url)) for url in urls - tasks.keys()
+                    }
+                    await asyncio.sleep(_MEMBER_LIST_INTERVAL_S)
             finally:
                 for call in self._calls:
                     call.cancel()
 
     def report(self, source_revision: int = 0) -> None:
-        """Tell all members how following goes."""
+        """Send the source's revision and any problem to all members."""
         for stream in self._streams:
             stream.report = self._report(source_revision)
             stream.is_due.set()
@@ -93,7 +104,7 @@ class Relays:
         self._is_leaving = True
         self.report()
         with suppress(TimeoutError):
-            async with asyncio.timeout(_LEAVE_S):
+            async with asyncio.timeout(_LEAVE_TIMEOUT_S):
                 for stream in list(self._streams):
                     await stream.has_ended.wait()
 
@@ -108,8 +119,10 @@ class Relays:
             clock_ms=round(asyncio.get_running_loop().time() * 1000),
         )
 
-    async def _keep(self, url: str) -> None:
-        tokens, token, last = self._target.tokens, "", ""
+    async def _keep_connected(self, url: str) -> None:
+        tokens = self._target.tokens
+        token = ""
+        last_error = ""
         while not self._is_leaving:
             try:
                 token = await tokens.current()
@@ -117,10 +130,10 @@ class Relays:
             except (KvClientError, ValueError) as error:  # ValueError: the URL is of no use to this client
                 with suppress(KvClientError):
                     if isinstance(error, KvClientError) and await tokens.renewed_after(error, token):
-                        last = str(error)
-                if str(error) != last:
+                        last_error = str(error)
+                if str(error) != last_error:
                     log.warning("no stream to the member at %s: %s", url, error)
-                last = str(error)
+                last_error = str(error)
             await asyncio.sleep(_RETRY_S)
 
     async def _serve(self, url: str, token: str) -> None:
@@ -131,21 +144,21 @@ class Relays:
                 metadata=aio.Metadata(*token_metadata(token))
             )
             stack.callback(call.cancel)
-            stream = _Stream(self._report(0))
+            stream = _Outbox(self._report(0))
             self._streams.add(stream)
             stack.callback(stream.has_ended.set)
             stack.callback(self._streams.discard, stream)
             stack.callback(asyncio.create_task(_send(call, stream)).cancel)
             try:
                 while isinstance(message := await call.read(), RelayResponse):
-                    for one in message.calls:
-                        task = asyncio.create_task(self._answer(one, stream))
+                    for relay_call in message.calls:
+                        task = asyncio.create_task(self._answer(relay_call, stream))
                         self._calls.add(task)
                         task.add_done_callback(self._calls.discard)
             except aio.AioRpcError as error:
                 raise error_from_rpc(error, url) from None
 
-    async def _answer(self, call: RelayCall, stream: _Stream) -> None:
+    async def _answer(self, call: RelayCall, stream: _Outbox) -> None:
         answer = await self._forwarder.answer(call)
         response = answer.response
         last = max(len(response) - 1, 0) // _PIECE_BYTES * _PIECE_BYTES
@@ -157,7 +170,7 @@ class Relays:
         stream.is_due.set()
 
 
-async def _send(call: _Call, stream: _Stream) -> None:
+async def _send(call: _Call, stream: _Outbox) -> None:
     with suppress(aio.AioRpcError, asyncio.InvalidStateError):  # reading gets the reason
         while True:
             await stream.is_due.wait()

@@ -1,4 +1,4 @@
-"""Sends the steps of one attempt to follow."""
+"""Sends steps to a standby cluster: the requests that fill, update and promote it through its Raft log."""
 
 from typing import Final
 
@@ -14,10 +14,14 @@ PART_BYTES: Final = 384 << 10
 
 
 class Steps:
-    """After any error the attempt is over, because the step may or may not have been applied."""
+    """Sends each step with the ID of one attempt to follow.  The cluster refuses those of older attempts.
+
+    After any error the attempt is over, because the step may or may not have been applied.
+    """
 
     def __init__(self, target: Client, attempt: int) -> None:
-        self.target, self.attempt = target, attempt
+        self.target = target
+        self.attempt = attempt
 
     async def send(self, request: FollowRequest) -> FollowResponse:
         """Apply a request of any size.  Only one large request may be under way.

@@ -1,4 +1,4 @@
-"""Looks for clients that still use a source after its switch.
+"""Looks for clients that still use a source that a migration has stopped with an alarm.
 
 An alarm stops neither renewals of leases nor changes of users, and no call of etcd's API does.  So the holder
 of a lock there doesn't notice that the new cluster lets its lease expire.
@@ -24,10 +24,10 @@ _ROUNDING_S: Final = 1.0
 #: A renewal that the follower has passed on may still be under way.
 _SETTLE_S: Final = 1.0
 _PARALLEL_CALLS: Final = 64
-_SHOWN: Final = 10
+_MAX_LISTED: Final = 10
 
 
-class _Life(NamedTuple):
+class _Expiry(NamedTuple):
     """When a lease expires, by the event loop's clock."""
 
     earliest_s: float
@@ -37,8 +37,10 @@ class _Life(NamedTuple):
 
 async def renewal_period_s(source: Client) -> float:
     """Return how long it takes until each session has renewed its lease, or 0 if there is none."""
-    lives = (await _lives(source)).values()
-    periods_s = (life.granted_s / 3 + 2 * _ROUNDING_S for life in lives if life.granted_s <= _SESSION_TTL_S)
+    expiries = (await _expiries(source)).values()
+    periods_s = (
+        expiry.granted_s / 3 + 2 * _ROUNDING_S for expiry in expiries if expiry.granted_s <= _SESSION_TTL_S
+    )
     return math.ceil(max(periods_s, default=0))
 
 
@@ -48,30 +50,34 @@ async def find_stragglers(source: Client, duration_s: float) -> str:
     Raises:
         FollowError: An election has made that impossible.
     """
-    term, auth_revision = (await current(source)).raft_term, await auth_revision_of(source)
+    term = (await current(source)).raft_term
+    auth_revision = await auth_revision_of(source)
     await asyncio.sleep(_SETTLE_S)
-    before = await _lives(source)
+    before = await _expiries(source)
     await asyncio.sleep(duration_s)
-    after = await _lives(source)
+    after = await _expiries(source)
     if (await current(source)).raft_term != term:
         raise FollowError("the source has elected a leader, which renews all leases")
     renewed = sorted(
-        one for one in before.keys() & after.keys() if after[one].earliest_s > before[one].latest_s
+        lease_id
+        for lease_id in before.keys() & after.keys()
+        if after[lease_id].earliest_s > before[lease_id].latest_s
     )
-    found = []
+    findings = []
     if renewed:
-        names = [await _describe(source, lease_id) for lease_id in renewed[:_SHOWN]]
-        found.append(
+        names = [await _describe(source, lease_id) for lease_id in renewed[:_MAX_LISTED]]
+        findings.append(
             f"clients still renew {len(renewed)} of the source's leases, which expire in this cluster:"
             f" {', '.join(names)}"
         )
     if await auth_revision_of(source) != auth_revision:
-        found.append("users or roles were changed at the source, and this cluster lacks that change")
-    return f"{'; '.join(found)}.  Shut the source down" if found else ""
+        findings.append("users or roles were changed at the source, and this cluster lacks that change")
+    return f"{'; '.join(findings)}.  Shut the source down" if findings else ""
 
 
-async def _lives(source: Client) -> dict[int, _Life]:
-    loop, lives = asyncio.get_running_loop(), {}
+async def _expiries(source: Client) -> dict[int, _Expiry]:
+    loop = asyncio.get_running_loop()
+    expiries = {}
     ids = [lease.ID for lease in (await source.lease.list()).leases if not is_claim(lease.ID)]
     for start in range(0, len(ids), _PARALLEL_CALLS):
         asked_s = loop.time()
@@ -79,10 +85,10 @@ async def _lives(source: Client) -> dict[int, _Life]:
             *map(source.lease.time_to_live, ids[start : start + _PARALLEL_CALLS])
         ):
             if lease.TTL > 0:  # the alarm keeps expired leases
-                lives[lease.ID] = _Life(
+                expiries[lease.ID] = _Expiry(
                     asked_s + lease.TTL, loop.time() + lease.TTL + _ROUNDING_S, lease.grantedTTL
                 )
-    return lives
+    return expiries
 
 
 async def _describe(source: Client, lease_id: int) -> str:

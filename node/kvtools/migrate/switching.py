@@ -1,12 +1,13 @@
-"""Stops the source's writes, drains the stream, compares both sides, and promotes the cluster.
+"""The switch: stops the source's writes, drains the stream, compares both sides, and promotes the standby.
 
-The cluster records a fence before it is put up, and a refusal before it is lifted.  So the two never take
-writes at the same time, and the next follower finishes or undoes the work of one that was killed.
+A `Fence` stops the writes.  The standby records the fence before it is put up, and a refusal of the switch
+before it is lifted.  So the two clusters never take writes at the same time.  If this process is killed, the
+next one finishes or undoes its work.
 """
 
 import asyncio
 import logging
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvclient._services.client import Client
 from kvclient._services.follow import control
@@ -31,8 +32,13 @@ _TRIES: Final = 3
 log = logging.getLogger(__name__)
 
 
+class _Hash(NamedTuple):
+    compact_revision: int
+    value: int
+
+
 class Switch:
-    """One switch that was asked for.  ``raised`` is that of `Fence`."""
+    """Carries out one request to switch.  For ``raised``, see `Fence`."""
 
     def __init__(
         self,
@@ -43,8 +49,12 @@ class Switch:
         max_pause_s: float,
         raised: set[int] | None = None,
     ) -> None:
-        self._source, self._steps, self._feed, self._forwarder = source, steps, feed, forwarder
-        self._max_pause_s, self._raised = max_pause_s, set() if raised is None else raised
+        self._source = source
+        self._steps = steps
+        self._feed = feed
+        self._forwarder = forwarder
+        self._max_pause_s = max_pause_s
+        self._alarm_owners = set() if raised is None else raised
 
     async def run(self, state: FollowState) -> None:
         """Return if the switch was refused; `lift_fence` comes next.  Otherwise raise `SwitchedError`."""
@@ -61,8 +71,11 @@ class Switch:
         log.error("the switch was refused: %s", reason)
 
     async def _switch(self, state: FollowState) -> None:
-        loop, source, feed, steps = asyncio.get_running_loop(), self._source, self._feed, self._steps
-        fence = Fence(source, state.switch_id, self._raised)
+        loop = asyncio.get_running_loop()
+        source = self._source
+        feed = self._feed
+        steps = self._steps
+        fence = Fence(source, state.switch_id, self._alarm_owners)
         await fence.check_in_charge()
         await feed.sync(is_whole=True)
         feed.check_quotas()
@@ -81,10 +94,11 @@ class Switch:
                 await self._forwarder.drain()
             # Never cancelled: the alarm could otherwise arrive after the refusal has looked for it, and stay.
             await fence.put_up(",".join(steps.target.endpoints))
-            if state.switch_id in self._raised and (await control.status(steps.target)).has_level_2:
+            if state.switch_id in self._alarm_owners and (await control.status(steps.target)).has_level_2:
                 await steps.send(FollowRequest(step=FollowRequest.NOTE, switch_id=state.switch_id))
             async with asyncio.timeout_at(paused_s + self._max_pause_s):
-                revision, auth_revision = (await current(source)).revision, await auth_revision_of(source)
+                revision = (await current(source)).revision
+                auth_revision = await auth_revision_of(source)
                 # In this order, because a poll keeps the leases that revisions after its start have used.
                 await feed.reach(revision)
                 await feed.sync()
@@ -115,28 +129,29 @@ async def compare(source: Client, target: Client, feed: Feed) -> float | None:
     """
     loop = asyncio.get_running_loop()
     for _ in range(_TRIES):
-        revision, begun_s = feed.revision, loop.time()
+        revision = feed.revision
+        begun_s = loop.time()
         results = await asyncio.gather(*(_hash(client, revision) for client in (source, target)))
         theirs, ours = results
-        if theirs is not None and ours is not None and theirs[0] < ours[0] == revision:
+        if theirs and ours and theirs.compact_revision < ours.compact_revision == revision:
             # At its compaction mark, etcd answers with the hash that it made before that compaction.
             theirs = await _hash(source, revision, only_if_current=True)
-        if theirs is not None and ours is not None and theirs[0] == ours[0]:
+        if theirs and ours and theirs.compact_revision == ours.compact_revision:
             # Without any key, etcd's hash covers compacted versions too.
-            if theirs != ours and not all([await _is_empty(one, revision) for one in (source, target)]):
+            if theirs != ours and not all([await _is_empty(client, revision) for client in (source, target)]):
                 raise FollowError(
-                    f"the hashes differ at revision {revision}: the source has {theirs[1]}, this cluster"
-                    f" {ours[1]}.  If etcd was ever restored with --bump-revision, they always differ;"
+                    f"the hashes differ at revision {revision}: the source has {theirs.value}, this cluster"
+                    f" {ours.value}.  If etcd was ever restored with --bump-revision, they always differ;"
                     " then use --skip-hash-check"
                 )
             return loop.time() - begun_s
         if theirs is not None:
-            feed.compacted(theirs[0])
+            feed.compacted(theirs.compact_revision)
         await feed.sync()
     return None
 
 
-async def _hash(client: Client, revision: int, *, only_if_current: bool = False) -> tuple[int, int] | None:
+async def _hash(client: Client, revision: int, *, only_if_current: bool = False) -> _Hash | None:
     """Return the compaction mark and the hash at a revision, or None if the member can't compute that."""
     # Older versions of etcd hash a revision that is the compaction mark only as the current one.
     for asked in (0,) if only_if_current else (revision, 0):
@@ -145,7 +160,7 @@ async def _hash(client: Client, revision: int, *, only_if_current: bool = False)
         except (CompactedError, FutureRevisionError):
             continue
         if asked or (found.hash_revision or found.header.revision) == revision:
-            return found.compact_revision, found.hash
+            return _Hash(found.compact_revision, found.hash)
     return None
 
 

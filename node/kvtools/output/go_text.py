@@ -55,11 +55,13 @@ def size(count_bytes: int) -> str:
     """Return a size in decimal units, rounded to two or more digits: ``20 kB``, ``2.1 GB``."""
     if count_bytes < 10:
         return f"{count_bytes} B"
-    value, unit = float(count_bytes), "B"
+    value = float(count_bytes)
+    unit = "B"
     for larger in ("kB", "MB", "GB", "TB", "PB", "EB"):
         if value < 1000:
             break
-        value, unit = value / 1000, larger
+        value = value / 1000
+        unit = larger
     rounded = int(value * 10 + 0.5) / 10
     return f"{rounded:.1f} {unit}" if rounded < 10 else f"{rounded:.0f} {unit}"
 

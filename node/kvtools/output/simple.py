@@ -126,7 +126,7 @@ class SimplePrinter(Printer):
         write_line(state.summary)
         for member in state.members:
             row = state_row(member)
-            if not member.is_reader:  # programs that were written for version 0.1.0 read these columns
+            if not member.is_reader:  # scripts parse these columns, so they get no fallbacks or suffixes
                 row[:3] = member.name, member.role, member.endpoint
             write_line(", ".join(row))
 

@@ -48,7 +48,7 @@ def new_cluster(size: int) -> LocalCluster:
 
 
 def _setup_of(cluster: LocalCluster) -> object:
-    return [(each.process, each.is_running, each.is_paused, dict(each.flags)) for each in cluster]
+    return [(member.process, member.is_running, member.is_paused, dict(member.flags)) for member in cluster]
 
 
 def _try_to_empty(cluster: LocalCluster) -> bool:

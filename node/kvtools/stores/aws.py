@@ -1,4 +1,4 @@
-"""Reads the same as `aws`: variables, ~/.aws, single sign-on, and the roles of pods and machines."""
+"""Finds AWS settings and credentials as `aws` does: in variables, ~/.aws, single sign-on, and roles."""
 
 import logging
 import os
@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 from functools import cached_property
 from typing import Any, Final
 
+from kvtools.old_releases import AWS_METADATA_VARIABLE
 from kvtools.stores.credentials import variable
 from kvtools.stores.errors import StoreError
 
@@ -80,7 +81,7 @@ class Profile:
 
     def _credential(self) -> dict[str, Any]:
         self._session.set_config_variable("region", self.region)  # for the address of STS
-        if address := variable("AWS_METADATA_ENDPOINT"):  # obstore's name for it, which 0.2.0 read
+        if address := variable(AWS_METADATA_VARIABLE):
             self._session.set_config_variable("ec2_metadata_service_endpoint", address)
         try:
             found = self._session.get_credentials()

@@ -1,4 +1,4 @@
-"""What all stores can do."""
+"""The interface of a store for backups, which a local folder and a cloud's bucket implement."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator

@@ -29,7 +29,9 @@ _PARALLEL_PARTS: Final = 3
 
 class Bucket(Store):
     def __init__(self, scheme: str, bucket: str, prefix: str, options: StoreOptions) -> None:
-        self._scheme, self._bucket, self._options = scheme, bucket, options
+        self._scheme = scheme
+        self._bucket = bucket
+        self._options = options
         self._url = f"{scheme}://{bucket}/{prefix}" if prefix else f"{scheme}://{bucket}"
         if {".", ".."} & set(prefix.split("/")):
             raise StoreError(f"{self} can't be used: a folder in a bucket can't be named '.' or '..'")
@@ -75,12 +77,13 @@ class Bucket(Store):
         position = failures = 0
         while True:
             answer = self._call(
-                name, "read", lambda to: obstore.get(to, self._prefix + name, options=options)
+                name, "read", lambda client: obstore.get(client, self._prefix + name, options=options)
             )
             size, tag = answer.meta["size"], answer.meta["e_tag"]
             try:
                 for piece in answer.stream(PIECE_BYTES):
-                    position, failures = position + len(piece), 0
+                    position = position + len(piece)
+                    failures = 0
                     yield bytes(piece)
             except _FAILURES as error:
                 failures += 1
@@ -118,10 +121,10 @@ class Bucket(Store):
 
         found = self._call(folder, "listed", begin)
         try:
-            for one in found:
-                if (path := one["path"]) != top:  # what a cloud's console makes for an empty folder
+            for meta in found:
+                if (path := meta["path"]) != top:  # what a cloud's console makes for an empty folder
                     yield Entry(
-                        path.removeprefix(self._prefix), one["size"], one["last_modified"].timestamp()
+                        path.removeprefix(self._prefix), meta["size"], meta["last_modified"].timestamp()
                     )
         except _FAILURES as error:
             raise _explain(self.url(folder), "listed", error) from error
@@ -174,7 +177,8 @@ class _Body:
     def __init__(self, source: Iterator[bytes], limit: int) -> None:
         self.size = 0
         self.error: BaseException | None = None
-        self._source, self._limit = source, limit
+        self._source = source
+        self._limit = limit
         self._kept: list[bytes] = []
 
     @property
@@ -199,16 +203,16 @@ class _Body:
 
 
 def _explain(url: str, verb: str, error: Exception) -> StoreError:
-    """obstore's errors fill a screen. Keep the store's own words, or the innermost cause."""
+    """Shorten one of obstore's long errors to the store's own message, or to the innermost cause."""
     summary, _, details = str(error).partition("\n\nDebug source:")
     if own := summary.partition(f"{StoreError.__name__}: ")[2]:  # obstore keeps only the text of our errors
         return StoreError(f"{url} can't be {verb}: {own.strip()}")
-    said = [found[1] for tag in ("Code", "Message") if (found := re.search(f"<{tag}>([^<\n]+)", summary))]
+    messages = [found[1] for tag in ("Code", "Message") if (found := re.search(f"<{tag}>([^<\n]+)", summary))]
     # A URL's query may hold a signature.
-    cause = ": ".join(said) or " ".join(re.sub(r"(https?://[^\s?]*)\?\S*", r"\1", summary).split())[:500]
+    cause = ": ".join(messages) or " ".join(re.sub(r"(https?://[^\s?]*)\?\S*", r"\1", summary).split())[:500]
     if certificate := re.search(r"InvalidCertificate\(\s*(?:Other\(\s*OtherError\(\s*)?(\w+)", details):
         cause = f"the store's certificate is not trusted ({certificate[1]}). Check its names and its CA"
-    elif not said and (inner := re.findall(r'message: "([^"]+)"|(TimedOut)|"(dns error)"', details)):
+    elif not messages and (inner := re.findall(r'message: "([^"]+)"|(TimedOut)|"(dns error)"', details)):
         cause += f": {''.join(inner[-1])}"
     is_about_file = verb in ("read", "deleted") and not re.search("NoSuchBucket|ContainerNotFound", cause)
     if isinstance(error, FileNotFoundError) and is_about_file:

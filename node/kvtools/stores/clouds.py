@@ -23,10 +23,13 @@ Client = S3Store | GCSStore | AzureStore
 
 
 def connect(scheme: str, bucket: str, options: StoreOptions, *, root: str, has_checksums: bool) -> Client:
-    """``root`` and ``has_checksums`` are only for S3: the start of all keys, and SHA-256 for each upload."""
+    """Return the client for a bucket.
+
+    ``root`` and ``has_checksums`` are only for S3: the start of all keys, and SHA-256 for each upload.
+    """
     profile = Profile(options.region) if scheme == "s3" else None
     client: Any = {"allow_http": True, "connect_timeout": "10s", "read_timeout": "120s", "timeout": "1h"}
-    if authorities := _authorities(options, profile):
+    if authorities := _ca_certificates(options, profile):
         client["root_certificate"] = authorities
     backoff = {"init_backoff": timedelta(seconds=0.2), "max_backoff": timedelta(seconds=10), "base": 2}
     retry = {"max_retries": options.retries, "retry_timeout": timedelta(minutes=5), "backoff": backoff}
@@ -58,7 +61,7 @@ def region_of(bucket: str, options: StoreOptions) -> str | None:
         if url.scheme == "https":
             context = ssl.create_default_context()
             context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Accept the same certificates as obstore.
-            if authorities := _authorities(options, profile):
+            if authorities := _ca_certificates(options, profile):
                 context.load_verify_locations(cadata=authorities)
             connection = http.client.HTTPSConnection(url.netloc, timeout=10, context=context)
         with closing(connection):
@@ -72,15 +75,18 @@ def region_of(bucket: str, options: StoreOptions) -> str | None:
 def _s3_url(bucket: str, options: StoreOptions, profile: Profile) -> str:
     if not re.fullmatch(r"[\w.:-]+", bucket, re.ASCII):
         raise StoreError(f"{bucket!r} is not the name of a bucket")
-    own, region = options.endpoint or profile.endpoint, profile.region
+    custom_endpoint = options.endpoint or profile.endpoint
+    region = profile.region
     service = "s3-fips" if profile.is_on("use_fips_endpoint") else "s3"
     service += ".dualstack" if profile.is_on("use_dualstack_endpoint") else ""
     domain = {"cn": "amazonaws.com.cn", "eusc": "amazonaws.eu"}.get(region.partition("-")[0], "amazonaws.com")
     amazon = f"https://{service}.{region}.{domain}"
-    endpoint = _checked(own or amazon)
-    is_wanted = options.addressing_style == "virtual" or (options.addressing_style == "auto" and not own)
+    endpoint = _checked(custom_endpoint or amazon)
+    wants_virtual_host = options.addressing_style == "virtual" or (
+        options.addressing_style == "auto" and not custom_endpoint
+    )
     is_address = re.fullmatch(r"[\d.]+|.*:.*", urlsplit(endpoint).hostname or "")
-    if is_wanted and not is_address and re.fullmatch(r"[a-z0-9-]+", bucket):
+    if wants_virtual_host and not is_address and re.fullmatch(r"[a-z0-9-]+", bucket):
         return endpoint.replace("://", f"://{bucket}.", 1)
     return f"{endpoint}/{bucket}"
 
@@ -91,12 +97,14 @@ def _checked(endpoint: str) -> str:
     return endpoint.rstrip("/")
 
 
-def _authorities(options: StoreOptions, profile: Profile | None) -> str | None:
-    text, name = os.environ.get("KV_STORE_CA"), "$KV_STORE_CA"
+def _ca_certificates(options: StoreOptions, profile: Profile | None) -> str | None:
+    text = os.environ.get("KV_STORE_CA")
+    name = "$KV_STORE_CA"
     bundle = profile.get("ca_bundle") if profile else os.environ.get("AWS_CA_BUNDLE")
     if path := options.ca_file or (None if text else bundle):
         try:
-            text, name = Path(path).read_text(errors="replace"), str(path)
+            text = Path(path).read_text(errors="replace")
+            name = str(path)
         except OSError as error:
             raise StoreError(f"the store's CA {path} can't be read: {error.strerror}") from error
     if text and "-----BEGIN CERTIFICATE-----" not in text:

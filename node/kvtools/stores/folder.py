@@ -30,19 +30,20 @@ class Folder(Store):
         return str(self._root / name)
 
     def put(self, name: str, data: bytes | Iterable[bytes], *, size_hint: int = 0) -> int:
-        path, size = self._path(name), 0
+        path = self._path(name)
+        size = 0
         # Not with `tempfile`: only this user could read the file then.
         part = path.with_name(f"{path.name}.{secrets.token_hex(4)}.part")
-        with _explained(path, "written"):
+        with _as_store_error(path, "written"):
             if not path.parent.exists():
                 make_directory(path.parent)
             self._sweep(path.parent)
             file = part.open("xb")
         try:
             for piece in [data] if isinstance(data, bytes) else data:
-                with _explained(path, "written"):
+                with _as_store_error(path, "written"):
                     size += file.write(piece)
-            with _explained(path, "written"):
+            with _as_store_error(path, "written"):
                 file.flush()
                 os.fsync(file.fileno())
                 file.close()  # Windows can't rename or delete an open file.
@@ -57,21 +58,21 @@ class Folder(Store):
 
     def get(self, name: str) -> Iterator[bytes]:
         path = self._path(name)
-        with _explained(path, "read"), path.open("rb") as file:
+        with _as_store_error(path, "read"), path.open("rb") as file:
             while piece := file.read(PIECE_BYTES):
                 yield piece
 
     def exists(self, name: str) -> bool:
-        with _explained(self._path(name), "read"):
+        with _as_store_error(self._path(name), "read"):
             return self._path(name).is_file()
 
     def delete(self, name: str) -> None:
-        with _explained(self._path(name), "deleted"):
+        with _as_store_error(self._path(name), "deleted"):
             self._path(name).unlink(missing_ok=True)
 
     def scan(self, folder: str = "") -> Iterator[Entry]:
         top = self._path(folder)
-        with _explained(top, "listed"):
+        with _as_store_error(top, "listed"):
             yield from self._walk(top)
 
     def _walk(self, folder: Path) -> Iterator[Entry]:
@@ -101,7 +102,7 @@ class Folder(Store):
 
 
 @contextmanager
-def _explained(path: Path, verb: str) -> Iterator[None]:
+def _as_store_error(path: Path, verb: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:

@@ -29,7 +29,8 @@ class Key:
         if "\0" in text:
             raise WrongKeyError(f"{name} is not text, or has an unknown encoding; save it as UTF-8")
         text = text.replace("\ufeff", "")  # byte order marks, also those of joined files
-        identities, recipients = [], []
+        identities = []
+        recipients = []
         for number, line in enumerate(map(str.strip, text.splitlines()), 1):
             try:
                 if line.startswith("age1"):

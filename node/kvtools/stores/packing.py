@@ -43,7 +43,8 @@ def unpack(pieces: Iterable[bytes], key: Key | None = None, *, name: str = "the 
 
 
 def _peek(pieces: Iterable[bytes]) -> tuple[bytes, Iterator[bytes]]:
-    start, rest = b"", iter(pieces)
+    start = b""
+    rest = iter(pieces)
     while len(start) < len(_AGE) and (piece := next(rest, None)) is not None:
         start += piece
     return start, chain([start], rest)

@@ -58,7 +58,7 @@ class _Sink(io.RawIOBase):
 
 
 def written_by(write: Callable[[io.BufferedIOBase], object]) -> Generator[bytes]:
-    """What ``write`` writes to its file. It runs in a thread, at most a few pieces ahead."""
+    """Yield the bytes that ``write`` writes to its file.  It runs in a thread, a few pieces ahead."""
     sink = _Sink()
 
     def run() -> None:

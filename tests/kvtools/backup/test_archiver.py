@@ -117,7 +117,7 @@ async def test_a_restore_goes_on_if_retention_deletes_its_snapshot(
 async def test_a_snapshot_that_somebody_deletes_is_replaced(
     client: Client, archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lost: str
 ) -> None:
-    monkeypatch.setattr("kvtools.backup.archiver._CHECK_S", 0.05)
+    monkeypatch.setattr("kvtools.backup.archiver._CHECK_INTERVAL_S", 0.05)
     async with archiving(client, archive) as archiver:
         await caught_up(archiver)
         first = archiver.status.snapshot
@@ -179,7 +179,7 @@ async def test_a_forgotten_key_is_reported(
 async def test_a_snapshot_that_another_run_has_replaced_is_not_missed(
     client: Client, archive: Archive, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvtools.backup.archiver._CHECK_S", 0.05)
+    monkeypatch.setattr("kvtools.backup.archiver._CHECK_INTERVAL_S", 0.05)
     async with archiving(client, archive, Settings(schedule=NEVER)) as archiver:
         await until(lambda: archiver.status.snapshot)
         other = await Archiver(client, archive, Settings(retention=Retention(count=1))).run_once()

@@ -225,7 +225,7 @@ async def test_a_ttl_changes_only_the_lease_of_its_key(store: Store) -> None:
 async def test_locks_are_in_order_of_arrival_with_exact_ids(
     store: Store, monkeypatch: pytest.MonkeyPatch, asked_leases: int
 ) -> None:
-    monkeypatch.setattr(leases, "_ASKED_LEASES", asked_leases)
+    monkeypatch.setattr(leases, "_MAX_LEASE_LOOKUPS", asked_leases)
     ids = [2**63 - 1 - asked_leases, 2**53 + 1 + asked_leases]
     for lease_id in ids:
         await store.client.lease.grant(7_000_000, lease_id=lease_id)

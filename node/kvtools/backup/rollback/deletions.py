@@ -19,8 +19,8 @@ from kvtools.changes.errors import BackupError
 __all__ = ["Deletions"]
 
 #: A server whose watch is behind ignores a request for progress.
-_ASK_AGAIN_S: Final = 0.1
-#: A proxy may ignore them all.
+_PROGRESS_RETRY_S: Final = 0.1
+#: Give up after this many progress requests, because a proxy may ignore them all.
 _MAX_UNANSWERED: Final = 600
 
 
@@ -28,7 +28,8 @@ class Deletions:
     """The deletions in a prefix after ``revision``."""
 
     def __init__(self, prefix: bytes, revision: int) -> None:
-        self._keys, self._revision = prefix_range(prefix), revision
+        self._keys = prefix_range(prefix)
+        self._revision = revision
         self._watcher: Watcher | None = None
         self._unanswered = 0
         #: The revision of each key's first deletion.
@@ -70,10 +71,11 @@ class Deletions:
         await watcher.request_progress()
         self._unanswered += 1
         with suppress(TimeoutError):
-            batch = await asyncio.wait_for(anext(watcher), _ASK_AGAIN_S)
+            batch = await asyncio.wait_for(anext(watcher), _PROGRESS_RETRY_S)
             for event in batch.events:
                 self.first.setdefault(event.kv.key, event.kv.mod_revision)
-            self._revision, self._unanswered = watcher.next_revision - 1, 0
+            self._revision = watcher.next_revision - 1
+            self._unanswered = 0
 
     async def _close(self) -> None:
         watcher, self._watcher = self._watcher, None

@@ -72,7 +72,7 @@ class Step(NamedTuple):
         return shrinks or self.outcome is Outcome.REMOVED
 
     def size_bytes(self) -> int:
-        """A transaction has the key twice: it compares the key, and writes it."""
+        """Return the step's size.  The key counts twice, because a transaction compares and writes it."""
         return 2 * len(self.key) + len(self.value) + len(self.seen_value)
 
 
@@ -80,7 +80,7 @@ async def plan(
     client: Client, prefix: bytes, past: Iterator[KeyValue], revision: int, mode: Mode
 ) -> AsyncGenerator[list[Step], None]:
     """Yield the steps from the cluster's state at ``revision`` back to ``past``, in key order."""
-    join = _Join(past, mode)
+    join = _MergeJoin(past, mode)
     async with aclosing(read_prefix(client, prefix, revision)) as pages:
         async for page in pages:
             for batch in batched(join.steps(page.kvs), Step.size_bytes):
@@ -126,11 +126,12 @@ async def check_leases(client: Client, steps: list[Step]) -> list[Step]:
     ]
 
 
-class _Join:
+class _MergeJoin:
     """Walks the old pairs in step with the present ones."""
 
     def __init__(self, past: Iterator[KeyValue], mode: Mode) -> None:
-        self._past, self._mode = past, mode
+        self._past = past
+        self._mode = mode
         self._old = next(past, None)
 
     def steps(self, present: Iterable[KeyValue]) -> Iterator[Step]:

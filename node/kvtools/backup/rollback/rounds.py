@@ -1,4 +1,7 @@
-"""Writes a plan in rounds, and checks after each what its transactions' comparisons can't see.
+"""Writes a rollback's plan in rounds of several transactions.
+
+After each round, it checks for two things that a transaction can't detect: a key that somebody has created
+and deleted again, and a cluster that was restored or replaced.
 
 The next round begins during that check.  After a failure, the unchecked batches are repeated on another
 connection, if the cluster there still has the checked ones.  Where nothing could prove that, the whole run
@@ -42,7 +45,7 @@ class ReplacedError(BackupError):
 async def status_of(
     client: Client, prefix: bytes, former: HistoryStatusResponse | None = None
 ) -> HistoryStatusResponse:
-    """Return where the cluster is.  Raises ReplacedError if it has not passed through ``former``."""
+    """Return the cluster's history and revision.  Raise ReplacedError unless they continue ``former``."""
     status = None
     with suppress(NoHistoryError):
         status = await client.history.status()
@@ -64,7 +67,8 @@ class Rounds:
     """Writes to the cluster that had ``status``.  Keys that others delete after ``revision`` stay deleted."""
 
     def __init__(self, prefix: bytes, status: HistoryStatusResponse, revision: int) -> None:
-        self._prefix, self._status = prefix, status
+        self._prefix = prefix
+        self._status = status
         self.deletions = Deletions(prefix, revision)
         self._unchecked = deque[list[Step]]()
 
@@ -80,11 +84,11 @@ class Rounds:
         while self._unchecked:
             try:
                 connection = pinned(client) if reconnects else nullcontext(client)
-                async with connection as one, self.deletions.watching():
-                    await self._catch_up(one)
-                    async with aclosing(write(one, self._to_send(batches))) as results:
+                async with connection as connected, self.deletions.watching():
+                    await self._catch_up(connected)
+                    async with aclosing(write(connected, self._to_send(batches))) as results:
                         while sent := await _next_round(results):
-                            yield await self._check(one, sent)
+                            yield await self._check(connected, sent)
                             failures = 0
             except KvClientError as error:
                 failures += 1
@@ -115,7 +119,7 @@ class Rounds:
             checked += steps
             for index, step in enumerate(planned if self.deletions.first else (), start):
                 if deleted := self._deleted_at(step):
-                    checked[index] = await _settle(client, step, deleted, written.get(step.key, 0))
+                    checked[index] = await _undo_late_put(client, step, deleted, written.get(step.key, 0))
         for _ in sent:
             self._unchecked.popleft()
         self.deletions.forget(step.key for step in checked)
@@ -132,7 +136,7 @@ async def _next_round(results: AsyncGenerator[Sent, None]) -> list[Sent]:
     return sent
 
 
-async def _settle(client: Client, step: Step, deleted: int, written: int) -> Step:
+async def _undo_late_put(client: Client, step: Step, deleted: int, written: int) -> Step:
     """Take a put back if it came after the deletion.  ``written`` is 0 if no put is known."""
     if 0 < written < deleted:
         return step
@@ -150,7 +154,7 @@ def is_transient(error: KvClientError) -> bool:
 
 
 def _continues(now: HistoryStatusResponse, start: HistoryStatusResponse) -> bool:
-    """In another history, a key may have the same mod revision and another value."""
+    """Whether the history is the same.  In another one, equal mod revisions don't mean equal values."""
     if start.lineage.id:
         position = position_of(start.lineage)
         return ancestry(position, now.lineage) is (

@@ -126,7 +126,8 @@ async def _stream(client: Client, request: RangeRequest) -> AsyncGenerator[Range
 
 
 def _runs(versions: Iterable[Version], run_bytes: int) -> Iterator[dict[bytes, bytes]]:
-    run, size_bytes = {}, 0
+    run = {}
+    size_bytes = 0
     for key, record in versions:
         run[key] = record
         size_bytes += len(key) + len(record) + ITEM_BYTES

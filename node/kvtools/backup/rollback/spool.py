@@ -16,7 +16,7 @@ T = TypeVar("T")
 #: 1.5 MiB.  It has far fewer bytes than that, because other clients' writes wait behind it.
 _BATCH_ITEMS: Final = 128
 _BATCH_BYTES: Final = 256 << 10
-#: So much is sorted in memory at a time.
+#: How many bytes an external merge sort holds in memory at a time.
 RUN_BYTES: Final = 32 << 20
 #: What Python needs for a key and a value besides their bytes.
 ITEM_BYTES: Final = 200
@@ -36,7 +36,8 @@ def batched(
         size_bytes = size_of(item)
         if batch and (len(batch) == max_items or total_bytes + size_bytes > max_bytes):
             yield batch
-            batch, total_bytes = [], 0
+            batch = []
+            total_bytes = 0
         batch.append(item)
         total_bytes += size_bytes
     if batch:

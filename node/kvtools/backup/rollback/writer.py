@@ -1,4 +1,4 @@
-"""Carries out a plan.  Each transaction writes its keys only if they are still as the plan saw them."""
+"""Writes a rollback's plan.  Each transaction writes its keys only if they are still as the plan saw them."""
 
 import asyncio
 from collections import deque
@@ -24,8 +24,8 @@ from kvtools.backup.rollback.plan import WRITES, Outcome, Step
 
 __all__ = ["Sent", "refusal_of", "write", "write_batch"]
 
-#: So many transactions are under way at a time.  A member answers several at once, and needs more to work on
-#: while this program builds the next ones.
+#: The number of concurrent transactions.  A member answers several at once, and needs more to work on while
+#: this program builds the next ones.
 _IN_FLIGHT: Final = 8
 #: How often a transaction is sent again after an unclear answer, as in an election.
 _RETRIES: Final = 3
@@ -80,13 +80,16 @@ async def write_batch(
             written |= {step.key: revision for step in writes}
         if not writes or revision or await _are_done(client, writes):
             return steps
-        outcome, reason = Outcome.CHANGED, ""
+        outcome = Outcome.CHANGED
+        reason = ""
     except LeaseNotFoundError:
-        outcome, reason = Outcome.LEASE_ENDED, ""
+        outcome = Outcome.LEASE_ENDED
+        reason = ""
     except KvClientError as error:
         if not _depends_on_batch(error, writes):
             raise
-        outcome, reason = Outcome.REFUSED, error.text
+        outcome = Outcome.REFUSED
+        reason = error.text
     if len(writes) == 1:
         return [
             step._replace(outcome=outcome, reason=reason) if step is writes[0] else step for step in steps
@@ -97,11 +100,11 @@ async def write_batch(
 
 async def refusal_of(client: Client, step: Step) -> str:
     """Return why the step is beyond the cluster's limits, if it is.  This changes no key."""
-    never = step._replace(seen_revision=-1, lease_id=0)
+    failing_step = step._replace(seen_revision=-1, lease_id=0)
     try:
-        await _commit(client, _request([never]))
+        await _commit(client, _request([failing_step]))
     except KvClientError as error:
-        if not _depends_on_batch(error, [never]):
+        if not _depends_on_batch(error, [failing_step]):
             raise
         return error.text
     return ""
@@ -109,7 +112,9 @@ async def refusal_of(client: Client, step: Step) -> str:
 
 def _request(writes: list[Step]) -> TxnRequest:
     # Built in place, because the functions of kvclient.txn would copy each value twice more.
-    request, by_mod, removed = TxnRequest(), Compare.MOD, Outcome.REMOVED
+    request = TxnRequest()
+    by_mod = Compare.MOD
+    removed = Outcome.REMOVED
     add_compare, add_op = request.compare.add, request.success.add
     for step in writes:
         # One comparison of the whole range would miss a deleted key.
@@ -118,7 +123,9 @@ def _request(writes: list[Step]) -> TxnRequest:
             add_op().request_delete_range.key = step.key
         else:
             put = add_op().request_put
-            put.key, put.value, put.lease = step.key, step.value, step.lease_id
+            put.key = step.key
+            put.value = step.value
+            put.lease = step.lease_id
     return request
 
 

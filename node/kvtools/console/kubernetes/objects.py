@@ -20,8 +20,8 @@ __all__ = ["CBOR_MAGIC", "MAGIC", "decode"]
 MAGIC: Final = b"k8s\x00"
 CBOR_MAGIC: Final = b"\xd9\xd9\xf7"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-# What bytes that don't fit the schema raise.
-_MISFITS: Final = (ValueError, TypeError, AttributeError, OverflowError, RecursionError)
+# The errors for bytes that don't fit the schema.
+_DECODE_ERRORS: Final = (ValueError, TypeError, AttributeError, OverflowError, RecursionError)
 
 
 @cache
@@ -33,13 +33,13 @@ def decode(value: bytes) -> dict[str, Any] | None:
     """Return the object in a stored value; None if there is none.  Unknown fields keep their numbers."""
     if not value.startswith(MAGIC):
         return None
-    with suppress(*_MISFITS):
+    with suppress(*_DECODE_ERRORS):
         envelope: dict[int, Any] = dict(fields(value[len(MAGIC) :]))
         names: dict[int, Any] = dict(fields(envelope.get(1, b"")))
         head = {"apiVersion": names.get(1, b"").decode(), "kind": names.get(2, b"").decode()}
         message = _schema()["kinds"].get("{apiVersion} {kind}".format_map(head))
         if message is not None:
-            with suppress(*_MISFITS):
+            with suppress(*_DECODE_ERRORS):
                 return head | _message(message, envelope.get(2, b""))
         if head["kind"]:
             return head | by_number(envelope.get(2, b""))

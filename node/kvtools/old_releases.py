@@ -1,0 +1,74 @@
+"""The tools' rules for archives and settings of old releases.
+
+Most concern the archiver of 0.2.0.  After an outage it went on without checking that the cluster was the
+same, gave the missed writes the time of its return, and left no record of that.  So its outages are inferred
+from the pauses between its polls of the cluster, and between its segments (files of changes).
+`kvtools.backup.unproven` reports the revisions that this leaves in doubt.
+"""
+
+from collections.abc import Iterable
+from itertools import pairwise
+from statistics import median_low
+from typing import Final, NamedTuple
+
+__all__ = [
+    "AWS_METADATA_VARIABLE",
+    "DEFAULT_POLL_MS",
+    "GENERATIONS_MARKER",
+    "Interruptions",
+    "is_outage",
+    "max_segment_pause_ms",
+]
+
+#: 0.2.0 took the address of the metadata service from obstore's variable, which botocore doesn't read.
+AWS_METADATA_VARIABLE: Final = "AWS_METADATA_ENDPOINT"
+#: 0.2.0 sees only an archive's first generation, and would restore its end as the latest state.  It takes
+#: this file for one of a later format, and refuses the archive.
+GENERATIONS_MARKER: Final = "v2-0000000000000000/snapshots/see-the-later-generations"
+#: The default time between two polls of 0.2.0.
+DEFAULT_POLL_MS: Final = 4000
+#: 0.2.0 wrote a segment each minute even if the cluster was idle.
+_IDLE_MS: Final = 60_000
+
+
+def max_segment_pause_ms(pauses_ms: Iterable[int]) -> float:
+    """Given all pauses between an archive's segments, return the limit above which one was an outage."""
+    return 1.2 * max(median_low(pauses_ms), _IDLE_MS)
+
+
+def is_outage(pause_ms: int, poll_ms: int, *, has_restarted: bool) -> bool:
+    """Whether a pause between two records was an outage, for an archiver that polls every ``poll_ms``."""
+    return has_restarted or pause_ms > 2 * poll_ms
+
+
+class _Poll(NamedTuple):
+    revision: int
+    time_ms: int
+    follows_restart: bool = False
+
+
+class Interruptions:
+    """Finds in an archiver's records where it was restarted, frozen or without its cluster."""
+
+    def __init__(self, revision: int, time_ms: int) -> None:
+        self._end = _Poll(revision, time_ms)
+        self._polls = [self._end]
+        self._has_restarted = False
+
+    def add(self, revision: int, time_ms: int, *, is_start: bool, ends_poll: bool) -> None:
+        """Add the next record.  ``is_start`` marks the list of all leases, which follows each start."""
+        self._has_restarted |= is_start and len(self._polls) > 1
+        self._end = _Poll(revision, time_ms, self._has_restarted)
+        if ends_poll:
+            self._polls.append(self._end)
+            self._has_restarted = False
+
+    def any_since(self, revision: int) -> bool:
+        """Whether an outage has ended at this revision or later, and new revisions have followed it."""
+        spans_ms = [after.time_ms - before.time_ms for before, after in pairwise(self._polls[1:])]
+        usual_ms = max(median_low(spans_ms) if len(spans_ms) > 1 else 0, DEFAULT_POLL_MS)
+        return any(
+            is_outage(after.time_ms - before.time_ms, usual_ms, has_restarted=after.follows_restart)
+            for before, after in pairwise([*self._polls, self._end])
+            if revision <= after.revision and before.revision < self._end.revision
+        )
