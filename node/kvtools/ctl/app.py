@@ -16,7 +16,7 @@ from kvtools.ctl.commands import (
     without_truth_values,
 )
 from kvtools.ctl.options import global_options
-from kvtools.ctl.session import CommandFailedError, Session, describe, say
+from kvtools.ctl.session import EXIT_BAD_FEATURE, CommandFailedError, Session, describe, say
 from kvtools.ctl.values import HEX_ID, REVISION
 from kvtools.output.stdout import flush, for_stderr
 
@@ -34,7 +34,6 @@ __all__ = [
 
 # The same exit codes as etcdctl's, so that scripts keep working.
 EXIT_ERROR: Final = 1
-EXIT_BAD_FEATURE: Final = 4
 EXIT_IO: Final = 6
 EXIT_BAD_ARGUMENTS: Final = 128
 _COMPLETION_VARIABLE: Final = "_KVCTL_COMPLETE"

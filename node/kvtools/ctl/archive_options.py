@@ -13,7 +13,6 @@ import click
 
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.values import TIME
-from kvtools.output.printer import UnsupportedFormatError
 
 if TYPE_CHECKING:
     from kvtools.backup.archive import Archive
@@ -87,8 +86,7 @@ def with_archive(command: Command) -> Command:
         store_region: str | None,
         **rest: Any,
     ) -> None:
-        if session().write_out not in (None, "simple", "json"):
-            raise UnsupportedFormatError("kvctl backup has only the output formats simple and json")
+        session().require_format("backup", ("simple", "json"))
         with opened_archive(url, encryption_key, store_endpoint, store_region) as archive:
             command(archive, **rest)
 

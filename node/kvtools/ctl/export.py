@@ -19,12 +19,11 @@ from kvnode.storage.durable import replacing
 
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.key_progress import key_progress
-from kvtools.ctl.session import CommandFailedError, session
+from kvtools.ctl.session import EXIT_BAD_FEATURE, CommandFailedError, session
 from kvtools.ctl.values import REVISION, TIME
 from kvtools.keyfiles.entries import Format
 from kvtools.keyfiles.export import Encoder, export_keys, present_revision
 from kvtools.keyfiles.reading import format_of
-from kvtools.output.printer import UnsupportedFormatError
 
 __all__ = ["export"]
 
@@ -61,7 +60,9 @@ def export(
     if at is not None and rev:
         raise click.UsageError("--at and --rev can't be used together")
     if session().write_out not in (None, "simple", "json") or session().is_hex:
-        raise UnsupportedFormatError("kvctl export writes only --format json or --format yaml")
+        raise CommandFailedError(
+            "kvctl export writes only --format json or --format yaml", exit_code=EXIT_BAD_FEATURE
+        )
     if nested and prefix:
         prefix = prefix.removesuffix("/") + "/"
     start = as_bytes(prefix)

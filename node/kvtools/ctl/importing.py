@@ -22,7 +22,6 @@ from kvtools.ctl.snapshot import progress
 from kvtools.keyfiles.entries import BadFileError, Encoding, Entry, Format, Nulls, joined
 from kvtools.keyfiles.export import begins_like_export
 from kvtools.keyfiles.reading import SortedEntries, format_of, read_entries
-from kvtools.output.printer import UnsupportedFormatError
 
 __all__ = ["import_"]
 
@@ -118,8 +117,7 @@ def import_(
         raise click.UsageError(
             "standard input can't be both the file and your answer: add --yes or --dry-run"
         )
-    if session().write_out not in (None, "simple", "json"):
-        raise UnsupportedFormatError("kvctl import has only the output formats simple and json")
+    session().require_format("import", ("simple", "json"))
     name = "standard input" if file == "-" else file
     prefix_check = _DoublePrefixCheck(under or "")
     try:

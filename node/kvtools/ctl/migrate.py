@@ -28,7 +28,6 @@ from kvtools.ctl.options import global_options
 from kvtools.ctl.session import CommandFailedError, ask_password, session, warn
 from kvtools.ctl.unused import warn_of_lone_password, warn_of_options
 from kvtools.ctl.values import DURATION
-from kvtools.output.printer import UnsupportedFormatError
 from kvtools.output.stdout import write_line
 
 if TYPE_CHECKING:
@@ -356,8 +355,7 @@ def _print_forced(before: FollowStatusResponse, state: FollowState) -> None:
 
 
 def _run(work: Callable[[Client], Awaitable[T]]) -> T:
-    if session().write_out not in (None, "simple", "json"):
-        raise UnsupportedFormatError("kvctl migrate has only the output formats simple and json")
+    session().require_format("migrate", ("simple", "json"))
     try:
         return session().run(work)
     except FollowError as error:

@@ -15,7 +15,6 @@ from kvnode.pb.quota_pb2 import QuotaRule, QuotaUsage, QuotaUsageResponse
 from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, say, session
 from kvtools.output.go_text import size
-from kvtools.output.printer import UnsupportedFormatError
 from kvtools.output.stdout import for_stderr, write_line
 from kvtools.output.table import TablePrinter
 
@@ -125,8 +124,7 @@ def _warn(text: str) -> None:
 
 
 def _is_json() -> bool:
-    if session().write_out not in (None, "simple", "table", "json"):
-        raise UnsupportedFormatError("kvctl quota has only the output formats simple, table and json")
+    session().require_format("quota", ("simple", "table", "json"))
     return session().write_out == "json"
 
 

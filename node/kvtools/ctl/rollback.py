@@ -23,7 +23,6 @@ from kvtools.ctl.rollback_job import Job
 from kvtools.ctl.rollback_report import confirm, fail_for, tally
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.values import TIME
-from kvtools.output.printer import UnsupportedFormatError
 
 __all__ = ["rollback", "undelete"]
 
@@ -80,8 +79,7 @@ def rollback(
         raise click.UsageError("give either --to or --revision")
     if url is None and (generation or allow_other_history or any(store.values())):
         raise click.UsageError("the options for an archive need --archive")
-    if session().write_out not in (None, "simple", "json"):
-        raise UnsupportedFormatError("kvctl rollback has only the output formats simple and json")
+    session().require_format("rollback", ("simple", "json"))
     point = Point(revision, time_ms, generation)
     with Job(prefix, Mode.ROLLBACK, scratch_dir, shows_values=shows_values) as job:
         if not dry_run:

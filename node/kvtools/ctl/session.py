@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from kvtools.output.printer import Printer
 
 __all__ = [
+    "EXIT_BAD_FEATURE",
     "CommandFailedError",
     "Session",
     "ask_password",
@@ -33,6 +34,8 @@ __all__ = [
 
 T = TypeVar("T")
 
+#: etcdctl's exit code for something that it doesn't support.
+EXIT_BAD_FEATURE = 4
 _DEFAULT_TIMEOUT_S = 5.0
 
 
@@ -88,6 +91,12 @@ class Session:
     def is_plain(self) -> bool:
         """Whether the output format is simple, which allows extra lines for people."""
         return (self.write_out or "simple") == "simple"
+
+    def require_format(self, command: str, formats: tuple[str, ...]) -> None:
+        """Fail if ``--write-out`` names another format than these."""
+        if self.write_out not in (None, *formats):
+            text = f"kvctl {command} has only the output formats {', '.join(formats[:-1])} and {formats[-1]}"
+            raise CommandFailedError(text, exit_code=EXIT_BAD_FEATURE)
 
     def client(self) -> "Client":
         """Return a client for the endpoints in the options.  It follows the mounted Secret, if that is used.

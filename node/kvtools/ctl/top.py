@@ -15,7 +15,6 @@ from kvtools.ctl.top_screen import Screen
 from kvtools.ctl.values import DURATION
 from kvtools.load.report import ORDERS, Report
 from kvtools.load.survey import survey
-from kvtools.output.printer import UnsupportedFormatError
 from kvtools.output.stdout import flush, is_terminal, write_line
 
 __all__ = ["top"]
@@ -44,8 +43,7 @@ def top(prefix: str, once: bool, interval_s: float | None, limit: int | None, so
     the quotas are missing.  Only root sees other users.
     """
     write_out = session().write_out
-    if write_out not in (None, "simple", "table", "json"):
-        raise UnsupportedFormatError("kvctl top has only the output formats simple, table and json")
+    session().require_format("top", ("simple", "table", "json"))
     if once and interval_s is not None:
         raise click.UsageError("give either --once or --interval")
     if interval_s is not None and interval_s < _MIN_INTERVAL_S:

@@ -532,6 +532,19 @@ def test_protobuf_output_is_the_response_message(kvctl: Kvctl, space: str) -> No
     assert (refused.code, refused.error_text) == (4, "Error: protobuf not supported as output format\n")
 
 
+@pytest.mark.parametrize(
+    ("command", "text"),
+    [
+        ("quota list", "kvctl quota has only the output formats simple, table and json"),
+        ("migrate status", "kvctl migrate has only the output formats simple and json"),
+        ("export a/", "kvctl export writes only --format json or --format yaml"),
+    ],
+)
+def test_a_command_names_its_output_formats(kvctl: Kvctl, command: str, text: str) -> None:
+    refused = kvctl(*command.split(), "-w", "fields")
+    assert (refused.code, refused.error_text) == (4, f"Error: {text}\n")
+
+
 def test_deleting_a_range_prints_a_warning_first(kvctl: Kvctl, space: str) -> None:
     done = kvctl("del", space + "a", space + "b")
     assert (done.code, done.text) == (0, "0\n")
