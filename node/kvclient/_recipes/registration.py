@@ -30,8 +30,9 @@ REGISTRATION_TTL_S: Final = 10
 class Registration:
     """Like `kvclient.sync.Registration`, with ``async with`` and ``await``.
 
-    async with kv.registration("web/a", "10.0.0.1:80"):
-        await serve()
+    Example:
+        async with kv.registration("web/a", "10.0.0.1:80"):
+            await serve()
     """
 
     _is_unused = False

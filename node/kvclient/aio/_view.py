@@ -16,8 +16,9 @@ __all__ = ["View"]
 class View:
     """Like `kvclient.sync.View`.  ``async with`` or ``start`` starts it.  ``async for`` yields states.
 
-    async with kv.view("settings/") as settings:
-        print(settings.state.text("color", "blue"))
+    Example:
+        async with kv.view("settings/") as settings:
+            print(settings.state.text("color", "blue"))
     """
 
     def __init__(

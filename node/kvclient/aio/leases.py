@@ -37,8 +37,9 @@ class _InLoop(Leased):
 class Lease(_InLoop, BaseLease):
     """Like `kvclient.sync.Lease`.  Its properties that ask the cluster are methods here.
 
-    async with kv.lease(ttl_s=10) as lease:
-        await kv.put("workers/a", "busy", lease=lease)
+    Example:
+        async with kv.lease(ttl_s=10) as lease:
+            await kv.put("workers/a", "busy", lease=lease)
     """
 
     @property
@@ -96,8 +97,9 @@ class Leases(LeaseCalls):
 class Lock(_InLoop, BaseLock):
     """Like `kvclient.sync.Lock`: one task of one process holds it at a time.
 
-    async with kv.lock("billing") as lock:
-        await kv.txn([lock.held_condition], [op_put("invoices/7", "sent")])
+    Example:
+        async with kv.lock("billing") as lock:
+            await kv.txn([lock.held_condition], [op_put("invoices/7", "sent")])
     """
 
     @also_named(timeout_s="timeout", blocking_timeout="timeout")
@@ -145,9 +147,10 @@ class Lock(_InLoop, BaseLock):
 class Candidate(_InLoop, BaseElection):
     """Like `kvclient.sync.Election`.  `kvclient.aio.Election` is the class for a `Session` of your own.
 
-    async with kv.election("scheduler") as election:
-        await election.campaign("host-a")
-        await kv.txn([election.held_condition], [op_put("plan", "v2")])
+    Example:
+        async with kv.election("scheduler") as election:
+            await election.campaign("host-a")
+            await kv.txn([election.held_condition], [op_put("plan", "v2")])
     """
 
     def __init__(self, client: Client, name: str, ttl_s: int, on_lost: OnLost | None) -> None:
