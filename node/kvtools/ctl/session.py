@@ -4,7 +4,7 @@ import os
 import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import click
 from kvclient._transport.endpoints import DEFAULT_ENDPOINT, parse_endpoint
@@ -35,7 +35,7 @@ __all__ = [
 T = TypeVar("T")
 
 #: etcdctl's exit code for something that it doesn't support.
-EXIT_BAD_FEATURE = 4
+EXIT_BAD_FEATURE: Final = 4
 _DEFAULT_TIMEOUT_S = 5.0
 
 
