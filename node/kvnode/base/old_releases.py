@@ -1,16 +1,23 @@
-"""What a member must assume about peers that run an older release, as during an upgrade.
+"""What a member must assume about peers and tools of an older release, as during an upgrade.
 
 ``apply.levels`` decides which commands such peers understand.  The readers of old files are with the formats.
 """
 
 from typing import Final
 
-__all__ = ["unplanned_bytes_of_0_4_0"]
+__all__ = ["DELETED_KEY_BYTES_OF_0_3_0", "may_be_tool_of_0_1_0", "unplanned_bytes_of_0_4_0"]
 
+#: The memory that a member of 0.3.0 or older needs for each key that a write deletes.
+DELETED_KEY_BYTES_OF_0_3_0: Final = 900
 #: The buffers of 0.4.0 don't shrink with its memory limit, so they take up to this much more than planned.
 _EXTRA_BUFFER_BYTES: Final = 22 * 2**20
 #: The cache of 0.4.0 doesn't shrink as the data grows.  It fills the plan's spare share, up to this size.
 _MAX_CACHE_BYTES: Final = 64 * 2**20
+
+
+def may_be_tool_of_0_1_0(user_agent: str) -> bool:
+    """Those tools ask for no snapshot format, and read only ours.  Only their gRPC library marks them."""
+    return user_agent.startswith("grpc-python-asyncio/")
 
 
 def unplanned_bytes_of_0_4_0(spare_bytes: int) -> int:

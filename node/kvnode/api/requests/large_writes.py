@@ -8,6 +8,7 @@ from typing import Final
 
 from kvnode.api.requests.large_responses import STUB_BYTES
 from kvnode.apply.intent import Intent
+from kvnode.base.old_releases import DELETED_KEY_BYTES_OF_0_3_0
 from kvnode.mvcc.key_index import LONG_KEY_BYTES
 from kvnode.mvcc.revision import key_of
 from kvnode.mvcc.store import Store
@@ -16,8 +17,6 @@ from kvnode.server.memory.clients import MemoryBudget, MemoryBudgetError
 
 __all__ = ["check_write_fits"]
 
-#: What a member of 0.3.0 or older needs for each key that a write deletes.
-OLD_DELETED_KEY_BYTES: Final = 900
 #: A value that a put with ``ignore_value`` stores again is in the store's cache, the batch and LevelDB.
 VALUE_COPIES: Final = 4
 
@@ -43,7 +42,7 @@ def check_write_fits(memory: MemoryBudget, store: Store, intent: Intent) -> None
         )
     size_bytes = min(returned_keys, len(store)) * 2 * STUB_BYTES + copied_bytes * VALUE_COPIES
     if memory.state.has_old_member:
-        size_bytes += min(keys, len(store)) * OLD_DELETED_KEY_BYTES
+        size_bytes += min(keys, len(store)) * DELETED_KEY_BYTES_OF_0_3_0
     # Small deletions always pass, because they are how a full member gets room again.
     if size_bytes > memory.writes_bytes and not memory.process_has_room(size_bytes):
         raise MemoryBudgetError(

@@ -22,6 +22,7 @@ from kvnode.apply.alarms import UNKNOWN_MEMBER
 from kvnode.apply.checks import check_alarm
 from kvnode.apply.cluster_version import MinorVersion, encode_downgrade, parse_minor_version
 from kvnode.apply.commands import CommandKind
+from kvnode.base.old_releases import may_be_tool_of_0_1_0
 from kvnode.base.version import ETCD_VERSION
 from kvnode.pb.follow_pb2 import FollowRequest
 from kvnode.pb.rpc_pb2 import (
@@ -259,9 +260,7 @@ def _wants_etcd_format(call: Call) -> bool:
     """Return whether the client gets etcd's format, which is the default, or ours."""
     wanted = call.metadata.get(FORMAT_METADATA)
     if wanted is None:
-        # The tools of 0.1.0 ask for no format, and read only ours.  Their gRPC library is all that tells them
-        # from other clients.
-        return not call.metadata.get("user-agent", "").startswith("grpc-python-asyncio/")
+        return not may_be_tool_of_0_1_0(call.metadata.get("user-agent", ""))
     if wanted not in ("etcd", "kvcluster"):
         raise RpcError(StatusCode.INVALID_ARGUMENT, f"{FORMAT_METADATA} must be etcd or kvcluster")
     return wanted == "etcd"
