@@ -211,11 +211,11 @@ def restore_snapshot(
 
 def _write_db_file(directory: "DataDirectory", warn: Warn) -> None:
     from kvnode.base.steps import finish
-    from kvnode.etcd_files.mirror import Mirror
-    from kvnode.etcd_files.ownership import refuse_put_in
+    from kvnode.etcd_scripts.mirror import Mirror
+    from kvnode.etcd_scripts.ownership import refuse_put_in
+    from kvnode.etcd_scripts.run_count import next_run
     from kvnode.storage.directory.layout import states
     from kvnode.storage.directory.member_folder import DATABASE
-    from kvnode.storage.directory.run_count import next_run
     from kvnode.storage.engines import DiskEngines
     from kvnode.storage.errors import DataDirectoryForeignError
 

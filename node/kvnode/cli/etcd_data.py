@@ -20,7 +20,7 @@ def import_etcd_data(config: NodeConfig) -> None:
 
     if not has_etcd_data(config.data_dir):
         return
-    from kvnode.backup.etcd_directory import UsedByEtcdError, import_restored  # slow, and rarely needed
+    from kvnode.etcd_scripts.importing import UsedByEtcdError, import_restored  # slow, and rarely needed
 
     try:
         import_restored(config.data_dir, config.wal_dir)

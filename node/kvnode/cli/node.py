@@ -23,10 +23,10 @@ from kvnode.cli.deadline import EXIT_WITHIN_S
 from kvnode.cli.failures import ListenFlagError
 from kvnode.cli.garbage import Collector
 from kvnode.cli.init_system import notify_ready
-from kvnode.cli.scripts import count_run, prepare_for_scripts
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import RpcTransport
 from kvnode.config.urls import Url
+from kvnode.etcd_scripts.hooks import count_run, prepare_for_scripts
 from kvnode.logs.audit import AuditLog
 from kvnode.net.tls.detection import listeners
 from kvnode.rpc.access import AccessRules

@@ -13,6 +13,7 @@ from functools import partial
 
 from kvnode.apply.applier import Applier
 from kvnode.config.node import NodeConfig
+from kvnode.etcd_scripts.job import DbFile, check_db_file
 from kvnode.mvcc.watch import WatchHub
 from kvnode.raft.config import RaftConfig
 from kvnode.raft.raw_node import RawNode
@@ -47,7 +48,6 @@ from kvnode.server.unexpected import handle_loop_errors, unexpected
 from kvnode.server.upkeep.cluster_version import keep_cluster_version
 from kvnode.server.upkeep.compaction import Compaction
 from kvnode.server.upkeep.corruption import CorruptionChecks
-from kvnode.server.upkeep.db_file import DbFile, check_db_file
 from kvnode.server.upkeep.disk import Disk
 from kvnode.server.upkeep.log_compaction import LogCompaction
 from kvnode.server.upkeep.mappings import unmap_idle_files

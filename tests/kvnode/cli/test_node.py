@@ -14,10 +14,10 @@ from kvnode.cli import node
 from kvnode.cli.failures import ListenFlagError, explain
 from kvnode.config.node import NodeConfig
 from kvnode.config.urls import parse_urls
+from kvnode.etcd_scripts.job import DbFile
 from kvnode.net.tls.contexts import CertificateError
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.server.errors import ExitCode, StartError
-from kvnode.server.upkeep.db_file import DbFile
 from kvnode.storage.errors import (
     DataDirectoryForeignError,
     DataDirectoryLockedError,

@@ -34,6 +34,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
+from kvnode.etcd_scripts.run_count import refuse_other_folder
 from kvnode.raft.storage import GENESIS_INDEX
 from kvnode.raft.types import SnapshotMetadata
 from kvnode.storage.directory import layout
@@ -72,7 +73,6 @@ from kvnode.storage.directory.member_folder import (
     has_log_placeholder,
     has_own_folder,
 )
-from kvnode.storage.directory.run_count import refuse_other_folder
 from kvnode.storage.durable import (
     TEMPORARY_SUFFIX,
     is_directory,

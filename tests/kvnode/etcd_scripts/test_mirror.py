@@ -6,10 +6,10 @@ from contextlib import closing
 import pytest
 from kvnode.base.steps import finish
 from kvnode.etcd_files import bbolt_writer
-from kvnode.etcd_files.mirror import Mirror
 from kvnode.etcd_files.opening import open_snapshot
-from kvnode.etcd_files.ownership import refuse_put_in
 from kvnode.etcd_files.schema import LEASE_RECORD
+from kvnode.etcd_scripts.mirror import Mirror
+from kvnode.etcd_scripts.ownership import refuse_put_in
 from kvnode.mvcc.compaction import COMPACT_KEY, encode_mark
 from kvnode.mvcc.records import encode_record
 from kvnode.storage.directory.identity import Identity

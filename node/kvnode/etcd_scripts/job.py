@@ -14,14 +14,15 @@ from kvnode.backoff import Backoff
 from kvnode.base.beat import on_beat
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import DbFileMode
-from kvnode.etcd_files.mirror import NO_SPACE, Mirror, needed_bytes
-from kvnode.etcd_files.ownership import refuse_put_in
+from kvnode.etcd_scripts.feed import Feed, InTheWayError
+from kvnode.etcd_scripts.mirror import NO_SPACE, Mirror, needed_bytes
+from kvnode.etcd_scripts.ownership import refuse_put_in
+from kvnode.etcd_scripts.run_count import Run, next_run, note_run
 from kvnode.server.core.state import State
 from kvnode.server.core.storage_thread import StorageThread
 from kvnode.server.jobs import Jobs
 from kvnode.server.polling import wait_for_event
 from kvnode.server.stats import MemberStats
-from kvnode.server.upkeep.db_feed import Feed, InTheWayError
 from kvnode.server.upkeep.disk import free_and_reserve_bytes
 from kvnode.server.upkeep.snapshots import Snapshots
 from kvnode.storage.directory.data_dir import DataDirectory
@@ -34,7 +35,6 @@ from kvnode.storage.directory.member_folder import (
     is_placeholder,
     put_placeholder,
 )
-from kvnode.storage.directory.run_count import Run, next_run, note_run
 from kvnode.storage.durable import TEMPORARY_SUFFIX
 from kvnode.storage.errors import StorageError
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from kvclient.sync import Client
-from kvnode.backup.etcd_directory import UsedByEtcdError, import_restored
+from kvnode.etcd_scripts.importing import UsedByEtcdError, import_restored
 from kvnode.storage.directory.identity import read_identity
 from kvnode.storage.directory.member_folder import set_imported_aside
 from kvnode.storage.errors import DataDirectoryForeignError

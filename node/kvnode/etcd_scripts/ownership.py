@@ -14,10 +14,10 @@ from typing import Final, NamedTuple
 from kvnode.etcd_files.bbolt_reader import BboltReader
 from kvnode.etcd_files.bbolt_writer import PAGE_BYTES
 from kvnode.etcd_files.schema import OWN_BUCKET
+from kvnode.etcd_scripts.run_count import Run, refuse_other_run
 from kvnode.mvcc.compaction import NEVER_COMPACTED
 from kvnode.storage.directory.identity import Identity
 from kvnode.storage.directory.member_folder import DATABASE, has_content
-from kvnode.storage.directory.run_count import Run, refuse_other_run
 from kvnode.storage.errors import DataDirectoryForeignError, SnapshotError
 from kvnode.storage.seal import FIRST_REVISION
 

@@ -9,11 +9,11 @@ from typing import Final
 
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import Steps
-from kvnode.etcd_files.mirror import Mirror
+from kvnode.etcd_scripts.mirror import Mirror
+from kvnode.etcd_scripts.run_count import Run
 from kvnode.mvcc.compaction import Hold
 from kvnode.server.core.state import State
 from kvnode.server.core.storage_thread import StorageThread
-from kvnode.storage.directory.run_count import Run
 from kvnode.storage.errors import StorageClosedError
 
 __all__ = ["Feed", "InTheWayError"]

@@ -5,6 +5,7 @@ import os
 
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import DbFileMode
+from kvnode.etcd_scripts.run_count import next_run, note_run
 from kvnode.storage.directory.layout import HOME, RUN_COUNT, is_inside
 from kvnode.storage.directory.member_folder import (
     DATABASE,
@@ -12,7 +13,6 @@ from kvnode.storage.directory.member_folder import (
     make_member_folder,
     set_imported_aside,
 )
-from kvnode.storage.directory.run_count import next_run, note_run
 
 __all__ = ["count_run", "prepare_for_scripts"]
 

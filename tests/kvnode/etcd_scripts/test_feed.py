@@ -6,10 +6,10 @@ from contextlib import closing, nullcontext
 
 import pytest
 from kvnode.apply.commands import CommandKind
-from kvnode.etcd_files.mirror import Mirror
+from kvnode.etcd_scripts import feed as db_feed
+from kvnode.etcd_scripts.mirror import Mirror
 from kvnode.pb.rpc_pb2 import CompactionRequest, PutRequest
 from kvnode.server.core.storage_thread import StorageThread
-from kvnode.server.upkeep import db_feed
 from kvnode.storage.directory.identity import Identity
 from kvtest.members.local_member import LocalMember, local_config
 from kvtest.waiting import DEADLINE_S

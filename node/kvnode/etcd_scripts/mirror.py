@@ -21,13 +21,13 @@ from kvnode.base.steps import Steps
 from kvnode.etcd_files.bbolt_reader import BboltReader
 from kvnode.etcd_files.bbolt_writer import PAGE_BYTES, BboltWriter
 from kvnode.etcd_files.exporting import Revisions, auth_pairs, lease_pairs, named_pairs
-from kvnode.etcd_files.ownership import SIGNATURE, Position, read_position
 from kvnode.etcd_files.pages import BUCKET, Child, Meta, newest_meta
 from kvnode.etcd_files.schema import BUCKETS, OWN_BUCKET
+from kvnode.etcd_scripts.ownership import SIGNATURE, Position, read_position
+from kvnode.etcd_scripts.run_count import Run
 from kvnode.mvcc.compaction import COMPACT_KEY, COMPACTED_KEY, read_mark
 from kvnode.storage.directory.identity import Identity
 from kvnode.storage.directory.member_folder import has_content, put_database
-from kvnode.storage.directory.run_count import Run
 from kvnode.storage.durable import TEMPORARY_SUFFIX
 from kvnode.storage.engine import ReadView
 from kvnode.storage.errors import SnapshotError

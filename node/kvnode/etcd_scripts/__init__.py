@@ -1,0 +1,1 @@
+"""Supports start scripts and backup jobs that were written for etcd."""
