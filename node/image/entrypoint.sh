@@ -5,10 +5,12 @@ case "${1:--}" in
 esac
 # Data of 0.4.0 or earlier lack the files by which a start script tells them from an empty volume.
 for data in "${ETCD_DATA_DIR:-.}" ./*.etcd ./*.kvnode /var/lib/etcd /etcd-data /bitnami/etcd/data; do
-  if [ -O "$data/identity.json" ] && [ -f "$data/lock" ] && [ ! -e "$data/member/wal" ]; then
-    python3 -I -c 'import pathlib, sys
-from kvnode.storage.directory.member_folder import make_member_folder
-make_member_folder(pathlib.Path(sys.argv[1]), has_database=True)' "$data"
+  if [ -O "$data/identity.json" ] && [ -f "$data/lock" ] &&
+    { [ ! -e "$data/member/wal" ] || [ -e "$data/member/snap/db.pending" ]; }; then
+    python3 -I -c 'import os, sys
+from kvnode.etcd_scripts.offline import prepare_upgraded
+os.umask(0o077)
+prepare_upgraded(sys.argv[1])' "$data"
   fi
 done
 exec "$@"

@@ -8,7 +8,7 @@ import logging
 import os
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -19,7 +19,6 @@ from kvtools.output.printer import FileHash, RestoredSnapshot, SnapshotFileStatu
 
 if TYPE_CHECKING:
     from kvclient._services.maintenance import SnapshotFormat
-    from kvnode.storage.directory.data_dir import DataDirectory
     from kvnode.storage.engine import Engine
     from kvnode.storage.snapshots import SnapshotSource
 
@@ -160,8 +159,7 @@ def restore_snapshot(
         SnapshotFileError: The snapshot is damaged, or the directory exists or can't be written.
     """
     from kvnode.backup.restore import restore
-    from kvnode.storage.directory.data_dir import DataDirectory
-    from kvnode.storage.directory.member_folder import make_member_folder
+    from kvnode.etcd_scripts.offline import prepare_restored
     from kvnode.storage.engines import DiskEngines
     from kvnode.storage.errors import StorageError
 
@@ -190,12 +188,7 @@ def restore_snapshot(
             checks_hash=checks_hash,
         )
         if in_member_folder:
-            with DataDirectory(data_dir, DiskEngines()) as directory:
-                directory.use_member_folder()
-                has_database = like_etcdutl or result.had_etcds_format
-                make_member_folder(directory.path, has_database=has_database)
-                if has_database:
-                    _write_db_file(directory, warn)
+            prepare_restored(data_dir, warn, with_db_file=like_etcdutl or result.had_etcds_format)
     except StorageError as error:
         raise SnapshotFileError(str(error)) from error
     for warning in result.warnings:
@@ -207,33 +200,6 @@ def restore_snapshot(
         member_id=result.member_id,
         revision=result.revision,
     )
-
-
-def _write_db_file(directory: "DataDirectory", warn: Warn) -> None:
-    from kvnode.base.steps import finish
-    from kvnode.etcd_scripts.mirror import Mirror
-    from kvnode.etcd_scripts.ownership import refuse_put_in
-    from kvnode.etcd_scripts.run_count import next_run
-    from kvnode.storage.directory.layout import states
-    from kvnode.storage.directory.member_folder import DATABASE
-    from kvnode.storage.engines import DiskEngines
-    from kvnode.storage.errors import DataDirectoryForeignError
-
-    identity, path = directory.identity(), directory.path / DATABASE
-    assert identity is not None
-    (state_path,) = states(directory.path)
-    with (
-        closing(DiskEngines().state(state_path, create=False)) as state,
-        closing(Mirror(path, identity)) as mirror,
-    ):
-        try:
-            refuse_put_in(directory.path, identity)
-            mirror.set_run(next_run(directory.path))
-            mirror.create()
-            finish(mirror.update(state))
-            mirror.publish()
-        except (OSError, DataDirectoryForeignError) as error:
-            warn(f"the member's data are complete, but their copy in {DATABASE} was not written: {error}")
 
 
 def hash_of(path: Path, *, revision: int = 0, scratch: Path | None = None) -> FileHash:
@@ -289,8 +255,8 @@ def defragment_directory(data_dir: Path, *, wal_dir: Path | None = None) -> None
         SnapshotFileError: The member is running, or its data is damaged.
     """
     from kvnode.base.steps import finish
+    from kvnode.etcd_scripts.offline import rewrite_db_file
     from kvnode.storage.directory.data_dir import DataDirectory
-    from kvnode.storage.directory.member_folder import DATABASE, has_content, has_own_folder
     from kvnode.storage.engines import DiskEngines
     from kvnode.storage.errors import StorageError
 
@@ -298,17 +264,16 @@ def defragment_directory(data_dir: Path, *, wal_dir: Path | None = None) -> None
         raise SnapshotFileError(f"{data_dir}: is not a directory")
     try:
         with DataDirectory(data_dir, DiskEngines(), wal_dir=wal_dir) as directory:
-            if directory.check() is None:
+            if (identity := directory.check()) is None:
                 raise SnapshotFileError(f"{data_dir}: is not a member's data directory")
-            databases = directory.open()
+            databases = directory.open(identity)
             try:
                 while finish(databases.state_engine.free_space(values_only=True)):
                     pass
                 databases.state_engine.compact_range()
             finally:
                 databases.close()
-            if has_own_folder(data_dir) and has_content(data_dir / DATABASE):
-                _write_db_file(directory, logger.warning)
+            rewrite_db_file(directory, logger.warning)
     except StorageError as error:
         raise SnapshotFileError(str(error)) from error
 

@@ -25,7 +25,7 @@ from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import DataDirectoryLostError
 from kvnode.storage.snapshots import SnapshotWriter
 
-__all__ = ["detach", "final_state"]
+__all__ = ["FinalState", "detach", "final_state"]
 
 #: A file with the token, written last into the new directory.  It keeps a second call from starting over.
 _DONE: Final = "detached"
@@ -68,12 +68,12 @@ def _rebuild(path: Path, target: Path, name: str, peer_url: str, token: str) -> 
     with DataDirectory(path, engines) as data:
         if (identity := data.check()) is None:
             raise DataDirectoryLostError(str(path), "has no member's data")
-        opened = data.open()
+        opened = data.open(identity)
         try:
             if not _apply_log(opened).membership.members:
                 raise DataDirectoryLostError(str(path), "is of a member that had not received any data yet")
             restore(
-                _State(opened.state_engine, identity, path),
+                _StateSource(opened.state_engine, identity, path),
                 target,
                 engines=engines,
                 name=name,
@@ -84,10 +84,24 @@ def _rebuild(path: Path, target: Path, name: str, peer_url: str, token: str) -> 
             opened.close()
 
 
+class FinalState:
+    """The state of a stopped member, and the facts about it that a restore in place needs."""
+
+    def __init__(self, applier: Applier, identity: Identity) -> None:
+        following = applier.following
+        self.applier = applier
+        self.header = read_snapshot_header(applier.engine, identity.member_id)
+        self.auth = applier.auth
+        self.is_following = following.is_on
+        #: A switch to a standby has stopped all writes.  Below feature level 2, a CORRUPT alarm does that.
+        self.is_fenced = bool(following.state.fenced_by) or (applier.is_corrupt and not following.has_level_2)
+
+
 @contextmanager
-def final_state(path: Path) -> Iterator[Applier]:
+def final_state(path: Path) -> Iterator[FinalState]:
     """Yield a copy of a stopped member's state, with its whole log applied.  The member can start again."""
-    engines, scratch = DiskEngines(), path.with_name(f"{path.name}.inspected")
+    engines = DiskEngines()
+    scratch = path.with_name(f"{path.name}.inspected")
     shutil.rmtree(scratch, ignore_errors=True)
     scratch.mkdir()
     try:
@@ -97,13 +111,14 @@ def final_state(path: Path) -> Iterator[Applier]:
             inspect(path, engines, scratch=scratch) as inspection,
             inspection.state() as state,
         ):
-            yield _apply_log(opened._replace(state_engine=state))
+            yield FinalState(_apply_log(opened._replace(state_engine=state)), inspection.identity)
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
 
 
 def _apply_log(opened: OpenData) -> Applier:
-    log, applier = opened.log, Applier(opened.state_engine, is_local=lambda _: False)
+    log = opened.log
+    applier = Applier(opened.state_engine, is_local=lambda _: False)
     while applier.applied_index < log.last_index():
         entries = tuple(log.entries(applier.applied_index + 1, log.last_index() + 1, _PAGE_BYTES))
         try:
@@ -113,7 +128,7 @@ def _apply_log(opened: OpenData) -> Applier:
     return applier
 
 
-class _State:
+class _StateSource:
     """A ``SnapshotSource`` for a state that doesn't change."""
 
     def __init__(self, engine: Engine, identity: Identity, path: Path) -> None:

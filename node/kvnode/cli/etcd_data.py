@@ -13,12 +13,14 @@ __all__ = ["import_etcd_data"]
 
 
 def import_etcd_data(config: NodeConfig) -> None:
-    """Take the restore in the folder ``member``, if it has one on which etcd has never run."""
+    """Import the folder ``member``, if ``etcdutl`` has restored it and etcd has never run on it."""
     if not os.path.exists(config.data_dir / "member"):
         return
-    from kvnode.storage.directory.member_folder import has_etcd_data  # slow, and --help doesn't need it
+    # These imports are slow, and --help doesn't need them.
+    from kvnode.storage.directory.layout import DataPaths
+    from kvnode.storage.directory.member_folder import has_etcd_data
 
-    if not has_etcd_data(config.data_dir):
+    if not has_etcd_data(DataPaths.of(config.data_dir)):
         return
     from kvnode.etcd_scripts.importing import UsedByEtcdError, import_restored  # slow, and rarely needed
 
@@ -28,7 +30,7 @@ def import_etcd_data(config: NodeConfig) -> None:
         raise StartError(_moving_advice(config), exit_code=ExitCode.FOREIGN) from error
 
 
-def _near(folder: Path, name: str, volumes: Volumes) -> str:
+def _path_on_same_volume(folder: Path, name: str, volumes: Volumes) -> str:
     """Return a new path on the volume of ``folder``: beside it, or inside it if it is the whole volume."""
     return f"{folder.absolute()}{'/' if folder.resolve() in volumes.mounts else '-'}{name}"
 
@@ -38,9 +40,15 @@ def _moving_advice(config: NodeConfig) -> str:
     old = config.data_dir
     folders = {"data-dir": old, "wal-dir": config.wal_dir}
     volumes = read_volumes()
-    new = [f"--{flag}={_near(folder, 'kvcluster', volumes)}" for flag, folder in folders.items() if folder]
+    new = [
+        f"--{flag}={_path_on_same_volume(folder, 'kvcluster', volumes)}"
+        for flag, folder in folders.items()
+        if folder
+    ]
     # Two containers share only their volumes.
-    snapshot = _near(old, "snapshot", volumes) if os.environ.get(IMAGE_VARIABLE) else "etcd.snapshot"
+    snapshot = (
+        _path_on_same_volume(old, "snapshot", volumes) if os.environ.get(IMAGE_VARIABLE) else "etcd.snapshot"
+    )
     own_urls = [str(url) for url in config.initial_advertise_peer_urls]
     members = {**config.initial_cluster, config.name: own_urls}
     restore = [

@@ -22,10 +22,10 @@ def data_dir_of(line: CommandLine) -> Path:
 
 def has_data(line: CommandLine) -> bool:
     """Whether the member has started before, or was restored."""
-    from kvnode.storage.directory.layout import IDENTITY, place  # slow, and --help doesn't need it
+    from kvnode.storage.directory.layout import IDENTITY, DataPaths  # slow, and --help doesn't need it
 
     try:
-        return place(data_dir_of(line), IDENTITY).exists()
+        return DataPaths.of(data_dir_of(line)).entry(IDENTITY).exists()
     except OSError:
         return False  # opening the directory reports the cause
 

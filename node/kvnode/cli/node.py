@@ -26,7 +26,7 @@ from kvnode.cli.init_system import notify_ready
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import RpcTransport
 from kvnode.config.urls import Url
-from kvnode.etcd_scripts.hooks import count_run, prepare_for_scripts
+from kvnode.etcd_scripts.hooks import EtcdScripts
 from kvnode.logs.audit import AuditLog
 from kvnode.net.tls.detection import listeners
 from kvnode.rpc.access import AccessRules
@@ -93,10 +93,11 @@ async def run_node(
         config.client_tls, reuse_port=config.socket_reuse_port, access=access, opened=opened, budget=memory
     )
     grpc = _rpc_server(config, http, opened)
+    scripts = EtcdScripts(config)
     try:
         # Before opening the data, because a port in use is the most common mistake, and does no harm yet.
         await _listen(config, http, grpc)
-        member = await _unless_stopped(start_member(config, memory), stop)
+        member = await _unless_stopped(start_member(config, memory, scripts), stop)
         if member is None:
             return
         keep_freed_memory()
@@ -104,11 +105,11 @@ async def run_node(
         collector = Collector()
         collector.start()
         try:
-            await _serve(member, http, grpc, stop, audit, report_start, exit_within)
+            await _unless_stopped(scripts.start(member), stop)
+            await _serve(member, http, grpc, stop, audit, report_start, exit_within, scripts.stop_s)
         finally:
             collector.stop()
-            await asyncio.to_thread(count_run, config)
-            await member.stop()
+            await member.stop(after_drain=scripts.stop)
     finally:
         await grpc.stop(0)
         await http.close()
@@ -116,17 +117,15 @@ async def run_node(
             audit.close()
 
 
-async def start_member(config: NodeConfig, memory: MemoryBudget) -> Member:
+async def start_member(config: NodeConfig, memory: MemoryBudget, scripts: EtcdScripts) -> Member:
     """Open the data, form or join the cluster, and take part in it."""
     # Imported only now, so that the member's port is open sooner.
     from kvnode.server.member import Member
     from kvnode.transport.peers import TcpNetwork
 
     logger.info("clients may use %d of %d MiB of memory", memory.total_bytes >> 20, memory.plan.limit >> 20)
-    member = await Member.start(config, TcpNetwork(config), memory)
-    if prepare_for_scripts(config):
-        member.db_file.start()
-    return member
+    with scripts.explaining_errors():
+        return await Member.start(config, TcpNetwork(config), memory, before_open=scripts.check)
 
 
 def _audit_log(config: NodeConfig) -> AuditLog | None:
@@ -210,8 +209,8 @@ async def _serve(
     audit: AuditLog | None,
     report_start: ReportStart | None,
     exit_within: Callable[[float], None],
+    extra_stop_s: float,
 ) -> None:
-    await _unless_stopped(member.db_file.ready(), stop)
     services = Services(member, audit, os.environ.get(AWAITED_ROLE_VARIABLE, ""))
     render_metrics = _metrics_renderer(member, grpc.stats, services)
     gateway = _gateway(member, grpc.stats, services) if member.config.enable_grpc_gateway else None
@@ -238,7 +237,7 @@ async def _serve(
             grpc.stop(STOP_GRACE_S, STOP_LISTS_S),
             http.finish_requests(STOP_GRACE_S, STOP_LISTS_S),
         )
-        exit_within(EXIT_WITHIN_S + member.db_file.stop_s - min(time.monotonic() - begun_s, STOP_GRACE_S))
+        exit_within(EXIT_WITHIN_S + extra_stop_s - min(time.monotonic() - begun_s, STOP_GRACE_S))
     finally:
         serving.cancel()
         failure.cancel()

@@ -125,7 +125,7 @@ class NodeConfig:
     etcd_db_file: DbFileMode = flag(
         "auto",
         "Keep a copy of the data in member/snap/db, for scripts that were written for etcd: always, never,"
-        " or auto (if that file exists, or the member runs as etcd).",
+        " or auto (if that file exists, or the member runs as etcd). never deletes the file.",
     )
     disk_stall_timeout_s: float = flag(
         "3s", "Give up leadership if a disk write takes longer than this. 0 means never.", at_least="0"

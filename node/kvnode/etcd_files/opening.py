@@ -11,7 +11,6 @@ from typing import Final
 
 from kvnode.etcd_files.importing import EtcdSnapshot
 from kvnode.etcd_files.pages import START_BYTES, has_magic
-from kvnode.storage.directory.member_folder import is_placeholder
 from kvnode.storage.engine import Engine
 from kvnode.storage.errors import SnapshotError, error_for
 from kvnode.storage.snapshots import (
@@ -24,11 +23,11 @@ from kvnode.storage.snapshots import (
     verify,
 )
 
-__all__ = ["EtcdSnapshot", "OwnSnapshot", "open_snapshot"]
+__all__ = ["PACKED", "EtcdSnapshot", "OwnSnapshot", "open_snapshot"]
 
 _READ_BYTES: Final = 1 << 20
 #: How backup scripts and distributions of Kubernetes pack snapshots.
-_PACKED: Final = {b"\x1f\x8b": "gzip", b"PK\3\4": "zip", b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zXZ": "xz"}
+PACKED: Final = {b"\x1f\x8b": "gzip", b"PK\3\4": "zip", b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zXZ": "xz"}
 
 
 class OwnSnapshot:
@@ -99,7 +98,7 @@ def open_snapshot(
         yield OwnSnapshot(source, start, rest)
         return
     if not has_magic(start):
-        packed = [kind for magic, kind in _PACKED.items() if start.startswith(magic)]
+        packed = [kind for magic, kind in PACKED.items() if start.startswith(magic)]
         hint = f"; it is packed with {packed[0]}, so unpack it first" if packed else ""
         raise SnapshotError(name, f"this is not a kvcluster snapshot, nor one of etcd{hint}")
     with ExitStack() as stack:
@@ -121,11 +120,6 @@ def _pieces(source: Path | SnapshotSource) -> Iterator[bytes]:
     if not isinstance(source, Path):
         yield from source.pieces()
         return
-    if is_placeholder(source):
-        raise SnapshotError(
-            str(source),
-            "is kvnode's placeholder, and has no data. The member's log says why. Use `snapshot save`",
-        )
     try:
         with source.open("rb", buffering=0) as file:
             yield from iter(partial(file.read, _READ_BYTES), b"")

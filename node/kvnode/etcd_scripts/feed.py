@@ -1,6 +1,9 @@
-"""Brings the changes of a running member into one ``Mirror``."""
+"""Brings the changes of a running member into one ``Mirror``.
 
-import asyncio
+An update reads from a snapshot of the state, and the next one needs all revisions since then.  Both delay
+compactions, so a long update fails as soon as the member needs one.
+"""
+
 import sys
 import time
 from collections.abc import Callable
@@ -14,28 +17,34 @@ from kvnode.etcd_scripts.run_count import Run
 from kvnode.mvcc.compaction import Hold
 from kvnode.server.core.state import State
 from kvnode.server.core.storage_thread import StorageThread
+from kvnode.server.memory.data import StateBudget
+from kvnode.server.upkeep.disk import QUOTA_FREE_PART
 from kvnode.storage.errors import StorageClosedError
 
-__all__ = ["Feed", "InTheWayError"]
+__all__ = ["CompactionNeededError", "Feed"]
 
 #: After this time, the thread turns to the other file.
 _SLICE_S: Final = 0.02
-#: An update that takes less time is short.
+#: An update may always take this long.
 _SHORT_S: Final = 0.5
+#: Even a compaction that isn't urgent waits no longer than this.
+_MAX_HOLD_S: Final = 10.0
 
 
-class InTheWayError(Exception):
-    """An update keeps a compaction from freeing space that is needed."""
+class CompactionNeededError(Exception):
+    """An update was abandoned, because it delayed a compaction."""
 
 
 class Feed:
     """Until ``close``, compactions leave the revisions that the file lacks.  Only ``thread`` writes it."""
 
-    def __init__(self, mirror: Mirror, state: State, thread: StorageThread) -> None:
+    def __init__(self, mirror: Mirror, state: State, memory: StateBudget, thread: StorageThread) -> None:
         self.mirror = mirror
         self._state = state
+        self._memory = memory
         self._thread = thread
-        self._store, self._lessor = state.applier.store, state.applier.lessor
+        self._store = state.applier.store
+        self._lessor = state.applier.lessor
         self._defragment_count = state.defragment_count
         self._hold = Hold()
         self._hold.oldest_revision = 0
@@ -44,49 +53,50 @@ class Feed:
         self._lessor.on_change.append(self._leases.add)
         #: The ``_version`` of the last update.
         self._written: tuple[int, int, int] | None = None
-
-    @property
-    def is_replaced(self) -> bool:
-        return self._state.applier.store is not self._store
-
-    @property
-    def is_behind(self) -> bool:
-        return bool(self._leases) or self._written != self._version()
+        #: An update has begun and not ended.  If it has failed, only ``close`` may follow.
+        self.is_broken = False
 
     @property
     def needs_new_file(self) -> bool:
-        is_asked = self._state.defragment_count > self._defragment_count
+        was_defragmented = self._state.defragment_count > self._defragment_count
         # It is better to wait until a compaction ends, but on a busy member it may never end.
-        patience = 2 if self._store.is_compacting else 1
-        return is_asked or self.mirror.is_wasteful(patience * self._store.retained_bytes)
+        factor = 2 if self._store.is_compacting else 1
+        return was_defragmented or self.mirror.is_wasteful(factor * self._store.retained_bytes)
+
+    @property
+    def is_oversized(self) -> bool:
+        """Whether the file has so much garbage that it must stop growing if it can't be rewritten."""
+        return self.mirror.is_wasteful(3 * self._store.retained_bytes)
 
     def _version(self) -> tuple[int, int, int]:
         store = self._store
         return self._state.applier.auth.change_count, store.current_revision, store.compact_revision
 
-    async def build(self, within_s: float) -> None:
-        """Write a new file, and then the changes made meanwhile, until it has caught up."""
-        await self._thread.run(self.mirror.create)
-        took_s = None
-        while took_s is None or took_s > _SHORT_S:
-            begun_s = time.monotonic()
-            await self.update(took_s and max(took_s, within_s))
-            took_s = time.monotonic() - begun_s
+    async def resume(self) -> bool:
+        """Open the existing file.  Return whether updates can continue it."""
+        return await self._thread.run(self.mirror.resume) and self.mirror.is_past_of(self._store.engine)
 
-    async def write_run(self, run: Run, within_s: float) -> None:
+    async def build(self) -> None:
+        """Write a new file, and then the changes made meanwhile."""
+        await self._thread.run(self.mirror.create)
+        await self.update()
+        await self.update()
+
+    async def write_run(self, run: Run) -> None:
         self.mirror.set_run(run)
         for _ in range(2):  # into both meta pages, in case one gets damaged
-            await self.update(within_s, is_forced=True)
+            await self.update(is_forced=True)
         await self._thread.run(self.mirror.sync)
 
-    async def update(self, within_s: float | None, *, is_forced: bool = False) -> None:
-        """Write what has changed.  After an error or a cancellation, only ``close`` may follow."""
+    async def update(self, *, is_forced: bool = False) -> None:
+        """Write what has changed, as one transaction."""
         await self._state.written()
-        if self.is_replaced or not self._state.applier.following.is_whole:
+        if self._state.applier.store is not self._store or not self._state.applier.following.is_whole:
             raise StorageClosedError("the state", "is being replaced")
-        if not self.is_behind and not is_forced:
-            return
         before, self._written = self._written, self._version()
+        if before == self._written and not self._leases and not is_forced:
+            return
+        self.is_broken = True
         view = self._store.engine.snapshot()
         self._hold.oldest_revision = self._store.current_revision
         if before is None:
@@ -94,30 +104,42 @@ class Feed:
         else:
             steps = self.mirror.update(view, list(self._leases), has_new_users=before[0] != self._written[0])
         self._leases.clear()
-        check = self._watch_quota()
+        check = self._compaction_check()
         try:
-            async with asyncio.timeout(within_s):
-                if self.mirror.position.revision:
-                    # New records are in memory.  A thread would wait for the GIL at each, and fall behind.
-                    await this_scheduler().run(
-                        _checked(steps, check), Priority.CLIENT, thread=self._thread.run
-                    )
-                else:
-                    while await self._thread.run(partial(_take_slice, steps)):
-                        check()
+            if before is None:
+                while await self._thread.run(partial(_take_slice, steps)):
+                    check()
+            else:
+                # New records are in memory.  A thread would wait for the GIL at each, and fall behind.
+                await this_scheduler().run(_checked(steps, check), Priority.CLIENT, thread=self._thread.run)
         finally:
             self._afterwards(steps.close, view.close)
+        self.is_broken = False
 
-    def _watch_quota(self) -> Callable[[], None]:
-        """Return a check that lets a long update use up a third of the quota's free part."""
-        state, compacted = self._state, self._store.compacted_revision
-        long_s, size_bytes = time.monotonic() + _SHORT_S, state.db_size_bytes
-        limit_bytes = size_bytes + ((state.quota_bytes or sys.maxsize) - size_bytes) // 3
+    def _compaction_check(self) -> Callable[[], None]:
+        """Return a function that raises if the update that begins now must yield to a compaction."""
+        state, store = self._state, self._store
+        compacted_revision = store.compacted_revision
+        begun_s = unblocked_s = time.monotonic()
+        quota_bytes = state.quota_bytes or sys.maxsize
+        # The data may grow by a third of the quota's free part meanwhile.
+        max_bytes = min((2 * state.db_size_bytes + quota_bytes) / 3, quota_bytes * QUOTA_FREE_PART)
 
         def check() -> None:
-            is_awaited = self._store.compact_revision > compacted and time.monotonic() > long_s
-            if is_awaited and state.db_size_bytes > limit_bytes:
-                raise InTheWayError("it would delay a compaction, and the quota is nearly full")
+            nonlocal unblocked_s
+            now_s = time.monotonic()
+            is_blocked = store.compact_revision > self._hold.oldest_revision
+            if not is_blocked:
+                unblocked_s = now_s
+            if now_s < begun_s + _SHORT_S:
+                return
+            # Even a compaction that can run frees no space that the update's snapshot still uses.
+            if store.compact_revision > compacted_revision and state.db_size_bytes > max_bytes:
+                raise CompactionNeededError("it would delay a compaction, and the quota is nearly full")
+            if is_blocked and self._memory.is_low:
+                raise CompactionNeededError("it would delay a compaction, and memory is short")
+            if is_blocked and now_s > unblocked_s + _MAX_HOLD_S:
+                raise CompactionNeededError("it would delay a compaction for too long")
 
         return check
 

@@ -1,50 +1,132 @@
-"""Prepares a member's data directory for scripts that were written for etcd."""
+"""The steps that a member takes for etcd's scripts when it starts and stops."""
+
+from __future__ import annotations
 
 import logging
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final
 
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import DbFileMode
-from kvnode.etcd_scripts.run_count import next_run, note_run
-from kvnode.storage.directory.layout import HOME, RUN_COUNT, is_inside
-from kvnode.storage.directory.member_folder import (
-    DATABASE,
-    keeps_database,
-    make_member_folder,
-    set_imported_aside,
-)
+from kvnode.etcd_scripts import folder
+from kvnode.etcd_scripts.job import DbFileJob
+from kvnode.etcd_scripts.ownership import check_folder
+from kvnode.etcd_scripts.run_count import next_run, record_run
+from kvnode.storage.directory.identity import Identity
+from kvnode.storage.directory.layout import HOME, RUN_COUNT, DataPaths
+from kvnode.storage.directory.member_folder import DATABASE, has_content
+from kvnode.storage.durable import TEMPORARY_SUFFIX
+from kvnode.storage.errors import DataDirectoryLostError, StorageCorruptError, StorageFullError
 
-__all__ = ["count_run", "prepare_for_scripts"]
+if TYPE_CHECKING:
+    from kvnode.server.member import Member
 
-logger = logging.getLogger("kvnode")
+__all__ = ["EtcdScripts"]
 
+#: How long a start and a stop wait for ``member/snap/db`` to catch up.
+WAIT_S: Final = 5.0
+#: A start waits longer if the file is missing, because a script may wipe a member that restarts without it.
+FIRST_WAIT_S: Final = 60.0
+_SPACE_ADVICE: Final = f" (a restart with --etcd-db-file=never frees the space of {DATABASE})"
 
-def prepare_for_scripts(config: NodeConfig) -> bool:
-    """Call this once the member has opened its data.  Return whether it must look after etcd's database."""
-    path = config.data_dir
-    has_database = config.etcd_db_file is DbFileMode.ALWAYS or config.runs_as_etcd or keeps_database(path)
-    if config.is_operated and not has_database:
-        return False
-    try:
-        set_imported_aside(path, config.wal_dir)
-        make_member_folder(path, has_database=has_database)
-    except OSError as error:  # A member with a full disk must still start.
-        logger.warning("cannot create the folder member, by which scripts recognize a restart: %s", error)
-    count_run(config)
-    if not is_inside(path):
-        logger.warning(
-            "a copy of %s %s, and deleting it resets nothing, because this member's data are beside"
-            " it. To move them inside, stop the member, create the folder %s, and start again",
-            path / "member",
-            "must be restored from its file snap/db" if has_database else "is no backup",
-            path / HOME,
-        )
-    return has_database
+log = logging.getLogger("kvnode")
 
 
-def count_run(config: NodeConfig) -> None:
-    """Call this at a start and a stop.  If there is a database, its job counts instead."""
-    path = config.data_dir
-    # A folder with the data in it needs only the directory's ID.
-    if not os.path.lexists(path / DATABASE) and not os.path.exists(path / HOME / RUN_COUNT):
-        note_run(path, next_run(path))
+class EtcdScripts:
+    """Use it like this::
+
+    with scripts.explaining_errors():
+        member = await Member.start(config, network, before_open=scripts.check)
+    await scripts.start(member)
+    ...
+    await member.stop(after_drain=scripts.stop)
+    """
+
+    def __init__(self, config: NodeConfig) -> None:
+        self._config = config
+        self._database = config.data_dir / DATABASE
+        self._is_disabled = config.etcd_db_file is DbFileMode.NEVER
+        #: Set by ``start``, if the member has a folder ``member``.
+        self._member: Member | None = None
+        self._job: DbFileJob | None = None
+
+    @property
+    def stop_s(self) -> float:
+        """How long ``stop`` may take."""
+        return WAIT_S if self._job else 0.0
+
+    @contextmanager
+    def explaining_errors(self) -> Iterator[None]:
+        """Add advice to the errors of a start that a backup job or the file may have caused."""
+        try:
+            yield
+        except StorageFullError as error:
+            if not has_content(self._database):
+                raise
+            raise StorageFullError(error.path, error.detail + _SPACE_ADVICE) from error
+        except (StorageCorruptError, DataDirectoryLostError) as error:
+            if self._config.is_operated:
+                raise
+            if has_content(self._database) and not os.path.exists(self._config.data_dir / folder.IMPORT_NOTE):
+                remedy = f"run `kvctl snapshot restore {self._database}` with a new --data-dir"
+            else:
+                remedy = "copy the member while it is stopped, or use `kvctl snapshot save`"
+            advice = f"If this is a copy of a running member, its files don't fit together: {remedy}"
+            raise type(error)(error.path, f"{error.detail}. {advice}") from error
+
+    def check(self, paths: DataPaths, identity: Identity) -> None:
+        """Refuse files that a script has put in, and free the space that opening the data may need."""
+        check_folder(paths, identity)
+        with suppress(OSError):  # ``start`` reports a folder that can't be written.
+            self._database.with_suffix(TEMPORARY_SUFFIX).unlink(missing_ok=True)
+            self._remove_if_disabled(paths)
+
+    async def start(self, member: Member) -> None:
+        """Create the files.  Wait for the database: a job may copy it as soon as the member serves."""
+        config = self._config
+        is_asked_for = config.etcd_db_file is DbFileMode.ALWAYS or config.runs_as_etcd
+        keeps_database = not self._is_disabled and (is_asked_for or folder.keeps_database(self._database))
+        if config.is_operated and not keeps_database:
+            return
+        self._member = member
+        try:
+            folder.set_imported_aside(config.data_dir, config.wal_dir)
+            folder.make_member_folder(member.paths)
+            self._remove_if_disabled(member.paths)
+        except OSError as error:  # A member with a full disk must still start.
+            log.warning("cannot create the folder member, by which scripts recognize a restart: %s", error)
+        if not member.paths.is_nested:
+            log.warning(
+                "a copy of %s %s, and deleting it resets nothing, because this member's data are beside"
+                " it. To move them inside, stop the member, create the folder %s, and start again",
+                config.data_dir / "member",
+                "must be restored from its file snap/db" if keeps_database else "is no backup",
+                config.data_dir / HOME,
+            )
+        if keeps_database:
+            self._job = DbFileJob(member)
+            member.disk.space_advice = lambda: _SPACE_ADVICE if has_content(self._database) else ""
+        await self._count_run(member.paths, WAIT_S if os.path.exists(self._database) else FIRST_WAIT_S)
+
+    async def stop(self) -> None:
+        """Write the last changes to the database, and end its job."""
+        if self._member is not None and not self._member.consensus.failure.is_reported:
+            await self._count_run(self._member.paths, WAIT_S)
+        if self._job is not None:
+            await self._job.close()
+
+    def _remove_if_disabled(self, paths: DataPaths) -> None:
+        if self._is_disabled and folder.is_own_folder(paths):
+            folder.remove_database(self._database)
+
+    async def _count_run(self, paths: DataPaths, timeout_s: float) -> None:
+        """A run counts only once the database has it.  Otherwise that file would look like an old copy."""
+        run = next_run(paths)
+        if self._job is not None:
+            if await self._job.catch_up(run, timeout_s):
+                record_run(paths, run)
+        # A folder with the data in it needs only the directory's ID, which the first run has recorded.
+        elif not os.path.lexists(self._database) and not os.path.exists(paths.root / HOME / RUN_COUNT):
+            record_run(paths, run)

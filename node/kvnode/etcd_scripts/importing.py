@@ -16,10 +16,11 @@ from typing import Final
 from kvnode.backup.restore import restore
 from kvnode.etcd_files.first_log import FirstLog, read_first_log
 from kvnode.etcd_files.importing import EtcdSnapshot
+from kvnode.etcd_scripts.folder import IMPORT_NOTE
 from kvnode.storage.directory.data_dir import DataDirectory
 from kvnode.storage.directory.identity import read_identity
 from kvnode.storage.directory.layout import IDENTITY, RUN_COUNT, is_own_link
-from kvnode.storage.directory.member_folder import DATABASE, IMPORT_NOTE
+from kvnode.storage.directory.member_folder import DATABASE
 from kvnode.storage.durable import sync_directory, write_file
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import DataDirectoryForeignError
@@ -71,7 +72,9 @@ def import_restored(data_dir: Path, wal_dir: Path | None) -> None:
     """
     logs = wal_dir if wal_dir and any(wal_dir.glob("*.wal")) else data_dir / "member/wal"
     first_log = read_first_log(logs)
-    note, stage, database = data_dir / IMPORT_NOTE, data_dir / _STAGE, data_dir / DATABASE
+    note = data_dir / IMPORT_NOTE
+    stage = data_dir / _STAGE
+    database = data_dir / DATABASE
     has_etcd_run = first_log is None and any(logs.glob("*.wal"))
     if note.exists() and (has_etcd_run or _is_replaced(database, note)):
         raise _two_stores(data_dir, "files of etcd that have changed since their import")
@@ -81,7 +84,7 @@ def import_restored(data_dir: Path, wal_dir: Path | None) -> None:
         return
     if first_log is None:
         raise UsedByEtcdError
-    was_inside = is_own_link(data_dir / IDENTITY)  # Only the folder was replaced, so the layout stays.
+    was_nested = is_own_link(data_dir / IDENTITY)  # Only the folder was replaced, so the layout stays.
     with DataDirectory(data_dir, DiskEngines()) as directory:
         if not note.exists():
             if any(data_dir.glob("state-*")) or any(data_dir.glob("log/*")):
@@ -95,7 +98,7 @@ def import_restored(data_dir: Path, wal_dir: Path | None) -> None:
                 " replace the member, or restore all members again",
             )
         _move_up(stage)
-        if was_inside:
+        if was_nested:
             directory.use_member_folder()
 
 

@@ -1,289 +1,254 @@
-"""Keeps ``member/snap/db`` either current or unreadable, so that no job silently saves old data.
+"""The background job that keeps ``member/snap/db`` up to date.
 
-The member needs nothing in that file.  So it gives way when space is short, and its errors are not fatal.
+It appends each change to the file.  From time to time it writes a new file without the compacted revisions,
+and renames it over the old one.  After any error the file stays as it is, whole but outdated, and the job
+tries again.  No error stops the member.
 """
+
+from __future__ import annotations
 
 import asyncio
 import logging
 import os
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
+from enum import Enum, auto
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from kvnode.backoff import Backoff
 from kvnode.base.beat import on_beat
-from kvnode.config.node import NodeConfig
-from kvnode.config.settings import DbFileMode
-from kvnode.etcd_scripts.feed import Feed, InTheWayError
-from kvnode.etcd_scripts.mirror import NO_SPACE, Mirror, needed_bytes
-from kvnode.etcd_scripts.ownership import refuse_put_in
-from kvnode.etcd_scripts.run_count import Run, next_run, note_run
-from kvnode.server.core.state import State
+from kvnode.etcd_scripts.feed import CompactionNeededError, Feed
+from kvnode.etcd_scripts.folder import mark_pending, remove_database
+from kvnode.etcd_scripts.mirror import NO_SPACE, Mirror, needed_bytes, spare_bytes
+from kvnode.etcd_scripts.ownership import check_database
+from kvnode.etcd_scripts.run_count import Run
 from kvnode.server.core.storage_thread import StorageThread
-from kvnode.server.jobs import Jobs
 from kvnode.server.polling import wait_for_event
-from kvnode.server.stats import MemberStats
 from kvnode.server.upkeep.disk import free_and_reserve_bytes
-from kvnode.server.upkeep.snapshots import Snapshots
-from kvnode.storage.directory.data_dir import DataDirectory
 from kvnode.storage.directory.identity import Identity
-from kvnode.storage.directory.member_folder import (
-    DATABASE,
-    IMPORT_NOTE,
-    has_content,
-    has_own_folder,
-    is_placeholder,
-    put_placeholder,
-)
-from kvnode.storage.durable import TEMPORARY_SUFFIX
-from kvnode.storage.errors import StorageError
+from kvnode.storage.directory.member_folder import DATABASE
+from kvnode.storage.errors import SnapshotError, StorageError
 
-__all__ = ["DbFile", "check_db_file"]
+if TYPE_CHECKING:
+    from kvnode.server.member import Member
+
+__all__ = ["DbFileJob"]
 
 #: Between two transactions, as in etcd.
 PAUSE_S: Final = 0.1
-#: How often an idle member looks at the file and its disk.
-CHECK_S: Final = 1.0
-#: If a transaction takes longer, the file is not current.
-LATE_S: Final = 10.0
-#: How long a start and a stop wait for the file.
-WAIT_S: Final = 5.0
-#: The file has no checksums, so it is written anew this long after a restart, and then once a day.
-FIRST_RENEWAL_S: Final = 600.0
-RENEWAL_S: Final = 86_400.0
-#: The file leaves twice the disk's reserve free, and at least this much.
-LEAST_FREE_BYTES: Final = 64 << 20
+#: How often an idle member checks the file.
+POLL_INTERVAL_S: Final = 1.0
+#: If a transaction takes longer, the file counts as behind.
+MAX_LAG_S: Final = 10.0
+MAX_BACKOFF_S: Final = 60.0
+#: The file has no checksums, so it is rewritten this long after a restart, and then once a day.
+FIRST_REWRITE_S: Final = 600.0
+REWRITE_INTERVAL_S: Final = 86_400.0
 
 log = logging.getLogger(__name__)
 
 
-class _ObstacleError(Exception):
-    """The file can't be kept for now.  It is cheap to look again."""
+class FileState(Enum):
+    #: The job is opening the last run's file, or writing the first one.
+    STARTING = auto()
+    #: The file gets each change.  A new one may be growing beside it.
+    CURRENT = auto()
+    #: The file lacks changes, or is missing.  The log has the reason.
+    BEHIND = auto()
 
 
-def check_db_file(config: NodeConfig, data: DataDirectory) -> None:
-    """Refuse a file that was put in, and free its space if need be.  Call this before opening the data."""
-    path = data.path
-    is_own_folder = has_own_folder(path) and not os.path.exists(path / IMPORT_NOTE)
-    with suppress(OSError):
-        (path / DATABASE).with_suffix(TEMPORARY_SUFFIX).unlink()
-    if is_own_folder and has_content(path / DATABASE) and (identity := data.check()):
-        refuse_put_in(path, identity)
-        if _spare_bytes(config) < 0:
-            put_placeholder(path / DATABASE)
+class _BlockedError(Exception):
+    """No write was begun, so it is cheap to try again."""
 
 
-class DbFile:
-    """Does nothing until ``start``."""
+class DbFileJob:
+    """Runs from its creation until ``close``.  Call ``catch_up`` first."""
 
-    def __init__(
-        self,
-        config: NodeConfig,
-        identity: Identity,
-        state: State,
-        snapshots: Snapshots,
-        jobs: Jobs,
-        stats: MemberStats,
-    ) -> None:
+    def __init__(self, member: Member) -> None:
         self._loop = asyncio.get_running_loop()
-        self._config = config
-        self._path = config.data_dir / DATABASE
-        self._identity = identity
-        self._state = state
-        self._snapshots = snapshots
-        self._jobs = jobs
-        self._stats = stats
-        #: How long ``finish`` may take.
-        self.stop_s = 0.0
-        #: The file that has the name, and the one that will replace it.
-        self._current: Feed | None = None
-        self._next: tuple[Feed, asyncio.Task[None]] | None = None
+        self._member = member
+        self._path = member.paths.root / DATABASE
+        self._identity = Identity(cluster_id=member.cluster_id, member_id=member.member_id)
+        self._thread = StorageThread(self._loop, "kvnode-db-file")
+        self._state = FileState.STARTING
+        self._reason = ""
+        member.stats.is_db_file_behind = True
         self._run = Run()
-        #: The earliest and the latest time for a new file.
-        self._not_before_s, self._renewal_s = 0.0, self._loop.time() + FIRST_RENEWAL_S
-        self._backoff = Backoff(CHECK_S, 120.0)
-        #: Why the file is unreadable, as it was last logged.
-        self._problem = ""
-        self._stopping = asyncio.Event()
-        self._wakeup, self._has_begun, self._has_ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
-        self._deadline = asyncio.timeout(None)
-        self._stop_by_s: float | None = None
+        #: The result of ``catch_up``, which is pending while its caller waits.
+        self._caught_up: asyncio.Future[bool] = self._loop.create_future()
+        self._wakeup = asyncio.Event()
+        member.state.wakeups.append(self._wakeup)
+        #: Ends the job's pauses while ``catch_up`` waits.
+        self._is_awaited = asyncio.Event()
+        self._backoff = Backoff(POLL_INTERVAL_S, MAX_BACKOFF_S)
+        self._rewrite_at_s = self._loop.time() + FIRST_REWRITE_S
+        self._task = self._loop.create_task(self._work(), name=f"keeping {DATABASE}")
 
-    def start(self) -> None:
-        self.stop_s = WAIT_S
-        self._state.wakeups.append(self._wakeup)
-        self._jobs.start("keeping member/snap/db", self._work)
+    async def catch_up(self, run: Run, timeout_s: float) -> bool:
+        """Write and sync all changes so far, and the number of the run.  Return whether that succeeded."""
+        self._run = run
+        self._caught_up = self._loop.create_future()
+        self._is_awaited.set()
+        self._wakeup.set()
+        try:
+            return await asyncio.wait_for(self._caught_up, timeout_s)
+        except TimeoutError:
+            self._enter(FileState.BEHIND, f"writing it takes more than {timeout_s:g} s")
+            return False
 
-    async def ready(self) -> None:
-        """Wait a little for the file, because a script may copy it as soon as the member serves."""
-        if self.stop_s:
-            await wait_for_event(self._has_begun, WAIT_S)
+    async def close(self) -> None:
+        await _cancel(self._task)
+        await asyncio.to_thread(self._thread.close)
 
-    async def finish(self) -> None:
-        """Write the last changes.  If that takes too long, make the file unreadable."""
-        if self.stop_s:
-            self._stopping.set()
-            self._wakeup.set()
-            self._stop_by_s = self._loop.time() + WAIT_S
-            with suppress(RuntimeError):  # The job is between two attempts, or has not begun.
-                self._deadline.reschedule(self._stop_by_s)
-            await self._has_ended.wait()
+    def _enter(self, state: FileState, reason: str = "", bug: Exception | None = None) -> None:
+        if state is FileState.BEHIND and reason != self._reason:
+            text = "%s is no backup of the latest writes, so use `snapshot save`: %s"
+            log.warning(text, self._path, reason, exc_info=bug)
+        elif state is FileState.CURRENT and self._state is FileState.BEHIND:
+            log.info("%s is current again", self._path)
+        self._state = state
+        self._reason = reason
+        self._member.stats.is_db_file_behind = state is not FileState.CURRENT
+
+    def _answer(self, has_caught_up: bool) -> None:
+        self._is_awaited.clear()
+        if not self._caught_up.done():
+            self._caught_up.set_result(has_caught_up)
 
     async def _work(self) -> None:
-        self._thread = StorageThread(self._loop, "kvnode-db-file")
-        try:
-            while True:
-                try:
-                    async with asyncio.timeout_at(self._stop_by_s) as self._deadline:
-                        await self._keep()
-                    return
-                except Exception as error:
-                    await self._give_way(error)
-                    pause_s = CHECK_S if isinstance(error, _ObstacleError) else self._backoff.take_s()
-                if self._stopping.is_set():
-                    return
-                await wait_for_event(self._stopping, on_beat(pause_s))
-        finally:
-            self._has_ended.set()
-            await self._close_files()
-            await asyncio.to_thread(self._thread.close)
-
-    async def _keep(self) -> None:
-        """Return when the member stops, and the file has all changes."""
-        if not self._run.number:
-            await self._resume()
         while True:
-            self._wakeup.clear()
-            await self._update()
-            if self._current is not None:
-                self._has_begun.set()
-                if self._stopping.is_set():
-                    await self._count_run()
-                    return
-                await wait_for_event(self._stopping, PAUSE_S)
-                await wait_for_event(self._wakeup, on_beat(CHECK_S))
-            elif self._next is not None:
-                await asyncio.wait([self._next[1]], timeout=CHECK_S)
+            begun_s = self._loop.time()
+            try:
+                feed = await self._open()
+                while True:
+                    with closing(feed):
+                        feed = await self._follow(feed)
+            except Exception as error:
+                if self._state is FileState.CURRENT and self._loop.time() > begun_s + MAX_BACKOFF_S:
+                    self._backoff.reset()
+                is_bug = not isinstance(error, OSError | StorageError | CompactionNeededError | _BlockedError)
+                self._enter(FileState.BEHIND, str(error), error if is_bug else None)
+                self._answer(False)
+                pause_s = POLL_INTERVAL_S if isinstance(error, _BlockedError) else self._backoff.take_s()
+            await wait_for_event(self._is_awaited, on_beat(pause_s))
 
-    async def _resume(self) -> None:
-        self._current = self._new_feed()
-        mirror = self._current.mirror
-        if not (await self._thread.run(mirror.resume) and mirror.is_past_of(self._state.applier.engine)):
-            await self._close_files()
-            await self._thread.run(self._withdraw)
-        await self._count_run()
+    async def _open(self) -> Feed:
+        """Continue the file at a start.  After an error, prefer a new one: the old one may be the cause."""
+        self._require_data()
+        is_intact = await self._check_file()
+        has_room = await self._has_room_for_new_file()
+        may_grow = await self._thread.run(partial(self._spare_bytes, False)) > needed_bytes(0, 0)
+        should_resume = self._state is FileState.STARTING or (may_grow and not has_room)
+        if is_intact and should_resume and (feed := await self._resume()):
+            return feed
+        try:
+            return await self._rewrite(None)
+        except (OSError, _BlockedError):
+            await self._thread.run(self._remove_if_damaged)
+            raise
 
-    async def _count_run(self) -> None:
-        run = next_run(self._config.data_dir)
-        if self._current is not None:
-            await self._current.write_run(run, LATE_S)
-        await self._thread.run(partial(note_run, self._config.data_dir, run))
-        self._run = run
+    async def _resume(self) -> Feed | None:
+        with ExitStack() as on_failure, suppress(SnapshotError):
+            feed = on_failure.enter_context(closing(self._new_feed()))
+            if await feed.resume() and not feed.is_oversized:
+                on_failure.pop_all()
+                return feed
+        return None
 
-    async def _update(self) -> None:
-        spare_bytes = await self._check()
-        if self._next is not None and self._next[1].done():
-            await self._take_next(*self._next)
-        if (current := self._current) is not None:
-            await current.update(LATE_S)
+    async def _follow(self, feed: Feed) -> Feed:
+        """Update a file until a new one has replaced it.  Return the new file's feed."""
+        retry_at_s = 0.0
+        backoff = Backoff(POLL_INTERVAL_S, MAX_BACKOFF_S)
+        while True:
+            await self._update_and_wait(feed)
             now_s = self._loop.time()
-            if now_s < self._not_before_s or not (current.needs_new_file or now_s > self._renewal_s):
-                return
-        if self._next is None:
-            store = self._state.applier.store
-            if spare_bytes > needed_bytes(store.retained_bytes, len(store)):
-                feed = self._new_feed()
-                self._next = feed, asyncio.create_task(feed.build(LATE_S))
-                self._next[1].add_done_callback(lambda _: self._wakeup.set())
-            elif current is None:
-                raise _ObstacleError(NO_SPACE)
+            if now_s >= retry_at_s and (feed.needs_new_file or now_s > self._rewrite_at_s):
+                try:
+                    return await self._rewrite(feed)
+                except (OSError, CompactionNeededError, _BlockedError) as error:
+                    if feed.is_broken or feed.is_oversized:
+                        raise
+                    log.info("%s will be written anew later: %s", self._path, error)
+                    retry_at_s = self._loop.time() + backoff.take_s()
 
-    async def _check(self) -> int:
-        """Raise if the file can't be kept.  Return the space that it may still take."""
-        if self._config.etcd_db_file is DbFileMode.NEVER:
-            raise _ObstacleError("--etcd-db-file is never")
-        if self._snapshots.is_receiving or not self._state.applier.following.is_whole:
-            raise _ObstacleError("this member is receiving its data")
-        if (spare_bytes := await self._thread.run(self._look)) < 0:
-            raise _ObstacleError(NO_SPACE)
-        return spare_bytes
+    async def _rewrite(self, old: Feed | None) -> Feed:
+        """Write a new file, and give it the name.  Until then, the old one gets all changes too."""
+        if not await self._has_room_for_new_file():
+            raise _BlockedError(f"{NO_SPACE} for a new file")
+        new = self._new_feed()
+        build = asyncio.create_task(new.build())
+        build.add_done_callback(lambda _: self._wakeup.set())
+        try:
+            while old is not None and not build.done():
+                await self._update_and_wait(old)
+            await build
+            await self._write(new)
+            await self._check_file()
+            await self._thread.run(new.mirror.publish)
+        except BaseException:
+            try:
+                await _cancel(build)
+            finally:
+                new.close()
+            raise
+        self._rewrite_at_s = self._loop.time() + REWRITE_INTERVAL_S
+        return new
+
+    async def _update_and_wait(self, feed: Feed) -> None:
+        self._wakeup.clear()
+        request = self._caught_up
+        await self._thread.run(feed.mirror.check)
+        if await self._write(feed):
+            self._enter(FileState.CURRENT)
+        if request is self._caught_up:  # A later request needs another transaction.
+            self._answer(True)
+        await wait_for_event(self._is_awaited, PAUSE_S)
+        await wait_for_event(self._wakeup, on_beat(POLL_INTERVAL_S))
+
+    async def _write(self, feed: Feed) -> bool:
+        """Write the latest changes.  Return whether that was fast enough for the file to be current."""
+        self._require_data()
+        late_s = self._loop.time() + MAX_LAG_S
+        timer = self._loop.call_at(late_s, self._enter, FileState.BEHIND, "it can't keep up with the writes")
+        try:
+            if self._is_awaited.is_set() or feed.mirror.position.run != self._run:
+                await feed.write_run(self._run)
+            else:
+                await feed.update()
+        finally:
+            timer.cancel()
+        return self._loop.time() < late_s
+
+    def _require_data(self) -> None:
+        if self._member.snapshots.is_receiving or not self._member.applier.following.is_whole:
+            raise _BlockedError("this member is receiving its data")
 
     def _new_feed(self) -> Feed:
-        mirror = Mirror(self._path, self._identity, partial(_spare_bytes, self._config))
-        mirror.set_run(self._run)
-        return Feed(mirror, self._state, self._thread)
+        mirror = Mirror(self._path, self._identity, self._spare_bytes)
+        return Feed(mirror, self._member.state, self._member.memory.state, self._thread)
 
-    async def _take_next(self, feed: Feed, build: asyncio.Task[None]) -> None:
-        current = self._current
-        if error := build.exception():
-            # The old file can go on, but must not grow without a bound.
-            if current is None or current.mirror.is_wasteful(3 * self._state.applier.store.retained_bytes):
-                raise error
-            log.info("%s will be written anew later: %s", self._path, _describe(error))
-            feed.close()
-            self._next, self._not_before_s = None, self._loop.time() + self._backoff.take_s()
+    async def _check_file(self) -> bool:
+        return await self._thread.run(partial(check_database, self._member.paths, self._identity))
+
+    async def _has_room_for_new_file(self) -> bool:
+        store = self._member.applier.store
+        size_bytes = needed_bytes(store.retained_bytes, len(store))
+        return await self._thread.run(partial(self._spare_bytes, True)) > size_bytes
+
+    # These run in the thread.
+
+    def _spare_bytes(self, is_new: bool) -> int:
+        return spare_bytes(*free_and_reserve_bytes(self._path.parent, self._member.config), is_new=is_new)
+
+    def _remove_if_damaged(self) -> None:
+        """No job may copy a damaged file, or a placeholder of 0.5.0, over a good backup."""
+        if check_database(self._member.paths, self._identity):
             return
-        await feed.update(LATE_S)
-        await self._thread.run(partial(self._publish, feed.mirror))
-        if current is not None:
-            current.close()
-        self._current, self._next, self._renewal_s = feed, None, self._loop.time() + RENEWAL_S
-        self._backoff.reset()
-        self._stats.is_db_file_withdrawn = False
-        if self._problem:
-            self._problem = ""
-            log.info("%s is current again", self._path)
-
-    async def _give_way(self, error: Exception) -> None:
-        await self._close_files()
-        problem = _describe(error)
-        try:
-            await self._thread.run(self._withdraw)
-            if not self._run.number or self._stopping.is_set():
-                await self._count_run()
-        except (OSError, StorageError) as failure:
-            problem = str(failure)
-        if problem != self._problem:
-            self._problem = problem
-            is_expected = isinstance(error, OSError | StorageError | InTheWayError | _ObstacleError)
-            text = "%s is no backup for now, so use `snapshot save`: %s"
-            log.warning(text, self._path, problem, exc_info=None if is_expected else error)
-        self._has_begun.set()
-
-    async def _close_files(self) -> None:
-        self._stats.is_db_file_withdrawn = True
-        current, building, self._current, self._next = self._current, self._next, None, None
-        if current is not None:
-            current.close()
-        if building is not None:
-            feed, task = building
-            task.cancel()
-            feed.close()
-            await asyncio.gather(task, return_exceptions=True)
-
-    # In the thread.
-
-    def _look(self) -> int:
-        if (current := self._current) is None:
-            refuse_put_in(self._config.data_dir, self._identity)
-        else:
-            current.mirror.check()
-        return _spare_bytes(self._config)
-
-    def _publish(self, mirror: Mirror) -> None:
-        refuse_put_in(self._config.data_dir, self._identity)
-        mirror.publish()
-
-    def _withdraw(self) -> None:
-        refuse_put_in(self._config.data_dir, self._identity)
-        if not is_placeholder(self._path):
-            put_placeholder(self._path)
+        if os.path.lexists(self._path):
+            remove_database(self._path)
+        mark_pending(self._path)
 
 
-def _spare_bytes(config: NodeConfig) -> int:
-    free, reserve = free_and_reserve_bytes((config.data_dir / DATABASE).parent, config)
-    return free - max(2 * reserve, LEAST_FREE_BYTES)
-
-
-def _describe(error: BaseException) -> str:
-    return "it can't keep up with the writes" if isinstance(error, TimeoutError) else str(error)
+async def _cancel(task: asyncio.Task[None]) -> None:
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)

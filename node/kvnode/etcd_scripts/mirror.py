@@ -3,8 +3,8 @@
 A transaction appends its pages, syncs them, and then writes a meta page.  No page is used again.  So the file
 is valid after a power cut, and so is a copy that reads it from front to back while it changes.
 
-Compacted revisions and replaced pages stay until a new file takes this one's place.  The marks tell whoever
-restores the file to finish the compaction.
+Compacted revisions and replaced pages stay until a new file takes this one's place.  The file names the
+compact revision, so a restore finishes the compaction.
 """
 
 import errno
@@ -23,17 +23,17 @@ from kvnode.etcd_files.bbolt_writer import PAGE_BYTES, BboltWriter
 from kvnode.etcd_files.exporting import Revisions, auth_pairs, lease_pairs, named_pairs
 from kvnode.etcd_files.pages import BUCKET, Child, Meta, newest_meta
 from kvnode.etcd_files.schema import BUCKETS, OWN_BUCKET
+from kvnode.etcd_scripts.folder import put_database
 from kvnode.etcd_scripts.ownership import SIGNATURE, Position, read_position
 from kvnode.etcd_scripts.run_count import Run
 from kvnode.mvcc.compaction import COMPACT_KEY, COMPACTED_KEY, read_mark
 from kvnode.storage.directory.identity import Identity
-from kvnode.storage.directory.member_folder import has_content, put_database
+from kvnode.storage.directory.member_folder import has_content
 from kvnode.storage.durable import TEMPORARY_SUFFIX
 from kvnode.storage.engine import ReadView
 from kvnode.storage.errors import SnapshotError
 from kvnode.storage.keyspace import (
     LEASE_PREFIX,
-    REVISION_PREFIX,
     ROLE_PREFIX,
     USER_PREFIX,
     prefix_end,
@@ -42,7 +42,7 @@ from kvnode.storage.keyspace import (
 from kvnode.storage.seal import read_seal, seal_at
 from kvnode.system import advise, allocate, sync_data
 
-__all__ = ["NO_SPACE", "Mirror", "needed_bytes"]
+__all__ = ["NO_SPACE", "Mirror", "needed_bytes", "spare_bytes"]
 
 Record = tuple[bytes, bytes]
 
@@ -53,6 +53,16 @@ _WRITE_BYTES: Final = 1 << 20
 _SYNC_BYTES: Final = 8 << 20
 #: Less garbage is not worth a new file.
 _GARBAGE_BYTES: Final = 16 << 20
+#: Two segments of the Raft log.
+_MIN_RESERVE_BYTES: Final = 32 << 20
+
+
+def spare_bytes(free_bytes: int, reserve_bytes: int, *, is_new: bool) -> int:
+    """Return by how much a file may grow, so that it stays well clear of the member's NOSPACE alarm.
+
+    A new file may take more, so that it can replace one that has reached its limit.
+    """
+    return free_bytes - int(max(reserve_bytes, _MIN_RESERVE_BYTES) * (1.5 if is_new else 2))
 
 
 def needed_bytes(retained_bytes: int, key_count: int) -> int:
@@ -66,19 +76,19 @@ def _with_margin(size_bytes: int) -> int:
 
 
 class Mirror:
-    """One file.  Begin with ``create`` or ``resume``.  After an error, only ``close`` it.
+    """Writes one file.  Begin with ``create`` or ``resume``.  After an error, only ``close`` it.
 
     Args:
-        spare_bytes: Returns by how much the file may still grow.
+        room_bytes: Gets whether the file is new, and returns by how much it may still grow.
     """
 
     def __init__(
-        self, path: Path, identity: Identity, spare_bytes: Callable[[], int] = lambda: sys.maxsize
+        self, path: Path, identity: Identity, room_bytes: Callable[[bool], int] = lambda _: sys.maxsize
     ) -> None:
         self._path = path
         self._staged = path.with_suffix(TEMPORARY_SUFFIX)
         self._is_staged = False
-        self._spare_bytes = spare_bytes
+        self._room_bytes = room_bytes
         self._descriptor = -1
         self.position = Position(identity.cluster_id, identity.member_id)
         self._meta = Meta(self.position.transaction, PAGE_BYTES, 0, 2)
@@ -108,17 +118,19 @@ class Mirror:
         self._roots = {name: BUCKET.unpack_from(bucket)[0] for name, bucket in reader.buckets().items()}
         if (found.transaction, found.key_root) != (reader.meta.transaction, self._roots.get(b"key")):
             return False
-        self.position, self._meta, self._edge = found, reader.meta, reader.right_edge(found.key_root)
+        self.position = found
+        self._meta = reader.meta
+        self._edge = reader.right_edge(found.key_root)
         self._written_bytes = self._synced_bytes = self._meta.size_bytes
         return True
 
     def is_past_of(self, view: ReadView) -> bool:
         """Whether a state has had this file's revisions, and still has all later ones."""
-        own = self.position
-        seal = seal_at(view, own.revision)
-        if seal is None or read_mark(view, COMPACT_KEY) > own.revision:
+        position = self.position
+        seal = seal_at(view, position.revision)
+        if seal is None or read_mark(view, COMPACT_KEY) > position.revision:
             return False
-        return (seal.hashed_since, seal.rolling_hash) == (own.hashed_since, own.rolling_hash)
+        return (seal.hashed_since, seal.rolling_hash) == (position.hashed_since, position.rolling_hash)
 
     def is_wasteful(self, retained_bytes: int) -> bool:
         """Whether a new file would be a third smaller."""
@@ -177,7 +189,9 @@ class Mirror:
     def _pieces(
         self, writer: BboltWriter, view: ReadView, leases: Collection[bytes] | None, has_new_users: bool
     ) -> Iterator[bytes]:
-        roots, own, seal = self._roots, self.position, read_seal(view)
+        roots = self._roots
+        position = self.position
+        seal = read_seal(view)
         is_new = not roots
         if leases is None or leases:
             roots[b"lease"] = yield from self._leases(writer, view, leases)
@@ -185,26 +199,26 @@ class Mirror:
             roots[b"auth"] = yield from writer.tree(auth_pairs(view.get))
             for name, prefix in (b"authUsers", USER_PREFIX), (b"authRoles", ROLE_PREFIX):
                 roots[name] = yield from writer.tree(named_pairs(view.iterate(prefix, prefix_end(prefix))))
-        revisions = Revisions(seal.revision, read_mark(view, COMPACT_KEY), own.last_revision)
-        if seal.revision > own.revision:
-            records = view.iterate(revision_key(own.revision + 1, 0), prefix_end(REVISION_PREFIX))
+        revisions = Revisions(seal.revision, read_mark(view, COMPACT_KEY), position.last_revision)
+        if seal.revision > position.revision:
+            records = view.iterate(revision_key(position.revision + 1, 0), revision_key(seal.revision + 1, 0))
             pairs = self._counted(revisions.pairs(records)) if is_new else revisions.pairs(records)
             edge, last_leaf = self._edge
             roots[b"key"] = yield from writer.tree(chain(last_leaf, pairs), edge)
         if is_new:
-            own = own._replace(
+            position = position._replace(
                 compacted_revision=read_mark(view, COMPACTED_KEY),
                 overhead_bytes=writer.page_count * PAGE_BYTES - self._revision_bytes,
             )
-        self.position = own._replace(
+        self.position = position._replace(
             revision=seal.revision,
             hashed_since=seal.hashed_since,
             rolling_hash=seal.rolling_hash,
             last_revision=revisions.last_revision,
-            transaction=own.transaction + 1,
+            transaction=position.transaction + 1,
             key_root=roots[b"key"],
         )
-        roots[b"meta"] = yield from writer.tree(revisions.marks(own.compacted_revision))
+        roots[b"meta"] = yield from writer.tree(revisions.marks(position.compacted_revision))
         roots[OWN_BUCKET] = yield from writer.tree([self.position.pair()])
         for name in BUCKETS:
             if name not in roots:
@@ -252,7 +266,7 @@ class Mirror:
 
     def _grow(self, size_bytes: int) -> None:
         """Leave no hole, because ``cp`` would skip it even if it is filled meanwhile."""
-        if self._spare_bytes() < size_bytes - self._file_bytes:
+        if self._room_bytes(self._is_staged) < size_bytes - self._file_bytes:
             raise OSError(errno.ENOSPC, NO_SPACE)
         allocate(self._descriptor, size_bytes, self._file_bytes)
         self._file_bytes = size_bytes

@@ -8,20 +8,24 @@ import struct
 import zlib
 from contextlib import suppress
 from itertools import chain
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvnode.etcd_files.bbolt_reader import BboltReader
 from kvnode.etcd_files.bbolt_writer import PAGE_BYTES
+from kvnode.etcd_files.opening import PACKED
+from kvnode.etcd_files.pages import START_BYTES, newest_meta
 from kvnode.etcd_files.schema import OWN_BUCKET
-from kvnode.etcd_scripts.run_count import Run, refuse_other_run
+from kvnode.etcd_scripts.folder import is_own_folder
+from kvnode.etcd_scripts.run_count import Run, refuse_other_folder, refuse_other_run
 from kvnode.mvcc.compaction import NEVER_COMPACTED
 from kvnode.storage.directory.identity import Identity
-from kvnode.storage.directory.member_folder import DATABASE, has_content
-from kvnode.storage.errors import DataDirectoryForeignError, SnapshotError
+from kvnode.storage.directory.layout import DataPaths
+from kvnode.storage.directory.member_folder import DATABASE, has_content, has_etcd_log
+from kvnode.storage.errors import DAMAGE_ERRORS, DataDirectoryForeignError, SnapshotError
 from kvnode.storage.seal import FIRST_REVISION
+from kvnode.storage.snapshots import MAGIC
 
-__all__ = ["SIGNATURE", "Position", "read_position", "refuse_put_in"]
+__all__ = ["SIGNATURE", "Position", "check_database", "check_folder", "read_position"]
 
 #: Ends both meta pages, so that even a damaged file is recognized.  Other programs drop it.
 SIGNATURE: Final = b"kvnode can write this file again"
@@ -37,11 +41,11 @@ class Position(NamedTuple):
     #: These two are a ``Run``.
     directory_id: int = 0
     run_number: int = 0
-    #: These three are from the state's seal.
+    #: These three are from the state's seal; see ``storage.seal``.
     revision: int = 0
     hashed_since: int = 0
     rolling_hash: int = 0
-    #: That of the last pair.
+    #: The revision of the last pair in the bucket ``key``.
     last_revision: int = FIRST_REVISION
     #: The compact revision whose deletions were done when the file was begun.
     compacted_revision: int = NEVER_COMPACTED
@@ -50,6 +54,10 @@ class Position(NamedTuple):
     #: If these two differ from the file's, another program has changed it.
     transaction: int = 1
     key_root: int = 0
+
+    @property
+    def run(self) -> Run:
+        return Run(self.directory_id, self.run_number)
 
     def pair(self) -> tuple[bytes, bytes]:
         return _KEY, _with_checksum(_POSITION.pack(*self))
@@ -72,20 +80,50 @@ def _with_checksum(data: bytes) -> bytes:
     return data + zlib.crc32(data).to_bytes(4, "big")
 
 
-def refuse_put_in(data_dir: Path, identity: Identity) -> None:
-    """Raise ``DataDirectoryForeignError`` unless the member may overwrite the database."""
-    if not has_content(database := data_dir / DATABASE):
-        return
+def check_folder(paths: DataPaths, identity: Identity) -> None:
+    """Raise ``DataDirectoryForeignError`` if the folder ``member`` has files of another member or time."""
+    is_own = is_own_folder(paths)
+    if is_own and has_etcd_log(paths.root):
+        raise DataDirectoryForeignError(
+            str(paths.root / "member/wal"),
+            "has a log of etcd beside this member's data. Restore a snapshot into an empty directory."
+            " To go on with the member's data, empty the files *.wal in it",
+        )
+    refuse_other_folder(paths)
+    if is_own:
+        check_database(paths, identity)
+
+
+def check_database(paths: DataPaths, identity: Identity) -> bool:
+    """Return True for the member's own database, and False if it is missing or visibly damaged.
+
+    Raises:
+        DataDirectoryForeignError: It is another database or a snapshot, and must not be overwritten.
+    """
+    if not has_content(database := paths.root / DATABASE):
+        return False
     found = None
-    with database.open("rb") as file, suppress(SnapshotError):
-        start = file.read(2 * PAGE_BYTES)
-        found = read_position(BboltReader(str(database), file.fileno(), os.fstat(file.fileno()).st_size))
-    if found is None and (SIGNATURE in start or not any(start[:512])):
-        return  # It is damaged.
+    try:
+        with database.open("rb") as file, suppress(SnapshotError):
+            start = file.read(START_BYTES)
+            found = read_position(BboltReader(str(database), file.fileno(), os.fstat(file.fileno()).st_size))
+    except OSError as error:
+        if error.errno in DAMAGE_ERRORS:
+            return False
+        raise
+    if found is None and not _is_backup(start):
+        return False
     if found is None or Identity(cluster_id=found.cluster_id, member_id=found.member_id) != identity:
         raise DataDirectoryForeignError(
             str(database),
             "is not this member's database. To use its data, restore it into an empty directory, with `kvctl"
             " snapshot restore`. To go on with the member's data, replace it with a file that holds one word",
         )
-    refuse_other_run(data_dir, DATABASE, Run(found.directory_id, found.run_number))
+    refuse_other_run(paths, DATABASE, found.run)
+    return True
+
+
+def _is_backup(start: bytes) -> bool:
+    """Whether a file begins like a snapshot, an archive, or a database that no member has written."""
+    is_database = len(start) > 2 * PAGE_BYTES and newest_meta(start) is not None
+    return start.startswith((MAGIC, *PACKED)) or (is_database and SIGNATURE not in start[: 2 * PAGE_BYTES])

@@ -11,14 +11,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kvnode.storage.directory.layout import RUN_COUNT, is_inside, place
-from kvnode.storage.directory.member_folder import DATABASE, IMPORT_NOTE
+from kvnode.etcd_scripts.folder import IMPORT_NOTE
+from kvnode.storage.directory.layout import RUN_COUNT, DataPaths
+from kvnode.storage.directory.member_folder import DATABASE
 from kvnode.storage.durable import write_file
 from kvnode.storage.errors import DataDirectoryForeignError
 
-__all__ = ["Run", "next_run", "note_run", "refuse_other_folder", "refuse_other_run"]
+__all__ = ["Run", "next_run", "record_run", "refuse_other_folder", "refuse_other_run"]
 
-_OF_FOLDER: Final = f"member/wal/{RUN_COUNT}"
+_FOLDER_COUNT: Final = f"member/wal/{RUN_COUNT}"
 
 
 class Run(NamedTuple):
@@ -27,34 +28,34 @@ class Run(NamedTuple):
     number: int = 0
 
 
-def next_run(data_dir: Path) -> Run:
-    last = _read(place(data_dir, RUN_COUNT)) or Run(secrets.randbits(63))
+def next_run(paths: DataPaths) -> Run:
+    last = _read(paths.entry(RUN_COUNT)) or Run(secrets.randbits(63))
     return Run(last.directory_id, last.number + 1)
 
 
-def note_run(data_dir: Path, run: Run) -> None:
+def record_run(paths: DataPaths, run: Run) -> None:
     """Call this once the database, if there is one, has the run and is synced."""
     with suppress(OSError, DataDirectoryForeignError):  # The disk is full, or the folder was replaced.
-        refuse_other_folder(data_dir)
-        if is_inside(data_dir):
-            (data_dir / _OF_FOLDER).unlink(missing_ok=True)
+        refuse_other_folder(paths)
+        if paths.is_nested:
+            (paths.root / _FOLDER_COUNT).unlink(missing_ok=True)
         else:
-            write_file(data_dir / _OF_FOLDER, b"%d %d\n" % run)
-        write_file(place(data_dir, RUN_COUNT), b"%d %d\n" % run)
+            write_file(paths.root / _FOLDER_COUNT, b"%d %d\n" % run)
+        write_file(paths.entry(RUN_COUNT), b"%d %d\n" % run)
 
 
-def refuse_other_folder(data_dir: Path) -> None:
-    found = _read(data_dir / _OF_FOLDER)
+def refuse_other_folder(paths: DataPaths) -> None:
+    found = _read(paths.root / _FOLDER_COUNT)
     # A folder without a count is new, unless 0.4.0 has imported it.
-    if found or os.path.exists(data_dir / IMPORT_NOTE):
-        refuse_other_run(data_dir, "member", found or Run())
+    if found or os.path.exists(paths.root / IMPORT_NOTE):
+        refuse_other_run(paths, "member", found or Run())
 
 
-def refuse_other_run(data_dir: Path, name: str, found: Run) -> None:
-    own = _read(note := place(data_dir, RUN_COUNT))
+def refuse_other_run(paths: DataPaths, name: str, found: Run) -> None:
+    own = _read(note := paths.entry(RUN_COUNT))
     if own and (found.directory_id != own.directory_id or found.number < own.number):
         raise DataDirectoryForeignError(
-            str(data_dir / name),
+            str(paths.root / name),
             f"is a copy that was put here, and restores nothing. Restore a snapshot or a copy of {DATABASE}"
             " into an empty directory, with `kvctl snapshot restore`. To overwrite this copy and go on with"
             f" the present data, delete {note}",

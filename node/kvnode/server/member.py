@@ -9,11 +9,11 @@ import contextlib
 import logging
 import random
 import secrets
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from kvnode.apply.applier import Applier
 from kvnode.config.node import NodeConfig
-from kvnode.etcd_scripts.job import DbFile, check_db_file
 from kvnode.mvcc.watch import WatchHub
 from kvnode.raft.config import RaftConfig
 from kvnode.raft.raw_node import RawNode
@@ -24,7 +24,7 @@ from kvnode.server.cluster.clock import ClusterClock
 from kvnode.server.cluster.joining import Joining
 from kvnode.server.cluster.leadership import Leadership
 from kvnode.server.cluster.leveling import Leveling
-from kvnode.server.cluster.opening import open_data_dir, open_databases, read_state
+from kvnode.server.cluster.opening import BeforeOpen, open_data_dir, open_databases, read_state
 from kvnode.server.cluster.readers import Readers
 from kvnode.server.cluster.reconfiguration import Reconfiguration
 from kvnode.server.core.calls import Calls
@@ -93,6 +93,7 @@ class Member:
         self._opened = opened
         self._stopping: asyncio.Task[None] | None = None
         self.config = config
+        self.paths = data.paths
         self.member_id = identity.member_id
         self.cluster_id = identity.cluster_id
         self.stats = stats
@@ -126,7 +127,7 @@ class Member:
             config, consensus, state, transport, calls, self.leadership, self.leveling, stats
         )
         self.readers = Readers(consensus, state)
-        self.disk = Disk(config, consensus, state, jobs, stats)
+        self.disk = Disk(config, data.paths, consensus, state, jobs, stats)
         self.quota_compaction = QuotaCompaction(config, consensus, state, self.disk, stats, memory.state)
         self.quotas = Quotas(consensus, state, self.clock.now_ms)
         self._state_memory = StateMemory(
@@ -136,10 +137,9 @@ class Member:
             jobs,
             memory,
             lambda: data.state_path(opened.log.state_generation),
-            is_new_cluster=is_of_new_cluster(data.path),
+            is_new_cluster=peer_side.is_new_cluster,
         )
         self._saved_index = SavedIndex(config, data, opened.log, state)
-        self.db_file = DbFile(config, identity, state, self.snapshots, jobs, stats)
         self._compaction = Compaction(config, consensus, state, self._saved_index, jobs, stats)
         self._log_compaction = LogCompaction(config, consensus, state, self.snapshots, jobs, stats)
         self._corruption = CorruptionChecks(config, consensus, state, transport, calls)
@@ -166,7 +166,12 @@ class Member:
 
     @classmethod
     async def start(
-        cls, config: NodeConfig, network: Network, memory: MemoryBudget | None = None
+        cls,
+        config: NodeConfig,
+        network: Network,
+        memory: MemoryBudget | None = None,
+        *,
+        before_open: BeforeOpen | None = None,
     ) -> "Member":
         """Open the data, or found or join a cluster if there is none, and start to take part.
 
@@ -190,8 +195,7 @@ class Member:
             opened_so_far.callback(network.close)
             data = open_data_dir(config, engines)
             opened_so_far.callback(data.close)
-            check_db_file(config, data)
-            identity, opened = await open_databases(config, network.ask_cluster, data)
+            identity, opened = await open_databases(config, network.ask_cluster, data, before_open)
             opened_so_far.callback(opened.close)
             proposals = Proposals(
                 secrets.randbits(32),
@@ -364,20 +368,25 @@ class Member:
         """Wait until this member has to end because of an error, and return the error."""
         return await self.consensus.failure.wait()
 
-    async def stop(self) -> None:
-        """Hand over leadership, finish accepted writes, and close everything.  Idempotent."""
+    async def stop(self, after_drain: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Hand over leadership, finish accepted writes, and close everything.  Idempotent.
+
+        Args:
+            after_drain: Runs after the last write, while the state can still be read.
+        """
         if self._stopping is None:
-            self._stopping = self._loop.create_task(self._stop())
+            self._stopping = self._loop.create_task(self._stop(after_drain))
         await asyncio.shield(self._stopping)
 
-    async def _stop(self) -> None:
+    async def _stop(self, after_drain: Callable[[], Awaitable[None]] | None) -> None:
         consensus, proposals = self.consensus, self.consensus.proposals
         consensus.is_stopping = True
         if not consensus.failure.is_reported:
             await self.leadership.hand_over()
             proposals.stop()
             await wait_until(lambda: not len(proposals), DRAIN_S)
-            await self.db_file.finish()
+        if after_drain is not None:
+            await after_drain()
         await self.forwarder.close()
         await self._jobs.close()
         await self.snapshots.cancel()

@@ -66,9 +66,9 @@ class MemberStats:
         self.slow_read_indexes = 0
         self.wal_fsync_s = Histogram(DISK_BUCKETS_S)
         self.disk_stalls = 0
-        #: Current value.
+        #: Current values.
         self.is_disk_stalled = False
-        self.is_db_file_withdrawn = False
+        self.is_db_file_behind = False
         #: Current values, as of the last check.
         self.disk_free_bytes = 0
         self.disk_reserve_bytes = 0

@@ -10,10 +10,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from kvnode.apply.applier import Applier
-from kvnode.apply.position import read_snapshot_header
-from kvnode.auth.store import AuthStore
-from kvnode.backup.detach import final_state
+from kvnode.backup.detach import FinalState, final_state
 from kvnode.storage.directory.identity import read_identity
 from kvnode.storage.durable import sync_directory, write_file
 from kvtools.backup.plan import Request, plan_restore
@@ -44,7 +41,8 @@ def beside_data(
 
     A node's restart repeats the command, perhaps after the operator has decided on the first result.
     """
-    path, token = _prepared(arguments.data_dir), arguments.initial_cluster_token
+    path = _prepared(arguments.data_dir)
+    token = arguments.initial_cluster_token
     record = path / "prepared.json"
     if record.exists() and (known := json.loads(record.read_bytes()).get(token)):
         return dict(known)
@@ -62,8 +60,10 @@ def require_empty(data_dir: Path, member: str) -> None:
 
 def prepare(store: Store, request: Request, arguments: RestoreArguments) -> dict[str, object]:
     """Prepare the requested point. It gets the present users, unless it allows earlier ones."""
-    cluster_id, point = request.cluster_id or 0, request.point
-    data_dir, identity = arguments.data_dir, read_identity(arguments.data_dir)
+    cluster_id = request.cluster_id or 0
+    point = request.point
+    data_dir = arguments.data_dir
+    identity = read_identity(data_dir)
     if identity is None or identity.cluster_id != cluster_id:
         raise AgentError(f"{data_dir} doesn't have the data of cluster {cluster_id:x}")
     keeps_users = not point.allows_earlier_users
@@ -73,29 +73,29 @@ def prepare(store: Store, request: Request, arguments: RestoreArguments) -> dict
         archives = Archives(store, arguments.key)
         with final_state(data_dir) as state:
             _require_writable(state)
-            header = read_snapshot_header(state.engine, identity.member_id)
+            header = state.header
             wanted = replace(point, allows_earlier_users=True)
             plan = plan_restore(
                 replace(request, point=wanted, present_revision=header.revision), archives.listing
             )
             result = carry_out(plan, archives, staging, arguments)
             if keeps_users:
-                replace_users(staging, AuthStore.open(state.engine))
-            saved = archives.save(state, header)
+                replace_users(staging, state.auth)
+            saved = archives.save(state.applier, header)
         archives.mark_replaced(cluster_id, str(result["clusterID"]), header.revision)
         return {**result, "savedArchive": saved, "savedRevision": header.revision}
 
     return beside_data(arguments, lambda beside: create_directory(beside, restore))
 
 
-def _require_writable(state: Applier) -> None:
-    """A switch may have come after the operator's own check. Below feature level 2, its fence is an alarm."""
-    if state.following.state.fenced_by or (state.is_corrupt and not state.following.has_level_2):
+def _require_writable(state: FinalState) -> None:
+    """A switch to a standby may have come after the operator's own check."""
+    if state.is_fenced:
         raise AgentError(
             "the cluster has a fence or a CORRUPT alarm. If a standby has taken over, both would take "
             "writes. Otherwise run `kvctl alarm disarm` first"
         )
-    if state.following.is_on:  # the operator doesn't know of `kvctl migrate`
+    if state.is_following:  # the operator doesn't know of `kvctl migrate`
         raise AgentError("the cluster follows another one, so both would take writes. Promote it first")
 
 

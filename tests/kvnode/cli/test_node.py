@@ -14,7 +14,6 @@ from kvnode.cli import node
 from kvnode.cli.failures import ListenFlagError, explain
 from kvnode.config.node import NodeConfig
 from kvnode.config.urls import parse_urls
-from kvnode.etcd_scripts.job import DbFile
 from kvnode.net.tls.contexts import CertificateError
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.server.errors import ExitCode, StartError
@@ -38,7 +37,6 @@ class StartedMember(LocalMember):
         super().__init__(config)
         self.failure_of_member: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         self.stops = 0
-        self.db_file = DbFile(config, None, self.state, None, None, self.stats)  # never started
         self.reconfiguration.departure = SimpleNamespace()
         self.leadership.hand_over = self.ready
 
@@ -48,7 +46,8 @@ class StartedMember(LocalMember):
     async def failed(self) -> BaseException:
         return await asyncio.shield(self.failure_of_member)
 
-    async def stop(self) -> None:
+    async def stop(self, after_drain) -> None:
+        await after_drain()
         self.stops += 1
 
 
@@ -62,7 +61,7 @@ class Running:
         self.members: list[StartedMember] = []
         self.task: asyncio.Task[None] | None = None
 
-    async def start_member(self, config: NodeConfig, memory: object) -> StartedMember:
+    async def start_member(self, config: NodeConfig, memory: object, scripts: object) -> StartedMember:
         self.members.append(StartedMember(config))
         return self.members[-1]
 
@@ -93,6 +92,7 @@ class Running:
 async def running(monkeypatch: pytest.MonkeyPatch):  # type: ignore[no-untyped-def]
     client_port, http_port = free_port(), free_port()
     config = local_config(
+        peer_domain="demo.svc",  # The operator's members write nothing for etcd's scripts.
         listen_client_urls=parse_urls(f"http://127.0.0.1:{client_port}"),
         listen_metrics_urls=parse_urls(f"http://127.0.0.1:{http_port}"),
     )
@@ -137,7 +137,7 @@ async def test_a_starting_member_is_alive_but_not_ready_and_can_be_stopped(
 ) -> None:
     starting = asyncio.Event()
 
-    async def never(config: NodeConfig, memory: object) -> StartedMember:
+    async def never(config: NodeConfig, memory: object, scripts: object) -> StartedMember:
         starting.set()
         await asyncio.Event().wait()
         raise AssertionError

@@ -1,22 +1,23 @@
-"""A copy of a member's ``member/snap/db`` has its data, or fails."""
+"""``member/snap/db`` is a whole database wherever it is kept, and never stops its member."""
 
 import os
 import re
 import shutil
 import subprocess
-from urllib.request import ProxyHandler, build_opener
 
 import pytest
+from kvclient import KvClientError
 from kvclient.sync import Client
 from kvnode.etcd_files.opening import open_snapshot
 from kvnode.etcd_files.schema import OWN_PREFIXES
 from kvtest.commands import call_kvctl
+from kvtest.etcd_versions import restore_flags
 from kvtest.processes import ClusterProcesses, MemberProcess
+from kvtest.released.checkouts import released_kvnode
 from kvtest.waiting import DEADLINE_S, wait_until
 from kvtools.offline import SnapshotFileError, defragment_directory, hash_of
 
 pytestmark = pytest.mark.slow
-needs_sys = pytest.mark.skipif(not os.path.exists("/sys/class/net/lo"), reason="needs Linux's /sys")
 
 FLAGS = {"etcd-db-file": "always", "bcrypt-cost": "4"}
 
@@ -72,9 +73,10 @@ def test_a_restart_continues_the_file_and_repairs_damage(member, start):
         re.sub(rb"(?s)position.{8}", b"position12345678", database(member).read_bytes())
     )
     wait_current(start(member))
-    member.kill()
-    os.truncate(database(member), 10_000)
-    wait_current(start(member))
+    for damage in lambda data: data[:10_000], lambda data: data[:200], lambda data: b"x" * 8192 + data[8192:]:
+        member.kill()
+        database(member).write_bytes(damage(database(member).read_bytes()))
+        wait_current(start(member))
     database(member).unlink()
     wait_current(member)
 
@@ -137,47 +139,126 @@ def test_a_file_that_was_put_there_is_refused_and_the_advice_works(member, start
     wait_current(member)
 
 
-def assert_unreadable(member):
-    with build_opener(ProxyHandler({})).open(f"{member.client_url}/metrics", timeout=DEADLINE_S) as page:
-        assert b"\nkvnode_db_file_withdrawn 1" in page.read()
-    script = "test -f $0 -a -s $0 && ! cp $0 a && ! gzip < $0 > b && cp -a $0 c && ! test -s c"
-    subprocess.check_call(["sh", "-c", script, database(member)], cwd=member.data_dir.parent)
-    with pytest.raises(SnapshotFileError, match="has no data"):
-        hash_of(database(member))
+def is_behind(member):
+    return "\nkvnode_db_file_withdrawn 1" in member.http_get("/metrics")[1]
 
 
-@needs_sys
-@pytest.mark.outside
-def test_a_file_that_is_turned_off_is_not_left_outdated(member):
-    member.flags["etcd-db-file"] = "never"
-    (unfinished := database(member).with_suffix(".tmp")).touch()
-    member.restart()
-    assert not unfinished.exists()
-    assert_unreadable(member)
+def files_in_snap(member):
+    return sorted(set(os.listdir(database(member).parent)) - {"kvnode"})
 
 
-@needs_sys
-@pytest.mark.outside
-def test_it_gives_way_on_a_small_disk_and_comes_back(start, tmp_path):
+def test_never_removes_even_a_damaged_file(member, start):
+    member.kill()
+    database(member).write_bytes(b"x" * 10_000)
+    database(member).with_suffix(".tmp").touch()
+    for mode in "never", "auto":
+        member.flags["etcd-db-file"] = mode
+        member.restart(is_clean=True)
+        put(member)
+        assert (files_in_snap(member), is_behind(member)) == ([], False)
+    assert "is no backup" not in member.log_text
+
+
+def test_a_torn_copy_of_a_running_member_says_how_to_get_the_data(member, start, tmp_path):
+    revision = put(member)
+    wait_current(member)
+    shutil.copytree(member.data_dir / "member", tmp_path / "torn/member")
+    put(member)
+    member.terminate()
+    state = "member/snap/kvnode/state-1"  # It comes last in the order of names.
+    shutil.copytree(member.data_dir / state, tmp_path / "torn" / state, dirs_exist_ok=True)
+    member.wipe()
+    member.flags["data-dir"] = str(tmp_path / "torn")
+    member.start()
+    assert member.wait_exit() != 0
+    advice = re.findall(r"copy of a running member.* `kvctl (.*?)`", member.log_text)[-1]
+    member.flags["data-dir"] = str(member.data_dir)
+    ctl(member, *advice.split(), *restore_flags(member))
+    assert put(start(member)) == revision + 1
+
+
+@pytest.fixture
+def on_small_disk(tmp_path):
+    """A member that has not started yet. Its reserve is 40 MiB."""
     member = MemberProcess("m", tmp_path, flags=FLAGS)
     member.data_dir.mkdir()
-    if subprocess.call(["mount", "-t", "tmpfs", "-o", "size=300m", "none", member.data_dir]):
+    if subprocess.call(["mount", "-t", "tmpfs", "-o", "size=400m", "none", member.data_dir]):
         pytest.skip("needs the right to mount")
-    try:
-        wait_current(start(member))
-        put(member, 140, 1 << 20)
-        wait_until(lambda: "too little free space" in member.log_text)
-        assert_unreadable(member)
-        subprocess.check_call(["mount", "-o", "remount,size=500m", member.data_dir])
-        wait_current(member)
-        assert "NOSPACE" not in member.log_text
-        member.kill()
-        assert subprocess.call(["cp", "--sparse=never", "/dev/zero", member.data_dir / "filler"])
-        put(start(member))
-        assert_unreadable(member)
-    finally:
-        member.kill()
-        subprocess.check_call(["umount", member.data_dir])
+    yield member
+    member.kill()
+    subprocess.check_call(["umount", member.data_dir])
+
+
+def leave_free(member, mib):
+    filler = member.data_dir / "filler"
+    filler.unlink(missing_ok=True)
+    with filler.open("wb") as file:
+        os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(member.data_dir).free - (mib << 20))
+    return filler
+
+
+def test_on_a_tight_disk_it_stays_whole_and_catches_up_later(on_small_disk, start, tmp_path):
+    member = start(on_small_disk)
+    revision = put(member, 50, 1 << 20)
+    wait_current(member)
+    filler = leave_free(member, 79)
+    last = put(member, 4, 1 << 20)
+    wait_until(lambda: is_behind(member) and "too little free space" in member.log_text)
+    for is_clean in True, False:  # The file lacks these runs, but is no copy that was put there.
+        member.restart(is_clean=is_clean)
+    subprocess.check_call(["cp", "-a", database(member), tmp_path / "backup"])
+    assert revision <= hash_of(tmp_path / "backup").revision < last
+    assert is_behind(member)
+    filler.unlink()
+    wait_until(lambda: not is_behind(member))
+    wait_current(member)
+    assert "NOSPACE" not in member.log_text
+
+    leave_free(member, 30)
+    wait_until(lambda: re.search("--etcd-db-file=never frees.*raising the NOSPACE", member.log_text))
+    member.flags["etcd-db-file"] = "never"
+    member.restart()
+    wait_until(lambda: put(member), ignoring=KvClientError)
+
+
+@pytest.mark.parametrize(
+    ("releases", "is_tight"),
+    [
+        pytest.param(
+            releases, is_tight, marks=[] if releases == "52eba8b2" and is_tight else pytest.mark.nightly
+        )
+        # Data that 0.4.0 has made are flat, and those of 0.5.0 nested.
+        for releases in ("fceea2f9", "52eba8b2", "fceea2f9 52eba8b2", "52eba8b2 fceea2f9")
+        for is_tight in (False, True)
+    ],
+)
+def test_directories_of_040_and_050_open_and_get_a_whole_file(
+    on_small_disk, start, tmp_path, releases, is_tight
+):
+    member = on_small_disk
+    ours = member.command
+    member.flags.pop("etcd-db-file")
+    for release in releases.split():
+        old = released_kvnode(release, tmp_path)
+        member.command = (*old, "--etcd-db-file=always") if release == "52eba8b2" else old
+        revision = put(start(member), 6, 1 << 20)
+        filler = leave_free(member, 68 if is_tight else 200)
+        if is_tight and release == "52eba8b2":
+            wait_until(lambda: database(member).lstat().st_size < 100)  # It has withdrawn the file.
+            leave_free(member, 68)
+        member.terminate()
+    member.command = (*ours, "--etcd-db-file=always") if releases == "fceea2f9" else ours
+    assert put(start(member)) == revision + 1
+    if is_tight:
+        assert (files_in_snap(member), is_behind(member)) == (["db.pending"], True)
+        member.restart()
+        filler.unlink()
+    wait_current(member)
+    wait_until(lambda: files_in_snap(member) == ["db"])
+    assert "NOSPACE" not in member.log_text
+    member.command = old
+    member.restart(is_clean=True)
+    assert put(member) == revision + 2
 
 
 def test_it_follows_a_leaders_snapshot(tmp_path):

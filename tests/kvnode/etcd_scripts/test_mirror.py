@@ -9,13 +9,15 @@ from kvnode.etcd_files import bbolt_writer
 from kvnode.etcd_files.opening import open_snapshot
 from kvnode.etcd_files.schema import LEASE_RECORD
 from kvnode.etcd_scripts.mirror import Mirror
-from kvnode.etcd_scripts.ownership import refuse_put_in
+from kvnode.etcd_scripts.ownership import check_database
 from kvnode.mvcc.compaction import COMPACT_KEY, encode_mark
 from kvnode.mvcc.records import encode_record
 from kvnode.storage.directory.identity import Identity
+from kvnode.storage.directory.layout import DataPaths
 from kvnode.storage.errors import DataDirectoryForeignError, SnapshotError
 from kvnode.storage.keyspace import is_seal_key, lease_key, revision_key
 from kvnode.storage.seal import read_seal, seal_record
+from kvnode.storage.snapshots import MAGIC
 from kvtest.etcd_versions import Etcd
 from kvtest.members.memory_engine import MemoryEngine
 
@@ -107,12 +109,12 @@ def test_another_history_or_a_compacted_gap_is_not_continued(begun, record):
 
 def test_a_file_that_somebody_has_overwritten_stays_as_it_is(begun):
     engine, file, mirror = begun
-    refuse_put_in(file.parents[2], OWNER)
+    check_database(DataPaths.of(file.parents[2]), OWNER)
     with pytest.raises(DataDirectoryForeignError):
-        refuse_put_in(file.parents[2], Identity(cluster_id=1, member_id=2))
-    file.write_bytes(content := b"x" * file.stat().st_size)
+        check_database(DataPaths.of(file.parents[2]), Identity(cluster_id=1, member_id=2))
+    file.write_bytes(content := MAGIC.ljust(file.stat().st_size, b"x"))
     with pytest.raises(SnapshotError, match="another program"):
         finish(mirror.update(engine))
     with pytest.raises(DataDirectoryForeignError):
-        refuse_put_in(file.parents[2], OWNER)
+        check_database(DataPaths.of(file.parents[2]), OWNER)
     assert file.read_bytes() == content

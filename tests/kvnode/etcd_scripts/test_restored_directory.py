@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 from kvclient.sync import Client
+from kvnode.etcd_scripts.folder import set_imported_aside
 from kvnode.etcd_scripts.importing import UsedByEtcdError, import_restored
 from kvnode.storage.directory.identity import read_identity
-from kvnode.storage.directory.member_folder import set_imported_aside
 from kvnode.storage.errors import DataDirectoryForeignError
 from kvtest.etcd_versions import Etcd, etcdctl, under_etcds_names
 from kvtest.processes import ClusterProcesses, MemberProcess

@@ -3,18 +3,19 @@
 import errno
 import itertools
 import os
-import stat
+import shutil
 import subprocess
 from contextlib import closing
 
 import pytest
+from kvnode.etcd_scripts.folder import make_member_folder
+from kvnode.etcd_scripts.ownership import check_folder
 from kvnode.raft.storage import genesis
-from kvnode.storage.directory import layout, member_folder
+from kvnode.storage.directory import old_releases
 from kvnode.storage.directory.data_dir import DataDirectory
 from kvnode.storage.directory.identity import Identity
 from kvnode.storage.directory.inspection import inspect
 from kvnode.storage.directory.layout import HOME
-from kvnode.storage.directory.member_folder import make_member_folder
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import DataDirectoryForeignError, DataDirectoryLockedError, StorageError
 from kvnode.storage.seal import seal_record
@@ -34,12 +35,13 @@ def make(path, *, is_inside=True):
 
     with DataDirectory(path, DiskEngines()) as data:
         data.create(Identity(cluster_id=1, member_id=1), start, fill, in_member_folder=is_inside).close()
-    make_member_folder(path)
+    make_member_folder(data.paths)
     return path
 
 
 def read(path, wal_dir=None):
     with DataDirectory(path, DiskEngines(), wal_dir=wal_dir) as data, closing(data.open()) as opened:
+        check_folder(data.paths, data.identity())
         return opened.state_engine.get(b"key")
 
 
@@ -56,6 +58,7 @@ def sh(script, folder):
     [
         "cp -a a b",
         "cp -rL a b",
+        f"cp -rL a b; rm -r b/{HOME}/log/* b/{HOME}/state-1/*",
         "mkdir b; cp -r a/member b",
         "mkdir -p b/member; cp -r a/member/snap a/member/wal b/member",
         "mv a b; cp b/identity.json new; mv new b/identity.json",
@@ -83,11 +86,39 @@ def test_a_file_system_without_links_works(tmp_path, monkeypatch):
     assert (read(make(tmp_path)), links(tmp_path)) == (b"kept", [])
 
 
-def test_without_an_unreadable_file_the_database_has_no_permissions(tmp_path, monkeypatch):
-    monkeypatch.setattr(member_folder, "_UNREADABLE", tmp_path / "missing")
-    make_member_folder(make(tmp_path), has_database=True)
-    assert (tmp_path / "member/snap/db").lstat().st_mode == stat.S_IFREG
-    assert read(tmp_path) == b"kept"
+@pytest.mark.parametrize(
+    "replacement",
+    [
+        "mkdir $name",
+        "touch $name",
+        "printf $target > $name",
+        "ln -s /rsyncd-munged/$target $name",
+        "ln -s $PWD/../a/$target $name",
+        "ln -s ./$target $name",
+        "cp -r $target $name",
+        "cp -r $target $name; rm -f state-1/*.log",
+    ],
+)
+def test_the_data_stay_in_place_whatever_became_of_the_links(tmp_path, replacement, caplog):
+    copy = shutil.copytree(make(tmp_path / "a"), tmp_path / "b", symlinks=True)
+    sh(
+        f"rm {' '.join(NAMES)}; for name in {' '.join(NAMES)}; do target={HOME}/$name; {replacement}; done",
+        copy,
+    )
+    folders = {name: (copy / HOME / name).stat().st_ino for name in ("log", "state-1")}
+    with inspect(copy, DiskEngines()) as found, found.state() as state:
+        assert state.get(b"key") == b"kept"
+    assert (read(copy), links(copy)) == (b"kept", NAMES)
+    assert {name: (copy / name).stat().st_ino for name in folders} == folders
+    assert "delete" not in caplog.text
+    assert any(copy.glob("replaced-*")) == replacement.startswith("cp")
+
+
+def test_a_directory_survives_pythons_zip(tmp_path):
+    shutil.unpack_archive(
+        shutil.make_archive(tmp_path / "saved", "zip", make(tmp_path / "a")), tmp_path / "b"
+    )
+    assert (read(tmp_path / "b"), links(tmp_path / "b")) == (b"kept", NAMES)
 
 
 def test_each_generation_has_a_link_for_as_long_as_it_exists(tmp_path):
@@ -122,7 +153,7 @@ def test_older_data_move_in_on_request_even_after_a_crash(tmp_path, monkeypatch,
 
     count = itertools.count()
     sh(f"mkdir {HOME}", make(tmp_path, is_inside=False))
-    monkeypatch.setattr(layout, "sync_directory", crash)
+    monkeypatch.setattr(old_releases, "sync_directory", crash)
     with pytest.raises(KeyboardInterrupt):
         read(tmp_path)
     assert (read(tmp_path), links(tmp_path)) == (b"kept", NAMES)

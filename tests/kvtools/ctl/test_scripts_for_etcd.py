@@ -150,6 +150,7 @@ def test_a_seed_script_does_not_replace_older_data(site):
     kv.put("k", "later")
     cluster.stop()
     sh(f"{AS_OF_040}; ETCD_DATA_DIR=$DATA sh {ENTRYPOINT} sh -c '{HAS_DATA}'")
+    assert snapshot_file_status(cluster[0].data_dir / "member/snap/db").revision == 2
     sh(f"rm -r $DATA/member; {RESTORE}; mv m1.etcd/member $DATA")
     cluster[0].start()
     assert (cluster[0].wait_exit(), "for an empty volume" in cluster[0].log_text) == (11, True)

@@ -131,7 +131,6 @@ def test_the_manuals_step_lets_040_delete_a_state(member, tmp_path):
     restore(member)
     manual = (Path(__file__).parents[3] / "docs/reference/old-versions.md").read_text()
     (step,) = re.findall(r"`(find .*?)`", manual)
-    step += "; " + re.findall(r"`(ln .*?)`", manual)[0]
     for command in released_kvnode("fceea2f9", tmp_path), member.command:
         member.command = command
         subprocess.call(step, shell=True, cwd=member.data_dir)  # A second time must do no harm.

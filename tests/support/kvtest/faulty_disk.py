@@ -11,8 +11,9 @@ import time
 from pathlib import Path
 
 from kvnode.cli import main
-from kvnode.server.upkeep.disk import RESERVE_BYTES, Disk
+from kvnode.server.upkeep.disk import Disk
 from kvnode.storage.directory.layout import HOME
+from kvnode.storage.directory.reserve import RESERVE_BYTES
 from kvnode.storage.errors import StorageError, StorageFullError
 from kvnode.storage.leveldb.engine import LevelDbEngine
 from kvnode.storage.wal.engine import WalEngine

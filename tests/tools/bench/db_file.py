@@ -26,8 +26,8 @@ def measure(command: str, size: int) -> dict[str, float]:
         asyncio.run(until_ready(cluster))
         load = f"--conns=10 --clients=100 put --key-space-size=100000 --val-size={size} --total={PUTS[size]}"
         figures = run(cluster, load)
-        if (cluster.members[0].data_dir / "member/snap/db").is_symlink():
-            raise SystemExit("the member has given up the file")
+        if "is no backup of" in cluster.members[0].log_text:
+            raise SystemExit("the file has fallen behind")
         return {"puts/s": figures["per_s"], "p99, ms": figures["p99_ms"], "MB": cluster.disk_bytes() / 1e6}
 
 

@@ -36,7 +36,9 @@ def disk_metrics(stats: MemberStats) -> Iterator[Family]:
     )
     yield gauge("kvnode_disk_stalled", "Whether a write to the disk has stalled.", stats.is_disk_stalled)
     yield gauge(
-        "kvnode_db_file_withdrawn", "Whether member/snap/db is no backup for now.", stats.is_db_file_withdrawn
+        "kvnode_db_file_withdrawn",
+        "Whether member/snap/db is behind the member's data.",
+        stats.is_db_file_behind,
     )
     yield counter("kvnode_disk_stalls_total", "Times that a write to the disk stalled.", stats.disk_stalls)
     yield gauge(

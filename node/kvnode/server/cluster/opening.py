@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from collections.abc import Callable
 from functools import partial
 from os.path import realpath
 from pathlib import Path
@@ -21,12 +22,16 @@ from kvnode.server.memory.loading import load_or_explain
 from kvnode.server.stats import MemberStats
 from kvnode.storage.directory.data_dir import DataDirectory, OpenData
 from kvnode.storage.directory.identity import Identity
+from kvnode.storage.directory.layout import DataPaths
 from kvnode.storage.engine import Engine
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import DataDirectoryLockedError
 from kvnode.storage.index_file import read_index
 
-__all__ = ["open_data_dir", "open_databases", "read_state"]
+__all__ = ["BeforeOpen", "open_data_dir", "open_databases", "read_state"]
+
+#: Called once existing data are locked and checked.  It may raise to refuse the start.
+BeforeOpen = Callable[[DataPaths, Identity], None]
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +46,7 @@ def open_data_dir(config: NodeConfig, engines: DiskEngines) -> DataDirectory:
 
 
 async def open_databases(
-    config: NodeConfig, ask_cluster: AskCluster, data: DataDirectory
+    config: NodeConfig, ask_cluster: AskCluster, data: DataDirectory, before_open: BeforeOpen | None
 ) -> tuple[Identity, OpenData]:
     """Open this member's databases, or create them."""
     check_own_urls(config.peer_domain, config.initial_advertise_peer_urls)
@@ -50,8 +55,10 @@ async def open_databases(
         raise StartError(f"--force-new-cluster-member: only {forced} may start")
     identity = data.check()
     if identity is not None:
+        if before_open is not None:
+            before_open(data.paths, identity)
         data.watch_crashes()
-        opened = data.open()
+        opened = data.open(identity)
         try:
             membership = Membership.open(opened.state_engine)
             own = membership.get(identity.member_id)

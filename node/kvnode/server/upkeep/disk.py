@@ -23,9 +23,10 @@ from kvnode.server.jobs import Jobs
 from kvnode.server.stats import MemberStats
 from kvnode.server.upkeep.disk_stalls import StallDetector
 from kvnode.status import KvError
-from kvnode.storage.directory.layout import home_of, states
+from kvnode.storage.directory.layout import DataPaths
+from kvnode.storage.directory.reserve import default_reserve_bytes
 
-__all__ = ["RESERVE_BYTES", "Disk", "free_and_reserve_bytes"]
+__all__ = ["Disk", "free_and_reserve_bytes"]
 
 #: How often to measure free space, and to raise or clear the alarm.
 SPACE_CHECK_S = 1.0
@@ -35,11 +36,6 @@ SPACE_CHECK_S = 1.0
 QUOTA_FREE_PART = 0.9
 RESERVE_FREE_TIMES = 1.5
 
-#: The default reserve: enough for LevelDB to rewrite one part of the state (64 MiB at a time), but at most a
-#: tenth of a small volume.
-RESERVE_BYTES = 128 * 2**20
-RESERVE_PART = 10
-
 #: Rewriting the state needs about this much free space, or the size of the state if that is smaller.
 REWRITE_BYTES = 80 * 2**20
 
@@ -48,15 +44,22 @@ log = logging.getLogger(__name__)
 
 def free_and_reserve_bytes(path: Path, config: NodeConfig) -> tuple[int, int]:
     """Return how much of a volume is free, and how much to keep free for deletions and compactions."""
-    room, given = shutil.disk_usage(path), config.disk_reserve_bytes
-    return room.free, min(RESERVE_BYTES, room.total // RESERVE_PART) if given is None else given
+    usage = shutil.disk_usage(path)
+    given = config.disk_reserve_bytes
+    return usage.free, default_reserve_bytes(usage.total) if given is None else given
 
 
 class Disk:
     """Watches one member's disk for stalls and free space."""
 
     def __init__(
-        self, config: NodeConfig, consensus: Consensus, state: State, jobs: Jobs, stats: MemberStats
+        self,
+        config: NodeConfig,
+        paths: DataPaths,
+        consensus: Consensus,
+        state: State,
+        jobs: Jobs,
+        stats: MemberStats,
     ) -> None:
         self._config = config
         self._consensus = consensus
@@ -67,8 +70,10 @@ class Disk:
         self._loop = asyncio.get_running_loop()
         self._threads = (consensus.log_thread, state.thread)
         self._stalls = StallDetector(config.disk_stall_timeout_s, 2 * config.heartbeat_interval_ms / 1000.0)
-        home = home_of(config.data_dir)
-        self._volumes = {home, config.wal_dir or home}
+        self._paths = paths
+        self._volumes = {paths.home, config.wal_dir or paths.home}
+        #: Returns a hint on freeing space, for the end of the messages about a full disk.
+        self.space_advice: Callable[[], str] = lambda: ""
         self._alarm_due_s = 0.0
         #: The revision to which the state was compacted when it was last rewritten to free space.
         self._rewritten_revision = 0
@@ -118,7 +123,7 @@ class Disk:
             await asyncio.sleep(on_beat(SPACE_CHECK_S))
             try:
                 # In a thread, because a file system that hangs must not block the event loop.
-                has_second_state, rooms = await asyncio.to_thread(self._look)
+                has_second_state, rooms = await asyncio.to_thread(self._inspect_volumes)
             except OSError as error:
                 log.warning("cannot check the free disk space: %s", error)
                 continue
@@ -129,10 +134,11 @@ class Disk:
         if self._is_low and not self._has_alarm:
             self._alarm_due_s = 0.0
             with suppress(OSError):  # ``keep_room`` reports it
-                has_second_state, rooms = self._look()
+                has_second_state, rooms = self._inspect_volumes()
                 self._check_room(rooms, has_second_state)
 
-    def _look(self) -> tuple[bool, list[tuple[int, int]]]:
+    def _inspect_volumes(self) -> tuple[bool, list[tuple[int, int]]]:
+        """Return ``_has_second_state``, and the free and the reserved bytes of each volume."""
         rooms = self._measure_room()
         if all(free >= reserve for free, reserve in rooms):
             return False, rooms  # listing the directory would cost an idle member more than the rest
@@ -144,7 +150,7 @@ class Disk:
         One of them will soon be deleted.  The alarm would stop all writes to the cluster, and this member
         could not clear it while it is behind.
         """
-        return len(states(self._config.data_dir)) > 1
+        return len(self._paths.states()) > 1
 
     def _measure_room(self) -> list[tuple[int, int]]:
         return [free_and_reserve_bytes(path, self._config) for path in self._volumes]
@@ -155,10 +161,12 @@ class Disk:
         stats.disk_free_bytes, stats.disk_reserve_bytes = free, reserve
         if free < reserve and not has_second_state:
             if not self._is_low:
-                log.warning("the disk has %d bytes free, less than the reserve of %d bytes", free, reserve)
+                text = "the disk has %d bytes free, less than the reserve of %d bytes%s"
+                log.warning(text, free, reserve, self.space_advice())
             self._is_low = True
-            if not self._may_be_reader:
-                self._raise_no_space("the disk is nearly full")
+            if not self._may_be_reader and not self._has_alarm:
+                reason = f"the disk is nearly full{self.space_advice()}"
+                self._propose(AlarmRequest.ACTIVATE, self._own_id, reason)
         elif free >= reserve * RESERVE_FREE_TIMES:
             self._is_low = False
         if self._consensus.node.is_leader:
@@ -180,7 +188,8 @@ class Disk:
 
     def _make_room(self, free_bytes: int) -> None:
         """Clear this member's alarm, or rewrite the state if a compaction has left space to free."""
-        quota, store = self._state.quota_bytes, self._state.applier.store
+        quota = self._state.quota_bytes
+        store = self._state.applier.store
         is_within_quota = quota is None or self._state.db_size_bytes < quota * QUOTA_FREE_PART
         if is_within_quota and not self._is_low:
             self._is_refusing = False
@@ -221,11 +230,6 @@ class Disk:
         waiting, self._over_quota = self._over_quota, []
         for refuse in waiting:
             self._loop.call_soon(refuse, NoSpaceError())  # separately, so that one failure stops no other
-
-    def _raise_no_space(self, reason: str) -> None:
-        """Raise the NOSPACE alarm for this member, unless it is raised already."""
-        if not self._has_alarm:
-            self._propose(AlarmRequest.ACTIVATE, self._own_id, reason)
 
     def _clear_alarms_of_removed(self) -> None:
         for member_id, alarm in self._state.applier.alarms:

@@ -13,7 +13,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
-from kvnode.storage.directory.layout import states
+from kvnode.storage.directory.layout import DataPaths
 from kvnode.storage.errors import error_for
 
 __all__ = ["CRASH_REPORT", "check_after_crash", "report_crashes"]
@@ -25,14 +25,14 @@ _LOGGED_BYTES: Final = 16 << 10
 log = logging.getLogger(__name__)
 
 
-def check_after_crash(data_dir: Path) -> None:
+def check_after_crash(paths: DataPaths) -> None:
     """Log the report of the last run if it crashed, and read all tables if the signal was SIGBUS.
 
     Raises:
         StorageCorruptError: The disk can't read a table.  The report stays, so every start says so.
     """
     try:
-        with (data_dir / CRASH_REPORT).open("rb") as file:
+        with (paths.root / CRASH_REPORT).open("rb") as file:
             report = file.read(_LOGGED_BYTES).decode(errors="replace")
     except OSError:
         return
@@ -40,7 +40,7 @@ def check_after_crash(data_dir: Path) -> None:
         log.error("the last run of this member crashed", extra={"report": report})
     if "Bus error" not in report:
         return
-    for table in sorted(table for state in states(data_dir) for table in state.glob("*.ldb")):
+    for table in sorted(table for state in paths.states() for table in state.glob("*.ldb")):
         try:
             with table.open("rb", buffering=0) as opened:
                 while opened.read(_READ_BYTES):

@@ -5,7 +5,7 @@ At its top::
     lock                 held by flock while a process uses the directory
     restoring            a restore has begun, and not ended
     crash-report         empty unless the last run died of a signal; see ``crashes``
-    member/              what scripts for etcd look at; see ``layout`` and ``member_folder``
+    member/              what scripts for etcd look at; see ``layout`` and ``etcd_scripts``
 
 The data, where ``layout`` places them::
 
@@ -13,7 +13,7 @@ The data, where ``layout`` places them::
     removed              tombstone: the cluster removed this member
     founded              when this member was created, or the last --force-new-cluster-time that it obeyed
     new-cluster          the cluster was founded or restored with version 0.4.0 or later
-    run-count            see ``run_count``
+    run-count            see ``etcd_scripts.run_count``
     log/                 a write-ahead log: the Raft log, and the name of its state generation
     state-<generation>/  LevelDB: the state; ``values`` in it has links to the log's files with large values
 
@@ -34,7 +34,6 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
-from kvnode.etcd_scripts.run_count import refuse_other_folder
 from kvnode.raft.storage import GENESIS_INDEX
 from kvnode.raft.types import SnapshotMetadata
 from kvnode.storage.directory import layout
@@ -54,6 +53,7 @@ from kvnode.storage.directory.layout import (
     REMOVED,
     RUN_COUNT,
     STATE_PREFIX,
+    DataPaths,
 )
 from kvnode.storage.directory.log_owner import (
     LogOwner,
@@ -66,13 +66,11 @@ from kvnode.storage.directory.log_owner import (
 )
 from kvnode.storage.directory.member_folder import (
     DATABASE,
-    IMPORT_NOTE,
     has_content,
     has_etcd_data,
-    has_etcd_log,
     has_log_placeholder,
-    has_own_folder,
 )
+from kvnode.storage.directory.old_releases import follow_moved_link, move_into_home, update_links
 from kvnode.storage.durable import (
     TEMPORARY_SUFFIX,
     is_directory,
@@ -169,7 +167,7 @@ class DataDirectory:
             # Two data directories may name the same log.
             held.callback(os.close, _lock(wal_dir or self.path, ".", os.O_RDONLY))
             try:
-                self._gather(held)
+                self.paths = self._resolve_layout(held)
             except OSError as error:
                 raise DataDirectoryError(
                     str(error.filename or path), f"can't be used: {error.strerror}"
@@ -188,37 +186,34 @@ class DataDirectory:
 
     def watch_crashes(self) -> None:
         """Check the data if the last run crashed, and record a crash of this one; see ``crashes``."""
-        check_after_crash(self.path)
+        check_after_crash(self.paths)
         report_crashes(self.path, self._held)
 
-    # Places.
+    # Paths.
 
     def use_member_folder(self) -> None:
         """Keep the data in the folder ``member`` from now on.  No database may be open."""
         make_directory(self.path / layout.HOME, 0o700)
-        self._gather(self._held)
+        self.paths = self._resolve_layout(self._held)
 
-    def _gather(self, held: ExitStack) -> None:
-        home = layout.home_of(self.path)
-        if home != self.path and not self._is_home_locked:
+    def _resolve_layout(self, held: ExitStack) -> DataPaths:
+        paths = DataPaths.of(self.path)
+        if paths.is_nested and not self._is_home_locked:
             # Two containers may share only the folder `member`.
-            held.callback(os.close, _lock(home, ".", os.O_RDONLY))
+            held.callback(os.close, _lock(paths.home, ".", os.O_RDONLY))
             self._is_home_locked = True
-            self._refuse_two_stores()
-        layout.gather(self.path)
-
-    def _place(self, name: str) -> Path:
-        return layout.place(self.path, name)
+            _refuse_two_stores(paths)
+        return move_into_home(paths)
 
     @property
     def _log_path(self) -> Path:
         if self._wal_dir is None or os.path.realpath(self._wal_dir) == os.path.realpath(self.path):
-            return self._place(LOG)
+            return self.paths.entry(LOG)
         return self._wal_dir / LOG
 
     def _write(self, name: str, content: bytes) -> None:
-        write_file(self._place(name), content)
-        layout.link(self.path)
+        write_file(self.paths.entry(name), content)
+        update_links(self.paths)
 
     # Checks.
 
@@ -229,13 +224,10 @@ class DataDirectory:
             DataDirectoryDamagedError: The file is there but can't be read.
             DataDirectoryForeignError: The folder ``member`` has the data of etcd, or has come without ours.
         """
-        identity = read_identity(self.path)
+        identity = read_identity(self.paths)
         if identity is None:
             self._refuse_etcd_data()
             self._refuse_folder_without_data()
-        else:
-            self._refuse_copied_log()
-            refuse_other_folder(self.path)
         return identity
 
     def other_files(self) -> list[Path]:
@@ -261,7 +253,7 @@ class DataDirectory:
                 str(self.path), "a restore into it was interrupted; delete it, and restore again"
             )
         identity = self.identity()
-        if self._place(REMOVED).exists():
+        if self.paths.entry(REMOVED).exists():
             whose = f"{identity}" if identity else "the member"
             raise DataDirectoryRemovedError(
                 str(self.path), f"{whose} was removed from its cluster; {REJOIN_ADVICE}"
@@ -279,7 +271,7 @@ class DataDirectory:
     def mark_removed(self) -> None:
         """Mark the directory as that of a removed member, so that no process uses it again."""
         # `kubeadm reset` empties it while the member still runs, and the next `kubeadm join` needs it empty.
-        if self._place(IDENTITY).exists():
+        if self.paths.entry(IDENTITY).exists():
             self._write(REMOVED, b"removed from the cluster\n")
 
     def begin_restore(self) -> None:
@@ -320,7 +312,7 @@ class DataDirectory:
         if (existing := self.identity()) is not None:
             raise DataDirectoryForeignError(str(self.path), f"already holds {existing}")
         self._refuse_used_databases()
-        self._place(NEW_CLUSTER).unlink(missing_ok=True)
+        self.paths.entry(NEW_CLUSTER).unlink(missing_ok=True)
         self.delete_databases()
         if in_member_folder:
             self.use_member_folder()
@@ -350,17 +342,21 @@ class DataDirectory:
         self._log_engine, self._owner = log_engine, owner
         return OpenData(log, log_engine, state, generation)
 
-    def open(self) -> OpenData:
+    def open(self, checked: Identity | None = None) -> OpenData:
         """Open the databases of a member that has run before, and delete the leftovers of a crash.
+
+        Args:
+            checked: The result of ``check``, if the caller has run it already.
 
         Raises:
             DataDirectoryLostError: A database is missing.
             DataDirectoryForeignError: The log belongs to other data.
             StorageCorruptError: A database is damaged.
         """
-        log_path, identity = self._log_path, self.check()
+        log_path = self._log_path
+        identity = checked or self.check()
         if identity is None:
-            raise DataDirectoryLostError(str(self._place(IDENTITY)), "is missing")
+            raise DataDirectoryLostError(str(self.paths.entry(IDENTITY)), "is missing")
         self._fetch_log()
         log_engine = self._engines.log(log_path, create=False)
         try:
@@ -368,7 +364,7 @@ class DataDirectory:
             generation = log.state_generation
             owner = self._check_pair(identity, log, log_engine)
             self.delete_other_generations(generation)
-            raise_format_version(self.path)
+            raise_format_version(self.paths)
             state = self._engines.state(self.state_path(generation), create=False, log=log_engine)
             try:
                 check_position(log, state, log_path)
@@ -382,11 +378,11 @@ class DataDirectory:
         return OpenData(log, log_engine, state, generation)
 
     def state_path(self, generation: str) -> Path:
-        return self._place(f"{STATE_PREFIX}{generation}")
+        return self.paths.entry(f"{STATE_PREFIX}{generation}")
 
     def last_founded_s(self) -> int:
         """Return when this member was created, or last asked to continue alone; 0 for data of 0.1.0."""
-        file = self._place(FOUNDED)
+        file = self.paths.entry(FOUNDED)
         return int(file.read_text()) if file.exists() else 0
 
     def record_founded(self, time_s: int) -> None:
@@ -400,7 +396,7 @@ class DataDirectory:
         generation = str(max((int(name) for name in self._generations()), default=0) + 1)
         path = self.state_path(generation)
         engine = self._engines.state(path, create=True, log=self._log_engine)
-        layout.link(self.path)
+        update_links(self.paths)
         return generation, engine
 
     def sync_state(self, generation: str, engine: Engine) -> None:
@@ -416,7 +412,7 @@ class DataDirectory:
     def delete_generation(self, generation: str) -> None:
         """Delete a generation whose engine is closed, such as one whose snapshot was refused."""
         shutil.rmtree(self.state_path(generation), ignore_errors=True)
-        layout.link(self.path)
+        update_links(self.paths)
 
     def delete_other_generations(self, generation: str) -> None:
         for other in self._generations():
@@ -425,31 +421,21 @@ class DataDirectory:
 
     def shut_out_level_0(self) -> None:
         """Keep version 0.1.0 from opening this directory: it would skip commands that it doesn't know."""
-        raise_format_version(self.path, LEVELED_VERSION)
+        raise_format_version(self.paths, LEVELED_VERSION)
 
     def delete_databases(self) -> None:
         """Delete the databases of an interrupted first start or restore, and no file beside them."""
-        for log_path in (self._log_path, self._place(LOG)):
+        for log_path in (self._log_path, self.paths.entry(LOG)):
             for segment in segment_files(log_path):
                 (log_path / NOTE).unlink(missing_ok=True)
                 segment.unlink()
                 sync_directory(log_path)
-        for path in layout.states(self.path):
+        for path in self.paths.states():
             shutil.rmtree(path)
             sync_directory(path.parent)
 
     def _generations(self) -> list[str]:
-        return [path.name.removeprefix(STATE_PREFIX) for path in layout.states(self.path)]
-
-    def _refuse_two_stores(self) -> None:
-        if layout.has_two_stores(self.path):
-            raise DataDirectoryForeignError(
-                str(self.path),
-                "holds a member's data, and other data in the folder member. Earlier versions had no such"
-                " folder, so a script may have taken the directory for an empty volume. To go on with the"
-                " first, move that folder away, and start once without the script. To use the folder, move"
-                " everything else away",
-            )
+        return [path.name.removeprefix(STATE_PREFIX) for path in self.paths.states()]
 
     def _refuse_folder_without_data(self) -> None:
         if has_log_placeholder(self.path) and not self._generations():
@@ -461,16 +447,8 @@ class DataDirectory:
                 " To start without those data, delete this folder",
             )
 
-    def _refuse_copied_log(self) -> None:
-        if has_own_folder(self.path) and has_etcd_log(self.path) and not (self.path / IMPORT_NOTE).exists():
-            raise DataDirectoryForeignError(
-                str(self.path / "member/wal"),
-                "has a log of etcd beside this member's data. Restore a snapshot into an empty directory."
-                " To go on with the member's data, empty the files *.wal in it",
-            )
-
     def _refuse_etcd_data(self) -> None:
-        if has_etcd_data(self.path):
+        if has_etcd_data(self.paths):
             raise DataDirectoryForeignError(
                 str(self.path),
                 "holds the data of an etcd member, which kvnode can't use as it is; save a snapshot of etcd,"
@@ -496,7 +474,7 @@ class DataDirectory:
             if mismatch := mismatch_of(log, state, identity.cluster_id):
                 raise self._foreign_log(identity, mismatch)
             if read_seal(state).index <= GENESIS_INDEX and is_used(log) and self._log_left_inside():
-                raise self._foreign_log(identity, f"that data is new, and its log is {self._place(LOG)}")
+                raise self._foreign_log(identity, f"that data is new, and its log is {self.paths.entry(LOG)}")
             check_position(log, state, self._log_path)
         owner = owner or LogOwner.new(identity.cluster_id, identity.member_id)
         tie(owner, path, log_engine)
@@ -510,16 +488,16 @@ class DataDirectory:
 
     def _log_left_inside(self) -> list[Path]:
         """Return the segments of a log in the data directory, if the log should be elsewhere."""
-        inside = self._place(LOG)
+        inside = self.paths.entry(LOG)
         return [] if os.path.realpath(inside) == os.path.realpath(self._log_path) else segment_files(inside)
 
     def _fetch_log(self) -> None:
         """Move the log of a directory that was restored without ``wal_dir`` there."""
-        layout.follow_moved_link(self.path, self._log_path)
+        follow_moved_link(self.paths, self._log_path)
         segments = self._log_left_inside()
         if not segments or segment_files(self._log_path):
             return
-        inside = self._place(LOG)
+        inside = self.paths.entry(LOG)
         # A used log may be an outdated copy of one that is lost, and may lack votes and entries.
         if len(segments) > 1 or self._is_log_used(inside):
             raise DataDirectoryError(
@@ -537,11 +515,11 @@ class DataDirectory:
         """Refuse whatever is more than the leftovers of an interrupted first start."""
         if self._log_path.exists() and not is_directory(self._log_path):
             raise DataDirectoryError(str(self._log_path), "is a file, but the Raft log needs this name")
-        missing = str(self._place(IDENTITY))
-        for log_path in (self._log_path, self._place(LOG)):
+        missing = str(self.paths.entry(IDENTITY))
+        for log_path in (self._log_path, self.paths.entry(LOG)):
             if segment_files(log_path) and self._is_log_used(log_path):
                 raise DataDirectoryDamagedError(missing, f"is missing, but there is a log in {log_path}")
-        for path in layout.states(self.path):
+        for path in self.paths.states():
             if self._is_state_used(path):
                 raise DataDirectoryDamagedError(missing, f"is missing, but there is data in {path}")
 
@@ -560,7 +538,18 @@ class DataDirectory:
 
 def is_of_new_cluster(path: Path) -> bool:
     """Whether the cluster of a directory was founded or restored with version 0.4.0 or later."""
-    return os.path.exists(layout.place(path, NEW_CLUSTER))
+    return os.path.exists(DataPaths.of(path).entry(NEW_CLUSTER))
+
+
+def _refuse_two_stores(paths: DataPaths) -> None:
+    if paths.has_two_stores():
+        raise DataDirectoryForeignError(
+            str(paths.root),
+            "holds a member's data, and other data in the folder member. Earlier versions had no such"
+            " folder, so a script may have taken the directory for an empty volume. To go on with the"
+            " first, move that folder away, and start once without the script. To use the folder, move"
+            " everything else away. Do the latter if this is a copy of a running member that followed links",
+        )
 
 
 def _identity_of(owner: LogOwner) -> Identity:

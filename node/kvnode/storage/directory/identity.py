@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from kvnode.storage.directory.layout import IDENTITY, place
+from kvnode.storage.directory.layout import IDENTITY, DataPaths
 from kvnode.storage.durable import write_file
 from kvnode.storage.errors import DAMAGE_ERRORS, DataDirectoryDamagedError, DataDirectoryError
 
@@ -30,16 +30,17 @@ class Identity:
         return f"member {self.member_id:x} of cluster {self.cluster_id:x}"
 
 
-def read_identity(path: Path) -> Identity | None:
+def read_identity(directory: Path | DataPaths) -> Identity | None:
     """Return the identity in a directory; None if no member has completed it.  Needs no lock.
 
     Raises:
         DataDirectoryDamagedError: The file is damaged.
         DataDirectoryError: It can't be read for another reason.
     """
-    file = path / IDENTITY
+    file = (directory.root if isinstance(directory, DataPaths) else directory) / IDENTITY
     try:
-        text = place(path, IDENTITY).read_bytes()
+        paths = directory if isinstance(directory, DataPaths) else DataPaths.of(directory)
+        text = paths.entry(IDENTITY).read_bytes()
     except FileNotFoundError:
         return None
     except OSError as error:
@@ -48,9 +49,10 @@ def read_identity(path: Path) -> Identity | None:
     return _decode_identity(file, text)
 
 
-def raise_format_version(path: Path, version: int = _FORMAT_VERSION) -> None:
+def raise_format_version(paths: DataPaths, version: int = _FORMAT_VERSION) -> None:
     """Keep earlier programs out of a directory, because they would misread what this one writes."""
-    file, identity = place(path, IDENTITY), read_identity(path)
+    file = paths.entry(IDENTITY)
+    identity = read_identity(paths)
     if identity is not None and json.loads(file.read_bytes())["format_version"] < version:
         write_file(file, encode_identity(identity, version))
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from kvnode.storage.directory.data_dir import EngineFactory
 from kvnode.storage.directory.identity import Identity, read_identity
-from kvnode.storage.directory.layout import LOG, STATE_PREFIX, place
+from kvnode.storage.directory.layout import LOG, STATE_PREFIX, DataPaths
 from kvnode.storage.engine import Engine
 from kvnode.storage.errors import DataDirectoryLostError
 from kvnode.storage.leveldb.live_copy import copy_database
@@ -28,10 +28,10 @@ class Inspection:
     """Access to the content of a data directory.  Made by ``inspect``."""
 
     def __init__(
-        self, path: Path, log_path: Path, scratch: Path, engines: EngineFactory, identity: Identity
+        self, paths: DataPaths, log_path: Path, scratch: Path, engines: EngineFactory, identity: Identity
     ) -> None:
         self.identity = identity
-        self._path = path
+        self._paths = paths
         self._log_path = log_path
         self._scratch = scratch
         self._engines = engines
@@ -44,7 +44,7 @@ class Inspection:
             DataDirectoryLostError: It is missing.
             StorageCorruptError: It is damaged.
         """
-        _check_there(self._log_path)
+        _require_directory(self._log_path)
         engine = self._engines.log_view(self._log_path)
         try:
             yield StoredLog(engine, path=str(self._log_path))
@@ -61,11 +61,11 @@ class Inspection:
         """
         for tries_left in range(_MAX_TRIES - 1, -1, -1):
             with self.log() as log:
-                path = place(self._path, f"{STATE_PREFIX}{log.state_generation}")
+                path = self._paths.entry(f"{STATE_PREFIX}{log.state_generation}")
             # If a snapshot is installed meanwhile, another generation replaces this one.
             if path.is_dir() or not tries_left:
                 break
-        _check_there(path)
+        _require_directory(path)
         target = self._scratch / path.name
         copy_database(path, target)
         engine = self._engines.state(target, create=False)
@@ -96,12 +96,13 @@ def inspect(
     identity = read_identity(path)
     if identity is None:
         raise DataDirectoryLostError(str(path), "is not a member's data directory")
+    paths = DataPaths.of(path)
     with tempfile.TemporaryDirectory(prefix="kvcluster-", dir=scratch) as directory:
         yield Inspection(
-            path, wal_dir / LOG if wal_dir else place(path, LOG), Path(directory), engines, identity
+            paths, wal_dir / LOG if wal_dir else paths.entry(LOG), Path(directory), engines, identity
         )
 
 
-def _check_there(path: Path) -> None:
+def _require_directory(path: Path) -> None:
     if not path.is_dir():
         raise DataDirectoryLostError(str(path), "is missing")

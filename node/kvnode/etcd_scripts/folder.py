@@ -1,0 +1,101 @@
+"""Creates, replaces and removes the files in the folder ``member`` that scripts for etcd look at."""
+
+import os
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from kvnode.storage.directory.layout import RUN_COUNT, DataPaths
+from kvnode.storage.directory.member_folder import (
+    DATABASE,
+    FIRST_WAL,
+    has_content,
+    has_etcd_log,
+    has_log_placeholder,
+)
+from kvnode.storage.durable import make_directory, sync_directory, write_file
+
+__all__ = [
+    "IMPORT_NOTE",
+    "is_own_folder",
+    "keeps_database",
+    "make_member_folder",
+    "mark_pending",
+    "put_database",
+    "remove_database",
+    "set_imported_aside",
+]
+
+#: ``importing`` writes it.  Beside it, every version takes an unknown log for writes of etcd.
+IMPORT_NOTE: Final = "member/imported-by-kvnode"
+#: An empty file beside a missing database, so that ``--etcd-db-file=auto`` still writes one after a restart.
+_PENDING: Final = "db.pending"
+#: The text of the log's placeholder.  Version 0.5.0 also made links of this name beside the database.
+_ADVICE: Final = "no-backup-use-snapshot-save"
+
+
+def is_own_folder(paths: DataPaths) -> bool:
+    """Whether a member has made the folder.  Otherwise it is missing, or has etcd's files."""
+    root = paths.root
+    if os.path.exists(root / IMPORT_NOTE):
+        return False
+    had_placeholder = os.path.exists(root / RUN_COUNT) and not has_etcd_log(root)
+    return paths.is_nested or has_log_placeholder(root) or had_placeholder
+
+
+def make_member_folder(paths: DataPaths) -> None:
+    """Create the folders and the log's placeholder, unless etcd's files are there."""
+    wal = paths.root / FIRST_WAL
+    database = paths.root / DATABASE
+    if (paths.root / IMPORT_NOTE).exists() or (has_content(database) and not is_own_folder(paths)):
+        return
+    if not database.parent.exists():
+        make_directory(database.parent)
+    if not wal.exists():
+        make_directory(wal.parent)
+        write_file(wal, f"{_ADVICE}\n".encode())
+
+
+def set_imported_aside(data_dir: Path, wal_dir: Path | None) -> None:
+    """Rename etcd's outdated files, whose copy would pass every check.  Each step is safe for 0.4.0."""
+    if not (note := data_dir / IMPORT_NOTE).exists():
+        return
+    if (database := data_dir / DATABASE).exists():
+        mark_pending(database)
+    logs = [*data_dir.glob("member/wal/*.wal"), *(wal_dir.glob("*.wal") if wal_dir else ())]
+    for file in filter(has_content, [*logs, database]):
+        file.replace(f"{file}.imported")
+        sync_directory(file.parent)
+    note.unlink()
+    sync_directory(note.parent)
+
+
+def keeps_database(database: Path) -> bool:
+    return os.path.lexists(database) or os.path.exists(database.with_name(_PENDING))
+
+
+def mark_pending(database: Path) -> None:
+    database.with_name(_PENDING).touch()
+
+
+def put_database(staged: Path, database: Path) -> None:
+    """Replace the database with a synced file, in one step."""
+    if has_content(database):  # A backup job may have been given access.
+        with suppress(OSError):
+            shutil.copymode(database, staged)
+            os.chown(staged, database.stat().st_uid, database.stat().st_gid)
+    staged.replace(database)
+    _remove_markers(database.parent)
+
+
+def remove_database(database: Path) -> None:
+    if keeps_database(database):
+        database.unlink(missing_ok=True)
+        _remove_markers(database.parent)
+
+
+def _remove_markers(snap: Path) -> None:
+    for path in (snap / _PENDING, *snap.glob(f"{_ADVICE}*")):
+        path.unlink(missing_ok=True)
+    sync_directory(snap)
