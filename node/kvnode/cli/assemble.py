@@ -4,7 +4,7 @@ from typing import Any
 
 from kvnode.cli.default_host import default_host
 from kvnode.cli.flags import FLAGS, SWITCHED_GATES, CommandLine, FlagError
-from kvnode.cli.legacy_paths import data_dir_of, has_data
+from kvnode.cli.old_releases import data_dir_of, has_data
 from kvnode.config.flag import ConfigError, Flag, Treatment
 from kvnode.config.node import FLAG_OF_FIELD, NodeConfig
 from kvnode.config.settings import InitialClusterState

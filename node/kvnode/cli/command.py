@@ -16,7 +16,7 @@ from kvnode.cli.flags import FlagError, help_text, read_command_line
 from kvnode.cli.image.bitnami import is_meant, with_protections
 from kvnode.cli.image.defaults import IMAGE_VARIABLE, read_in_image
 from kvnode.cli.image.volumes import read_volumes
-from kvnode.cli.legacy_paths import keep_legacy_paths
+from kvnode.cli.old_releases import keep_legacy_paths
 from kvnode.cli.start_log import log_start
 from kvnode.cli.terminal import is_interactive, log_only_warnings, report_start
 from kvnode.compiled import is_compiled

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from kvnode.cli.assemble import assemble
 from kvnode.cli.flags import read_command_line
-from kvnode.cli.legacy_paths import keep_legacy_paths
+from kvnode.cli.old_releases import keep_legacy_paths
 
 
 @pytest.mark.parametrize(

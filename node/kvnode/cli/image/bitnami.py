@@ -5,7 +5,7 @@ from pathlib import Path
 
 from kvnode.cli.flag_table import flag_of_variable
 from kvnode.cli.flags import CommandLine, FlagError
-from kvnode.cli.legacy_paths import data_dir_of, has_data
+from kvnode.cli.old_releases import data_dir_of, has_data
 from kvnode.config.flag import Treatment
 
 __all__ = [

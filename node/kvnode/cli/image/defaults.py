@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 from kvnode.cli.flags import FLAGS, CommandLine, FlagError, read_command_line
 from kvnode.cli.image import bitnami
 from kvnode.cli.image.volumes import Volumes, choose_data_dir, holds_data
-from kvnode.cli.legacy_paths import data_dir_of, keep_legacy_paths
+from kvnode.cli.old_releases import data_dir_of, keep_legacy_paths
 
 __all__ = ["IMAGE_VARIABLE", "read_in_image"]
 
