@@ -42,7 +42,8 @@ def detach(path: Path, *, name: str, peer_url: str, token: str) -> Identity:
         StorageError: There is no data, or it is damaged, in use, or of a removed member.
         OSError: The new directory can't be written.
     """
-    new, old = path.with_name(f"{path.name}.detached"), path.with_name(f"{path.name}.copied")
+    new = path.with_name(f"{path.name}.detached")
+    old = path.with_name(f"{path.name}.copied")
     if not path.exists() and (new / _DONE).exists():
         new.rename(path)
     shutil.rmtree(old, ignore_errors=True)

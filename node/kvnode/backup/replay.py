@@ -91,7 +91,9 @@ class Replay:
         *,
         origin: str = "",
     ) -> None:
-        self._name, self._changes, self._origin = name, changes, origin
+        self._name = name
+        self._changes = changes
+        self._origin = origin
         self._reader = SnapshotReader(name, allows_digest=True)
         self._revisions = self._read(snapshot)
         #: The records before the first revision.
@@ -127,7 +129,7 @@ class Replay:
     def replace_users(self, records: dict[bytes, bytes]) -> None:
         """Take these records about users and roles, unless they are older than the present ones."""
         if auth_state(records)[0] >= auth_state(self._head)[0]:
-            self._forget(is_about_users)
+            self._drop_records(is_about_users)
             self._head.update(records)
 
     def replace_quotas(self, data: bytes) -> None:
@@ -194,14 +196,15 @@ class Replay:
     def _apply(self, change: Change) -> None:
         match change.kind:
             case Kind.EVENTS:
-                self.revision, self.time_ms = change.revision, change.time_ms
+                self.revision = change.revision
+                self.time_ms = change.time_ms
                 for event in change.events:
                     # A key without its lease would never expire.
                     if event.kv.lease:
                         self._head.setdefault(_lease_key(event.kv.lease), _LEASE.pack(UNKNOWN_TTL_S, 0))
             case Kind.LEASES | Kind.ALL_LEASES:
                 if change.kind is Kind.ALL_LEASES:
-                    self._forget(lambda key: key.startswith(LEASE_PREFIX))
+                    self._drop_records(lambda key: key.startswith(LEASE_PREFIX))
                 for lease_id, ttl_s in decode_leases(change.data).items():
                     if ttl_s:
                         self._head[_lease_key(lease_id)] = _LEASE.pack(ttl_s, 0)
@@ -219,8 +222,8 @@ class Replay:
                 if found.compact_revision >= self._base.compact_revision and found.revision <= self.revision:
                     self.hash = found
 
-    def _forget(self, is_meant: Callable[[bytes], bool]) -> None:
-        self._head = {key: value for key, value in self._head.items() if not is_meant(key)}
+    def _drop_records(self, matches: Callable[[bytes], bool]) -> None:
+        self._head = {key: value for key, value in self._head.items() if not matches(key)}
 
 
 def _lease_key(lease_id: int) -> bytes:

@@ -115,10 +115,10 @@ def restore(
         )
         sha256 = opened.sha256()
         member_ids = {
-            member: _id("restored member", sha256, initial_cluster_token, *sorted(peer_urls))
+            member: _derive_id("restored member", sha256, initial_cluster_token, *sorted(peer_urls))
             for member, peer_urls in initial_cluster.items()
         }
-        cluster_id = _id(
+        cluster_id = _derive_id(
             "restored cluster", sha256, initial_cluster_token, *map(str, sorted(member_ids.values()))
         )
         revision = max(opened.header.revision, FIRST_REVISION) + bump_revision
@@ -129,16 +129,17 @@ def restore(
         def fill(engine: Engine) -> None:
             opened.load(engine)
             batch = engine.batch()
-            History(engine).end(opened.header.revision, batch)  # a backup's has ended, but not a volume's
+            # A backup needs neither of the next two steps, but the state of a copied volume does.
+            History(engine).end(opened.header.revision, batch)
             for key, _ in engine.iterate(USAGE_KEY, prefix_end(USAGE_KEY), include_value=False):
-                batch.delete(key)  # a volume's usage needs versions that ``mark_compacted`` would drop
+                batch.delete(key)  # the quotas' usage needs versions that ``mark_compacted`` would drop
             _replace_membership(engine, batch, cluster_id, member_ids, initial_cluster)
             batch.put(*seal_record(revision, GENESIS_INDEX, GENESIS_TERM, revision, 0))
             if mark_compacted:
                 batch.put(COMPACT_KEY, compact_revision.to_bytes(8, "big", signed=True))
             engine.write(batch)
 
-        _make(
+        _create_directory(
             target,
             wal_dir,
             engines,
@@ -156,7 +157,7 @@ def restore(
     )
 
 
-def _make(
+def _create_directory(
     target: Path,
     wal_dir: Path | None,
     engines: EngineFactory,
@@ -205,17 +206,14 @@ def _refuse_used(target: Path, wal_dir: Path | None) -> None:
     if target.is_dir():
         for path in sorted(target.iterdir()):
             holds_wal_dir = wal_dir is not None and Path(realpath(wal_dir)).is_relative_to(realpath(path))
-            if (
-                path.name not in HARMLESS_NAMES
-                and not holds_wal_dir
-                and not (is_own_link(path) and not path.exists())
-            ):
+            is_dangling_link = is_own_link(path) and not path.exists()
+            if not (path.name in HARMLESS_NAMES or holds_wal_dir or is_dangling_link):
                 raise RestoreTargetError(str(target), f"is not empty: it holds {path.name!r}")
     elif target.exists():
         raise RestoreTargetError(str(target), "is not a directory")
 
 
-def _id(*parts: str) -> int:
+def _derive_id(*parts: str) -> int:
     """Return a 64-bit ID that is not 0."""
     digest = hashlib.sha256()
     for part in map(str.encode, parts):

@@ -40,9 +40,9 @@ def assemble(line: CommandLine, program: str = "kvnode") -> NodeConfig:
     except ConfigError as error:
         if not error.field:
             raise FlagError(str(error)) from error
-        shown = repr(str(error.value)) if isinstance(error.value, str) else error.value
+        value = repr(str(error.value)) if isinstance(error.value, str) else error.value
         source = _source(line, FLAG_OF_FIELD[error.field].name)
-        raise FlagError(f"invalid value {shown} for {source}: {error}") from error
+        raise FlagError(f"invalid value {value} for {source}: {error}") from error
 
 
 def _refuse_unsupported(line: CommandLine) -> None:

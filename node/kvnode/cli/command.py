@@ -13,7 +13,7 @@ from kvnode.base.permissions import permission_advice
 from kvnode.cli.assemble import assemble
 from kvnode.cli.etcd_data import import_etcd_data
 from kvnode.cli.flags import FlagError, help_text, read_command_line
-from kvnode.cli.image.bitnami import is_meant, with_protections
+from kvnode.cli.image.bitnami import has_bitnami_settings, with_protections
 from kvnode.cli.image.defaults import IMAGE_VARIABLE, read_in_image
 from kvnode.cli.image.volumes import read_volumes
 from kvnode.cli.old_releases import keep_legacy_paths
@@ -59,7 +59,11 @@ def run(arguments: Sequence[str] | None = None) -> int:
     except FlagError as error:
         return _fail(f"{error}{permission_advice(error)}", ExitCode.CONFIG, environment)
     # A container without any settings was started by a person who tries the image.
-    has_settings = arguments or is_meant(environment) or any(name.startswith("ETCD_") for name in environment)
+    has_settings = (
+        arguments
+        or has_bitnami_settings(environment)
+        or any(name.startswith("ETCD_") for name in environment)
+    )
     interactive = is_interactive(line.sources) or (
         volumes is not None and not (has_settings or line.config_file)
     )

@@ -16,7 +16,7 @@ class ConfigFileError(Exception):
     """The file can't be used; the message is a complete sentence."""
 
 
-#: Sections about certificates with the prefix of their flags, and the flags of their keys without prefix.
+#: A key in a section about certificates stands for the flag <the section's prefix><the key's name below>.
 _SECURITY_SECTIONS = {"client-transport-security": "", "peer-transport-security": "peer-"}
 _SECURITY_KEYS = {
     "cert-file": "cert-file",
@@ -66,7 +66,8 @@ def read_config_file(path: str) -> tuple[dict[str, str], list[str]]:
         )
     if content is not None and not isinstance(content, dict):
         raise ConfigFileError(f"the configuration file {path} must contain keys and values")
-    given, unknown = {}, ["(all documents after the first)"] if has_more else []
+    given = {}
+    unknown = ["(all documents after the first)"] if has_more else []
     for key, value in _flags(path, content or {}):
         flag = find_flag(key)
         if flag is None or flag.name == "config-file":

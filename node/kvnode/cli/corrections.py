@@ -16,8 +16,8 @@ _EMPTY_MEANS_DEFAULT = frozenset(
         *("log-format", "log-level", "log-rotation-config-json", "metrics"),
     }
 )
-#: A value out of bounds means the default.  For most of these that is 0, or a negative number.
-_FALLING_BACK = frozenset(
+#: For most of these flags, the values out of bounds are 0 and the negative numbers.
+_DEFAULT_IF_OUT_OF_BOUNDS = frozenset(
     {
         *("snapshot-count", "max-txn-ops", "max-request-bytes", "max-concurrent-streams", "bcrypt-cost"),
         *("compaction-batch-limit", "self-signed-cert-validity", "watch-progress-notify-interval"),
@@ -43,7 +43,7 @@ def correct(flag: Flag, text: str) -> tuple[str, bool]:
         return flag.default, True
     if flag.name == "proxy" and text not in ("on", "readonly"):
         return "", False
-    if flag.name not in _FALLING_BACK and flag.name not in _NOT_NEGATIVE:
+    if flag.name not in _DEFAULT_IF_OUT_OF_BOUNDS and flag.name not in _NOT_NEGATIVE:
         return text, False
     parse = parse_duration_s if flag.parse is parse_duration_s else parse_int
     try:

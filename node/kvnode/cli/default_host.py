@@ -7,12 +7,12 @@ __all__ = ["default_host"]
 
 #: Addresses that are reserved for documentation, so no machine on the network has them.  Nothing is sent to
 #: them.
-_SOMEWHERE_ELSE = (("192.0.2.1", socket.AF_INET), ("2001:db8::1", socket.AF_INET6))
+_REMOTE_ADDRESSES = (("192.0.2.1", socket.AF_INET), ("2001:db8::1", socket.AF_INET6))
 
 
 def default_host() -> str | None:
     """Return the address of the interface that the default route uses, or None without such a route."""
-    for target, family in _SOMEWHERE_ELSE:
+    for target, family in _REMOTE_ADDRESSES:
         with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
             # Connecting a datagram socket only asks the kernel for the route.
             probe.connect((target, 9))

@@ -76,7 +76,7 @@ async def run_node(
 
     Args:
         config: The member's configuration.
-        exit_within: Told, from the first signal on, how many more seconds the stop may take.
+        exit_within: Sets how many more seconds the stop may take.  First called at the first signal.
         opened: Sockets that are already listening.
         report_start: Tells the user how the start is going.
     Raises:
@@ -182,19 +182,19 @@ def _rpc_server(
 
 async def _listen(config: NodeConfig, http: HttpServer, grpc: RpcServer) -> None:
     for url, allows_plain in listeners(config.listen_metrics_urls).items():
-        with _naming("listen-metrics-urls"):
+        with _blaming_flag("listen-metrics-urls"):
             await http.listen(url, allows_plain=allows_plain)
         logger.info("serving metrics", extra={"address": str(url)})
     for url, allows_plain in listeners(config.listen_client_http_urls).items():
-        with _naming("listen-client-http-urls"):
+        with _blaming_flag("listen-client-http-urls"):
             await http.listen(url, serves_clients=True, allows_plain=allows_plain)
     for url, allows_plain in listeners(config.listen_client_urls).items():
-        with _naming("listen-client-urls"):
+        with _blaming_flag("listen-client-urls"):
             await grpc.listen(url, allows_plain=allows_plain)
 
 
 @contextmanager
-def _naming(flag: str) -> Iterator[None]:
+def _blaming_flag(flag: str) -> Iterator[None]:
     try:
         yield
     except ListenError as error:
@@ -249,7 +249,7 @@ async def _serve(
 async def _send_away(
     member: Member, services: Services, grpc: RpcServer, http: HttpServer, within_s: float
 ) -> None:
-    """If the removal fails, clients are served again once its request has timed out."""
+    """Disconnect clients before this member is removed.  If that fails, serve them again after a timeout."""
     services.end_long_calls()
     await asyncio.gather(
         grpc.send_clients_away(within_s / 2, within_s, member.config.request_timeout_s),
@@ -260,7 +260,7 @@ async def _send_away(
 def _gateway(
     member: Member, stats: RpcStats, services: Services
 ) -> Callable[[Exchange, str], Awaitable[None]]:
-    """Return what serves the gateway; importing it earlier would delay the start."""
+    """Return the gateway's handler.  It is imported at its first request, so as not to delay the start."""
 
     @cache
     def gateway() -> Gateway:

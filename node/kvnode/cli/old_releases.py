@@ -1,4 +1,4 @@
-"""Keeps a member with its data if version 0.1.0 read its name or its directories in another way.
+"""Finds a member's data if version 0.1.0 read its name or its directories in another way.
 
 That version read ``name: 010`` as 8, so it kept the data in ``8.kvnode``.  It also ignored keys with capital
 letters, and took an empty ``--data-dir`` for the current directory.  Without this module, such a member would
@@ -34,7 +34,7 @@ def keep_legacy_paths(line: CommandLine) -> CommandLine:
     """Return ``line`` with the former values, if they differ and only they lead to the member's data."""
     if has_data(line):
         return line
-    former = _of_file(line.config_file) if line.config_file else _of_flags(line)
+    former = _former_file_values(line.config_file) if line.config_file else _former_flag_values(line)
     changed = {key: text for key, text in former.items() if text != line.values[key]}
     kept = line._replace(
         values={**line.values, **changed},
@@ -46,12 +46,12 @@ def keep_legacy_paths(line: CommandLine) -> CommandLine:
     return kept if has_data(kept) else line
 
 
-def _of_flags(line: CommandLine) -> dict[str, str]:
+def _former_flag_values(line: CommandLine) -> dict[str, str]:
     is_empty = "data-dir" in line.sources and line.values["data-dir"] == FLAGS["data-dir"].default
     return {"data-dir": "."} if is_empty else {}
 
 
-def _of_file(path: str) -> dict[str, str]:
+def _former_file_values(path: str) -> dict[str, str]:
     import yaml
 
     try:

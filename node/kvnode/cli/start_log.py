@@ -26,7 +26,9 @@ def log_start(config: NodeConfig, line: CommandLine) -> None:
             "initial_cluster_state": str(config.initial_cluster_state),
             "pid": os.getpid(),
             "compiled": is_compiled(),
-            "settings": {flag.name: _plain(getattr(config, field)) for field, flag in FLAG_OF_FIELD.items()},
+            "settings": {
+                flag.name: _json_value(getattr(config, field)) for field, flag in FLAG_OF_FIELD.items()
+            },
         },
     )
     if line.config_file:
@@ -76,7 +78,7 @@ def log_start(config: NodeConfig, line: CommandLine) -> None:
         logger.warning("--unsafe-no-fsync: acknowledged writes can be lost")
 
 
-def _plain(value: object) -> object:
+def _json_value(value: object) -> object:
     """Return a setting in a form that JSON can show.  Durations are seconds."""
     if isinstance(value, tuple | frozenset):
         return sorted(map(str, value))

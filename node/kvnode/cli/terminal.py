@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 __all__ = ["is_interactive", "log_only_warnings", "report_start"]
 
 #: A member that is not ready after this time says what it waits for.
-PATIENCE_S = 2.0
+REPORT_AFTER_S = 2.0
 
 _LOG_FLAGS = ("log-outputs", "log-format", "log-level")
 
@@ -52,8 +52,8 @@ async def report_start(member: Member, serving: asyncio.Future[None]) -> None:
     import asyncio
 
     said = ""
-    while not (await asyncio.wait((serving,), timeout=PATIENCE_S))[0]:
-        sentence = _awaited(member)
+    while not (await asyncio.wait((serving,), timeout=REPORT_AFTER_S))[0]:
+        sentence = _waiting_message(member)
         if sentence != said:
             print(sentence, file=sys.stderr)
             said = sentence
@@ -61,7 +61,7 @@ async def report_start(member: Member, serving: asyncio.Future[None]) -> None:
         _greet(member.config)
 
 
-def _awaited(member: Member) -> str:
+def _waiting_message(member: Member) -> str:
     """Return what keeps the member from being ready, and what to do about it."""
     members = member.applier.membership.members.values()
     voters = sorted((record for record in members if not record.is_learner), key=lambda record: record.name)

@@ -5,7 +5,7 @@ from kvnode.config.values import parse_list
 __all__ = ["openssl_names"]
 
 #: For TLS 1.2.  If OpenSSL was built without one of them, creating the TLS context fails.
-_OF_TLS_1_2 = {
+_TLS_1_2_SUITES = {
     "TLS_RSA_WITH_RC4_128_SHA": "RC4-SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA": "DES-CBC3-SHA",
     "TLS_RSA_WITH_AES_128_CBC_SHA": "AES128-SHA",
@@ -32,7 +32,7 @@ _OF_TLS_1_2 = {
     "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305": "ECDHE-ECDSA-CHACHA20-POLY1305",
 }
 #: For TLS 1.3.  Go and this server always allow them, but the flag accepts their names, too.
-_OF_TLS_1_3 = {
+_TLS_1_3_SUITES = {
     "TLS_AES_128_GCM_SHA256": "TLS_AES_128_GCM_SHA256",
     "TLS_AES_256_GCM_SHA384": "TLS_AES_256_GCM_SHA384",
     "TLS_CHACHA20_POLY1305_SHA256": "TLS_CHACHA20_POLY1305_SHA256",
@@ -47,7 +47,7 @@ def openssl_names(text: str) -> tuple[str, ...]:
     """
     found = []
     for name in parse_list(text):
-        known = _OF_TLS_1_2.get(name) or _OF_TLS_1_3.get(name)
+        known = _TLS_1_2_SUITES.get(name) or _TLS_1_3_SUITES.get(name)
         if known is None:
             raise ValueError(f"unexpected TLS cipher suite {name!r}")
         found.append(known)

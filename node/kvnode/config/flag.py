@@ -35,7 +35,7 @@ _UNIT = re.compile("_(ms|s|years)$")
 class ConfigError(ValueError):
     """Settings that can't work.
 
-    The message is a whole sentence.  If ``field`` is given, it is the end of one that names flag and value.
+    The message is a whole sentence.  With ``field``, the caller puts the flag and its value before it.
     """
 
     def __init__(self, message: str, field: str = "", value: object = None) -> None:
@@ -116,12 +116,12 @@ def flag(
 def flags_of(settings: type) -> dict[str, Flag]:
     """Return the flags of a dataclass by the names of their fields."""
     flags = {}
-    for each in fields(settings):
-        if not each.metadata:
+    for declared in fields(settings):
+        if not declared.metadata:
             continue
-        name = _UNIT.sub("", each.name).replace("_", "-")
-        parse = each.metadata["parse"] or _parser(each.type)
-        flags[each.name] = Flag(name, **{**each.metadata, "parse": parse})
+        name = _UNIT.sub("", declared.name).replace("_", "-")
+        parse = declared.metadata["parse"] or _parser(declared.type)
+        flags[declared.name] = Flag(name, **{**declared.metadata, "parse": parse})
     return flags
 
 

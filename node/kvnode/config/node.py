@@ -382,7 +382,7 @@ class NodeConfig:
     replaces_etcd: bool = False
     """In the image ``kvcluster-etcd``, that password also applies to a cluster that exists already."""
     runs_as_etcd: bool = False
-    """This is that image, or the program's name is ``etcd``.  Unchanged scripts for etcd may surround it."""
+    """The image is ``kvcluster-etcd``, or the program's name is ``etcd``.  So scripts for etcd may run."""
     unprotected: str = ""
     """Why Bitnami's variables can't be honoured.  Only the members of an old cluster start anyway."""
 
@@ -457,7 +457,7 @@ class NodeConfig:
     def local_peer_host(self) -> str:
         """The local address for connections to other members, or an empty one if the kernel may choose.
 
-        With the gate, it is the first advertised address that is not a loopback address.
+        With the gate SetMemberLocalAddr, it is the first advertised address that is not a loopback address.
         """
         if not self.feature_gates["SetMemberLocalAddr"]:
             return ""
@@ -481,7 +481,7 @@ class NodeConfig:
         return -(-3 * self.election_timeout_ms // 2000)
 
     def _tls(
-        self, side: str, cert_file: Path | None, key_file: Path | None, makes_them: bool, **others: Any
+        self, side: str, cert_file: Path | None, key_file: Path | None, is_auto: bool, **others: Any
     ) -> TlsConfig | None:
         others |= {
             "min_version": self.tls_min_version,
@@ -492,12 +492,12 @@ class NodeConfig:
             # As in etcd: naming a CA implies that callers' certificates are checked against it.
             others["client_cert_auth"] |= others["trusted_ca_file"] is not None
             return TlsConfig(cert_file=cert_file, key_file=key_file, **others)
-        if not makes_them:
+        if not is_auto:
             return None
-        made = self.data_dir / "fixtures" / side
+        folder = self.data_dir / "fixtures" / side
         # As in etcd: members with generated certificates can't check those of others.
         others |= {"trusted_ca_file": None, "client_cert_auth": False, "is_self_signed": True}
-        return TlsConfig(cert_file=made / "cert.pem", key_file=made / "key.pem", **others)
+        return TlsConfig(cert_file=folder / "cert.pem", key_file=folder / "key.pem", **others)
 
     def _check_cluster(self) -> None:
         if not self.name:
@@ -539,13 +539,13 @@ class NodeConfig:
             )
         if self.cipher_suites and self.tls_min_version is TlsVersion.V1_3:
             raise ConfigError("cipher suites cannot be configured when only TLS1.3 is enabled")
-        for one, other in (
+        for cert_flag, key_flag in (
             ("cert-file", "key-file"),
             ("peer-cert-file", "peer-key-file"),
             ("peer-client-cert-file", "peer-client-key-file"),
         ):
-            if (self._of(one) is None) != (self._of(other) is None):
-                raise ConfigError(f"--{one} and --{other} must be given together")
+            if (self._flag_value(cert_flag) is None) != (self._flag_value(key_flag) is None):
+                raise ConfigError(f"--{cert_flag} and --{key_flag} must be given together")
         client_urls = ("listen_client_urls", "listen_client_http_urls", "listen_metrics_urls")
         for tls, prefix, urls, needing in (
             (self.client_tls, "", client_urls, _NEEDING_CLIENT_TLS),
@@ -557,14 +557,14 @@ class NodeConfig:
                     raise ConfigError(f"--{prefix}client-cert-auth needs --{prefix}trusted-ca-file")
                 continue
             for name in needing:
-                if self._of(name):
+                if self._flag_value(name):
                     raise ConfigError(f"--{name} needs {files}")
             for field in urls:
                 for url in getattr(self, field):
                     if url.is_tls:
                         raise ConfigError(f"must be used with {files}, or be http", field, str(url))
 
-    def _of(self, flag_name: str) -> Any:
+    def _flag_value(self, flag_name: str) -> Any:
         return getattr(self, flag_name.replace("-", "_"))
 
 

@@ -150,8 +150,8 @@ def parse_log_outputs(text: str) -> tuple[str, ...]:
         raise ValueError("must be 'default' alone, or a list without it")
     # systemd writes standard error to the journal anyway.
     return tuple(
-        "stderr" if each in ("default", "systemd/journal") else each.removeprefix("file://")
-        for each in outputs
+        "stderr" if output in ("default", "systemd/journal") else output.removeprefix("file://")
+        for output in outputs
     )
 
 

@@ -150,10 +150,10 @@ class BboltReader:
             needed = max(needed, last_at + sum(LEAF_ELEMENT.unpack(element)[1:]))
             if needed > min(room, _MAX_NODE_BYTES):
                 raise self._damaged(page, "has a wrong length")
-        for each in range(page, page + 1 + more):
-            if seen[each >> 3] >> (each & 7) & 1:
-                raise self._damaged(each, "is used twice")
-            seen[each >> 3] |= 1 << (each & 7)
+        for used in range(page, page + 1 + more):
+            if seen[used >> 3] >> (used & 7) & 1:
+                raise self._damaged(used, "is used twice")
+            seen[used >> 3] |= 1 << (used & 7)
         return kind, count, self.read(at, needed) if needed > len(data) else data
 
     def _pairs(self, page: int, data: bytes, flags: int) -> list[tuple[bytes, bytes]]:

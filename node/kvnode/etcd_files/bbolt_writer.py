@@ -33,7 +33,7 @@ class BboltWriter:
     """Writes one file, or one transaction at the end of a file.
 
     Args:
-        piece_bytes: The most that a piece has.
+        piece_bytes: The maximum size of each yielded piece.
         only_counts: Make no pages.  The pieces are empty then, and only let the caller do other work.
         page_count: How many pages the file has already.
     """
@@ -54,7 +54,7 @@ class BboltWriter:
         return b"".join(Meta(2 - page, PAGE_BYTES, count - 1, count).encode(page) for page in (0, 1))
 
     def pieces(self, buckets: Iterable[tuple[bytes, Iterable[Pair]]]) -> Iterator[bytes]:
-        """Yield all after the meta pages.  The buckets may come in any order, but their keys must ascend."""
+        """Yield the pages after the meta pages.  Buckets may come in any order; their keys must ascend."""
         roots: dict[bytes, int] = {}
         for name, pairs in buckets:
             roots[name] = yield from self.tree(pairs)
@@ -105,7 +105,8 @@ class BboltWriter:
         return nodes[0][1]
 
     def _branch(self, children: list[Child]) -> int:
-        table, position = [], len(children) * BRANCH_ELEMENT.size
+        table = []
+        position = len(children) * BRANCH_ELEMENT.size
         for key, page in children:
             table.append(BRANCH_ELEMENT.pack(position, len(key), page))
             position += len(key) - BRANCH_ELEMENT.size
@@ -114,7 +115,8 @@ class BboltWriter:
     def _leaf(self, pairs: list[Pair], flags: int) -> int:
         table: list[bytes] = []
         data: list[bytes] = []
-        position, pack = len(pairs) * LEAF_ELEMENT.size, LEAF_ELEMENT.pack
+        position = len(pairs) * LEAF_ELEMENT.size
+        pack = LEAF_ELEMENT.pack
         for pair in pairs:
             key_bytes, value_bytes = len(pair[0]), len(pair[1])
             table.append(pack(flags, position, key_bytes, value_bytes))

@@ -102,7 +102,7 @@ def lease_pairs(records: Iterable[Record]) -> Iterator[Record]:
 
 
 def named_pairs(records: Iterable[Record]) -> Iterator[Record]:
-    """For users and roles."""
+    """Turn the records of users or roles into etcd's pairs."""
     return ((key[1:], value) for key, value in records)
 
 
@@ -127,7 +127,10 @@ class Revisions:
             yield revision_bytes(self._revision), b""
 
     def marks(self, finished: int) -> list[Record]:
-        """Call this after ``pairs``.  If the marks differ, etcd finishes the compaction."""
+        """Return the finished and the scheduled compact revision.  Call this after ``pairs``.
+
+        If the two differ, etcd finishes the compaction.
+        """
         scheduled = self._compact_revision
         if scheduled > self.last_revision:
             # Older versions take the current revision from this mark, but not from the scheduled one.  The

@@ -47,7 +47,8 @@ Record = tuple[bytes, bytes]
 _READ_BYTES: Final = 1 << 20
 #: Each write to the engine has about this many bytes.
 _BATCH_BYTES: Final = 1 << 20
-#: In the key of a revision as one number: the sign of main, the separator, and the unused bits of sub.
+#: A revision's key is ``<main>_<sub>``.  Read as one number, these of its bits never vary: the sign of main,
+#: the separator, and the unused bits of sub.
 _FIXED_BITS: Final = 1 << 135 | (1 << 72) - 1 - MAX_SUB
 _SEPARATOR: Final = ord("_") << 64
 _KNOWN_VERSIONS: Final = ("", "3.0", "3.1", "3.2", "3.3", "3.4", "3.5", "3.6", "3.7")
@@ -81,10 +82,10 @@ class EtcdSnapshot:
         # A damaged name must not lose all leases, or turn authentication off.
         if self._buckets.keys() - set(BUCKETS) and (missing := set(BUCKETS) - self._buckets.keys()):
             raise self._damaged(f"the bucket {min(missing).decode()}")
-        self._finished = self._mark(FINISHED)
-        compact_revision = max(self._finished, self._mark(SCHEDULED))
+        self._finished = self._compaction_mark(FINISHED)
+        compact_revision = max(self._finished, self._compaction_mark(SCHEDULED))
         last = next(self._file.leaves(self._buckets[b"key"], backwards=True), None)
-        revision = max(FIRST_REVISION, compact_revision, self._main(last[-1][0]) if last else 0)
+        revision = max(FIRST_REVISION, compact_revision, self._main_revision(last[-1][0]) if last else 0)
         #: The IDs are 0, because the file doesn't have them.
         self.header = SnapshotHeader(
             cluster_id=0,
@@ -117,15 +118,15 @@ class EtcdSnapshot:
 
     def records(self) -> Iterator[Record]:
         """Yield all records in key order: leases, meta values, users, roles, revisions, and a seal."""
-        return chain.from_iterable(self._portions())
+        return chain.from_iterable(self._record_groups())
 
     def load(self, engine: Engine) -> None:
         """Write all records to an empty engine, without syncing it."""
         batch: list[Record] = []
         size_bytes = 0
-        for portion in self._portions():
-            batch += portion
-            size_bytes += sum([len(value) for _, value in portion]) + 64 * len(portion)
+        for group in self._record_groups():
+            batch += group
+            size_bytes += sum([len(value) for _, value in group]) + 64 * len(group)
             if size_bytes >= _BATCH_BYTES:
                 engine.load(batch)
                 batch, size_bytes = [], 0
@@ -152,17 +153,17 @@ class EtcdSnapshot:
     def storage_version(self) -> str:
         return self._get(b"meta", b"storageVersion")[:20].decode("ascii", "replace")
 
-    def _portions(self) -> Iterator[list[Record]]:
+    def _record_groups(self) -> Iterator[list[Record]]:
         for key, value in self._pairs(b"lease"):
             yield [self._lease(key, value)]
         yield self._meta_records()
         for bucket, prefix, kind in ((b"authUsers", USER_PREFIX, User), (b"authRoles", ROLE_PREFIX, Role)):
             for key, value in self._pairs(bucket):
                 try:
-                    is_right = kind.decode(value).name.encode() == key
+                    is_valid = kind.decode(value).name.encode() == key
                 except (DecodeError, ValueError):
-                    is_right = False
-                if not is_right:
+                    is_valid = False
+                if not is_valid:
                     raise self._damaged(f"{kind.__name__.lower()} {key[:100]!r}")
                 yield [(prefix + key, value)]
         for leaf in self._file.leaves(self._buckets[b"key"]):
@@ -177,26 +178,26 @@ class EtcdSnapshot:
         records: list[Record] = []
         parse = KeyValue.FromString
         for key, value in leaf:
-            main = self._main(key)
+            main = self._main_revision(key)
             if not value and len(key) == 17:
                 continue  # `etcdutl snapshot restore --bump-revision` adds it only to raise the revision
             try:
                 pair = parse(value)
                 name = pair.key
                 if len(key) == 17:
-                    is_right = 0 < pair.create_revision <= main == pair.mod_revision and pair.version > 0
+                    is_valid = 0 < pair.create_revision <= main == pair.mod_revision and pair.version > 0
                 else:
-                    is_right = value == encode_tombstone(name)
+                    is_valid = value == encode_tombstone(name)
                 # A member takes the key from the beginning of a record, without parsing it.
-                is_right = is_right and name != b"" and value[0] == 0x0A and key_of_record(value) == name
+                is_valid = is_valid and name != b"" and value[0] == 0x0A and key_of_record(value) == name
             except DecodeError:
-                is_right = False
-            if not is_right:
+                is_valid = False
+            if not is_valid:
                 raise self._damaged(f"a record of revision {main}")
             records.append((b"r" + key[:8] + key[9:], value))
         return records
 
-    def _main(self, key: bytes) -> int:
+    def _main_revision(self, key: bytes) -> int:
         """Check the key of a revision, and return its main part."""
         number = int.from_bytes(key[:17], "big")
         if number & _FIXED_BITS != _SEPARATOR or (len(key) != 17 and key[17:] != b"t"):
@@ -208,8 +209,8 @@ class EtcdSnapshot:
             lease_id, ttl_s, remaining_s = decode_lease(value)
         except ValueError:
             lease_id = ttl_s = remaining_s = 0
-        is_right = len(key) == 8 and 0 != lease_id == int.from_bytes(key, "big")
-        if not is_right or max(ttl_s, remaining_s) > MAX_TTL_S:
+        is_valid = len(key) == 8 and 0 != lease_id == int.from_bytes(key, "big")
+        if not is_valid or max(ttl_s, remaining_s) > MAX_TTL_S:
             raise self._damaged(f"lease {key[:40].hex()}")
         return LEASE_PREFIX + key, LEASE_RECORD.pack(ttl_s, remaining_s)
 
@@ -217,7 +218,8 @@ class EtcdSnapshot:
         # If the marks differ, the member finishes the compaction.
         marks = ((COMPACT_KEY, self.header.compact_revision), (COMPACTED_KEY, self._finished))
         records = [(key, mark.to_bytes(8, "big")) for key, mark in marks if mark != NEVER_COMPACTED]
-        is_enabled, revision = self._get(b"auth", AUTH_ENABLED), self._get(b"auth", AUTH_REVISION)
+        is_enabled = self._get(b"auth", AUTH_ENABLED)
+        revision = self._get(b"auth", AUTH_REVISION)
         if is_enabled not in (b"", b"\0", b"\1") or len(revision) not in (0, 8):
             raise self._damaged("the state of authentication")
         if is_enabled == b"\1":
@@ -229,9 +231,9 @@ class EtcdSnapshot:
             records += [record for record in self._pairs(OWN_BUCKET) if record[0].startswith(OWN_PREFIXES)]
         return sorted(records)
 
-    def _mark(self, key: bytes) -> int:
+    def _compaction_mark(self, key: bytes) -> int:
         mark = self._get(b"meta", key)
-        return self._main(mark) if mark else NEVER_COMPACTED
+        return self._main_revision(mark) if mark else NEVER_COMPACTED
 
     def _get(self, bucket: bytes, key: bytes) -> bytes:
         return next((value for found, value in self._pairs(bucket) if found == key), b"")

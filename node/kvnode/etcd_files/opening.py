@@ -89,7 +89,9 @@ def open_snapshot(
         StorageError: The copy can't be written.
     """
     source = Path(source) if isinstance(source, str) else source
-    name, start, rest = str(source), b"", _pieces(source)
+    name = str(source)
+    start = b""
+    rest = _pieces(source)
     for piece in rest:
         start += piece
         if len(start) >= START_BYTES:

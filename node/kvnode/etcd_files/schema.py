@@ -9,7 +9,7 @@
     authRoles  name: authpb.Role
     meta       the compaction marks, as revisions; the applied index and its term; storageVersion
 
-The other four describe the old cluster and its alarms, which no restore keeps.
+Four more buckets describe the old cluster and its alarms, which no restore keeps.
 
 Our files have one more bucket, which etcd ignores: ``kvcluster`` has the history, times and quotas.
 """

@@ -23,6 +23,8 @@ _FOLDER_COUNT: Final = f"member/wal/{RUN_COUNT}"
 
 
 class Run(NamedTuple):
+    """Identifies one start or stop of a member."""
+
     #: Random, because a member that is founded again with the same flags has the same IDs.
     directory_id: int = 0
     number: int = 0

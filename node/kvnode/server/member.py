@@ -112,8 +112,10 @@ class Member:
         self.snapshots = Snapshots(
             config, identity, data, opened.generation, consensus, state, transport, stats, memory
         )
-        peer_side.consensus, peer_side.state = consensus, state
-        peer_side.calls, peer_side.snapshots = calls, self.snapshots
+        peer_side.consensus = consensus
+        peer_side.state = state
+        peer_side.calls = calls
+        peer_side.snapshots = self.snapshots
         peer_side.is_new_cluster = is_of_new_cluster(data.path)
 
         self.leases = Leases(config, consensus, state, calls, stats, memory)
@@ -147,7 +149,7 @@ class Member:
         self._early_reads = EarlyReads(consensus, transport, calls, lambda: self.is_published)
         memory.keep_sized(self._resize)
 
-    # What services use most.
+    # Shortcuts for the services.
 
     @property
     def applier(self) -> Applier:
@@ -379,7 +381,8 @@ class Member:
         await asyncio.shield(self._stopping)
 
     async def _stop(self, after_drain: Callable[[], Awaitable[None]] | None) -> None:
-        consensus, proposals = self.consensus, self.consensus.proposals
+        consensus = self.consensus
+        proposals = self.consensus.proposals
         consensus.is_stopping = True
         if not consensus.failure.is_reported:
             await self.leadership.hand_over()

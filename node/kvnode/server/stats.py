@@ -80,12 +80,12 @@ class MemberStats:
         #: Current values.
         self.is_defragmenting = False
         self.is_installing_snapshot = False
-        #: States received from a leader: stored, and the sync at the end of that.
+        #: The time to store a state from the leader, and that of its final sync.
         self.state_save_s = Histogram(PEER_SNAPSHOT_BUCKETS_S)
         self.state_sync_s = Histogram(DISK_BUCKETS_S)
         self.hash_s = Histogram(HASH_BUCKETS_S)
         self.hash_revision_s = Histogram(HASH_BUCKETS_S)
-        #: Unix time at which the last one began, or 0 if there was none.
+        #: Unix time at which the last compaction began, or 0 if there was none.
         self.compaction_begun_s = 0.0
         self.compaction_slice_ms = Histogram(SLICE_BUCKETS_MS)
         self.compaction_ms = Histogram(COMPACTION_BUCKETS_MS)

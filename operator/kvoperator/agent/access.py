@@ -24,7 +24,7 @@ _BCRYPT_COST: Final = 10
 
 @contextmanager
 def _users_in(data_dir: Path) -> Iterator[tuple[AuthStore, WriteBatch]]:
-    """Only for a directory on which no member has run: the change is in no log."""
+    """Edit the users.  No member may have run on the directory, because the change bypasses the log."""
     with DataDirectory(data_dir, DiskEngines()) as directory, closing(directory.open()) as opened:
         engine = opened.state_engine
         batch = engine.batch()

@@ -38,7 +38,7 @@ logger = logging.getLogger(__name__)
 
 _POLL_S: Final = 0.5
 _RETRY_S: Final = 2.0
-_PATIENCE_S: Final = 10.0
+_REPORT_ERRORS_AFTER_S: Final = 10.0
 """An election or a member's restart makes a job fail for a shorter time, which isn't worth a report."""
 _CATCH_UP_S: Final = 15.0
 """With the preStop hook and the last upload, this fits into the pod's grace period of 30 s."""
@@ -76,15 +76,21 @@ class ArchiverService:
         proven_ms: int = 0,
         ignored: Collection[str] = (),
     ) -> None:
-        self._client, self._cluster_id, self._target, self._settings = client, cluster_id, target, settings
-        self._options, self._key, self._request_file, self._proven_ms = options, key, request_file, proven_ms
+        self._client = client
+        self._cluster_id = cluster_id
+        self._target = target
+        self._settings = settings
+        self._options = options
+        self._key = key
+        self._request_file = request_file
+        self._proven_ms = proven_ms
         self._archiver: Archiver | None = None
         self._location = self._request = self._start_error = ""
         self._started_ms = now_ms()
         self._survey = Survey(client, cluster_id, target, options, ignored)
         self._failing_since_s: dict[str, float] = {}
         self._listed: tuple[Catalog, ArchiverReport, int | None] | None = None
-        """The last listing, its window, and the count of gaps then; None if a restore would fail."""
+        """A cache: the last catalog, its `_window`, and its count of gaps (None if a restore would fail)."""
 
     async def run(self, host: str | None, port: int) -> None:
         """Work until cancelled, and then archive the last writes."""
@@ -110,7 +116,7 @@ class ArchiverService:
 
     async def _archive(self) -> None:
         if (scratch := self._settings.scratch) is not None:
-            # The volume outlives a killed container, and may have room for only one proof.
+            # The volume outlives a killed container, and may have room for only one test restore.
             await in_thread(partial(remove_leftovers, scratch))
         while True:
             try:
@@ -119,7 +125,8 @@ class ArchiverService:
             except (KvClientError, StoreError, AgentError, BackupError) as error:
                 if not self._start_error:
                     logger.warning("start failed: %s", error)
-                self._start_error, self._archiver = str(error), None
+                self._start_error = str(error)
+                self._archiver = None
             await asyncio.sleep(_RETRY_S)
 
     async def _run_archiver(self) -> None:
@@ -158,7 +165,8 @@ class ArchiverService:
 
     async def _watch_errors(self) -> None:
         while True:
-            known, now_s = self._failing_since_s, time.monotonic()
+            known = self._failing_since_s
+            now_s = time.monotonic()
             self._failing_since_s = {job: known.get(job, now_s) for job in self._errors()}
             await asyncio.sleep(_POLL_S)
 
@@ -167,26 +175,27 @@ class ArchiverService:
         errors = {
             job: text[:_MAX_ERROR]
             for job, text in self._errors().items()
-            if job == PROOF_JOB or now_s - self._failing_since_s.get(job, now_s) >= _PATIENCE_S
+            if job == PROOF_JOB or now_s - self._failing_since_s.get(job, now_s) >= _REPORT_ERRORS_AFTER_S
         }
         if self._archiver is None or (catalog := self._archiver.status.catalog) is None:
             return ArchiverReport(errors=errors)
-        status, is_continuous = self._archiver.status, self._settings.is_continuous
-        others = self._survey.found or ArchiverReport(generation=-1)
+        status = self._archiver.status
+        is_continuous = self._settings.is_continuous
+        others = self._survey.report or ArchiverReport(generation=-1)
         if others.generation != (status.generation if status.snapshot else 0) and not errors:
-            return ArchiverReport()  # or the cluster would look well beside data that it lacks
+            return ArchiverReport()  # Until the survey ends, another archive may have newer data.
         if self._listed is None or self._listed[0] is not catalog:
             self._listed = catalog, _window(catalog, is_continuous), status.gaps if status.plan else None
         _, found, gaps = self._listed
         if (newest := status.snapshot) is not None:
             # Changes after a gap can be restored only once the snapshot that follows the gap is stored.
-            is_joined = is_continuous and status.revision >= newest.revision and status.gaps == gaps
+            is_gapless = is_continuous and status.revision >= newest.revision and status.gaps == gaps
             found = replace(
                 found,
                 snapshot_ms=newest.time_ms,
                 snapshot_revision=newest.revision,
-                latest_ms=max(found.latest_ms, status.stored_ms if is_joined else 0),
-                latest_revision=max(found.latest_revision, status.revision if is_joined else 0),
+                latest_ms=max(found.latest_ms, status.stored_ms if is_gapless else 0),
+                latest_revision=max(found.latest_revision, status.revision if is_gapless else 0),
                 due_ms=self._settings.schedule.due_ms(newest.time_ms),
             )
         synced_ms = catalog.synced_ms(found.latest_ms)
@@ -211,6 +220,7 @@ class ArchiverService:
 
 
 def _window(catalog: Catalog, is_continuous: bool) -> ArchiverReport:
+    """Report the range of times and revisions that can be restored, and its gaps."""
     windows = list(catalog.windows(catalog.without_data))[::-1]
     if not windows:
         return ArchiverReport()

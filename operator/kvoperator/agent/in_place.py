@@ -19,7 +19,7 @@ from kvtools.stores import Store
 
 from kvoperator.agent.access import replace_users
 from kvoperator.agent.errors import AgentError
-from kvoperator.agent.restore import RestoreArguments, carry_out, create_directory
+from kvoperator.agent.restore import RestoreArguments, create_directory, restore_plan
 from kvoperator.model.restore import Failure
 
 __all__ = ["beside_data", "prepare", "require_empty", "swap"]
@@ -53,7 +53,7 @@ def beside_data(
 
 
 def require_empty(data_dir: Path, member: str) -> None:
-    """A member that waits to join leaves files, but no database."""
+    """Refuse a volume with a database. Other files are fine: a member that waits to join leaves some."""
     if any(data_dir.glob("state-*")) or any(data_dir.glob("log/*")):
         raise AgentError(f"the volume of {member} has data", Failure.HAS_DATA)
 
@@ -78,7 +78,7 @@ def prepare(store: Store, request: Request, arguments: RestoreArguments) -> dict
             plan = plan_restore(
                 replace(request, point=wanted, present_revision=header.revision), archives.listing
             )
-            result = carry_out(plan, archives, staging, arguments)
+            result = restore_plan(plan, archives, staging, arguments)
             if keeps_users:
                 replace_users(staging, state.auth)
             saved = archives.save(state.applier, header)

@@ -19,7 +19,8 @@ from kvclient.tokens import Credentials
 from kvtools.stores import Key, StoreError, StoreOptions, open_store
 
 from kvoperator.agent.errors import AgentError
-from kvoperator.agent.places import former_place_of, place_of
+from kvoperator.agent.old_releases import former_place_of
+from kvoperator.agent.places import place_of
 from kvoperator.extra import missing_extra
 from kvoperator.model.backup import ARCHIVER_PORT, LAST_PROOF, MORE_AUTHORITIES
 from kvoperator.model.backup_status import MAX_REVISION
@@ -290,7 +291,8 @@ def _restore(args: argparse.Namespace) -> dict[str, Any]:
     for package in (__package__, "kvtools"):
         logging.getLogger(package).setLevel(logging.INFO)
     chosen = Purpose.IN_PLACE if args.in_place else Purpose.NEW_CLUSTER
-    options, request = _store_options(args), _request(args, Purpose.AUTOMATIC if args.newest else chosen)
+    options = _store_options(args)
+    request = _request(args, Purpose.AUTOMATIC if args.newest else chosen)
     arguments = RestoreArguments(
         data_dir=args.data_dir,
         name=args.name,
@@ -340,7 +342,8 @@ def _detach(args: argparse.Namespace) -> dict[str, Any]:
         # Fail, so that the pod's member doesn't start: its data still leads to the original.
         raise AgentError(f"only {args.member} may start")
     os.umask(0o077)  # LevelDB's files would be readable by all users
-    url, token = args.initial_advertise_peer_urls, args.initial_cluster_token
+    url = args.initial_advertise_peer_urls
+    token = args.initial_cluster_token
     try:
         identity = detach(args.data_dir, name=args.name, peer_url=url, token=token)
     except (StorageError, OSError) as error:

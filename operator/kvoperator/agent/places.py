@@ -17,7 +17,7 @@ from kvtools.stores.folder import Folder
 
 from kvoperator.agent.errors import AgentError
 
-__all__ = ["Place", "former_place_of", "place_of"]
+__all__ = ["Place", "place_of"]
 
 _CHECKSUM_SUFFIX: Final = ".sha256"
 
@@ -80,15 +80,3 @@ def place_of(location: str, options: StoreOptions | None = None) -> Place:
     if found is None:
         raise AgentError(f"location {location!r} is neither file:///path nor s3://, gs:// or az://bucket/key")
     return Place(open_store(found[1] + (found[2] or ""), options), found[3])
-
-
-def former_place_of(location: str, options: StoreOptions) -> Place | None:
-    """Where version 0.1.0 stored the snapshot for this location, if that was another place.
-
-    It read locations as URLs, so it dropped tabs, line breaks, and everything from the first ``#`` or ``?``.
-    """
-    former = re.sub(r"[\t\r\n]|[#?].*", "", location, flags=re.DOTALL)
-    try:
-        return None if former == location else place_of(former, options)
-    except AgentError:
-        return None

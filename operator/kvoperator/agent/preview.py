@@ -10,23 +10,27 @@ from kvtools.stores import Store
 
 __all__ = ["preview"]
 
-_PATIENCE_S: Final = 35.0
+_MAX_WAIT_S: Final = 35.0
 """A continuous archive has reached the present after this time."""
 _POLL_S: Final = 2.0
 
 
 def preview(store: Store, request: Request) -> dict[str, object]:
     """Return the name of the history that has the point, or the refusal."""
-    point, deadline_s = request.point, time.monotonic() + _PATIENCE_S
+    point = request.point
+    deadline_s = time.monotonic() + _MAX_WAIT_S
     while True:
         listing = Archives(store).listing
         try:
             plan = plan_restore(request, listing)
         except BackupError as error:
             may_arrive = any(
-                0 < request.now_ms - own.end_ms < 1000 * _PATIENCE_S
-                and ((point.time_ms or 0) > own.end_ms or (point.revision or 0) > own.catalog.last_revision)
-                for own in listing.of_cluster(request.cluster_id)
+                0 < request.now_ms - history.end_ms < 1000 * _MAX_WAIT_S
+                and (
+                    (point.time_ms or 0) > history.end_ms
+                    or (point.revision or 0) > history.catalog.last_revision
+                )
+                for history in listing.of_cluster(request.cluster_id)
             )
             if not may_arrive or time.monotonic() > deadline_s:
                 return {"refusal": str(error)}

@@ -28,16 +28,17 @@ from kvtools.stores import Key, Store, StoreOptions, open_store, unpack
 
 from kvoperator.agent.access import admit_operator
 from kvoperator.agent.errors import AgentError
+from kvoperator.agent.old_releases import check_former_place
 from kvoperator.agent.places import Place
 from kvoperator.agent.takeovers import Standbys
 from kvoperator.model.restore import BEGINS_EMPTY, Access, age_text
 
 __all__ = [
     "RestoreArguments",
-    "carry_out",
     "create_directory",
     "restore_archive",
     "restore_newest",
+    "restore_plan",
     "restore_snapshot",
 ]
 
@@ -60,7 +61,7 @@ class RestoreArguments:
     max_revision: int = (1 << 63) - 1
     """The highest revision that the members can serve."""
 
-    def of_member(self) -> dict[str, Any]:
+    def restore_options(self) -> dict[str, Any]:
         """The keywords of `offline.restore_snapshot`."""
         return {
             "name": self.name,
@@ -100,15 +101,6 @@ class _CheckedSnapshot:
             )
 
 
-def _check_former(place: Place, former: Place, sha256: str | None) -> None:
-    """Many snapshots had the same former place, so only the checksum tells whether this one is there."""
-    problem = f"{place} does not exist. Version 0.1.0 wrote all snapshots with such a name to {former}"
-    if sha256 is None:
-        raise AgentError(f"{problem}. To restore the last of them, name that file as the source")
-    if former.checksum() not in (None, sha256.lower()):
-        raise AgentError(f"{problem}, and a later one has overwritten this one")
-
-
 def restore_snapshot(
     place: Place, arguments: RestoreArguments, former: Place | None = None
 ) -> dict[str, object]:
@@ -125,11 +117,11 @@ def restore_snapshot(
     def restore(staging: Path) -> dict[str, object]:
         found = place
         if former is not None and not place.exists() and former.exists():
-            _check_former(place, former, arguments.sha256)
+            check_former_place(place, former, arguments.sha256)
             found = former
         expected = arguments.sha256 or found.checksum()
         snapshot = _CheckedSnapshot(found, expected and expected.lower(), arguments.key)
-        restored = offline.restore_snapshot(snapshot, staging, **arguments.of_member())
+        restored = offline.restore_snapshot(snapshot, staging, **arguments.restore_options())
         return {
             "revision": restored.revision,
             "clusterID": f"{restored.cluster_id:x}",
@@ -153,7 +145,7 @@ def restore_archive(
     def restore(staging: Path) -> dict[str, object]:
         archives = Archives(open_store(parent if generation else location, options), arguments.key)
         try:
-            return carry_out(plan_restore(request, archives.listing), archives, staging, arguments)
+            return restore_plan(plan_restore(request, archives.listing), archives, staging, arguments)
         except NoBackupError as error:
             raise AgentError(
                 f"{error}. Set archive.folder to NAMESPACE/NAME of the cluster that made it"
@@ -186,7 +178,7 @@ def restore_newest(
         former = plan.history.catalog.cluster_id or 0
         cluster_ids = {former, *archives.listing.predecessors(former)}
         standbys.require_none(cluster_ids)
-        result = carry_out(plan, archives, staging, arguments)
+        result = restore_plan(plan, archives, staging, arguments)
         # A large restore takes long enough for a silent cluster to come back, or for a promotion.
         archives.require_unchanged(request.ignored)
         standbys.require_none(cluster_ids)
@@ -195,15 +187,17 @@ def restore_newest(
     return create_directory(arguments, restore)
 
 
-def carry_out(
+def restore_plan(
     plan: Plan, archives: Archives, staging: Path, arguments: RestoreArguments
 ) -> dict[str, object]:
     """Restore a plan into ``staging``, and return the result to report."""
-    archive, catalog = archives.archive(plan.history.folder), plan.history.catalog
-    moment, age = time_text(plan.time_ms), age_text(time.time() - plan.time_ms / 1000)
+    archive = archives.archive(plan.history.folder)
+    catalog = plan.history.catalog
+    moment = time_text(plan.time_ms)
+    age = age_text(time.time() - plan.time_ms / 1000)
     logger.info("restoring the state of %s, which is %s old, from %s", moment, age, archive.store)
     found, restored = restore_directory(
-        archive, plan, staging, scratch=staging.parent, **arguments.of_member()
+        archive, plan, staging, scratch=staging.parent, **arguments.restore_options()
     )
     if plan.first_revision:
         archives.mark_replaced(catalog.cluster_id or 0, f"{restored.cluster_id:x}")

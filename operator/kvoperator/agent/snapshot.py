@@ -25,7 +25,7 @@ from kvoperator.clients.tls import client_config
 
 __all__ = ["SnapshotResult", "take_snapshot"]
 
-_WAITING_CHUNKS: Final = 8
+_MAX_QUEUED_CHUNKS: Final = 8
 _TIMEOUT_S: Final = 10.0
 
 
@@ -100,7 +100,8 @@ async def _write(
     chunks: AsyncGenerator[SnapshotChunk], place: Place, key: Key | None, compress: bool
 ) -> tuple[int, str]:
     """Hand the chunks to a thread that writes them. If cancelled, wait until it has deleted its work."""
-    loop, room = asyncio.get_running_loop(), asyncio.Semaphore(_WAITING_CHUNKS)
+    loop = asyncio.get_running_loop()
+    room = asyncio.Semaphore(_MAX_QUEUED_CHUNKS)
     waiting: queue.SimpleQueue[SnapshotChunk | Exception | None] = queue.SimpleQueue()
 
     async def receive() -> None:
@@ -126,7 +127,8 @@ async def _write(
         pieces = (chunk.data for chunk in chain([first], rest))
         return place.write(pack(pieces, key, compress=compress), first.remaining_bytes)
 
-    receiver, writer = asyncio.create_task(receive()), loop.run_in_executor(None, write)
+    receiver = asyncio.create_task(receive())
+    writer = loop.run_in_executor(None, write)
     try:
         return await asyncio.shield(writer)
     finally:

@@ -27,29 +27,36 @@ from kvoperator.model.backup_status import ArchiverReport
 
 __all__ = ["Survey"]
 
-_SHORTEST_PAUSE_S: Final = 30.0
-_LONGEST_PAUSE_S: Final = 3600.0
-"""A look at the other archives of the cluster's name costs one request for 1,000 files."""
+_MIN_PAUSE_S: Final = 30.0
+_MAX_PAUSE_S: Final = 3600.0
+"""A scan of the other archives of the cluster's name costs one request for 1,000 files."""
 _SILENCE_S: Final = 33.0
 """An idle archive grows every 28 s, and a restore takes one for lost after 35 s."""
 _POLL_S: Final = 0.2
-_SHOWN: Final = 10
+_MAX_REPORTED: Final = 10
 
 
 class Survey:
+    """Scans the folders beside a cluster's archive, for the archiver's report."""
+
     def __init__(
         self, client: Client, cluster_id: int, target: str, options: StoreOptions, ignored: Collection[str]
     ) -> None:
-        self._client, self._cluster_id, self._options, self._ignored = client, cluster_id, options, ignored
+        self._client = client
+        self._cluster_id = cluster_id
+        self._options = options
+        self._ignored = ignored
         self._parent, _, self._folder = target.rpartition("/")
         self.marks = TakeoverMarks(self._parent, options)
-        self.found: ArchiverReport | None = None
+        self.report: ArchiverReport | None = None
         """Only the generation and the fields about other histories are set."""
 
     async def run(self, status: Status) -> None:
-        """Look more often after the start and after a silence, in which a restore may have begun."""
-        backoff = Backoff(_SHORTEST_PAUSE_S, _LONGEST_PAUSE_S)
-        stored_ms, stored_s, due_s = status.stored_ms, time.time(), 0.0
+        """Scan until cancelled. Start over after a gap in the uploads, in which a restore may have begun."""
+        backoff = Backoff(_MIN_PAUSE_S, _MAX_PAUSE_S)
+        stored_ms = status.stored_ms
+        stored_s = time.time()
+        due_s = 0.0
         while True:
             if status.stored_ms != stored_ms:
                 if time.time() - stored_s >= _SILENCE_S:  # the monotonic clock stops with a suspended node
@@ -58,49 +65,50 @@ class Survey:
                 stored_ms, stored_s = status.stored_ms, time.time()
             # A generation can be compared with the others once it has a snapshot.
             generation = status.generation if status.snapshot else 0
-            if self.found and self.found.generation != generation:
+            if self.report and self.report.generation != generation:
                 backoff.reset()
                 due_s = 0.0
             if time.monotonic() >= due_s:
                 begun_s = time.time()
                 await retry(
-                    status, "listing of other archives", partial(self._look, generation), _SHORTEST_PAUSE_S
+                    status, "listing of other archives", partial(self._scan, generation), _MIN_PAUSE_S
                 )
                 stored_s += time.time() - begun_s  # a slow listing is no silence
                 due_s = time.monotonic() + backoff.take_s()
             await asyncio.sleep(_POLL_S)
 
     async def watch_standbys(self) -> None:
-        """This takes only one request, so it needn't wait for the next look."""
+        """Poll for promoted standbys. That takes one request, so it needn't wait for the next scan."""
         while True:
-            await asyncio.sleep(_SHORTEST_PAUSE_S)
-            with suppress(StoreError):  # the next look reports it
-                if self.found is not None:
-                    standbys = await self._standbys(self.found)
-                    self.found = replace(self.found, standbys=standbys)
+            await asyncio.sleep(_MIN_PAUSE_S)
+            with suppress(StoreError):  # the next scan reports it
+                if self.report is not None:
+                    standbys = await self._standbys(self.report)
+                    self.report = replace(self.report, standbys=standbys)
 
-    async def _standbys(self, found: ArchiverReport) -> list[str]:
-        return await in_thread(lambda: self.marks.standbys_of({self._cluster_id, *found.predecessors}))
+    async def _standbys(self, report: ArchiverReport) -> list[str]:
+        return await in_thread(lambda: self.marks.standbys_of({self._cluster_id, *report.predecessors}))
 
-    async def _look(self, generation: int) -> None:
+    async def _scan(self, generation: int) -> None:
         status = await history_of(self._client)
         try:
-            found = await in_thread(
-                lambda: self._archives(status.lineage if status else Lineage(), generation)
+            report = await in_thread(
+                lambda: self._compare_archives(status.lineage if status else Lineage(), generation)
             )
         except ForeignArchiveError as error:
             raise BackupError(str(error)) from error  # another folder's fault must not stop these backups
-        self.found = replace(found, standbys=await self._standbys(found))
+        self.report = replace(report, standbys=await self._standbys(report))
 
-    def _archives(self, lineage: Lineage, generation: int) -> ArchiverReport:
-        archives, own = Archives(open_store(self._parent, self._options)), self._cluster_id
+    def _compare_archives(self, lineage: Lineage, generation: int) -> ArchiverReport:
+        archives = Archives(open_store(self._parent, self._options))
+        own = self._cluster_id
         listing = archives.listing
         self._mark_parent(archives, lineage)
         unreplaced = listing.unreplaced(self._ignored, self._folder)
         others = [history for history in unreplaced if history.catalog.cluster_id != own]
         siblings = [history for history in listing.of_cluster(own) if history.has_data]
         present = next((history for history in siblings if history.catalog.generation == generation), None)
-        lost = [
+        abandoned = [
             history
             for history in siblings
             if present is not None and history is not present and not history.is_named(self._ignored)
@@ -110,10 +118,12 @@ class Survey:
         ]
         return ArchiverReport(
             generation=generation,
-            other_archives={history.name: str(history) for history in (lost + others)[:_SHOWN]},
-            is_restored=lineage.parent_id != 0 or bool(lost),
+            other_archives={history.name: str(history) for history in (abandoned + others)[:_MAX_REPORTED]},
+            is_restored=lineage.parent_id != 0 or bool(abandoned),
             predecessors=sorted(listing.predecessors(own)),
-            successors=[one.name for one in others if own in listing.predecessors(one.catalog.cluster_id)],
+            successors=[
+                other.name for other in others if own in listing.predecessors(other.catalog.cluster_id)
+            ],
         )
 
     def _mark_parent(self, archives: Archives, lineage: Lineage) -> None:
@@ -127,6 +137,6 @@ class Survey:
 
 
 def _has_diverged(history: History, lineage: Lineage) -> bool:
-    """Whether the cluster got older volumes. This still shows after it has passed the lost revisions."""
+    """Whether the archive ends with writes that the cluster has lost, as after a rollback of its volumes."""
     revision, _, history_id, term_id = history.catalog.end
     return history_id != 0 and ancestry(Position(history_id, term_id, revision), lineage) is Ancestry.DIVERGED

@@ -48,7 +48,10 @@ class TakeoverMarks:
             store.put(name, b"")
 
     def standbys_of(self, cluster_ids: Collection[int]) -> list[str]:
-        """A standby with the cluster's own name is left out: its archive is in the cluster's folder."""
+        """Return NAMESPACE/NAME of the standbys that have replaced these clusters.
+
+        One with this cluster's own name is left out: its archive is in the cluster's folder.
+        """
         try:
             marks = [_MARK.fullmatch(file.name) for file in self._open().scan(_FOLDER)] if self._own else []
         except DeniedError:  # the credentials are only for the cluster's own folder
@@ -66,10 +69,10 @@ class Standbys:
     """Digests of the cluster IDs that promoted standbys have replaced, as far as the operator sees them."""
 
     def require_none(self, cluster_ids: Collection[int]) -> None:
-        found = [one for one in self.marks.standbys_of(cluster_ids) if one not in self.ignored] or [
-            f"with status.follow.sourceClusterID {one:x}"
-            for one in sorted(cluster_ids)
-            if source_digest(one) in self.source_digests
+        found = [name for name in self.marks.standbys_of(cluster_ids) if name not in self.ignored] or [
+            f"with status.follow.sourceClusterID {cluster_id:x}"
+            for cluster_id in sorted(cluster_ids)
+            if source_digest(cluster_id) in self.source_digests
         ]
         if found:
             raise AgentError(
@@ -79,7 +82,7 @@ class Standbys:
 
 
 async def record_takeover(client: Client, marks: TakeoverMarks) -> None:
-    """Work until cancelled."""
+    """Write the mark once this cluster, a standby, is promoted. Runs until cancelled."""
     while True:
         pause_s = _POLL_S
         with suppress(KvClientError):  # the other jobs report a cluster that doesn't answer

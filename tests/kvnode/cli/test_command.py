@@ -124,7 +124,7 @@ async def test_a_member_that_joins_waits_for_the_state(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Until it has the state, it knows no members."""
-    monkeypatch.setattr(terminal, "PATIENCE_S", 0.001)
+    monkeypatch.setattr(terminal, "REPORT_AFTER_S", 0.001)
     member = SimpleNamespace(
         applier=SimpleNamespace(membership=Membership(1, [], [])), stats=MemberStats(), member_id=1
     )

@@ -207,7 +207,7 @@ def test_on_a_tight_disk_it_stays_whole_and_catches_up_later(on_small_disk, star
     for is_clean in True, False:  # The file lacks these runs, but is no copy that was put there.
         member.restart(is_clean=is_clean)
     subprocess.check_call(["cp", "-a", database(member), tmp_path / "backup"])
-    assert revision <= hash_of(tmp_path / "backup").revision < last
+    assert revision <= hash_of(tmp_path / "backup").hash_revision < last
     assert is_behind(member)
     filler.unlink()
     wait_until(lambda: not is_behind(member))

@@ -378,7 +378,7 @@ async def test_an_archiver_looks_for_a_successor_after_a_silence(
     await site.live()
     successor = site.archives / site.cluster_id
     hidden, site.member = successor.rename(site.folder / "hidden"), site.members[0]
-    monkeypatch.setattr(survey, "_SHORTEST_PAUSE_S", 3600)
+    monkeypatch.setattr(survey, "_MIN_PAUSE_S", 3600)
     async with site.serving() as client, site.archiving(client) as report:
         assert not report.successors
         hidden.rename(successor)

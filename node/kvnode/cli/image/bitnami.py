@@ -12,7 +12,7 @@ __all__ = [
     "CONFIG_FILE",
     "DATA_DIR",
     "as_etcd_variables",
-    "is_meant",
+    "has_bitnami_settings",
     "with_initial_cluster",
     "with_protections",
 ]
@@ -24,13 +24,15 @@ CONFIG_FILE = "opt/bitnami/etcd/conf/etcd.yaml"
 _PASSWORD = "ETCD_ROOT_PASSWORD"
 _NO_PASSWORD = "ALLOW_NONE_AUTHENTICATION"
 _LOGIN_VARIABLES = (_PASSWORD, f"{_PASSWORD}_FILE", _NO_PASSWORD, f"{_NO_PASSWORD}_FILE")
-#: After ``ETCD_CFG_``, these describe the certificate that clients see.  etcd's own mean another one.
-_OF_THE_SERVER = [f"ETCD_CLIENT_{name}" for name in ("CERT_FILE", "KEY_FILE", "TRUSTED_CA_FILE", "AUTO_TLS")]
+#: As ``ETCD_CFG_CLIENT_*``, these describe the server's certificate.  To etcd, they mean a client's.
+_SERVER_TLS_VARIABLES = [
+    f"ETCD_CLIENT_{name}" for name in ("CERT_FILE", "KEY_FILE", "TRUSTED_CA_FILE", "AUTO_TLS")
+]
 #: bcrypt would ignore the rest.
 _MAX_PASSWORD_BYTES = 72
 
 
-def is_meant(environment: Mapping[str, str]) -> bool:
+def has_bitnami_settings(environment: Mapping[str, str]) -> bool:
     """Whether the settings were written for Bitnami's image, which needs one of these variables."""
     return any(name in environment for name in _LOGIN_VARIABLES)
 
@@ -43,7 +45,7 @@ def as_etcd_variables(environment: Mapping[str, str]) -> dict[str, str]:
             continue
         if name.startswith("ETCD_CFG_"):
             plain = name.replace("_CFG", "", 1)
-            if plain in _OF_THE_SERVER:
+            if plain in _SERVER_TLS_VARIABLES:
                 usual = plain.replace("_CLIENT", "", 1)
                 is_set = environment.get(usual) or environment.get(name.replace("_CLIENT", "", 1))
                 plain = plain if is_set else usual
@@ -52,9 +54,9 @@ def as_etcd_variables(environment: Mapping[str, str]) -> dict[str, str]:
             if file := environment.get("ETCD_CONFIG_FILE"):
                 raise FlagError(f"{name} can't be combined with {file}; move the setting into that file")
             translated[plain] = translated.pop(name)
-        elif (
-            flag := flag_of_variable(plain := name.removesuffix("_FILE"))
-        ) and flag.treatment is Treatment.USED:
+            continue
+        plain = name.removesuffix("_FILE")
+        if (flag := flag_of_variable(plain)) and flag.treatment is Treatment.USED:
             translated[plain] = _value(environment, plain)
             del translated[name]
     return translated
@@ -90,7 +92,7 @@ def with_protections(line: CommandLine, environment: Mapping[str, str]) -> Comma
 
 
 def _is_new_cluster(line: CommandLine) -> bool:
-    """A member that joins learns this only from the others, and ``open_databases`` then refuses."""
+    """False for a member that joins: only the others can tell it, so ``open_databases`` checks again."""
     from kvnode.storage.directory.data_dir import is_of_new_cluster  # slow to import
 
     if has_data(line):
@@ -100,7 +102,7 @@ def _is_new_cluster(line: CommandLine) -> bool:
 
 def _checked_password(line: CommandLine, environment: Mapping[str, str]) -> str:
     password = _value(environment, _PASSWORD)
-    if is_meant(environment) and not password and not _is_yes(environment, _NO_PASSWORD):
+    if has_bitnami_settings(environment) and not password and not _is_yes(environment, _NO_PASSWORD):
         raise FlagError(f"{_PASSWORD} is empty; set it, or let everybody write with {_NO_PASSWORD}=yes")
     if not password.isprintable() or len(password.encode()) > _MAX_PASSWORD_BYTES:
         raise FlagError(f"{_PASSWORD} must be one line of text, of at most {_MAX_PASSWORD_BYTES} bytes")

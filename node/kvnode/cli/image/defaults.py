@@ -34,16 +34,16 @@ def read_in_image(command: Sequence[str], environment: Mapping[str, str], volume
     if replaces_etcd and not is_called_etcd and line.config_file == str(volumes.root / bitnami.CONFIG_FILE):
         line = bitnami.with_initial_cluster(line, environment)
     line = keep_legacy_paths(line)
-    for_bitnami = bitnami.is_meant(environment)
+    for_bitnami = bitnami.has_bitnami_settings(environment)
     if replaces_etcd:
         path = _etcd_data_dir(line, volumes)
-        if _is_given(line) and path != volumes.workdir / data_dir_of(line):
+        if _has_data_dir_flag(line) and path != volumes.workdir / data_dir_of(line):
             sentence = f"{line.sources['data-dir']} is {data_dir_of(line)}; using {path}"
             line = line._replace(corrected=[*line.corrected, sentence])
-        line = _with(line, "data-dir", path)._replace(replaces_etcd=True)
+        line = _with_flag(line, "data-dir", path)._replace(replaces_etcd=True)
     elif _lacks_data_dir(line, volumes, for_bitnami=for_bitnami):
         usual = [volumes.root / _OWN_DATA_DIR, volumes.root / bitnami.DATA_DIR]
-        line = _with(line, "data-dir", choose_data_dir(volumes, usual, volumes.mounts))
+        line = _with_flag(line, "data-dir", choose_data_dir(volumes, usual, volumes.mounts))
     else:
         return line
     # etcd's own default is loopback, and a sidecar or a container in the host's network relies on that.
@@ -51,29 +51,30 @@ def read_in_image(command: Sequence[str], environment: Mapping[str, str], volume
     return line if line.config_file else _with_client_urls(line, is_open=for_bitnami or not is_private)
 
 
-def _is_given(line: CommandLine) -> bool:
+def _has_data_dir_flag(line: CommandLine) -> bool:
     return line.values["data-dir"] != FLAGS["data-dir"].default
 
 
 def _lacks_data_dir(line: CommandLine, volumes: Volumes, *, for_bitnami: bool) -> bool:
-    """Whether kvnode's own default is useless.  Wherever it has worked in the operator's image, it stays."""
+    """Whether the image must choose the directory.  kvnode's own default stays wherever it is usable."""
     default = volumes.workdir / data_dir_of(line)
-    if _is_given(line) or os.path.exists(default) or volumes.keep(default):
+    if _has_data_dir_flag(line) or os.path.exists(default) or volumes.keep(default):
         return False
     return for_bitnami or not os.access(volumes.workdir, os.W_OK)
 
 
 def _etcd_data_dir(line: CommandLine, volumes: Volumes) -> Path:
-    root, of_bitnami = volumes.root, volumes.root / bitnami.DATA_DIR
-    path = line.values["data-dir"] if _is_given(line) else f"{line.values['name']}.etcd"
+    root = volumes.root
+    bitnami_dir = volumes.root / bitnami.DATA_DIR
+    path = line.values["data-dir"] if _has_data_dir_flag(line) else f"{line.values['name']}.etcd"
     # Older images of etcd start in /, and newer ones in /var/lib/etcd.
     usual = [volumes.workdir / path, root / path]
-    if not _is_given(line):
-        usual += [of_bitnami, root / "etcd-data", root / _OWN_DATA_DIR]
+    if not _has_data_dir_flag(line):
+        usual += [bitnami_dir, root / "etcd-data", root / _OWN_DATA_DIR]
         return choose_data_dir(volumes, usual, volumes.mounts)
     # Bitnami's image may have overridden this variable, so that the data are in its own directory.
     if line.sources.get("data-dir") == "ETCD_DATA_DIR" and not any(map(holds_data, usual)):
-        usual.append(of_bitnami)
+        usual.append(bitnami_dir)
     return choose_data_dir(volumes, usual)
 
 
@@ -82,7 +83,7 @@ def _with_client_urls(line: CommandLine, *, is_open: bool) -> CommandLine:
     if "listen-client-urls" not in line.sources:
         if wants_tls or not is_open:
             return line
-        line = _with(line, "listen-client-urls", "http://0.0.0.0:2379")
+        line = _with_flag(line, "listen-client-urls", "http://0.0.0.0:2379")
     if "advertise-client-urls" in line.sources:
         return line
     # The other members' name for this one works for clients too, and outlasts the container's address.
@@ -91,10 +92,10 @@ def _with_client_urls(line: CommandLine, *, is_open: bool) -> CommandLine:
     except ValueError:
         return line  # `assemble` reports it
     urls = line.values["listen-client-urls"].replace("//0.0.0.0:", f"//{host or 'localhost'}:")
-    return _with(line, "advertise-client-urls", urls)
+    return _with_flag(line, "advertise-client-urls", urls)
 
 
-def _with(line: CommandLine, flag: str, value: object) -> CommandLine:
+def _with_flag(line: CommandLine, flag: str, value: object) -> CommandLine:
     return line._replace(
         values={**line.values, flag: str(value)}, sources={flag: f"--{flag}", **line.sources}
     )

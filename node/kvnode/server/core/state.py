@@ -32,7 +32,8 @@ __all__ = ["State"]
 #: Size of the state without any keys: the membership and similar records.
 OWN_RECORDS_BYTES: Final = 1024
 
-#: Pause between two looks for space to free, because each one syncs, and a running compaction keeps deleting.
+#: Pause between two searches for space to free, because each one syncs, and a running compaction keeps
+#: deleting.
 FREE_PAUSE_S = 0.1
 
 #: How long a measured size of the state database is reused.
@@ -73,9 +74,9 @@ class State:
         #: A learner refuses most requests.  A reader serves them all, so it doesn't count as a learner here.
         self.is_learner = self.is_reader = False
         self._read_membership()
-        #: Called when FOLLOW commands may have been applied.
+        #: Called when FOLLOW commands, which copy another cluster's changes, may have been applied.
         self.on_followed: Callable[[], None] = _do_nothing
-        #: Those who wait for a condition.
+        #: The futures of ``until``, with their conditions.
         self._awaiting: dict[asyncio.Future[None], Callable[[], bool]] = {}
         self.defragment_count = 0
         #: For work on the state's database that may take long.
@@ -89,12 +90,12 @@ class State:
     # Changes.
 
     async def written(self) -> None:
-        """Wait until no batch is open.  That lasts until the caller next waits."""
+        """Wait until the database has all applied changes.  This holds until the caller's next ``await``."""
         while self.applier.store.is_open:
             await self.until(lambda: not self.applier.store.is_open)
 
     async def sealed(self) -> None:
-        """Wait until a snapshot may be taken.  That lasts until the caller next waits."""
+        """Wait until a snapshot may be taken.  This holds until the caller's next ``await``."""
         while self.applier.store.has_unsealed:
             await self.until(lambda: not self.applier.store.has_unsealed)
 
@@ -133,13 +134,13 @@ class State:
         applier = self.applier
         if batch.fault is not None:
             log.error("%s; the state was read again", batch.fault, exc_info=batch.fault)
-            self._follow_store()
+            self._switch_store()
         elif applier.is_follow_news and applier.following.has_filled:
-            self._follow_store()
+            self._switch_store()
         else:
             yield from self.hub.notify_batch(batch.changes)
             if applier.is_follow_news:
-                self._followed()
+                self._after_follow_commands()
         if batch.auth_events:
             self.tokens.apply(batch.auth_events)
         if batch.membership_changed:
@@ -148,7 +149,7 @@ class State:
     def replaced(self) -> None:
         """Continue with the state of an installed snapshot."""
         self._wake()
-        self._follow_store()
+        self._switch_store()
         # The skipped entries may have changed users, so no token can be trusted any longer.
         self.tokens.clear()
         for _ in self.auth_changes.tell(self.applier.auth):
@@ -160,7 +161,7 @@ class State:
         """Fit the answers of the next batch into the memory that is free now."""
         self.applier.store.answer_limit_bytes = self._memory.batch_bytes()
 
-    def _follow_store(self) -> None:
+    def _switch_store(self) -> None:
         if self._store is not self.applier.store:
             self.applier.store.resize_cache(self._store.cache.limit_bytes)
             self._store.replacement = self.applier.store
@@ -170,9 +171,9 @@ class State:
         if self.applier.following.is_filling:
             # Revisions are missing from a snapshot.  Watches go on once its compaction mark is there.
             self.hub.revision = revision
-        self._followed()
+        self._after_follow_commands()
 
-    def _followed(self) -> None:
+    def _after_follow_commands(self) -> None:
         applier = self.applier
         applier.is_follow_news = applier.following.has_filled = False
         if applier.following.is_on:
@@ -257,14 +258,14 @@ class State:
         while True:  # more may be deleted meanwhile
             # The database does not have the references of an open batch yet, so their space would be freed.
             await self.written()
-            steps = self._freeing(values_only, last_revision)
+            steps = self._free_space_steps(values_only, last_revision)
             first = list(islice(steps, 1))
             if not first:
                 return
             await this_scheduler().run(steps, Priority.UPKEEP, thread=self.thread.run, after=first[0])
             await asyncio.sleep(FREE_PAUSE_S)
 
-    def _freeing(self, values_only: bool, last_revision: int) -> Steps[None]:
+    def _free_space_steps(self, values_only: bool, last_revision: int) -> Steps[None]:
         engine = self.applier.engine
         steps = engine.free_space(values_only=values_only, last_revision=last_revision)
         with closing(steps):

@@ -80,7 +80,8 @@ class Compaction:
             await this_scheduler().pause(priority)
             await self._state.written()
             records, took_s = self._delete_slice()
-            store, puts = self._state.applier.store, stats.operations.puts
+            store = self._state.applier.store
+            puts = stats.operations.puts
             is_late = store.compact_revision > target
             due_records += (puts - counted_puts) * (LATE_RECORDS_PER_PUT if is_late else RECORDS_PER_PUT)
             due_records -= records
@@ -98,7 +99,8 @@ class Compaction:
 
     def _delete_slice(self) -> tuple[int, float]:
         """Compact a slice, and size the next one.  Return how many records it examined, and its duration."""
-        store, records = self._state.applier.store, self._slice_records
+        store = self._state.applier.store
+        records = self._slice_records
         begun_s = time.perf_counter()
         store.compact_step(records)
         took_s = time.perf_counter() - begun_s
@@ -111,7 +113,8 @@ class Compaction:
 
     async def follow_policy(self) -> None:
         """As leader: compact as ``--auto-compaction-mode`` and ``--auto-compaction-retention`` say."""
-        policy, now_s = self._config.auto_compaction, asyncio.get_running_loop().time
+        policy = self._config.auto_compaction
+        now_s = asyncio.get_running_loop().time
         if policy is None:
             return
         plan = CompactionPlan(policy, now_s(), self._state.applier.store.current_revision)

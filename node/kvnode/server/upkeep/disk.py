@@ -1,7 +1,8 @@
 """What a member does when its disk stalls, and when its disk or its quota is full.
 
-A reader raises no NOSPACE alarm, because that would stop the writes of the whole cluster.  Over its quota, it
-refuses the writes of its own clients.  If its disk fills up, it ends like any member whose disk fails.
+A reader (a non-voting member that serves clients) raises no NOSPACE alarm, because that would stop the writes
+of the whole cluster.  Over its quota, it refuses the writes of its own clients.  If its disk fills up, it
+ends like any member whose disk fails.
 """
 
 import asyncio
@@ -158,7 +159,8 @@ class Disk:
     def _check_room(self, rooms: list[tuple[int, int]], has_second_state: bool) -> None:
         free, reserve = min(rooms, key=lambda room: room[0] - room[1])
         stats = self._stats
-        stats.disk_free_bytes, stats.disk_reserve_bytes = free, reserve
+        stats.disk_free_bytes = free
+        stats.disk_reserve_bytes = reserve
         if free < reserve and not has_second_state:
             if not self._is_low:
                 text = "the disk has %d bytes free, less than the reserve of %d bytes%s"

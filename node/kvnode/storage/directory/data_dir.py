@@ -128,7 +128,7 @@ class EngineFactory(Protocol):
 
 
 class OpenData(NamedTuple):
-    """A member's open databases.  Whoever receives them closes both engines."""
+    """A member's open databases.  The caller closes both engines."""
 
     log: LogStore
     log_engine: LogEngine
@@ -275,7 +275,7 @@ class DataDirectory:
             self._write(REMOVED, b"removed from the cluster\n")
 
     def begin_restore(self) -> None:
-        """Keep members out until ``end_restore``.  They take half a restore for a failed first start."""
+        """Keep members out until ``end_restore``.  They'd take half a restore for a failed first start."""
         write_file(self.path / _RESTORING, b"a restore has begun, and not ended\n")
 
     def end_restore(self) -> None:
@@ -318,7 +318,8 @@ class DataDirectory:
             self.use_member_folder()
         owner = LogOwner.new(identity.cluster_id, identity.member_id)
         generation = "1"
-        state_path, log_path = self.state_path(generation), self._log_path
+        state_path = self.state_path(generation)
+        log_path = self._log_path
         log_engine = self._engines.log(log_path, create=True)
         try:
             state = self._engines.state(state_path, create=True, log=log_engine)
@@ -357,12 +358,12 @@ class DataDirectory:
         identity = checked or self.check()
         if identity is None:
             raise DataDirectoryLostError(str(self.paths.entry(IDENTITY)), "is missing")
-        self._fetch_log()
+        self._move_log_to_wal_dir()
         log_engine = self._engines.log(log_path, create=False)
         try:
             log = LogStore.open(log_engine, path=str(log_path))
             generation = log.state_generation
-            owner = self._check_pair(identity, log, log_engine)
+            owner = self._check_log_owner(identity, log, log_engine)
             self.delete_other_generations(generation)
             raise_format_version(self.paths)
             state = self._engines.state(self.state_path(generation), create=False, log=log_engine)
@@ -455,9 +456,10 @@ class DataDirectory:
                 " and make a new directory from it with `kvctl snapshot restore`",
             )
 
-    def _check_pair(self, identity: Identity, log: LogStore, log_engine: LogEngine) -> LogOwner:
-        """Refuse a log that belongs to other data, before anything is changed.  Tie the two if they fit."""
-        owner, generations = owner_of_log(log_engine), self._generations()
+    def _check_log_owner(self, identity: Identity, log: LogStore, log_engine: LogEngine) -> LogOwner:
+        """Refuse a log that belongs to other data, before anything is changed.  Else record its owner."""
+        owner = owner_of_log(log_engine)
+        generations = self._generations()
         if owner is not None and (named := _identity_of(owner)) != identity:
             raise self._foreign_log(identity, f"it belongs to {named}")
         has_state = log.state_generation in generations
@@ -491,8 +493,8 @@ class DataDirectory:
         inside = self.paths.entry(LOG)
         return [] if os.path.realpath(inside) == os.path.realpath(self._log_path) else segment_files(inside)
 
-    def _fetch_log(self) -> None:
-        """Move the log of a directory that was restored without ``wal_dir`` there."""
+    def _move_log_to_wal_dir(self) -> None:
+        """Move the log of a directory that was restored without ``--wal-dir``."""
         follow_moved_link(self.paths, self._log_path)
         segments = self._log_left_inside()
         if not segments or segment_files(self._log_path):

@@ -1,6 +1,7 @@
-"""The file that keeps a store's extra memory across restarts; see ``server.memory.effective_plan``.
+"""Records the extra memory that a store gets if it was too large at its restore or upgrade.
 
-It has two decimal numbers, and lies in the state's directory, so a restored store has none.
+``server.memory.effective_plan`` decides the amount.  The file has two decimal numbers, and lies in the
+state's directory, so a restored store has none.
 """
 
 from pathlib import Path

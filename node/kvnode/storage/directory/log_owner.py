@@ -85,7 +85,7 @@ def is_used(log: LogStore) -> bool:
 
 
 def mismatch_of(log: LogStore, state: ReadView, cluster_id: int) -> str:
-    """Return what shows that a log, a state and an identity are of different clusters; "" if nothing does."""
+    """Return the evidence that a log, a state and an identity are of different clusters, or "" if none."""
     stored = state.get(meta_key("cluster_id"))
     if stored is None:
         return ""  # the member has joined, and has not received a state yet
@@ -105,7 +105,9 @@ def check_position(log: LogStore, state: ReadView, path: Path) -> None:
     Raises:
         StorageCorruptError: They don't fit.
     """
-    seal, first, last = read_seal(state), log.first_index(), log.last_index()
+    seal = read_seal(state)
+    first = log.first_index()
+    last = log.last_index()
     if not seal.index:
         return
     if not first - 1 <= seal.index <= last:
