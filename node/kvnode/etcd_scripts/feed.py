@@ -63,11 +63,6 @@ class Feed:
         factor = 2 if self._store.is_compacting else 1
         return was_defragmented or self.mirror.is_wasteful(factor * self._store.retained_bytes)
 
-    @property
-    def is_oversized(self) -> bool:
-        """Whether the file has so much garbage that it must stop growing if it can't be rewritten."""
-        return self.mirror.is_wasteful(3 * self._store.retained_bytes)
-
     def _version(self) -> tuple[int, int, int]:
         store = self._store
         return self._state.applier.auth.change_count, store.current_revision, store.compact_revision

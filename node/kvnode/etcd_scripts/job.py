@@ -150,7 +150,7 @@ class DbFileJob:
     async def _resume(self) -> Feed | None:
         with ExitStack() as on_failure, suppress(SnapshotError):
             feed = on_failure.enter_context(closing(self._new_feed()))
-            if await feed.resume() and not feed.is_oversized:
+            if await feed.resume() and not self._is_oversized(feed):
                 on_failure.pop_all()
                 return feed
         return None
@@ -162,11 +162,12 @@ class DbFileJob:
         while True:
             await self._update_and_wait(feed)
             now_s = self._loop.time()
-            if now_s >= retry_at_s and (feed.needs_new_file or now_s > self._rewrite_at_s):
+            is_due = feed.needs_new_file or now_s > self._rewrite_at_s
+            if (is_due and now_s >= retry_at_s) or self._is_oversized(feed):
                 try:
                     return await self._rewrite(feed)
                 except (OSError, CompactionNeededError, _BlockedError) as error:
-                    if feed.is_broken or feed.is_oversized:
+                    if feed.is_broken or self._is_oversized(feed):
                         raise
                     log.info("%s will be written anew later: %s", self._path, error)
                     retry_at_s = self._loop.time() + backoff.take_s()
@@ -218,6 +219,15 @@ class DbFileJob:
         finally:
             timer.cancel()
         return self._loop.time() < late_s
+
+    def _is_oversized(self, feed: Feed) -> bool:
+        """Whether the file has more garbage than the disk has to spare.  Then it must shrink or stop.
+
+        Otherwise it would take the space that each compaction frees, and that the member soon needs again.
+        """
+        stats = self._member.stats
+        limit_bytes = spare_bytes(stats.disk_free_bytes, stats.disk_reserve_bytes, is_new=False)
+        return feed.mirror.garbage_exceeds(limit_bytes, self._member.applier.store.retained_bytes)
 
     def _require_data(self) -> None:
         if self._member.snapshots.is_receiving or not self._member.applier.following.is_whole:

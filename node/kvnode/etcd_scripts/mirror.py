@@ -136,6 +136,10 @@ class Mirror:
         """Whether a new file would be a third smaller."""
         return self._meta.size_bytes > (retained_bytes + self.position.overhead_bytes) * 1.5 + _GARBAGE_BYTES
 
+    def garbage_exceeds(self, limit_bytes: int, retained_bytes: int) -> bool:
+        useful_bytes = retained_bytes * 9 // 8 + self.position.overhead_bytes
+        return self._meta.size_bytes - useful_bytes > max(limit_bytes, _GARBAGE_BYTES)
+
     def set_run(self, run: Run) -> None:
         """The next ``update`` writes it."""
         self.position = self.position._replace(directory_id=run.directory_id, run_number=run.number)
