@@ -26,6 +26,7 @@ from kvnode.server.upkeep.disk_stalls import StallDetector
 from kvnode.status import KvError
 from kvnode.storage.directory.layout import DataPaths
 from kvnode.storage.directory.reserve import default_reserve_bytes
+from kvnode.storage.leveldb.engine import MERGE_BYTES
 
 __all__ = ["Disk", "free_and_reserve_bytes"]
 
@@ -36,9 +37,6 @@ SPACE_CHECK_S = 1.0
 #: does not come and go with every write.
 QUOTA_FREE_PART = 0.9
 RESERVE_FREE_TIMES = 1.5
-
-#: Rewriting the state needs about this much free space, or the size of the state if that is smaller.
-REWRITE_BYTES = 80 * 2**20
 
 log = logging.getLogger(__name__)
 
@@ -201,7 +199,7 @@ class Disk:
             store.compacted_revision > self._rewritten_revision
             and not store.is_compacting
             and not self._stats.is_defragmenting
-            and free_bytes > min(self._state.db_size_bytes, REWRITE_BYTES)
+            and free_bytes > min(self._state.db_size_bytes, MERGE_BYTES)
         ):
             self._rewritten_revision = store.compacted_revision
             log.info("defragmenting, to free disk space after compactions")
