@@ -196,6 +196,7 @@ class Lock(_InThread, BaseLock):
 class Election(_InThread, BaseElection):
     """One candidate in an election.  It leads until it resigns, its ``with`` block ends, or it is lost.
 
+    Example:
         with kv.election("scheduler") as election:
             election.campaign("host-a")
             kv.txn([election.held_condition], [op_put("plan", "v2")])

@@ -17,7 +17,7 @@ from kvtools.ctl.commands import (
 )
 from kvtools.ctl.options import global_options
 from kvtools.ctl.session import EXIT_BAD_FEATURE, CommandFailedError, Session, describe, say
-from kvtools.ctl.values import HEX_ID, REVISION
+from kvtools.ctl.values import HEX_ID, LEASE_ID, REVISION
 from kvtools.output.stdout import flush, for_stderr
 
 # Some of these are defined in `commands` and `options`.  Released programs import them from here.
@@ -220,6 +220,6 @@ def _usage_exit_code(error: click.UsageError) -> int:
             if isinstance(param.type, click.Choice):
                 return EXIT_BAD_FEATURE if isinstance(param, click.Option) else EXIT_ERROR
             if isinstance(param, click.Option):
-                return EXIT_BAD_ARGUMENTS if param.type is HEX_ID else EXIT_ERROR
+                return EXIT_BAD_ARGUMENTS if param.type in (HEX_ID, LEASE_ID) else EXIT_ERROR
             return EXIT_ERROR if param.type is REVISION else EXIT_BAD_ARGUMENTS
     return EXIT_BAD_ARGUMENTS

@@ -11,7 +11,7 @@ from kvnode.pb import rpc_pb2
 
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import say, session
-from kvtools.ctl.values import HEX_ID, REVISION, TIME, TTL
+from kvtools.ctl.values import LEASE_ID, REVISION, TIME, TTL
 from kvtools.output.go_text import quoted
 from kvtools.output.printer import AnswerView, RangeView
 
@@ -104,7 +104,7 @@ def get(at: int | None, **params: Any) -> None:
 @click.command("put", cls=KvctlCommand)
 @click.argument("key")
 @click.argument("value", required=False)
-@click.option("--lease", "lease_id", type=HEX_ID, default=0, help="Delete the key when this lease ends.")
+@click.option("--lease", "lease_id", type=LEASE_ID, default=0, help="Delete the key when this lease ends.")
 @click.option("--ttl", type=TTL, help="Delete the key after this time, such as 30 (seconds), 5m or 2h.")
 @click.option("--prev-kv", is_flag=True, help="Also print the previous key and value.")
 @click.option("--ignore-value", is_flag=True, help="Keep the key's current value.")

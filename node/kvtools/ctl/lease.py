@@ -10,7 +10,7 @@ from kvclient.errors import KvClientError, LeaseNotFoundError
 
 from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, describe, session
-from kvtools.ctl.values import HEX_ID
+from kvtools.ctl.values import LEASE_ID
 from kvtools.output.printer import AnswerView
 from kvtools.output.stdout import flush, write_line
 
@@ -24,7 +24,7 @@ lease = LazyGroup("lease", help="Grant, renew, list and revoke leases.")
 @lease.command("grant")
 @click.argument("ttl", type=click.INT)
 @click.option(
-    "--id", "lease_id", type=HEX_ID, default=0, help="ID for the lease.  [default: the server chooses one]"
+    "--id", "lease_id", type=LEASE_ID, default=0, help="ID for the lease.  [default: the server chooses one]"
 )
 def grant(ttl: int, lease_id: int) -> None:
     """Create a lease that expires after TTL seconds unless it is renewed."""
@@ -34,7 +34,7 @@ def grant(ttl: int, lease_id: int) -> None:
 
 
 @lease.command("revoke")
-@click.argument("lease_id", type=HEX_ID)
+@click.argument("lease_id", type=LEASE_ID)
 def revoke(lease_id: int) -> None:
     """Revoke a lease and delete its keys."""
     with _failing("failed to revoke lease"):
@@ -43,7 +43,7 @@ def revoke(lease_id: int) -> None:
 
 
 @lease.command("timetolive")
-@click.argument("lease_id", type=HEX_ID)
+@click.argument("lease_id", type=LEASE_ID)
 @click.option("--keys", is_flag=True, help="Also show the lease's keys.")
 def timetolive(lease_id: int, keys: bool) -> None:
     """Show how long a lease has left."""
@@ -61,7 +61,7 @@ def list_leases() -> None:
 
 
 @lease.command("keep-alive")
-@click.argument("lease_id", type=HEX_ID)
+@click.argument("lease_id", type=LEASE_ID)
 @click.option("--once", is_flag=True, help="Renew the lease once, then exit.")
 def keep_alive(lease_id: int, once: bool) -> None:
     """Keep renewing a lease until you press Ctrl-C."""

@@ -13,6 +13,7 @@ __all__ = [
     "DURATION",
     "HEX_ID",
     "KEEPALIVE",
+    "LEASE_ID",
     "REVISION",
     "TIME",
     "TTL",
@@ -101,6 +102,9 @@ class _HexId(click.ParamType[int]):
 
     name = "id"
 
+    def __init__(self, bits: int) -> None:
+        self._bits = bits
+
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> int:
         if isinstance(value, int):
             return value
@@ -108,14 +112,15 @@ class _HexId(click.ParamType[int]):
             number = int(str(value), 16)
         except ValueError:
             self.fail(f"{value!r} is not a hexadecimal ID", param, ctx)
-        if not 0 <= number < 1 << 64:
-            self.fail(f"{value!r} does not fit in 64 bits", param, ctx)
+        if not 0 <= number < 1 << self._bits:
+            self.fail(f"{value!r} does not fit in {self._bits} bits", param, ctx)
         return number
 
 
 DURATION = _Duration()
-HEX_ID = _HexId()
+HEX_ID = _HexId(64)
 KEEPALIVE = _KeepaliveDuration()
+LEASE_ID = _HexId(63)
 REVISION = click.IntRange(min=0)
 TIME = _Time()
 TTL = _Ttl()
