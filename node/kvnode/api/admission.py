@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvnode.api.load.cost import WRITTEN_BYTES_PER_US, Correction
 from kvnode.api.load.flow import Flow
-from kvnode.api.load.sizing import LEAST_US, MOST_US, Sizing, has_one_client
+from kvnode.api.load.sizing import MAX_US, MIN_US, Sizing, has_one_client
 from kvnode.api.load.usage import Meter
 from kvnode.api.load.window import Ticket, Window
 from kvnode.api.quotas.guard import QuotaGuard
@@ -23,13 +23,13 @@ from kvnode.base.beat import on_beat
 if TYPE_CHECKING:
     from kvnode.server.member import Member
 
-__all__ = ["COPY_US", "MOST_WAITING", "Admission"]
+__all__ = ["COPY_US", "MAX_WAITING", "Admission"]
 
 #: Not ``Final``, so that tests can stop the periods.
 PERIOD_S = 0.25
 #: A member is busy if its main thread runs for this fraction of a period.
 BUSY_FRACTION: Final = 0.8
-MOST_WAITING: Final = 10_000
+MAX_WAITING: Final = 10_000
 #: A full window still has this much room for cheap requests from connections that have nothing waiting.
 RESERVE_US: Final = 2000
 #: Serializable reads get half of a turn of the event loop.  The rest is for reading requests, so that they
@@ -38,7 +38,7 @@ TURN_READS_US: Final = 5000
 #: A put with ``ignore_value`` has a few bytes, but makes every member store a value again, which may be large
 #: by then.  Thousands would fit into one log entry, and no member would have the memory to apply it.
 COPY_US: Final = 5000
-MOST_COPIES: Final = 8
+MAX_COPIES: Final = 8
 
 
 class Admission:
@@ -50,15 +50,15 @@ class Admission:
         self._loop = asyncio.get_running_loop()
         soon = self._loop.call_soon
         self._memory_us = 0
-        self.writes = Window(soon, LEAST_US, MOST_WAITING, 0, RESERVE_US)
-        self.reads = Window(soon, LEAST_US, 2 * MOST_WAITING, 0, RESERVE_US)
+        self.writes = Window(soon, MIN_US, MAX_WAITING, 0, RESERVE_US)
+        self.reads = Window(soon, MIN_US, 2 * MAX_WAITING, 0, RESERVE_US)
         #: Serializable reads work without a quorum, so they must not wait behind linearizable ones.
-        self.serializable_reads = Window(soon, TURN_READS_US, 2 * MOST_WAITING, 0, RESERVE_US)
+        self.serializable_reads = Window(soon, TURN_READS_US, 2 * MAX_WAITING, 0, RESERVE_US)
         #: All other calls wait here, but only once a turn has no time left.
-        self.calls = Window(soon, TURN_READS_US, 2 * MOST_WAITING, 0, RESERVE_US)
+        self.calls = Window(soon, TURN_READS_US, 2 * MAX_WAITING, 0, RESERVE_US)
         self._answered: list[Ticket] = []
         #: For puts with ``ignore_value``; see ``COPY_US``.
-        self.copies = Window(soon, MOST_COPIES * COPY_US, MOST_WAITING)
+        self.copies = Window(soon, MAX_COPIES * COPY_US, MAX_WAITING)
         #: All windows by name, for the metrics.  Services add their own.
         self.windows = {
             "writes": self.writes,
@@ -70,8 +70,8 @@ class Admission:
         self._windows_with_timeout = list(self.windows.values())
         #: Long answers besides ranges are made one at a time, because each holds a copy of what it lists.
         #: A lease's keys come from the leader, for which the others must not wait.
-        self.reports = self.windows["reports"] = Window(soon, 1, MOST_WAITING)
-        self.lease_keys = self.windows["lease_keys"] = Window(soon, 1, MOST_WAITING)
+        self.reports = self.windows["reports"] = Window(soon, 1, MAX_WAITING)
+        self.lease_keys = self.windows["lease_keys"] = Window(soon, 1, MAX_WAITING)
         self._corrections: dict[tuple[bytes, object], Correction] = {}
         #: The connections that were used in this period, by address.
         self.flows: dict[str, Flow] = {}
@@ -97,8 +97,8 @@ class Admission:
         size_bytes = self._member.memory.writes_bytes
         self._memory_us = self._member.memory.window_bytes // WRITTEN_BYTES_PER_US
         self.writes.limit_us = min(self.writes.limit_us, self._memory_us)
-        self.writes.limit_waiting(MOST_WAITING, size_bytes)
-        self.copies.limit_waiting(MOST_WAITING, size_bytes)
+        self.writes.limit_waiting(MAX_WAITING, size_bytes)
+        self.copies.limit_waiting(MAX_WAITING, size_bytes)
 
     def enter(self, window: Window, ticket: Ticket) -> None:
         ticket.flow.cost_us += ticket.cost_us
@@ -155,7 +155,7 @@ class Admission:
             has_idled=time.thread_time() - self._cpu_s < BUSY_FRACTION * (time.monotonic() - self._begun_s),
         )
         if member.applier.following.is_on:
-            limit_us = MOST_US  # the requests go to a source, which may be far away
+            limit_us = MAX_US  # the requests go to a source, which may be far away
         self.flows.clear()
         self._corrections = {
             name: correction for name, correction in self._corrections.items() if correction.age()

@@ -54,7 +54,7 @@ _WAITING_BYTES: Final = 256
 #: A waiting request takes this many times its size: serialized, parsed, and the fields that were read.
 REQUEST_COPIES: Final = 3
 #: The clients of this many connections are remembered.
-MOST_FLOWS: Final = 10_000
+MAX_FLOWS: Final = 10_000
 
 
 def token_of(call: Call) -> str | None:
@@ -179,7 +179,7 @@ class Gate:
         flows = self.admission.flows
         flow = flows.get(peer)
         if flow is None or flow.credential != credential:
-            if len(flows) >= MOST_FLOWS:
+            if len(flows) >= MAX_FLOWS:
                 flows.clear()
             flow = flows[peer] = self._identify(call, credential)
         return flow

@@ -5,9 +5,9 @@ from typing import Final
 
 __all__ = ["keys_in"]
 
-MOST_KEYS: Final = 4
+MAX_KEYS: Final = 4
 KEY_BYTES: Final = 256
-MOST_DEPTH: Final = 8
+MAX_DEPTH: Final = 8
 
 #: For each message, the numbers of the fields that lead to keys.  A request has the name of its method.
 _FIELDS: Final = {
@@ -28,7 +28,7 @@ _FIELDS: Final = {
 
 def keys_in(path: str, beginning: bytes) -> list[str]:
     """Return the first few keys and ranges of a request, which may be cut off or malformed."""
-    return list(dict.fromkeys(_keys(path.rpartition("/")[2], beginning, 0)))[:MOST_KEYS]
+    return list(dict.fromkeys(_keys(path.rpartition("/")[2], beginning, 0)))[:MAX_KEYS]
 
 
 def _keys(message: str, data: bytes, depth: int) -> Iterator[str]:
@@ -37,7 +37,7 @@ def _keys(message: str, data: bytes, depth: int) -> Iterator[str]:
         name = fields.get(number)
         if name in ("key", "range_end"):
             bounds[name] = repr(content[:KEY_BYTES])[2:-1]
-        elif name is not None and depth < MOST_DEPTH:
+        elif name is not None and depth < MAX_DEPTH:
             yield from _keys(name, content, depth + 1)
     if bounds:
         yield " .. ".join(bounds.values())

@@ -170,7 +170,7 @@ class Applier:
         #: Whether the open batch has a FOLLOW command.
         self._has_follow_command = False
         #: Whether FOLLOW commands were applied.  ``State`` resets it.
-        self.is_follow_news = False
+        self.has_applied_follow = False
         self.is_local = is_local
         self._member_id = member_id
         self._keys = KeyCommands(
@@ -425,7 +425,7 @@ class Applier:
         return fault
 
     def _follow(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
-        self._has_follow_command = self.is_follow_news = True
+        self._has_follow_command = self.has_applied_follow = True
         return self._in_steps(self._history_commands.follow(payload, self._batch))
 
     def _change_quotas(self, handler: QuotaHandler, payload: bytes, wants_answer: bool) -> ApplyResult | None:

@@ -9,7 +9,7 @@ from typing import Final
 from kvnode.apply.errors import ResponseTooLargeError
 from kvnode.base.steps import Steps
 from kvnode.mvcc.store import Store
-from kvnode.mvcc.view import View
+from kvnode.mvcc.view import StoreView
 from kvnode.pb.rpc_pb2 import RangeRequest, RangeResponse, TxnResponse
 from kvnode.read import range_read
 from kvnode.read.txn import MAX_RESPONSE_BYTES, RangeReader, RangesTooLargeError
@@ -31,7 +31,7 @@ class LateRanges:
     def __init__(self, store: Store, room_bytes: int) -> None:
         self.response = TxnResponse()
         self.reader = RangeReader(store, room_bytes)
-        self.view = View(store, is_writer=True)
+        self.view = StoreView(store, is_writer=True)
         #: Each with its place in the response, and the number of changes that came before it.
         self.missing: list[tuple[RangeRequest, RangeResponse, int]] = []
         #: How many more keys may be read while the transaction is applied.
@@ -89,7 +89,7 @@ class LateRanges:
             self._previous_bytes = self.response.ByteSize() - self.held_bytes
 
     def steps(self, limit_bytes: int = MAX_RESPONSE_BYTES) -> Steps[None]:
-        """Complete the response.  Raises ``KvError`` if its ranges exceed the limit, or as ``View.check``."""
+        """Complete the response.  Raises ``KvError`` above the limit, or as ``StoreView.check``."""
         view = self.view
         self.reader.room_bytes += limit_bytes - self._limit_bytes
         self._limit_bytes = limit_bytes

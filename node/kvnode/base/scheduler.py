@@ -23,10 +23,10 @@ from typing import Any, Final, TypeAlias, TypeVar
 from kvnode.base.steps import Step
 from kvnode.base.turn import TURN_S, Turn
 
-__all__ = ["LEAST_S", "Priority", "Scheduler", "Waits", "Work", "settle", "this_scheduler"]
+__all__ = ["MIN_S", "Priority", "Scheduler", "Waits", "Work", "settle", "this_scheduler"]
 
 #: Long work gets at least this much of a turn.  A write takes about six turns, and waits this long in each.
-LEAST_S: Final = 0.001
+MIN_S: Final = 0.001
 
 ResultT = TypeVar("ResultT")
 #: ``Steps`` that may also yield a future.  The next step follows once it is done.
@@ -94,7 +94,7 @@ class Scheduler:
         self._last_used_s = 0.0
         #: When long work last stopped, or None if no turn is scheduled.
         self._stopped_s: float | None = None
-        self._budget_s = LEAST_S
+        self._budget_s = MIN_S
         #: Time that this turn has reserved for coroutines, and when the running one must stop; see ``pause``.
         self._reserved_s = self._pause_at_s = 0.0
         #: The CPU time of all upkeep so far.
@@ -176,7 +176,7 @@ class Scheduler:
 
     def _reserve_time(self) -> Waits[float]:
         """Set time aside for a coroutine, which runs only after this turn."""
-        share_s = max(self._budget_s / (1 + sum(map(len, self._queues.values()))), LEAST_S / 2)
+        share_s = max(self._budget_s / (1 + sum(map(len, self._queues.values()))), MIN_S / 2)
         self._reserved_s += share_s
         return share_s
         yield  # type: ignore[unreachable]  # it makes this a generator
@@ -208,7 +208,7 @@ class Scheduler:
         if not any(self._queues.values()) or self._stopped_s is None:
             self._stopped_s = None
             return
-        self._budget_s = min(max((now_s - self._stopped_s) / 2, LEAST_S), TURN_S)
+        self._budget_s = min(max((now_s - self._stopped_s) / 2, MIN_S), TURN_S)
         self._reserved_s = 0.0
         until_s = now_s + self._budget_s
         try:

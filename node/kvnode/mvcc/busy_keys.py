@@ -23,10 +23,10 @@ from kvnode.mvcc.journal import NEW_KEY, Journal, pack_sizes
 from kvnode.mvcc.revision import scattered
 from kvnode.storage.values.references import outline_size
 
-__all__ = ["MOST_BYTES", "BusyKeys"]
+__all__ = ["MAX_BYTES", "BusyKeys"]
 
 #: The upper limit for the cache and its journal.  The Leases of 5,000 Kubernetes nodes take 7 MiB.
-MOST_BYTES: Final = 16 * 2**20
+MAX_BYTES: Final = 16 * 2**20
 #: Smaller records are cached with their value.  Larger ones are cached in their stored form, unless their key
 #: is written very often.
 _SMALL_BYTES: Final = 2048
@@ -73,7 +73,7 @@ class BusyKeys:
         self._replaced: dict[_CacheKey, bytes] = {}
         #: The size of all records that were ever written or read.  It serves as a clock.
         self._clock_bytes = 0
-        self.resize(MOST_BYTES)
+        self.resize(MAX_BYTES)
 
     @property
     def memory_bytes(self) -> int:
@@ -81,7 +81,7 @@ class BusyKeys:
 
     def resize(self, limit_bytes: int) -> None:
         """Set the limit that the next ``trim`` will keep."""
-        self.limit_bytes = min(limit_bytes, MOST_BYTES)
+        self.limit_bytes = min(limit_bytes, MAX_BYTES)
         self.journal.resize(self.limit_bytes // 4)
 
     def get(self, packed: int) -> bytes:

@@ -16,7 +16,7 @@ from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.records import key_of_record
 from kvnode.mvcc.revision import MAIN_SHIFT, parse_key
 from kvnode.mvcc.store import Store
-from kvnode.mvcc.view import View
+from kvnode.mvcc.view import StoreView
 from kvnode.storage.engine import Prefetch
 from kvnode.storage.keyspace import REVISION_PREFIX, is_seal_key, revision_key
 
@@ -46,7 +46,7 @@ class RevisionHash:
     def __init__(self, store: Store, revision: int = 0) -> None:
         self._store = store
         #: The last revision included.
-        self.revision = View(store).choose(revision)
+        self.revision = StoreView(store).choose(revision)
         #: Hashes of two members are comparable only if this is equal too.
         self.compact_revision = store.compact_revision
         stop = revision_key(self.revision + 1, 0)

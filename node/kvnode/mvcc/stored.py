@@ -25,7 +25,7 @@ __all__ = ["BatchReader", "Records", "StoredEvents", "StoredPairs", "is_scattere
 #: A step of ``measure`` looks up this many records, which takes about a millisecond.
 STEP_RECORDS: Final = 100
 #: Reading a record takes at least as long as copying this many bytes.
-_LEAST_RECORD_BYTES: Final = 512
+_MIN_RECORD_BYTES: Final = 512
 #: A list looks at most this many records ahead.  Not ``Final``, so that tests can have few.
 LOCATED_RECORDS = 32_768
 #: A step of ``locate`` sorts or looks up this many records.
@@ -120,7 +120,7 @@ class BatchReader:
         #: A call that a thread should make before the next ``read``.
         self.prefetch: Step = None
         #: The mean size of the last records.  Looking up more records than fit would waste time.
-        self._record_bytes = 8 * _LEAST_RECORD_BYTES
+        self._record_bytes = 8 * _MIN_RECORD_BYTES
 
     def read(
         self, source: Store | Records, versions: Sequence[int], at: int, room_bytes: int
@@ -131,7 +131,7 @@ class BatchReader:
         records = source.records(chunk, room_bytes, 1 if self.prefetch else 0)
         size_bytes = sum(map(len, records))
         if records:
-            self._record_bytes = max(size_bytes // len(records), _LEAST_RECORD_BYTES)
+            self._record_bytes = max(size_bytes // len(records), _MIN_RECORD_BYTES)
         is_cold = len(records) < len(chunk) and size_bytes <= room_bytes
         self.prefetch = source.prefetch(chunk[len(records) :]) if is_cold else None
         return records

@@ -4,10 +4,10 @@ from kvnode.mvcc.compaction import Hold
 from kvnode.mvcc.errors import CompactedError, FutureRevisionError
 from kvnode.mvcc.store import Store
 
-__all__ = ["View"]
+__all__ = ["StoreView"]
 
 
-class View(Hold):
+class StoreView(Hold):
     """The store as it was at one revision, whatever is written later.
 
     A reader that takes several steps calls ``check`` at the start of each.  Inside ``with view``, compactions
@@ -27,7 +27,7 @@ class View(Hold):
         #: If this is not 0, ``RangeRead`` sees only that number of changes in ``revision``.
         self.changes = 0
 
-    def __enter__(self) -> "View":
+    def __enter__(self) -> "StoreView":
         self.hold()
         return self
 

@@ -19,7 +19,7 @@ __all__ = ["LookAhead", "is_later_page"]
 
 #: A request looks at most this many pages ahead, so that a small one causes little work.
 _PAGES: Final = 64
-_LEAST_PAGE_PAIRS: Final = 50
+_MIN_PAGE_PAIRS: Final = 50
 _SAMPLED_PAIRS: Final = 16
 
 
@@ -27,7 +27,7 @@ def is_later_page(request: RangeRequest) -> bool:
     """Whether a request seems to continue a list.  Many clients never ask for more than the first page."""
     return (
         request.revision > 0
-        and request.limit >= _LEAST_PAGE_PAIRS
+        and request.limit >= _MIN_PAGE_PAIRS
         and request.sort_target == RangeRequest.KEY
         and request.sort_order != RangeRequest.DESCEND
         and not (request.keys_only or has_filter(request))

@@ -20,7 +20,7 @@ from kvnode.mvcc.records import encode_record, parse_record
 from kvnode.mvcc.revision import MAIN_SHIFT, extended, pack, versions_bytes
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.stored import BatchReader, StoredPairs
-from kvnode.mvcc.view import View
+from kvnode.mvcc.view import StoreView
 from kvnode.mvcc.wire import KVS, encode_ending, encode_repeated
 from kvnode.pb.rpc_pb2 import RangeRequest, RangeResponse
 from kvnode.read.ranges import stop_of
@@ -34,9 +34,9 @@ __all__ = [
     "RangeRead",
     "encode_key",
     "execute_range",
-    "facts_of",
     "has_filter",
     "is_one_key",
+    "key_meta_at",
     "keys_to_walk",
     "versions_at",
 ]
@@ -71,7 +71,7 @@ def is_one_key(request: RangeRequest) -> bool:
 
 
 def encode_key(
-    view: View, key: bytes, request: RangeRequest | None = None, may_wait: bool = True
+    view: StoreView, key: bytes, request: RangeRequest | None = None, may_wait: bool = True
 ) -> bytes | int:
     """Return the serialized response for one key, without its header.  Raises as ``RangeRead``.
 
@@ -95,7 +95,7 @@ def encode_key(
 
 def execute_range(store: Store, request: RangeRequest) -> RangeResponse:
     """Read a range without a pause.  The header has only the revision.  Raises as ``RangeRead``."""
-    read = RangeRead(View(store), request)
+    read = RangeRead(StoreView(store), request)
     finish(read.steps())
     response = RangeResponse.FromString(b"".join(read.parts()))
     response.header.revision = read.view.revision
@@ -116,7 +116,7 @@ class RangeRead:
     """
 
     def __init__(
-        self, view: View, request: RangeRequest, room_bytes: int = sys.maxsize, count: int | None = None
+        self, view: StoreView, request: RangeRequest, room_bytes: int = sys.maxsize, count: int | None = None
     ) -> None:
         self.view = view
         self.request = request
@@ -172,7 +172,7 @@ class RangeRead:
         """Read the range.  Values are read without a pause while the response stays within ``short_bytes``.
 
         Raises:
-            CompactedError: see ``View.check``.
+            CompactedError: see ``StoreView.check``.
         """
         request = self.request
         store = self.view.check()
@@ -346,7 +346,7 @@ def versions_at(
     return store.index.slice_at(start, stop, revision, keys, reverse=reverse)
 
 
-def facts_of(store: Store, key: bytes, packed: int) -> tuple[int, int, int]:
+def key_meta_at(store: Store, key: bytes, packed: int) -> tuple[int, int, int]:
     """Return the create revision, the version and the lease that a change gave its key."""
     latest, create_revision, version = store.index.meta(key)
     if latest == packed:
@@ -356,7 +356,7 @@ def facts_of(store: Store, key: bytes, packed: int) -> tuple[int, int, int]:
 
 
 def _without_value(store: Store, key: bytes, packed: int) -> bytes:
-    create_revision, version, lease = facts_of(store, key, packed)
+    create_revision, version, lease = key_meta_at(store, key, packed)
     return encode_record(key, create_revision, packed >> MAIN_SHIFT, version, b"", lease)
 
 
@@ -393,7 +393,7 @@ def _filtered(
             if metas:
                 create, version = metas[at][2], metas[at][3]
             else:
-                create, version, _ = facts_of(store, key, packed)
+                create, version, _ = key_meta_at(store, key, packed)
             if (max_create and create > max_create) or (min_create and create < min_create):
                 continue
         number = version if target == _BY_VERSION else create if target == _BY_CREATE else mod
@@ -405,7 +405,7 @@ def _bytes_of(versions: list[KeyVersion]) -> int:
     return _ROW_BYTES * len(versions) + sum(map(len, map(itemgetter(0), versions)))
 
 
-def _choose(view: View, request: RangeRequest) -> int:
+def _choose(view: StoreView, request: RangeRequest) -> int:
     """Return the revision to read.  If it can't be read, count a failed range."""
     try:
         return view.choose(request.revision)

@@ -10,11 +10,11 @@ from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.records import parse_record
 from kvnode.mvcc.revision import MAIN_SHIFT
 from kvnode.mvcc.store import Store
-from kvnode.mvcc.view import View
+from kvnode.mvcc.view import StoreView
 from kvnode.mvcc.wire import SUCCEEDED, encode_header, range_op_prefix
 from kvnode.pb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest
 from kvnode.read import range_read
-from kvnode.read.range_read import RangeRead, encode_key, facts_of, is_one_key, versions_at
+from kvnode.read.range_read import RangeRead, encode_key, is_one_key, key_meta_at, versions_at
 from kvnode.read.ranges import stop_of
 from kvnode.status import KvError, StatusCode
 
@@ -153,12 +153,12 @@ def check_branch(store: Store, branch: Branch, put_refusal: Callable[[PutRequest
                 raise refusal
         elif type(op) is RangeRequest:
             if op.revision:
-                _check_revision(View(store, is_writer=True), op.revision)
+                _check_revision(StoreView(store, is_writer=True), op.revision)
         elif type(op) is Branch:
             check_branch(store, op, put_refusal)
 
 
-def _check_revision(view: View, revision: int) -> None:
+def _check_revision(view: StoreView, revision: int) -> None:
     # Unlike in a plain range, a negative revision does not mean the current one.
     if revision and revision < view.compact_revision:
         raise CompactedError
@@ -181,7 +181,7 @@ class RangeReader:
         #: The range that is being read.
         self.reading: RangeRead | None = None
 
-    def read(self, request: RangeRequest, view: View | None = None) -> Steps[list[bytes]]:
+    def read(self, request: RangeRequest, view: StoreView | None = None) -> Steps[list[bytes]]:
         """Return the serialized response to a checked request in whole fields, without its header.
 
         Without a view, the response includes the changes of the open transaction.
@@ -192,7 +192,7 @@ class RangeReader:
         if self._step_bytes >= short_bytes:
             self._step_bytes = 0
             yield None
-        view = view or View(self._store, is_writer=True)
+        view = view or StoreView(self._store, is_writer=True)
         if is_one_key(request) and not view.changes:
             answer = encode_key(view, request.key, request, False)
             while isinstance(answer, int):
@@ -218,7 +218,7 @@ class TxnRead:
     The caller must hold the view between the steps, and begin again if a snapshot replaces the state.
     """
 
-    def __init__(self, view: View, request: TxnRequest) -> None:
+    def __init__(self, view: StoreView, request: TxnRequest) -> None:
         self.view = view
         self.request = request
         # Enough to read everything once.  Without a limit, 128 ranges could each return all data.
@@ -341,11 +341,11 @@ def _holds(store: Store, compare: Compare, key: bytes, packed: int) -> bool:
     if target == _MOD:
         actual, wanted = packed >> MAIN_SHIFT, compare.mod_revision
     elif target == _LEASE:
-        actual, wanted = (facts_of(store, key, packed)[2] if packed else 0), compare.lease
+        actual, wanted = (key_meta_at(store, key, packed)[2] if packed else 0), compare.lease
     elif target == _VERSION:
-        actual, wanted = (facts_of(store, key, packed)[1] if packed else 0), compare.version
+        actual, wanted = (key_meta_at(store, key, packed)[1] if packed else 0), compare.version
     elif target == _CREATE:
-        actual, wanted = (facts_of(store, key, packed)[0] if packed else 0), compare.create_revision
+        actual, wanted = (key_meta_at(store, key, packed)[0] if packed else 0), compare.create_revision
     else:
         actual = wanted = 0
     return _is_result(compare.result, actual, wanted)

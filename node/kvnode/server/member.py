@@ -1,7 +1,7 @@
 """One member of a cluster: creates its parts, connects them, and starts and stops them.
 
 Each part knows only those that are created before it.  What happens in ``Consensus`` reaches the later parts
-through ``Reactions``.
+through ``ConsensusCallbacks``.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ from kvnode.server.cluster.bootstrap import find_mismatch
 from kvnode.server.cluster.clock import ClusterClock
 from kvnode.server.cluster.joining import Joining
 from kvnode.server.cluster.leadership import Leadership
-from kvnode.server.cluster.leveling import Leveling
+from kvnode.server.cluster.leveling import LevelRaiser
 from kvnode.server.cluster.opening import BeforeOpen, open_data_dir, open_databases, read_state
 from kvnode.server.cluster.readers import Readers
 from kvnode.server.cluster.reconfiguration import Reconfiguration
@@ -31,7 +31,7 @@ from kvnode.server.core.calls import Calls
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.early_reads import EarlyReads
 from kvnode.server.core.proposals import Proposals
-from kvnode.server.core.reactions import Reactions
+from kvnode.server.core.reactions import ConsensusCallbacks
 from kvnode.server.core.replica import Replica
 from kvnode.server.core.stamper import Stamper
 from kvnode.server.core.state import State
@@ -51,7 +51,7 @@ from kvnode.server.upkeep.corruption import CorruptionChecks
 from kvnode.server.upkeep.disk import Disk
 from kvnode.server.upkeep.log_compaction import LogCompaction
 from kvnode.server.upkeep.mappings import unmap_idle_files
-from kvnode.server.upkeep.memory_monitor import StateMemory
+from kvnode.server.upkeep.memory_monitor import MemoryMonitor
 from kvnode.server.upkeep.quota_compaction import QuotaCompaction
 from kvnode.server.upkeep.quota_file import follow_quota_file
 from kvnode.server.upkeep.quotas import Quotas
@@ -120,7 +120,7 @@ class Member:
 
         self.leases = Leases(config, consensus, state, calls, stats, memory)
         self.forwarder = Forwarder(config, consensus, state, self.leases, memory)
-        self.leveling = Leveling(config, consensus, state, transport, calls)
+        self.leveling = LevelRaiser(config, consensus, state, transport, calls)
         self.clock = ClusterClock(consensus, transport, calls)
         self._stamper = Stamper(replica, self.clock.now_ms)
         replica.before_proposal = self._stamper.before_proposal
@@ -132,7 +132,7 @@ class Member:
         self.disk = Disk(config, data.paths, consensus, state, jobs, stats)
         self.quota_compaction = QuotaCompaction(config, consensus, state, self.disk, stats, memory.state)
         self.quotas = Quotas(consensus, state, self.clock.now_ms)
-        self._state_memory = StateMemory(
+        self._memory_monitor = MemoryMonitor(
             state,
             transport,
             calls,
@@ -229,7 +229,7 @@ class Member:
         self._follow_cluster()
         consensus.start(
             self._transport,
-            Reactions(
+            ConsensusCallbacks(
                 tick=self._tick,
                 applied=self._applied,
                 cluster_changed=self._follow_cluster,
@@ -253,7 +253,7 @@ class Member:
         start("the first election", self.leadership.elect_first)
         start("publishing this member's name", self._joining.publish)
         start("raising the feature level", self.leveling.raise_after_delay)
-        start("comparing clocks", self.clock.keep_right)
+        start("comparing clocks", self.clock.keep_synchronized)
         start("the expiry of leases", self.leases.expire)
         start("auto-compaction", self._compaction.follow_policy)
         start("following the quota's file", partial(follow_quota_file, self.config.quota_file, self.stats))
@@ -262,7 +262,7 @@ class Member:
         start("settling the rates of quotas", self.quotas.settle_rates)
         start("watching the usage of quotas", self.quotas.watch_usage)
         start("keeping the cluster version", partial(keep_cluster_version, self.consensus, state))
-        start("watching the state's memory", self._state_memory.watch)
+        start("watching the state's memory", self._memory_monitor.watch)
         start("saving the index", self._saved_index.keep_recent)
         start("unmapping idle files", partial(unmap_idle_files, state))
         start("keeping room on the disk", self.disk.keep_room)
@@ -311,7 +311,7 @@ class Member:
 
     def _applied(self, index: int, size_bytes: int) -> None:
         self._log_compaction.applied(index, size_bytes)
-        self._state_memory.applied(size_bytes)
+        self._memory_monitor.applied(size_bytes)
 
     def _follow_cluster(self) -> None:
         """Connect to exactly the current members, and end if a majority says that this one's data differs."""

@@ -20,8 +20,8 @@ __all__ = ["PeerSide", "describe_cluster"]
 
 #: How often to check whether held proposals may go on, and after how many checks or proposals they do anyway.
 HOLD_S: Final = 0.001
-MOST_CHECKS: Final = 500
-MOST_HELD: Final = 256
+MAX_CHECKS: Final = 500
+MAX_HELD: Final = 256
 
 
 class PeerSide:
@@ -64,13 +64,13 @@ class PeerSide:
         if type(message) is Propose and (self._held or self.consensus.applying.is_busy):
             self._held.append(message)
             if len(self._held) == 1:
-                self._release_held(self.state.applier.applied_index, MOST_CHECKS)
+                self._release_held(self.state.applier.applied_index, MAX_CHECKS)
         else:
             self.consensus.step(message)
 
     def _release_held(self, applied_index: int, checks: int) -> None:
         is_busy = self.consensus.applying.is_busy and self.state.applier.applied_index == applied_index
-        if is_busy and checks and len(self._held) < MOST_HELD:
+        if is_busy and checks and len(self._held) < MAX_HELD:
             asyncio.get_running_loop().call_later(HOLD_S, self._release_held, applied_index, checks - 1)
             return
         held, self._held = self._held, []

@@ -20,8 +20,8 @@ from kvnode.server.core.replica import Replica
 __all__ = ["may_affect_leases", "unapplied_entries"]
 
 #: With more than this, a renewal waits.  Looking through as many commands takes about 2 ms.
-MOST_COMMANDS: Final = 2000
-MOST_BYTES: Final = 16 * 2**20
+MAX_COMMANDS: Final = 2000
+MAX_BYTES: Final = 16 * 2**20
 
 _AS_USER: Final = int(CommandKind.AS_USER)
 #: These end no lease, shorten none, and don't stop renewals.  A kind that isn't listed makes renewals wait.
@@ -45,7 +45,7 @@ def unapplied_entries(replica: Replica) -> Sequence[Entry] | None:
     if first >= stop:
         return ()
     try:
-        entries = replica.node.entries(first, min(stop, first + MOST_COMMANDS) - 1, MOST_BYTES)
+        entries = replica.node.entries(first, min(stop, first + MAX_COMMANDS) - 1, MAX_BYTES)
     except (CompactedError, UnavailableError):
         return None
     return entries if len(entries) == stop - first else None
@@ -60,7 +60,7 @@ def may_affect_leases(entries: Iterable[Entry], lease_ids: set[int]) -> bool:
                 return True
             for kind, _, payload in decode_commands(entry.data):
                 commands += 1
-                if commands > MOST_COMMANDS or _may_affect(kind, payload, lease_ids):
+                if commands > MAX_COMMANDS or _may_affect(kind, payload, lease_ids):
                     return True
     except MalformedCommandError:
         return True

@@ -38,7 +38,7 @@ _MAX_SNAPSHOT_RETRY_S: Final = 300.0
 #: So is the newest snapshot.
 _CHECK_INTERVAL_S: Final = 30.0
 #: Time between the searches for files that a lifecycle rule has deleted, or that a clone has added.
-_AUDIT_S: Final = 120.0
+_AUDIT_INTERVAL_S: Final = 120.0
 _CATCH_UP_POLL_S: Final = 0.05
 _BARRIER_POLL_S: Final = 1.0
 
@@ -155,9 +155,9 @@ class Archiver:
 
     async def _watch_files(self) -> None:
         while True:
-            await asyncio.sleep(_AUDIT_S)
+            await asyncio.sleep(_AUDIT_INTERVAL_S)
             self._barriers.forget()
-            await retry(self.status, "listing", self._audit, _AUDIT_S)
+            await retry(self.status, "listing", self._audit, _AUDIT_INTERVAL_S)
 
     async def _audit(self) -> None:
         catalog = self.status.catalog

@@ -32,7 +32,7 @@ _CLEANUP_TIMEOUT_S: Final = 30.0
 _MAX_CONNECTIONS: Final = 8
 _MAX_SLOWEST_S: Final = 0.5
 _MAX_DEVIATION_S: Final = 0.1
-_LEAST_SHARE: Final = 0.9
+_MIN_SHARE: Final = 0.9
 _MEMORY_METRIC: Final = "process_resident_memory_bytes"
 
 _LOADS: Final = {
@@ -141,7 +141,7 @@ def _print_verdict(measured: _Results, wanted: _Load) -> None:
     is_good = not measured.errors
     _print_errors(measured)
     rate = int(measured.writes_per_s) + 1
-    if measured.writes_per_s / wanted.writes <= _LEAST_SHARE:
+    if measured.writes_per_s / wanted.writes <= _MIN_SHARE:
         write_line(f"FAIL: Throughput too low: {rate} writes/s")
         is_good = False
     else:

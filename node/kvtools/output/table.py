@@ -151,7 +151,7 @@ class TablePrinter(Printer):
             columns[both] = ["ROLE"]
             for row, report in zip(rows, reports, strict=True):
                 row[both] = [role_of(report.response, report.response.leader)]
-        least_important = [name for name in _LEAST_IMPORTANT_OF_STATUS if name in columns]
+        least_important = [name for name in _MIN_IMPORTANT_OF_STATUS if name in columns]
         self._table(columns, rows, least_important=least_important)
 
     def endpoint_health(self, reports: Sequence[EndpointHealth]) -> None:
@@ -307,7 +307,7 @@ class TablePrinter(Printer):
             stdout.write_line(line)
 
 
-_LEAST_IMPORTANT_OF_STATUS = (
+_MIN_IMPORTANT_OF_STATUS = (
     "DOWNGRADE TARGET VERSION",
     "DOWNGRADE ENABLED",
     "STORAGE VERSION",

@@ -13,7 +13,7 @@ from grpc import aio
 from kvnode.api.services.concurrency import contenders as contenders_module
 from kvnode.api.services.concurrency.contenders import Contenders
 from kvnode.apply.commands import CommandKind, encode_command
-from kvnode.base.scheduler import LEAST_S
+from kvnode.base.scheduler import MIN_S
 from kvnode.mvcc.watch import WatchHub
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.lock_pb2 import LockRequest, LockResponse, UnlockRequest, UnlockResponse
@@ -409,7 +409,7 @@ async def test_a_long_queue_is_read_in_several_turns_while_it_changes(
 ) -> None:
     """The name may be a prefix of all keys: reading 150,000 at once took 1.6 s."""
     monkeypatch.setattr(contenders_module, "RECORDS_PER_STEP", 5)
-    count_time_by_looks(LEAST_S)
+    count_time_by_looks(MIN_S)
     member = LocalMember()
     contenders = Contenders(member)
     for number in range(50):

@@ -6,7 +6,7 @@ from unittest import mock
 import pytest
 from kvnode.base.steps import finish
 from kvnode.mvcc.errors import CompactedError, FutureRevisionError
-from kvnode.mvcc.view import View
+from kvnode.mvcc.view import StoreView
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.read import range_read
 from kvnode.read.range_read import RangeRead
@@ -68,7 +68,7 @@ def test_a_range_in_slices_returns_the_state_at_its_start(small_slices, chance):
         request = random_request(machine, chance)
         with mock.patch.multiple(range_read, STEP_KEYS=1000, STEP_BYTES=2**20):
             expected = encode_range(store, request)
-        reading = RangeRead(View(store), request)
+        reading = RangeRead(StoreView(store), request)
         header_revision = store.current_revision
         for _ in reading.steps():
             change(machine, chance)
@@ -90,7 +90,7 @@ def test_a_transaction_in_slices_returns_the_same(small_slices, chance):
         compare = rpc.Compare(key=KEYS[0], target=rpc.Compare.VERSION, result=rpc.Compare.GREATER)
         request = rpc.TxnRequest(success=branches[0], failure=branches[1], compare=[compare])
         expected = execute_read_txn(store, request)
-        reading = TxnRead(View(store), request)
+        reading = TxnRead(StoreView(store), request)
         for _ in reading.steps():
             change(machine, chance)
         header = rpc.TxnResponse()
@@ -106,7 +106,7 @@ def test_the_size_of_a_slice_is_limited(small_slices):
         machine.put(key, b"v")
     store = machine.applier.store
     steps = 0
-    reading = RangeRead(View(store), rpc.RangeRequest(key=b"\0", range_end=b"\0"))
+    reading = RangeRead(StoreView(store), rpc.RangeRequest(key=b"\0", range_end=b"\0"))
     for _ in reading.steps():
         steps += 1
     assert steps >= len(KEYS) // 7
@@ -118,7 +118,7 @@ def test_small_pairs_that_were_found_earlier_are_read_in_slices(monkeypatch):
     for key in KEYS:
         machine.put(key, b"v")
     request = rpc.RangeRequest(key=b"\0", range_end=b"\0")
-    earlier, later = (RangeRead(View(machine.applier.store), request) for _ in range(2))
+    earlier, later = (RangeRead(StoreView(machine.applier.store), request) for _ in range(2))
     finish(earlier.steps())
     assert len(list(later.add_found(earlier.stored.versions.tolist()))) == len(KEYS) // 7
     assert b"".join(later.fields) == b"".join(earlier.fields)
@@ -129,7 +129,7 @@ def test_a_compaction_between_slices_ends_a_range(small_slices):
     for key in KEYS:
         machine.put(key, b"v")
     store = machine.applier.store
-    reading = RangeRead(View(store), rpc.RangeRequest(key=b"\0", range_end=b"\0"))
+    reading = RangeRead(StoreView(store), rpc.RangeRequest(key=b"\0", range_end=b"\0"))
     steps = reading.steps()
     next(steps)
     machine.put(b"a", b"1")
@@ -144,7 +144,7 @@ def test_a_future_revision_is_refused_at_once():
     machine = StateMachine()
     machine.put(b"a", b"1")
     with pytest.raises(FutureRevisionError):
-        RangeRead(View(machine.applier.store), rpc.RangeRequest(key=b"\0", range_end=b"\0", revision=9))
+        RangeRead(StoreView(machine.applier.store), rpc.RangeRequest(key=b"\0", range_end=b"\0", revision=9))
 
 
 @pytest.mark.parametrize(
@@ -168,7 +168,7 @@ def test_a_range_yields_only_if_it_reads_many_pairs(monkeypatch, fields, expecte
     for key in [*KEYS, *KEYS]:
         machine.put(key, b"v")
     request = rpc.RangeRequest(**{"key": b"\0", "range_end": b"\0", **fields})
-    assert bool(list(RangeRead(View(machine.applier.store), request).steps())) == expected
+    assert bool(list(RangeRead(StoreView(machine.applier.store), request).steps())) == expected
 
 
 def test_a_range_of_a_few_large_pairs_yields(small_slices):
@@ -178,7 +178,7 @@ def test_a_range_of_a_few_large_pairs_yields(small_slices):
 
     def yields(**fields):
         request = rpc.RangeRequest(key=b"\0", range_end=b"\0", **fields)
-        return bool(list(RangeRead(View(machine.applier.store), request).steps(1000)))
+        return bool(list(RangeRead(StoreView(machine.applier.store), request).steps(1000)))
 
     assert yields()
     assert not yields(limit=4)

@@ -7,7 +7,7 @@ from kvnode.apply.written import as_message
 from kvnode.auth.caller import MEMBER
 from kvnode.base import steps
 from kvnode.mvcc.store import Store
-from kvnode.mvcc.view import View
+from kvnode.mvcc.view import StoreView
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.read import txn
 from kvnode.read.range_read import RangeRead, encode_key, execute_range
@@ -71,7 +71,7 @@ def read_everything(store: Store) -> list[object]:
     return [
         revision,
         execute_range(store, EVERYTHING),
-        encode_key(View(store), b"k00"),
+        encode_key(StoreView(store), b"k00"),
         execute_read_txn(store, rpc.TxnRequest(compare=[ALL_ARE_NEW])),
     ]
 
@@ -168,7 +168,7 @@ def test_a_short_page_behind_many_deleted_keys_is_not_read_at_once(
     store = machine.applier.store
     page = rpc.RangeRequest(key=b"\0", range_end=b"\0", limit=1, revision=store.current_revision)
     machine.put(b"later")
-    assert len(list(RangeRead(View(store), page).steps())) >= 2
+    assert len(list(RangeRead(StoreView(store), page).steps())) >= 2
 
 
 def test_keys_are_sorted_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,10 +6,10 @@ from collections import Counter
 from collections.abc import AsyncIterator
 
 import pytest
-from kvnode.base.scheduler import LEAST_S, Priority, Scheduler, Waits, this_scheduler
+from kvnode.base.scheduler import MIN_S, Priority, Scheduler, Waits, this_scheduler
 from kvnode.base.turn import TURN_S
 
-STEP_S = LEAST_S / 3.5
+STEP_S = MIN_S / 3.5
 
 
 class World:
@@ -63,7 +63,7 @@ async def test_all_work_shares_one_budget(world: World) -> None:
     assert max(Counter(turn for turn, _ in world.taken).values()) == 4
 
 
-@pytest.mark.parametrize(("load_s", "steps"), [(6 * LEAST_S, 11), (100 * TURN_S, 35)])
+@pytest.mark.parametrize(("load_s", "steps"), [(6 * MIN_S, 11), (100 * TURN_S, 35)])
 async def test_the_budget_grows_with_the_load_up_to_a_limit(world: World, load_s: float, steps: int) -> None:
     world.load_s = load_s
     await world.scheduler.run(world.steps("", 500), Priority.UPKEEP)

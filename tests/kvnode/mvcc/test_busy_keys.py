@@ -13,7 +13,7 @@ from kvnode.apply.levels import FEATURE_LEVEL, encode_level
 from kvnode.apply.written import as_message
 from kvnode.base.steps import finish
 from kvnode.mvcc import journal
-from kvnode.mvcc.busy_keys import MOST_BYTES, BusyKeys
+from kvnode.mvcc.busy_keys import MAX_BYTES, BusyKeys
 from kvnode.mvcc.revision import pack
 from kvnode.mvcc.watch import WatchHub, WatchSpec
 from kvnode.pb import rpc_pb2 as rpc
@@ -103,7 +103,7 @@ def test_members_with_different_caches_do_the_same(tmp_path: Path, monkeypatch, 
     monkeypatch.setattr(journal, "PAGE_ENTRIES", 7)
     chance, source = random.Random(seed), StateMachine()
     level = encode_level(FEATURE_LEVEL, source.applier.membership.members)
-    sizes = (0, 6000, MOST_BYTES, MOST_BYTES)
+    sizes = (0, 6000, MAX_BYTES, MAX_BYTES)
     twins = [Twin(tmp_path / str(number), size) for number, size in enumerate(sizes)]
     *steady, restarted = twins
     requests: list = [Raw(CommandKind.FEATURE_LEVEL, level)]

@@ -4,7 +4,7 @@ import pytest
 from kvnode.mvcc.errors import CompactedError, FutureRevisionError
 from kvnode.mvcc.records import parse_record
 from kvnode.mvcc.store import Store
-from kvnode.mvcc.view import View
+from kvnode.mvcc.view import StoreView
 from kvnode.pb import rpc_pb2 as rpc
 from kvtest.members.state_machine import StateMachine
 
@@ -20,7 +20,7 @@ def _write(machine: StateMachine, times: int) -> None:
         machine.put(b"k", b"%d" % (machine.revision + 1))
 
 
-def _read(view: View, revision: int = 0) -> int:
+def _read(view: StoreView, revision: int = 0) -> int:
     store = view.check()
     return int(parse_record(store.record(store.index.at(b"k", view.choose(revision)))).value)
 
@@ -40,7 +40,7 @@ def _delete(store: Store) -> Store:
 def test_a_view_has_the_revisions_of_its_start() -> None:
     machine = _written(5)
     machine.compact(3)
-    view = View(machine.applier.store)
+    view = StoreView(machine.applier.store)
     _write(machine, 2)
     machine.compact(5, finish=False)
     assert (_read(view), _read(view, 3)) == (6, 3)
@@ -52,7 +52,7 @@ def test_a_view_has_the_revisions_of_its_start() -> None:
 
 def test_a_view_that_is_not_held_fails_once_its_records_may_be_gone() -> None:
     machine = _written(5)
-    view = View(machine.applier.store)
+    view = StoreView(machine.applier.store)
     _write(machine, 1)
     assert not _compact(machine).is_compacting
     with pytest.raises(CompactedError):
@@ -61,7 +61,7 @@ def test_a_view_that_is_not_held_fails_once_its_records_may_be_gone() -> None:
 
 def test_a_compaction_waits_only_for_held_views_that_are_older() -> None:
     machine = _written(5)
-    with View(machine.applier.store) as view:
+    with StoreView(machine.applier.store) as view:
         assert not _compact(machine).is_compacting
         _write(machine, 1)
         assert _compact(machine).is_compacting
@@ -72,11 +72,11 @@ def test_a_compaction_waits_only_for_held_views_that_are_older() -> None:
 
 def test_readers_that_overlap_cannot_delay_a_compaction_forever() -> None:
     machine = _written(5)
-    older = View(machine.applier.store).__enter__()
+    older = StoreView(machine.applier.store).__enter__()
     for _ in range(10):
         _write(machine, 3)
         store = _compact(machine)
-        newer = View(store).__enter__()
+        newer = StoreView(store).__enter__()
         _write(machine, 3)
         _compact(machine)
         assert _read(older) == older.revision
@@ -96,12 +96,12 @@ def test_a_view_does_not_see_an_open_batch() -> None:
     deletion = rpc.DeleteRangeRequest(key=b"k", range_end=b"l")
     steps = 0
     for _ in machine.applier.steps([machine.entry(rpc.CompactionRequest(revision=9), deletion)]):
-        view = View(store)
+        view = StoreView(store)
         assert (view.revision, view.compact_revision, _read(view, 2)) == (revision, -1, 1)
         assert not store.is_latest(view.revision)
         steps += 1
     assert steps > 1
-    assert store.is_latest(View(store).revision)
+    assert store.is_latest(StoreView(store).revision)
 
 
 def test_the_records_of_a_compaction_stay_while_a_batch_is_open() -> None:
@@ -120,7 +120,7 @@ def test_the_records_of_a_compaction_stay_while_a_batch_is_open() -> None:
 def test_a_view_goes_on_in_the_store_that_replaces_its_own() -> None:
     machine = _written(5)
     store = machine.applier.store
-    with View(store) as view:
+    with StoreView(store) as view:
         machine.reopen()
         store.replacement = machine.applier.store
         assert view.check() is machine.applier.store

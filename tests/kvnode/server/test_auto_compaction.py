@@ -11,7 +11,7 @@ def run(plan: CompactionPlan, seconds: float, *, revisions_per_s: float = 1.0) -
     now_s = 0.0
     while now_s < seconds:
         now_s += plan.pause_s
-        target = plan.look(now_s, int(now_s * revisions_per_s) + 1)
+        target = plan.poll(now_s, int(now_s * revisions_per_s) + 1)
         if target is not None:
             done.append((round(now_s, 3), target))
             plan.compacted(now_s, target)
@@ -40,7 +40,7 @@ def test_an_idle_store_is_not_compacted_again() -> None:
 
 def test_a_refused_compaction_is_repeated_at_the_next_check() -> None:
     plan = CompactionPlan(PeriodicCompaction(window_s=100.0), 0.0, 1)
-    seen = [plan.look(now_s, int(now_s)) for now_s in range(10, 131, 10)]
+    seen = [plan.poll(now_s, int(now_s)) for now_s in range(10, 131, 10)]
     assert seen == [None] * 9 + [1, 10, 20, 30]
 
 
@@ -48,11 +48,11 @@ def test_a_refused_compaction_is_repeated_at_the_next_check() -> None:
 def test_the_last_revisions_are_kept(revision: int, target: int | None) -> None:
     plan = CompactionPlan(RevisionCompaction(keep_revisions=100), 0.0, 1)
     assert plan.pause_s == 300.0
-    assert plan.look(300.0, revision) == target
+    assert plan.poll(300.0, revision) == target
 
 
 def test_a_revision_is_compacted_once() -> None:
     plan = CompactionPlan(RevisionCompaction(keep_revisions=100), 0.0, 1)
     plan.compacted(300.0, 150)
-    assert plan.look(600.0, 250) is None
-    assert plan.look(900.0, 251) == 151
+    assert plan.poll(600.0, 250) is None
+    assert plan.poll(900.0, 251) == 151

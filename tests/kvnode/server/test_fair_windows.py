@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 from kvnode.api.load.fair_queue import FairQueue
 from kvnode.api.load.flow import Flow
-from kvnode.api.load.sizing import LEAST_US, MOST_US, SINGLE_CLIENT_FACTOR, Sizing, has_one_client
+from kvnode.api.load.sizing import MAX_US, MIN_US, SINGLE_CLIENT_FACTOR, Sizing, has_one_client
 from kvnode.api.load.window import Slot, Window
 from kvnode.server.errors import RequestTimeoutError, TooManyRequestsError
 from kvnode.server.stats import MemberStats
@@ -178,40 +178,38 @@ def test_the_window_grows_for_a_client_alone_and_for_a_slow_disk() -> None:
         for flow, (_, cost_us) in zip(flows, loads, strict=True):
             flow.cost_us = cost_us
         return sizing.limit_us(
-            LEAST_US, is_alone=has_one_client(flows, foreign_writes, changes_us), has_idled=False
+            MIN_US, is_alone=has_one_client(flows, foreign_writes, changes_us), has_idled=False
         )
 
     heavy = (b"a", 100_000)
-    assert limit_us(heavy, heavy) == SINGLE_CLIENT_FACTOR * LEAST_US
-    assert limit_us(heavy, (b"b", 100_000)) == limit_us(heavy, (b"a", 500)) == LEAST_US
-    assert limit_us(heavy, foreign_writes=25, changes_us=110_000) == LEAST_US
-    assert limit_us(heavy, foreign_writes=25, changes_us=300_000) == SINGLE_CLIENT_FACTOR * LEAST_US, (
+    assert limit_us(heavy, heavy) == SINGLE_CLIENT_FACTOR * MIN_US
+    assert limit_us(heavy, (b"b", 100_000)) == limit_us(heavy, (b"a", 500)) == MIN_US
+    assert limit_us(heavy, foreign_writes=25, changes_us=110_000) == MIN_US
+    assert limit_us(heavy, foreign_writes=25, changes_us=300_000) == SINGLE_CLIENT_FACTOR * MIN_US, (
         "large writes"
     )
-    assert limit_us(*((b"a", 26 * puts) for puts in range(1, 12))) == SINGLE_CLIENT_FACTOR * LEAST_US, (
-        "chance"
-    )
+    assert limit_us(*((b"a", 26 * puts) for puts in range(1, 12))) == SINGLE_CLIENT_FACTOR * MIN_US, "chance"
     stats.wal_fsync_s.observe(0.01)
-    assert limit_us() == limit_us() == LEAST_US + 32_000
+    assert limit_us() == limit_us() == MIN_US + 32_000
     stats.wal_fsync_s.observe(0.0005)
-    assert limit_us() == LEAST_US
+    assert limit_us() == MIN_US
     stats.wal_fsync_s.observe(0.01)
     stats.log_bytes += 2**22
-    assert limit_us() == LEAST_US, "a large sync is slow on any disk"
+    assert limit_us() == MIN_US, "a large sync is slow on any disk"
 
 
 def test_the_window_of_a_client_alone_doubles_while_the_member_idles() -> None:
-    sizing, limit_us = Sizing(MemberStats()), LEAST_US
+    sizing, limit_us = Sizing(MemberStats()), MIN_US
     for has_idled, next_us in (
         (True, 48_000),
         (True, 96_000),
         (False, 96_000),
         (True, 192_000),
-        (True, MOST_US),
+        (True, MAX_US),
     ):
         limit_us = sizing.limit_us(limit_us, is_alone=True, has_idled=has_idled)
         assert limit_us == next_us
-    assert sizing.limit_us(limit_us, is_alone=False, has_idled=True) == LEAST_US
+    assert sizing.limit_us(limit_us, is_alone=False, has_idled=True) == MIN_US
 
 
 def test_estimates_are_corrected_by_the_time_in_apply() -> None:

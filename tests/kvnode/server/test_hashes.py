@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from kvnode.base.scheduler import LEAST_S
+from kvnode.base.scheduler import MIN_S
 from kvnode.mvcc.hashing import RevisionHash
 from kvnode.server.core import state as state_module
 from kvnode.server.core.state import State
@@ -32,7 +32,7 @@ async def test_many_hashes_together_read_only_a_few_slices_in_a_turn(monkeypatch
 
     monkeypatch.setattr(state_module, "RevisionHash", Counted)
     # By this clock, a slice takes a tenth of a turn.
-    count_time_by(lambda: slices * LEAST_S / 10)
+    count_time_by(lambda: slices * MIN_S / 10)
     machine = StateMachine()
     for number in range(200):
         machine.put(b"%d" % number)

@@ -4,7 +4,7 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any
 
-from kvnode.base.scheduler import LEAST_S
+from kvnode.base.scheduler import MIN_S
 from kvnode.base.steps import ITEMS_PER_STEP
 from kvnode.lease.lessor import Lease, Lessor
 from kvnode.pb.rpc_pb2 import LeaseTimeToLiveResponse
@@ -27,7 +27,7 @@ async def test_many_keys_are_listed_in_several_turns() -> None:
     consensus: Any = SimpleNamespace(confirm_linearizable=lambda: asyncio.sleep(0))
     calls: Any = SimpleNamespace(serve=answers.__setitem__)
     Leases(local_config(), consensus, state, calls, MemberStats(), MemoryBudget())
-    count_time_by_looks(LEAST_S)  # each step uses up its turn
+    count_time_by_looks(MIN_S)  # each step uses up its turn
     listing = asyncio.ensure_future(answers["lease_time_to_live"](_TTL.pack(7, True)))
     turns = 0
     while not listing.done():

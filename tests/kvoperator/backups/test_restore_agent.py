@@ -421,7 +421,7 @@ async def test_no_restore_promotes_a_standby(site: Site) -> None:
 async def test_a_standby_s_mark_comes_back_after_a_lifecycle_rule(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvtools.backup.archiver._AUDIT_S", 0.2)
+    monkeypatch.setattr("kvtools.backup.archiver._AUDIT_INTERVAL_S", 0.2)
     async with site.serving() as client:
         await make_standby(client, 7)
         async with site.archiving(client):

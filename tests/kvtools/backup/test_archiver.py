@@ -132,7 +132,7 @@ async def test_a_snapshot_that_somebody_deletes_is_replaced(
 async def test_a_segment_that_somebody_deletes_is_noticed_and_healed(
     client: Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("kvtools.backup.archiver._AUDIT_S", 0.2)
+    monkeypatch.setattr("kvtools.backup.archiver._AUDIT_INTERVAL_S", 0.2)
     use_dummy_credentials(monkeypatch)
     with mock_bucket() as bucket:
         archive = Archive(open_store(f"s3://{BUCKET}/demo", StoreOptions(endpoint=bucket.url)))

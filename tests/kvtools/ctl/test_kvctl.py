@@ -256,7 +256,7 @@ def test_lease_commands_print_the_same_as_etcdctl(kvctl: Kvctl, space: str) -> N
         shown,
     )
     assert lease in ok(kvctl("lease", "list"))
-    assert "does not fit in 63 bits" in kvctl("lease", "revoke", "f" * 16).stderr
+    assert "does not fit in 63 bits" in kvctl("lease", "revoke", "f" * 16).error_text
     assert ok(kvctl("lease", "keep-alive", "--once", lease)) == f"lease {lease} keepalived with TTL(60)\n"
     assert ok(kvctl("lease", "revoke", lease)) == f"lease {lease} revoked\n"
     assert ok(kvctl("lease", "timetolive", lease)) == f"lease {lease} already expired\n"

@@ -100,7 +100,7 @@ COLUMNS = {
     ),
 }
 #: The rows of the table for the largest number of keys.
-MOST_KEYS = {
+MAX_KEYS = {
     "count of all, ms": "count_ms",
     "page of 500 out of all, ms": "page_of_500_ms",
     "resident memory, MiB": "memory_mib",
@@ -192,7 +192,7 @@ def _most_keys(results: Results) -> list[str]:
         f"| {x:,} keys of 64 bytes, values of 256, one member | ours | etcd | times as good |",
         "|---|---|---|---|",
     ]
-    for title, name in MOST_KEYS.items():
+    for title, name in MAX_KEYS.items():
         ours, etcd = (_figure(results, server, "keys", x, name) for server in ("ours", "etcd"))
         ratio = etcd / ours if ours and etcd else None
         lines.append(f"| {title} | {_shown(ours)} | {_shown(etcd)} | {_shown(ratio)} |")

@@ -13,12 +13,12 @@ from kvnode.api.load.cost import REQUEST_US
 from kvnode.api.load.flow import Flow
 from kvnode.server.stats import MemberStats
 
-__all__ = ["LEAST_US", "MOST_US", "Sizing", "has_one_client"]
+__all__ = ["MAX_US", "MIN_US", "Sizing", "has_one_client"]
 
 #: About 600 small puts.  Each batch costs about 1 ms besides its writes, so a quarter of this window lowers
 #: the rate of a bulk load by a third.
-LEAST_US: Final = 16_000
-MOST_US: Final = 200_000
+MIN_US: Final = 16_000
+MAX_US: Final = 200_000
 #: The window grows by this many times the delay of disk and network, so that the member isn't left idle.
 DELAY_FACTOR: Final = 4
 #: A client without neighbours gets at least this many times the usual window.
@@ -26,7 +26,7 @@ SINGLE_CLIENT_FACTOR: Final = 3
 #: A connection counts as a neighbour if the average one has this many times its load.
 UNEVEN_FACTOR: Final = 8
 #: The estimates of cost are corrected by at most this factor.
-MOST_SLOWNESS: Final = 8.0
+MAX_SLOWNESS: Final = 8.0
 #: Larger syncs show the disk's bandwidth rather than its delay.  They grow with the window that they size.
 SMALL_SYNC_BYTES: Final = 256 * 1024
 
@@ -39,7 +39,7 @@ class Sizing:
         self._syncs = list(stats.wal_fsync_s.counts)
         self._sync_s = 0.0
         self._log_bytes = stats.log_bytes
-        self._limit_us = LEAST_US
+        self._limit_us = MIN_US
         self._applied_s = stats.apply_s.total
         #: How many times as long writes take as estimated, for example on a slow machine or uncompiled.
         self.slowness = 1.0
@@ -47,9 +47,9 @@ class Sizing:
     def calibrate(self, cost_us: int, own_part: float) -> None:
         """Compare the estimated cost of a period's writes with this member's part of the time in apply."""
         before_s, self._applied_s = self._applied_s, self._stats.apply_s.total
-        if cost_us >= LEAST_US:
+        if cost_us >= MIN_US:
             measured = (self._applied_s - before_s) * own_part * 1e6 / cost_us
-            self.slowness = (self.slowness + min(max(measured, 1.0), MOST_SLOWNESS)) / 2
+            self.slowness = (self.slowness + min(max(measured, 1.0), MAX_SLOWNESS)) / 2
 
     def limit_us(self, peak_us: int, *, is_alone: bool, has_idled: bool) -> int:
         """Return the window for the next period.  ``peak_us`` is the highest cost in flight during the last.
@@ -57,16 +57,16 @@ class Sizing:
         Some delays can't be measured here, such as other members' disks.  So the window of a single client
         doubles for as long as it leaves the member idle.
         """
-        limit_us = LEAST_US + int(DELAY_FACTOR * self._delay_s() * 1e6)
+        limit_us = MIN_US + int(DELAY_FACTOR * self._delay_s() * 1e6)
         if is_alone and peak_us >= limit_us:
             needed_us = 2 * peak_us if has_idled else min(self._limit_us, 2 * peak_us)
             limit_us = max(limit_us * SINGLE_CLIENT_FACTOR, needed_us)
-        self._limit_us = min(limit_us, MOST_US)
+        self._limit_us = min(limit_us, MAX_US)
         return self._limit_us
 
     def corrected_us(self, limit_us: int) -> int:
         """Return the estimated cost of the writes that really take ``limit_us``."""
-        return max(math.ceil(limit_us / self.slowness), LEAST_US)
+        return max(math.ceil(limit_us / self.slowness), MIN_US)
 
     def _delay_s(self) -> float:
         """Return the time of a fast sync and a fast round trip.

@@ -22,7 +22,7 @@ __all__ = ["RESERVE_PARTS", "Slot", "Ticket", "Window"]
 RESERVE_PARTS: Final = 4
 #: In the queue, a request counts with at most this cost.  It waits until each other client has been served as
 #: much, so a huge one would time out.
-MOST_QUEUED_US: Final = 100_000
+MAX_QUEUED_US: Final = 100_000
 
 
 class _Period:
@@ -170,7 +170,7 @@ class Window:
         else:
             self.delayed += 1
             weight = max(ticket.size_bytes, self._min_weight) if self._has_sizes else 1
-            waiting.push(ticket.flow, ticket, min(ticket.cost_us, MOST_QUEUED_US), weight)
+            waiting.push(ticket.flow, ticket, min(ticket.cost_us, MAX_QUEUED_US), weight)
             while waiting.weight > self._max_weight and waiting.count > 1:
                 for dropped in waiting.drop_heaviest():
                     self.refused += 1
@@ -209,7 +209,7 @@ class Window:
             while self.waiting.count and left_us > 0 and self.used_us < self.limit_us:
                 ticket = self.waiting.peek()
                 ticket.update_cost()
-                self.waiting.pop(min(ticket.cost_us, MOST_QUEUED_US))
+                self.waiting.pop(min(ticket.cost_us, MAX_QUEUED_US))
                 if ticket.is_abandoned():
                     self.refused += 1
                     ticket.refuse(RequestTimeoutError())

@@ -12,7 +12,7 @@ from typing import Final
 
 from kvnode.apply.applier import Applier
 from kvnode.apply.errors import QuotaExceededError
-from kvnode.apply.quotas.rules import shown
+from kvnode.apply.quotas.rules import printable_prefix
 from kvnode.base.steps import RECORDS_PER_STEP, Steps
 from kvnode.mvcc.events import Change
 from kvnode.mvcc.records import key_of_record
@@ -68,8 +68,9 @@ class HistorySizes:
 
     def refusal(self, prefix: bytes, room_bytes: int) -> QuotaExceededError:
         return QuotaExceededError(
-            f'prefix "{shown(prefix)}" has {self._sizes[prefix]} bytes of history, and the store has only'
-            f" {room_bytes} bytes left; raise the store's quota, or compact if you won't roll back"
+            f'prefix "{printable_prefix(prefix)}" has {self._sizes[prefix]} bytes of history,'
+            f" and the store has only {room_bytes} bytes left;"
+            " raise the store's quota, or compact if you won't roll back"
         )
 
     def allows(self, prefix: bytes, is_update: bool, size_bytes: int, room_bytes: int) -> bool:

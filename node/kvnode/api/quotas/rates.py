@@ -14,7 +14,7 @@ from typing import Final
 from kvnode.api.load.fair_queue import FairQueue
 from kvnode.api.load.window import Ticket
 from kvnode.apply.errors import QuotaExceededError
-from kvnode.apply.quotas.rules import shown
+from kvnode.apply.quotas.rules import printable_prefix
 
 __all__ = ["BURST_S", "MAX_DEBT_S", "MAX_DELAY_S", "Bucket"]
 
@@ -111,7 +111,8 @@ class Bucket:
         ahead_s = max(self._paid_s, self._huge_paid_s if self._is_huge(size_bytes) else 0, now_s) - now_s
         retry_s = max(ceil(ahead_s), 1)
         return QuotaExceededError(
-            f'prefix "{shown(self._prefix)}" is {ceil(ahead_s * self.rate) + self.waiting.weight} bytes ahead'
+            f'prefix "{printable_prefix(self._prefix)}"'
+            f" is {ceil(ahead_s * self.rate) + self.waiting.weight} bytes ahead"
             f" of its limit of {self.rate} bytes per second; try again in {retry_s} s",
             retry_s=retry_s,
         )

@@ -33,7 +33,7 @@ from kvnode.apply.late_ranges import LateRanges
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import Step, Steps
 from kvnode.mvcc.revision import versions_bytes
-from kvnode.mvcc.view import View
+from kvnode.mvcc.view import StoreView
 from kvnode.pb.rpc_pb2 import RangeRequest, TxnRequest
 from kvnode.read import range_read
 from kvnode.read.look_ahead import LookAhead, is_later_page
@@ -109,7 +109,7 @@ class LongRanges:
         Raises:
             KvError: The requested revision can't be read, or there is no memory.
         """
-        view = View(self._member.applier.store)
+        view = StoreView(self._member.applier.store)
         read, steps = self._begin(view, request)
         try:
             step = next(steps)
@@ -144,7 +144,7 @@ class LongRanges:
         )
 
     def _begin(
-        self, view: View, request: RangeRequest | TxnRequest
+        self, view: StoreView, request: RangeRequest | TxnRequest
     ) -> tuple[RangeRead | TxnRead, Iterator[Step]]:
         if isinstance(request, TxnRequest):
             txn = TxnRead(view, request)
@@ -210,7 +210,7 @@ class LongRanges:
         if pending.read.view.store is not store and not isinstance(pending.read, LateRanges):
             # A snapshot has replaced the state, and may lack the revision.
             pending.read.view.release()
-            pending.read, pending.steps = self._begin(View(store), pending.read.request)
+            pending.read, pending.steps = self._begin(StoreView(store), pending.read.request)
             pending.read.view.hold()
         try:
             step = next(pending.steps)

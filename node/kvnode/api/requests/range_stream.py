@@ -29,7 +29,7 @@ from kvnode.base.scheduler import this_scheduler
 from kvnode.base.steps import Steps
 from kvnode.mvcc import stored
 from kvnode.mvcc.revision import Versions, versions_of
-from kvnode.mvcc.view import View
+from kvnode.mvcc.view import StoreView
 from kvnode.mvcc.wire import encode_ending, stream_prefix
 from kvnode.pb.rpc_pb2 import RangeRequest
 from kvnode.read.range_read import RangeRead, has_filter
@@ -146,7 +146,7 @@ class _Cursor:
 
     def __init__(self, member: Member, request: RangeRequest) -> None:
         self._member = member
-        view = View(member.applier.store)
+        view = StoreView(member.applier.store)
         self.revision, self._compact_revision = view.revision, view.compact_revision
         self._rest = RangeRequest(
             key=request.key,
@@ -195,7 +195,7 @@ class _Cursor:
 
     def _begin(self, pairs: int, room_bytes: int = sys.maxsize) -> RangeRead:
         """Return a read of the next pairs.  With 0, it only counts."""
-        view = View(self._member.applier.store)
+        view = StoreView(self._member.applier.store)
         view.revision = view.oldest_revision = self.revision
         view.compact_revision = self._compact_revision
         self._rest.limit, self._rest.count_only = pairs, not pairs

@@ -16,7 +16,7 @@ from kvnode.api.load.window import Ticket
 from kvnode.api.port import UnaryCall
 from kvnode.api.requests.cold_gets import ColdGets
 from kvnode.api.requests.long_ranges import LongRanges
-from kvnode.mvcc.view import View
+from kvnode.mvcc.view import StoreView
 from kvnode.pb.rpc_pb2 import RangeRequest, TxnRequest
 from kvnode.read.range_read import encode_key, is_one_key
 from kvnode.server.unexpected import refusal_for
@@ -179,7 +179,7 @@ class Read(Ticket):
             self._scanned_us += int((time.thread_time() - begun_s) * 1e6)
 
     def _get(self, key: bytes, request: RangeRequest | None, may_wait: bool) -> bytes | int:
-        view = View(self._gate.applier.store)
+        view = StoreView(self._gate.applier.store)
         found = encode_key(view, key, request, may_wait)
         return found if isinstance(found, int) else self._gate.encoded_header(view.revision) + found
 

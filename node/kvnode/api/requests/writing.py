@@ -33,11 +33,11 @@ from kvnode.apply.late_ranges import LateRanges
 from kvnode.apply.written import Written, as_message
 from kvnode.auth.caller import Caller
 from kvnode.auth.errors import PermissionDeniedError
-from kvnode.mvcc.view import View
+from kvnode.mvcc.view import StoreView
 from kvnode.server.core.outcomes import resolver
 from kvnode.server.errors import RequestTimeoutError
 from kvnode.server.memory.limit import MemoryBudgetError, MemoryBusyError
-from kvnode.server.upkeep.quota_compaction import Lack
+from kvnode.server.upkeep.quota_compaction import Shortage
 from kvnode.status import KvError
 
 __all__ = ["AwaitedWrite", "UnaryWrite", "is_permitted"]
@@ -76,7 +76,7 @@ class Write(Ticket):
         self._key = keys[0] if keys else None
         self._window = gate.admission.writes
         self._permit: RatePermit | None = None
-        self._view: View | None = None
+        self._view: StoreView | None = None
         #: The ranges that its response still lacks.
         self.late: LateRanges | None = None
 
@@ -123,11 +123,11 @@ class Write(Ticket):
         if applier.following.is_on:
             self._propose(caller)  # the source decides whether it has room
         elif not gate.state.has_room_for(intent):
-            self._wait_for(Lack.QUOTA)
+            self._wait_for(Shortage.QUOTA)
         elif gate.state_budget.must_check(self.size_bytes) and not gate.state_budget.admits(
             self.flow.client, growth_of(applier, intent)
         ):
-            self._wait_for(Lack.MEMORY)
+            self._wait_for(Shortage.MEMORY)
         elif applier.is_out_of_space and intent.puts and is_permitted(gate, self._call, intent):
             gate.consensus.linearizable(self._check_alarm)  # a client may have disarmed it elsewhere
         else:
@@ -144,10 +144,10 @@ class Write(Ticket):
             if is_permitted(self._gate, self._call, self._intent):
                 raise
 
-    def _wait_for(self, lack: Lack) -> None:
+    def _wait_for(self, lack: Shortage) -> None:
         """Wait outside the window, so that the writes which fit go on."""
         gate = self._gate
-        if lack is Lack.MEMORY and self._intent.puts and not is_permitted(gate, self._call, self._intent):
+        if lack is Shortage.MEMORY and self._intent.puts and not is_permitted(gate, self._call, self._intent):
             raise PermissionDeniedError  # or a caller without permission could cause a compaction
         self.leave()
         gate.member.memory.requests.take_for((self.flow.client,), self.size_bytes + WAITING_BYTES)
@@ -161,7 +161,7 @@ class Write(Ticket):
         intent = self._intent
         if intent.has_pairs:
             # A compaction may follow it in the log, and must wait for the pairs that are read late.
-            view = self._view = View(self._gate.applier.store)
+            view = self._view = StoreView(self._gate.applier.store)
             if not intent.is_plain:
                 view.oldest_revision = view.compact_revision
             view.hold()

@@ -11,7 +11,7 @@ from typing import Any, cast
 
 from google.protobuf.message import Message
 
-from kvnode.api.admission import MOST_WAITING
+from kvnode.api.admission import MAX_WAITING
 from kvnode.api.auth.passwords import Passwords
 from kvnode.api.auth.user_hold import UserHold
 from kvnode.api.errors import RequestTooLargeError, retryable_if_overloaded
@@ -59,7 +59,7 @@ class AuthService:
         self._passwords = passwords
         self._hold = hold
         gate.admission.windows["logins"] = passwords.window
-        self._issuing = Window(asyncio.get_running_loop().call_soon, _LOGINS_IN_LOG, MOST_WAITING)
+        self._issuing = Window(asyncio.get_running_loop().call_soon, _LOGINS_IN_LOG, MAX_WAITING)
 
     def rpcs(self) -> Sequence[Rpc]:
         def admin(name: str, serve: Callable[[Any, Call], Awaitable[Message]], *, audit: str) -> Rpc:

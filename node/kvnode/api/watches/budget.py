@@ -46,7 +46,7 @@ class WatchBudget:
             account.refusals += 1
             raise account.refusal(_ADVICE)
         # A large list that fills the budget for a moment must not end watches.
-        if may_displace and size_bytes > account.later_bytes and self._displace(owner, size_bytes):
+        if may_displace and size_bytes > account.eventual_room_bytes and self._displace(owner, size_bytes):
             account.add_for(owner, size_bytes)
         else:
             account.take_for(owner, size_bytes, _ADVICE)

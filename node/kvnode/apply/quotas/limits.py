@@ -14,7 +14,7 @@ from typing import Final
 from kvnode.apply.errors import QuotaExceededError
 from kvnode.apply.quotas.kubernetes import is_being_deleted, is_encrypted
 from kvnode.apply.quotas.ledger import Ledger
-from kvnode.apply.quotas.rules import Account, Rule, shown
+from kvnode.apply.quotas.rules import Account, Rule, printable_prefix
 from kvnode.base.steps import RECORDS_PER_STEP, Steps
 from kvnode.mvcc.store import Store
 from kvnode.pb.rpc_pb2 import DeleteRangeRequest, PutRequest
@@ -126,8 +126,8 @@ class Limits:
                 prefix = growth.account.prefix
                 self._store.operations.over_quota["reported" if rule.message.report_only else "refused"] += 1
                 if not rule.message.report_only:
-                    origin = f' (rule "{shown(rule.pattern)}")' if rule.depth else ""
-                    return QuotaExceededError(f'prefix "{shown(prefix)}" has {excess}{origin}')
+                    origin = f' (rule "{printable_prefix(rule.pattern)}")' if rule.depth else ""
+                    return QuotaExceededError(f'prefix "{printable_prefix(prefix)}" has {excess}{origin}')
         for key, size_bytes in overdrawn.items():
             self._ledger.overdrafts.add(key, size_bytes)
         return None

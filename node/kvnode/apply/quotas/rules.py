@@ -11,7 +11,7 @@ from kvnode.apply.errors import InvalidQuotaError
 from kvnode.pb.quota_pb2 import QuotaRule
 from kvnode.storage.keyspace import prefix_end
 
-__all__ = ["MAX_RULES", "Account", "Rule", "RuleTable", "check_rule", "shown"]
+__all__ = ["MAX_RULES", "Account", "Rule", "RuleTable", "check_rule", "printable_prefix"]
 
 #: All rules together must fit into one record and one answer.
 MAX_RULES: Final = 4096
@@ -164,7 +164,8 @@ def check_rule(rule: QuotaRule) -> None:
         raise InvalidQuotaError(f"the prefix has {len(rule.prefix)} bytes, more than {MAX_PREFIX_BYTES}")
     if b"*" in _base_of(rule.prefix):
         raise InvalidQuotaError(
-            f'"{shown(rule.prefix)}" may have wildcards only at its end, each with a slash, as in "/apps/*/"'
+            f'"{printable_prefix(rule.prefix)}" may have wildcards only at its end,'
+            ' each with a slash, as in "/apps/*/"'
         )
     if len(rule.owner.encode()) > _MAX_OWNER_BYTES:
         raise InvalidQuotaError(f"the owner has more than {_MAX_OWNER_BYTES} bytes")
@@ -172,7 +173,7 @@ def check_rule(rule: QuotaRule) -> None:
         raise InvalidQuotaError("a limit can't be negative; 0 means no limit")
 
 
-def shown(prefix: bytes) -> str:
+def printable_prefix(prefix: bytes) -> str:
     """Return a prefix for messages and labels.  Different prefixes give different texts."""
     return prefix.replace(b"\\", b"\\\\").decode("utf-8", "backslashreplace")
 

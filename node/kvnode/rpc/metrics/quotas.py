@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from kvnode.apply.quotas.rules import shown
+from kvnode.apply.quotas.rules import printable_prefix
 from kvnode.pb.quota_pb2 import QuotaUsage
 from kvnode.rpc.metrics.text import Family, Labels, gauge, labelled
 from kvnode.server.member import Member
@@ -48,4 +48,8 @@ def _labels(usage: QuotaUsage, *, has_names: bool) -> Labels:
     mode = "report" if usage.rule.report_only else "enforce"
     if not has_names:
         return (("mode", mode),)
-    return ("mode", mode), ("prefix", shown(usage.prefix)), ("rule", shown(usage.rule.prefix))
+    return (
+        ("mode", mode),
+        ("prefix", printable_prefix(usage.prefix)),
+        ("rule", printable_prefix(usage.rule.prefix)),
+    )

@@ -48,7 +48,7 @@ class ClusterClock:
         time_ms = int((time.time() + self._offset_s) * 1000)
         return time_ms if 0 < time_ms < MAX_TIME_MS else 1
 
-    async def keep_right(self) -> None:
+    async def keep_synchronized(self) -> None:
         compared: list[int] = []
         due_s = boot_s = 0.0
         while True:

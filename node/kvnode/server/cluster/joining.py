@@ -6,7 +6,7 @@ import logging
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.membership import MemberAttributes, encode_member_attributes
 from kvnode.config.node import NodeConfig
-from kvnode.server.cluster.leveling import Leveling
+from kvnode.server.cluster.leveling import LevelRaiser
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.state import State
 from kvnode.server.polling import wait_for_event
@@ -29,7 +29,7 @@ class Joining:
         consensus: Consensus,
         state: State,
         corruption: CorruptionChecks,
-        leveling: Leveling,
+        leveling: LevelRaiser,
     ) -> None:
         self._config = config
         self._consensus = consensus

@@ -21,7 +21,7 @@ from kvnode.server.core.state import State
 from kvnode.server.ports import PeerTransport
 from kvnode.status import KvError, ReasonCode
 
-__all__ = ["Leveling"]
+__all__ = ["LevelRaiser"]
 
 #: How often the leader checks whether the level may rise.
 CHECK_S = 1.0
@@ -32,7 +32,7 @@ _METHOD = "max_feature_level"
 log = logging.getLogger(__name__)
 
 
-class Leveling:
+class LevelRaiser:
     """Proposes a higher level once all members allow it.  ``waits=False`` skips the delay for rollbacks."""
 
     def __init__(

@@ -30,7 +30,7 @@ from kvnode.raft.types import NO_MEMBER, ConfChangeKind, MemberId
 from kvnode.server.cluster.departure import Departure
 from kvnode.server.cluster.ids import added_member_id
 from kvnode.server.cluster.leadership import Leadership
-from kvnode.server.cluster.leveling import Leveling
+from kvnode.server.cluster.leveling import LevelRaiser
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.outcomes import resolver
@@ -76,7 +76,7 @@ class Reconfiguration:
         transport: PeerTransport,
         calls: Calls,
         leadership: Leadership,
-        leveling: Leveling,
+        leveling: LevelRaiser,
         stats: MemberStats,
     ) -> None:
         self._config = config

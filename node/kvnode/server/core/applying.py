@@ -16,7 +16,7 @@ from kvnode.base.steps import Steps, finish
 from kvnode.config.node import NodeConfig
 from kvnode.server.core.effects import Apply
 from kvnode.server.core.failure import Failure
-from kvnode.server.core.reactions import Reactions
+from kvnode.server.core.reactions import ConsensusCallbacks
 from kvnode.server.core.replica import Replica, Requests
 from kvnode.server.core.state import State
 from kvnode.server.core.storage_thread import StorageThread
@@ -70,7 +70,7 @@ class Applying:
         self._failure = failure
         self._wake = wake
         self._stats = stats
-        self._reactions: Reactions
+        self._reactions: ConsensusCallbacks
         self._is_stopped = False
         #: Set while entries are being applied that take several steps.
         self._work: Work | None = None
@@ -85,7 +85,7 @@ class Applying:
         self._unchecked_bytes = 0
         self._room_handle: asyncio.TimerHandle | None = None
 
-    def start(self, reactions: Reactions) -> None:
+    def start(self, reactions: ConsensusCallbacks) -> None:
         """Set the functions to call in other parts of the member.  Call this before anything is applied."""
         self._reactions = reactions
 

@@ -33,7 +33,7 @@ from kvnode.server.core.effects import Apply, Effect, Report, Send, Write
 from kvnode.server.core.failure import Failure
 from kvnode.server.core.outcomes import resolver
 from kvnode.server.core.proposals import Proposals
-from kvnode.server.core.reactions import Reactions, StagedState
+from kvnode.server.core.reactions import ConsensusCallbacks, StagedState
 from kvnode.server.core.reads import Reads
 from kvnode.server.core.replica import Replica, Requests
 from kvnode.server.core.state import State
@@ -88,7 +88,7 @@ class Consensus:
             config, replica, self._requests, state, self.log_thread, self.failure, self.wake, stats
         )
         self._transport: PeerTransport
-        self._reactions: Reactions
+        self._reactions: ConsensusCallbacks
         self._leader_callbacks: list[Callable[[], None]] = []
         #: Set while clients should ask another member, because this one's disk has stalled.
         self.refuses_clients = False
@@ -112,7 +112,7 @@ class Consensus:
 
     # Start and end.
 
-    def start(self, transport: PeerTransport, reactions: Reactions) -> None:
+    def start(self, transport: PeerTransport, reactions: ConsensusCallbacks) -> None:
         """Start the ticks and turns.  Messages that came earlier were ignored, as if they were lost."""
         self._transport = transport
         self._reactions = reactions
@@ -284,7 +284,7 @@ class Consensus:
     def offer(self, message: InstallSnapshot, staged: StagedState) -> bool:
         """Offer a received state to the Raft core.  Return whether the core installs it.
 
-        If it does, the state must stay until ``Reactions.snapshot_installed``.
+        If it does, the state must stay until ``ConsensusCallbacks.snapshot_installed``.
         """
         self._staged = staged
         self.step(message)

@@ -8,7 +8,7 @@ from kvnode.raft.types import Index
 from kvnode.status import KvError
 from kvnode.storage.engine import Engine
 
-__all__ = ["Reactions", "StagedState"]
+__all__ = ["ConsensusCallbacks", "StagedState"]
 
 
 class StagedState(NamedTuple):
@@ -20,7 +20,7 @@ class StagedState(NamedTuple):
     load: Callable[[Callable[[object], None]], None]
 
 
-class Reactions(NamedTuple):
+class ConsensusCallbacks(NamedTuple):
     """Functions that are called in the event loop's thread.  ``Member`` fills them in."""
 
     #: About a heartbeat interval has passed; gets the exact time in seconds.

@@ -135,11 +135,11 @@ class State:
         if batch.fault is not None:
             log.error("%s; the state was read again", batch.fault, exc_info=batch.fault)
             self._switch_store()
-        elif applier.is_follow_news and applier.following.has_filled:
+        elif applier.has_applied_follow and applier.following.has_filled:
             self._switch_store()
         else:
             yield from self.hub.notify_batch(batch.changes)
-            if applier.is_follow_news:
+            if applier.has_applied_follow:
                 self._after_follow_commands()
         if batch.auth_events:
             self.tokens.apply(batch.auth_events)
@@ -175,7 +175,7 @@ class State:
 
     def _after_follow_commands(self) -> None:
         applier = self.applier
-        applier.is_follow_news = applier.following.has_filled = False
+        applier.has_applied_follow = applier.following.has_filled = False
         if applier.following.is_on:
             self._replica.stop_lease_clocks()
         self.on_followed()

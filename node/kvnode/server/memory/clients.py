@@ -70,7 +70,7 @@ class Account:
         return max(self.reserve_bytes - held_bytes, min(self.limit_bytes - held_bytes, shared_bytes))
 
     @property
-    def later_bytes(self) -> int:
+    def eventual_room_bytes(self) -> int:
         """How much more will fit once the current requests, answers and events are gone."""
         budget = self._budget
         held_bytes = self.held_bytes if self.is_long_lived else 0
@@ -128,7 +128,10 @@ class Account:
 
         It asks for a retry if the request will fit once the other requests and answers are gone.
         """
-        if size_bytes <= self.later_bytes and self._budget.transient_bytes - own_bytes > self.reserve_bytes:
+        if (
+            size_bytes <= self.eventual_room_bytes
+            and self._budget.transient_bytes - own_bytes > self.reserve_bytes
+        ):
             return MemoryBusyError()
         return self.refusal(advice)
 

@@ -1,6 +1,6 @@
 """Decides when to compact automatically, and to which revision, at the same times as etcd.
 
-Pure: the caller passes in the time and the revision.  Every member calls ``look`` regularly, so that a new
+Pure: the caller passes in the time and the revision.  Every member calls ``poll`` regularly, so that a new
 leader knows the revision of one window ago; only the leader compacts.
 """
 
@@ -37,7 +37,7 @@ class CompactionPlan:
         """Time between two polls."""
         return REVISION_POLL_INTERVAL_S if self._window_s == 0.0 else self._period_s / POLLS_PER_PERIOD
 
-    def look(self, now_s: float, revision: int) -> int | None:
+    def poll(self, now_s: float, revision: int) -> int | None:
         """Record the current revision.  Return the revision to compact to, or None."""
         if isinstance(self._policy, RevisionCompaction):
             target = revision - self._policy.keep_revisions
@@ -56,7 +56,7 @@ class CompactionPlan:
         return target
 
     def compacted(self, now_s: float, revision: int) -> None:
-        """Record that the result of ``look`` was compacted, by this member or already by a client."""
+        """Record that the result of ``poll`` was compacted, by this member or already by a client."""
         self._is_first = False
         self._last_s = now_s
         self._compacted_revision = revision

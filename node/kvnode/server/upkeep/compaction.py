@@ -120,7 +120,7 @@ class Compaction:
         plan = CompactionPlan(policy, now_s(), self._state.applier.store.current_revision)
         while True:
             await asyncio.sleep(plan.pause_s)
-            target = plan.look(now_s(), self._state.applier.store.current_revision)
+            target = plan.poll(now_s(), self._state.applier.store.current_revision)
             # A cluster that follows is compacted with its source.
             if target is None or not self._consensus.node.is_leader or self._state.applier.following.is_on:
                 continue

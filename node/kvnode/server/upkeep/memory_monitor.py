@@ -35,7 +35,7 @@ from kvnode.status import KvError, StatusCode
 from kvnode.storage.directory.inheritance import Inheritance, read_inheritance, write_inheritance
 from kvnode.storage.seal import FIRST_REVISION
 
-__all__ = ["StateMemory"]
+__all__ = ["MemoryMonitor"]
 
 CHECK_S: Final = 0.2
 #: How often to read the limits and to refund freed memory to clients, and how often to repeat a warning.
@@ -51,7 +51,7 @@ _WITH_SHARES: Final = b"rows"
 log = logging.getLogger(__name__)
 
 
-class StateMemory:
+class MemoryMonitor:
     """Measures one member's memory, applies its ``effective_plan``, and exchanges plans with the others."""
 
     def __init__(

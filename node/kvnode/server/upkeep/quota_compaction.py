@@ -39,7 +39,7 @@ from kvnode.status import KvError
 from kvnode.storage.keyspace import is_seal_key, revision_key
 from kvnode.storage.leveldb.engine import MERGE_BYTES
 
-__all__ = ["Lack", "QuotaCompaction"]
+__all__ = ["QuotaCompaction", "Shortage"]
 
 POLL_INTERVAL_S: Final = 0.1
 #: Make room above this part of the quota or the capacity.  The rest is for writes that arrive meanwhile.
@@ -50,7 +50,7 @@ GARBAGE_SHARE: Final = 0.15
 log = logging.getLogger(__name__)
 
 
-class Lack(Enum):
+class Shortage(Enum):
     """The resource that has no room for a write."""
 
     QUOTA = "quota"
@@ -82,7 +82,7 @@ class QuotaCompaction:
         self._stats = stats
         self._budget = budget
         #: The writes that wait for room, oldest first.
-        self._waiting: dict[Lack, dict[object, _WaitingWrite]] = {shortage: {} for shortage in Lack}
+        self._waiting: dict[Shortage, dict[object, _WaitingWrite]] = {shortage: {} for shortage in Shortage}
         self._has_work = asyncio.Event()
         if config.quota_compaction:
             state.wakeups.append(self._has_work)
@@ -91,7 +91,7 @@ class QuotaCompaction:
         #: The revision to which the state was compacted when it was last rewritten.
         self._rewritten_revision = 0
         #: A fingerprint of the state at the last search that found too few deletions, to avoid repeating it.
-        self._searched: dict[Lack, tuple[int, int]] = {}
+        self._searched: dict[Shortage, tuple[int, int]] = {}
 
     @property
     def _quota_bytes(self) -> int:
@@ -99,35 +99,35 @@ class QuotaCompaction:
         return (self._state.quota_bytes or 0) if self._config.quota_compaction else 0
 
     def wait_for_room(
-        self, shortage: Lack, intent: Intent, arrived_s: float, done: Callable[[KvError | None], None]
+        self, shortage: Shortage, intent: Intent, arrived_s: float, done: Callable[[KvError | None], None]
     ) -> None:
         """Take a write that doesn't fit.  ``done`` gets its error, or None if it should try again."""
         loop = asyncio.get_running_loop()
         key = object()
-        if shortage is Lack.QUOTA and (not self._quota_bytes or self._state.applier.alarms.has_no_space):
+        if shortage is Shortage.QUOTA and (not self._quota_bytes or self._state.applier.alarms.has_no_space):
             self._disk.over_quota(done)
             return
         timer = loop.call_at(arrived_s + self._config.request_timeout_s, self._time_out, shortage, key)
         self._waiting[shortage][key] = _WaitingWrite(intent, done, timer)
         self._has_work.set()
 
-    def _time_out(self, shortage: Lack, key: object) -> None:
+    def _time_out(self, shortage: Shortage, key: object) -> None:
         self._budget.measure()
         # Behind a slow compaction, a timeout would hide the cause, and that nothing was written.
-        is_refused = shortage is Lack.MEMORY and self._is_worth_waiting
+        is_refused = shortage is Shortage.MEMORY and self._is_worth_waiting
         self._waiting[shortage].pop(key).done(self._budget.refusal() if is_refused else RequestTimeoutError())
 
     async def keep_room(self) -> None:
         """Make room whenever the quota or the capacity nears.  Sleep while nothing changes."""
         while True:
             self._has_work.clear()
-            has_worked = await self._serve(Lack.QUOTA, self._free_quota)
-            has_worked |= await self._serve(Lack.MEMORY, self._free_memory)
+            has_worked = await self._serve(Shortage.QUOTA, self._free_quota)
+            has_worked |= await self._serve(Shortage.MEMORY, self._free_memory)
             await asyncio.sleep(0 if any(self._waiting.values()) else on_beat(POLL_INTERVAL_S))
             if not (has_worked or self._state.applier.alarms.has_no_space):
                 await self._has_work.wait()
 
-    async def _serve(self, shortage: Lack, free: Callable[[], Awaitable[bool]]) -> bool:
+    async def _serve(self, shortage: Shortage, free: Callable[[], Awaitable[bool]]) -> bool:
         """Try to make room.  Waiting writes then try again, or are refused if nothing was left to do."""
         loop = asyncio.get_running_loop()
         waiting = self._waiting[shortage]
@@ -135,10 +135,12 @@ class QuotaCompaction:
         has_worked = await free()
         for intent, done, timer in waiting.values():
             timer.cancel()
-            fits = self._state.has_room_for(intent) if shortage is Lack.QUOTA else not self._budget.is_full
+            fits = (
+                self._state.has_room_for(intent) if shortage is Shortage.QUOTA else not self._budget.is_full
+            )
             if fits or has_worked or not was_urgent:
                 loop.call_soon(done, None)
-            elif shortage is Lack.QUOTA:
+            elif shortage is Shortage.QUOTA:
                 loop.call_soon(self._disk.over_quota, done)
             else:
                 loop.call_soon(done, self._budget.refusal())
@@ -147,7 +149,7 @@ class QuotaCompaction:
 
     async def _free_memory(self) -> bool:
         budget = self._budget
-        is_urgent = bool(self._waiting[Lack.MEMORY])
+        is_urgent = bool(self._waiting[Shortage.MEMORY])
         if self._state.applier.store.is_compacting:
             if is_urgent:  # a client's compaction counts too
                 await wait_until(lambda: not self._is_worth_waiting, math.inf)
@@ -170,7 +172,7 @@ class QuotaCompaction:
     @property
     def _is_worth_waiting(self) -> bool:
         """Whether writes still need a compaction's memory.  Its first part may be enough."""
-        is_needed = bool(self._waiting[Lack.MEMORY]) and self._budget.is_full
+        is_needed = bool(self._waiting[Shortage.MEMORY]) and self._budget.is_full
         return is_needed and self._state.applier.store.is_compacting
 
     def _revision_for_memory(self) -> int:
@@ -193,12 +195,12 @@ class QuotaCompaction:
         if not footprint.deleted_keys or footprint.deleted_keys + footprint.old_versions < min_bytes:
             return 0
         fingerprint = footprint.deleted_keys, budget.plan.data
-        return await self._search(Lack.MEMORY, fingerprint, min_bytes, min_bytes + budget.plan.spare)
+        return await self._search(Shortage.MEMORY, fingerprint, min_bytes, min_bytes + budget.plan.spare)
 
     async def _free_quota(self) -> bool:
         state = self._state
         quota_bytes = self._quota_bytes
-        waiting = self._waiting[Lack.QUOTA]
+        waiting = self._waiting[Shortage.QUOTA]
         if not quota_bytes:
             return bool(waiting)
         usual_bytes = quota_bytes * THRESHOLD_SHARE
@@ -219,7 +221,7 @@ class QuotaCompaction:
         # A client's compaction, or that of another member, may have been enough.
         if await self._rewrite(self._quota_bytes * GARBAGE_SHARE):
             return True
-        if not self._waiting[Lack.QUOTA] and state.db_size_bytes < self._quota_bytes * THRESHOLD_SHARE:
+        if not self._waiting[Shortage.QUOTA] and state.db_size_bytes < self._quota_bytes * THRESHOLD_SHARE:
             return True
         reason = f"the data takes {state.db_size_bytes} of the quota's {self._quota_bytes} bytes"
         has_compacted = await self._compact(self._middle_revision(), reason)
@@ -244,14 +246,16 @@ class QuotaCompaction:
     async def _deletions_for_quota(self) -> int:
         store = self._state.applier.store
         quota_bytes = self._quota_bytes
-        if not self._waiting[Lack.QUOTA] and self._state.db_size_bytes < quota_bytes * QUOTA_FREE_PART:
+        if not self._waiting[Shortage.QUOTA] and self._state.db_size_bytes < quota_bytes * QUOTA_FREE_PART:
             return 0
         min_bytes = store.retained_bytes - quota_bytes * QUOTA_FREE_PART
         wanted_bytes = store.retained_bytes - quota_bytes * THRESHOLD_SHARE
-        return await self._search(Lack.QUOTA, (store.current_revision, quota_bytes), min_bytes, wanted_bytes)
+        return await self._search(
+            Shortage.QUOTA, (store.current_revision, quota_bytes), min_bytes, wanted_bytes
+        )
 
     async def _search(
-        self, shortage: Lack, fingerprint: tuple[int, int], min_bytes: float, wanted_bytes: float
+        self, shortage: Shortage, fingerprint: tuple[int, int], min_bytes: float, wanted_bytes: float
     ) -> int:
         """Return how far to compact so that deleted keys make room for writes, or 0 if they can't.
 
@@ -306,7 +310,7 @@ class QuotaCompaction:
         return True
 
 
-def _freed_by_deletions(store: Store, shortage: Lack, wanted_bytes: float) -> Steps[tuple[int, int]]:
+def _freed_by_deletions(store: Store, shortage: Shortage, wanted_bytes: float) -> Steps[tuple[int, int]]:
     """Add up the versions of deleted keys until they are enough.  Return the last revision, and the sum."""
     start, stop = (revision_key(bound + 1, 0) for bound in (store.compact_revision, store.current_revision))
     revision = freed_bytes = 0
@@ -319,7 +323,7 @@ def _freed_by_deletions(store: Store, shortage: Lack, wanted_bytes: float) -> St
             is_deleted = is_tombstone(packed) or not store.index.latest(key)
             if is_deleted and (previous := store.index.previous(key, packed)):
                 revision = packed >> MAIN_SHIFT
-                if shortage is Lack.QUOTA:
+                if shortage is Shortage.QUOTA:
                     freed_bytes += len(key_of(previous)) + store.engine.outline(key_of(previous))[1]
                 elif is_tombstone(packed) and not store.index.next_change(key, revision + 1):
                     freed_bytes += KEY_BYTES + len(key) + store.index.history_bytes_of(key, revision)

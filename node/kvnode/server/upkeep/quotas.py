@@ -7,7 +7,7 @@ from typing import Final
 
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.quotas.report import fullest
-from kvnode.apply.quotas.rules import shown
+from kvnode.apply.quotas.rules import printable_prefix
 from kvnode.auth.caller import MEMBER
 from kvnode.base.beat import on_beat
 from kvnode.base.scheduler import Priority, this_scheduler
@@ -98,7 +98,7 @@ class Quotas:
                 self._warned_s[usage.prefix] = now_s
                 log.warning(
                     "prefix %r uses %d %% of its quota, with %d keys and %d bytes; see `kvctl quota usage`",
-                    shown(usage.prefix),
+                    printable_prefix(usage.prefix),
                     100 * usage.used_ratio,
                     usage.used_keys,
                     usage.used_bytes,

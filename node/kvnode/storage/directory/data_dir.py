@@ -93,7 +93,7 @@ from kvnode.storage.keyspace import LOG_FORMAT
 from kvnode.storage.log_store import LogStore
 from kvnode.storage.seal import FIRST_REVISION, read_seal
 from kvnode.storage.wal.engine import segment_files
-from kvnode.storage.wal.sync_marker import NOTE
+from kvnode.storage.wal.sync_marker import MARKER_FILE
 from kvnode.system import lock_file
 
 __all__ = [
@@ -428,7 +428,7 @@ class DataDirectory:
         """Delete the databases of an interrupted first start or restore, and no file beside them."""
         for log_path in (self._log_path, self.paths.entry(LOG)):
             for segment in segment_files(log_path):
-                (log_path / NOTE).unlink(missing_ok=True)
+                (log_path / MARKER_FILE).unlink(missing_ok=True)
                 segment.unlink()
                 sync_directory(log_path)
         for path in self.paths.states():
@@ -509,7 +509,7 @@ class DataDirectory:
         self._log_path.mkdir(mode=0o700, exist_ok=True)
         write_file(self._log_path / segments[0].name, segments[0].read_bytes())
         sync_directory(self._log_path.parent)
-        (inside / NOTE).unlink(missing_ok=True)
+        (inside / MARKER_FILE).unlink(missing_ok=True)
         segments[0].unlink()
         sync_directory(inside)
 

@@ -22,9 +22,9 @@ import google_crc32c
 
 from kvnode.system import sync_data
 
-__all__ = ["HEAD_BYTES", "NOTE", "MarkerWriter", "SyncedEnd", "read_marker"]
+__all__ = ["HEAD_BYTES", "MARKER_FILE", "MarkerWriter", "SyncedEnd", "read_marker"]
 
-NOTE: Final = "synced"
+MARKER_FILE: Final = "synced"
 #: This much of a segment's start distinguishes it from another log's, which may have left its marker behind.
 HEAD_BYTES: Final = 512
 _FIELDS: Final = struct.Struct(">QQI")
@@ -48,7 +48,7 @@ class SyncedEnd(NamedTuple):
 
 def read_marker(directory: str) -> SyncedEnd | None:
     try:
-        data = Path(directory, NOTE).read_bytes()
+        data = Path(directory, MARKER_FILE).read_bytes()
     except (FileNotFoundError, PermissionError):
         return None
     fields = data[: _FIELDS.size]
@@ -67,7 +67,7 @@ class MarkerWriter:
         self._idle_at_s = 0.0
         self._syncer: threading.Thread | None = None
         with suppress(OSError):
-            self._descriptor = os.open(Path(directory, NOTE), os.O_WRONLY | os.O_CREAT, 0o600)
+            self._descriptor = os.open(Path(directory, MARKER_FILE), os.O_WRONLY | os.O_CREAT, 0o600)
 
     def write(self, number: int, end: int, head_crc: int, sync: bool) -> None:
         with self._lock, suppress(OSError, RuntimeError):  # the latter if no thread can be started

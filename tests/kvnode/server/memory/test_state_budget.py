@@ -14,14 +14,14 @@ from kvnode.apply.commands import CommandKind
 from kvnode.apply.footprint import footprint_of
 from kvnode.base.steps import finish
 from kvnode.config.node import NodeConfig
-from kvnode.mvcc.view import View
+from kvnode.mvcc.view import StoreView
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.server.member import Member
 from kvnode.server.memory import clients as memory
 from kvnode.server.memory import effective_plan
 from kvnode.server.memory import limit as memory_limit
 from kvnode.server.upkeep import memory_monitor
-from kvnode.server.upkeep.quota_compaction import Lack
+from kvnode.server.upkeep.quota_compaction import Shortage
 from kvnode.status import KvError, ReasonCode
 from kvtest.members.local_member import local_config
 from kvtest.members.silence import Silence
@@ -139,7 +139,7 @@ async def stall_a_compaction(site):
     await site.start()
     await site.fill(site.budget.plan.data * 2 // 3)
     number = await site.flood(LOADS["rewritten objects"])
-    view = View(site.store)
+    view = StoreView(site.store)
     view.oldest_revision = 1
     view.hold()
     await site.ask(pb.CompactionRequest(revision=site.store.current_revision))
@@ -149,7 +149,7 @@ async def stall_a_compaction(site):
 async def test_a_write_behind_a_stalled_compaction_goes_on_once_there_is_room(site):
     view, request = await stall_a_compaction(site)
     write = asyncio.ensure_future(site.ask(request))
-    await until(lambda: site.member.quota_compaction._waiting[Lack.MEMORY])
+    await until(lambda: site.member.quota_compaction._waiting[Shortage.MEMORY])
     site.limit_bytes = 8 * LIMIT_BYTES
     await write
     assert site.store.is_compacting
@@ -321,7 +321,7 @@ async def test_members_share_the_room_of_a_full_store_and_a_compaction_keeps_it(
     usual = small_plan(LIMIT_BYTES)
     await site.start()
     await site.fill(usual.warning + 10_000)
-    job, raised = site.member._state_memory, small_plan(LIMIT_BYTES, 100_000)
+    job, raised = site.member._memory_monitor, small_plan(LIMIT_BYTES, 100_000)
     job._take_answer(2, LIMIT_BYTES, raised.data, 100_000)
     job._take_answer(3, LIMIT_BYTES, usual.data, 0)
     assert site.budget.plan == job._plans[3] == raised

@@ -16,7 +16,7 @@ from kvnode.apply.applier import Applier, BrokenCommandError
 from kvnode.apply.faults import apply_again
 from kvnode.base.steps import Steps, finish
 from kvnode.mvcc.store import Store
-from kvnode.mvcc.view import View
+from kvnode.mvcc.view import StoreView
 from kvnode.pb import kv_pb2 as kv
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.read.range_read import RangeRead
@@ -135,7 +135,7 @@ class Model(RuleBasedStateMachine):
         """Even if the kernel drops the prefetched values again, a list ends."""
         store = Store(self.member.state)
         self.member.drop_cache()
-        reading = RangeRead(View(store), EVERYTHING)
+        reading = RangeRead(StoreView(store), EVERYTHING)
         for prefetch in reading.steps():
             if prefetch and is_prefetched:
                 prefetch()

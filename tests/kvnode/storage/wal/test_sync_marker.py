@@ -11,7 +11,7 @@ from kvclient import Client
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.wal import sync_marker as wal_marker
 from kvnode.storage.wal.engine import WalEngine, segment_files
-from kvnode.storage.wal.sync_marker import NOTE, read_marker
+from kvnode.storage.wal.sync_marker import MARKER_FILE, read_marker
 from kvtest.effort import effort
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S, wait_until
@@ -43,16 +43,16 @@ def test_only_the_marker_tells_an_interrupted_write_from_damage(tmp_path, seed):
         start = put(engine, b"second", b"v" * chance.randrange(1000, 2000))
         if chance.random() < 0.5:
             engine.write_sync_marker()
-        expected, earlier_marker = dict(engine.iterate()), (tmp_path / NOTE).read_bytes()
+        expected, earlier_marker = dict(engine.iterate()), (tmp_path / MARKER_FILE).read_bytes()
         end = put(engine, b"last", b"v" * 3000)
     at = chance.choice([start, chance.randrange(start, end - 10)])
     overwrite(tmp_path, at, chance.choice([bytes, chance.randbytes])(chance.choice([8, 512, 8192])))
     with pytest.raises(StorageCorruptError):
         opened(tmp_path)
-    (tmp_path / NOTE).write_bytes(earlier_marker)
+    (tmp_path / MARKER_FILE).write_bytes(earlier_marker)
     with opened(tmp_path) as engine:
         put(engine, b"after", b"v")
-    (tmp_path / NOTE).unlink()  # as 0.4.0 reads it
+    (tmp_path / MARKER_FILE).unlink()  # as 0.4.0 reads it
     with opened(tmp_path) as engine:
         assert dict(engine.iterate()) == expected | {b"after": b"v"}
 
@@ -64,9 +64,9 @@ def test_only_the_marker_tells_an_interrupted_write_from_damage(tmp_path, seed):
 )
 def test_a_later_record_shows_damage_that_the_marker_is_too_old_for(tmp_path, offset, damage):
     with opened(tmp_path, create=True) as engine:
-        marker = (tmp_path / NOTE).read_bytes()
+        marker = (tmp_path / MARKER_FILE).read_bytes()
         ends = [put(engine, b"key", b"v" * 600) for _ in range(3)]
-    (tmp_path / NOTE).write_bytes(marker)
+    (tmp_path / MARKER_FILE).write_bytes(marker)
     overwrite(tmp_path, ends[0] + offset, damage)
     with pytest.raises(StorageCorruptError):
         opened(tmp_path)
@@ -74,9 +74,9 @@ def test_a_later_record_shows_damage_that_the_marker_is_too_old_for(tmp_path, of
 
 def test_a_later_record_that_was_not_synced_shows_nothing(tmp_path):
     with opened(tmp_path, create=True) as engine:
-        marker = (tmp_path / NOTE).read_bytes()
+        marker = (tmp_path / MARKER_FILE).read_bytes()
         ends = [put(engine, key, b"v" * 600, sync=key == b"a") for key in (b"a", b"b", b"c")]
-    (tmp_path / NOTE).write_bytes(marker)
+    (tmp_path / MARKER_FILE).write_bytes(marker)
     overwrite(tmp_path, ends[0], b"stale")
     with opened(tmp_path) as engine:
         assert list(dict(engine.iterate())) == [b"a"]
@@ -137,10 +137,10 @@ def test_a_slow_sync_of_the_marker_holds_up_no_write(tmp_path, monkeypatch):
 def test_a_dropped_record_is_reported_once_and_outlasts_its_segment(tmp_path, caplog):
     with opened(tmp_path, create=True) as engine:
         start = put(engine, b"first", b"v")
-        marker = (tmp_path / NOTE).read_bytes()
+        marker = (tmp_path / MARKER_FILE).read_bytes()
         put(engine, b"last", b"precious" * 100)
     overwrite(tmp_path, start + 100, b"stale")
-    (tmp_path / NOTE).write_bytes(marker)
+    (tmp_path / MARKER_FILE).write_bytes(marker)
     [segment] = segment_files(tmp_path)
     dropped = segment.read_bytes()[start:].rstrip(b"\0")
     for _ in range(2):
@@ -157,8 +157,8 @@ def test_a_marker_that_is_spoiled_or_of_another_log_is_replaced(tmp_path):
     for name, size in ("other", 5000), ("own", 600):
         with opened(tmp_path / name, create=True) as engine:
             end = put(engine, b"key", b"v" * size)
-    for marker in b"", bytes(24), b"stale" * 100, (tmp_path / "other" / NOTE).read_bytes():
-        (tmp_path / "own" / NOTE).write_bytes(marker)
+    for marker in b"", bytes(24), b"stale" * 100, (tmp_path / "other" / MARKER_FILE).read_bytes():
+        (tmp_path / "own" / MARKER_FILE).write_bytes(marker)
         with opened(tmp_path / "own"):
             assert read_marker(str(tmp_path / "own")).end == end
 
@@ -194,7 +194,7 @@ def test_the_leader_repairs_a_member_that_has_dropped_an_acknowledged_write(tmp_
         for state in earlier.glob("state-*"):
             shutil.rmtree(target := (member.data_dir / state.name).resolve())
             state.rename(target)
-        shutil.copy(earlier / "log" / NOTE, log)
+        shutil.copy(earlier / "log" / MARKER_FILE, log)
         overwrite(log, segment_files(log)[-1].read_bytes().index(b"precious"), bytes(4096))
         member.start()
         member.wait_ready()

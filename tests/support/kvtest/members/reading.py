@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from kvnode.base.steps import Steps, finish
 from kvnode.mvcc.store import Store
-from kvnode.mvcc.view import View
+from kvnode.mvcc.view import StoreView
 from kvnode.pb.rpc_pb2 import RangeRequest, TxnRequest, TxnResponse
 from kvnode.read.range_read import RangeRead
 from kvnode.read.txn import TxnRead
@@ -35,14 +35,14 @@ def before_each_step(
 
 def encode_range(store: Store, request: RangeRequest) -> bytes:
     """Return the serialized response without its header."""
-    read = RangeRead(View(store), request)
+    read = RangeRead(StoreView(store), request)
     finish(read.steps())
     return b"".join(read.parts())
 
 
 def execute_read_txn(store: Store, request: TxnRequest) -> TxnResponse:
     """Return the response to a transaction of only ranges."""
-    read = TxnRead(View(store), request)
+    read = TxnRead(StoreView(store), request)
     finish(read.steps())
     response = TxnResponse.FromString(b"".join(read.parts()))
     response.header.revision = read.view.revision

@@ -23,9 +23,9 @@ from kvnode.api.watches.catch_up import CatchUp
 from kvnode.base.scheduler import Priority, Work, this_scheduler
 from kvnode.base.steps import RECORDS_PER_STEP, Steps
 from kvnode.mvcc.errors import CompactedError, UnloadedError
-from kvnode.mvcc.view import View
+from kvnode.mvcc.view import StoreView
 from kvnode.mvcc.watch import Watcher, WatchSpec
-from kvnode.read.range_read import facts_of
+from kvnode.read.range_read import key_meta_at
 from kvnode.server.memory.ledger import LIGHT_PARTS
 from kvnode.storage.keyspace import prefix_end
 
@@ -191,7 +191,7 @@ class _Queue:
         start, end = self._prefix, prefix_end(self._prefix)
         oldest: list[tuple[int, bytes]] = []
         found = limit = 0
-        with View(self._member.applier.store) as view:
+        with StoreView(self._member.applier.store) as view:
             while True:
                 try:
                     store = view.check()
@@ -200,7 +200,9 @@ class _Queue:
                     self._loading = self._loop.call_later(RETRY_S, self._reload)
                     return
                 versions, last = store.index.slice_at(start, end, view.revision, RECORDS_PER_STEP)
-                oldest += [(facts_of(store, key, packed)[0], _key_or_digest(key)) for key, packed in versions]
+                oldest += [
+                    (key_meta_at(store, key, packed)[0], _key_or_digest(key)) for key, packed in versions
+                ]
                 found += len(versions)
                 del versions  # many queues may be loading
                 # Set only once: if the limit grew, a dropped key could be older than a kept one.
@@ -224,7 +226,7 @@ class _Queue:
         """Tell a key's waiters if it was deleted before now."""
         store = self._member.applier.store
         packed = store.index.at(key, store.current_revision)
-        self._fail_waiters(key, facts_of(store, key, packed)[0] if packed else store.current_revision + 1)
+        self._fail_waiters(key, key_meta_at(store, key, packed)[0] if packed else store.current_revision + 1)
 
     def _fail_waiters(self, key: bytes, revision: int) -> None:
         """Tell the waiters whose key was created before ``revision`` that it is gone."""
