@@ -18,6 +18,7 @@ from kvnode.storage.durable import make_directory, sync_directory, write_file
 
 __all__ = [
     "IMPORT_NOTE",
+    "is_old_placeholder",
     "is_own_folder",
     "keeps_database",
     "make_member_folder",
@@ -73,6 +74,14 @@ def set_imported_aside(data_dir: Path, wal_dir: Path | None) -> None:
 
 def keeps_database(database: Path) -> bool:
     return os.path.lexists(database) or os.path.exists(database.with_name(_PENDING))
+
+
+def is_old_placeholder(database: Path) -> bool:
+    """Whether 0.5.0 has left a link or a short text in place of the database.
+
+    It stays until a whole file replaces it, or an upgrade would make a start script wipe the member.
+    """
+    return os.path.lexists(database) and database.lstat().st_size > 0 and not has_content(database)
 
 
 def mark_pending(database: Path) -> None:

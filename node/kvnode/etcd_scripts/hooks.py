@@ -29,7 +29,9 @@ __all__ = ["EtcdScripts"]
 WAIT_S: Final = 5.0
 #: A start waits longer if the file is missing, because a script may wipe a member that restarts without it.
 FIRST_WAIT_S: Final = 60.0
-_SPACE_ADVICE: Final = f" (a restart with --etcd-db-file=never frees the space of {DATABASE})"
+_SPACE_ADVICE: Final = (
+    f" (if no script needs {DATABASE}, a restart with --etcd-db-file=never frees its space)"
+)
 
 log = logging.getLogger("kvnode")
 
@@ -118,7 +120,8 @@ class EtcdScripts:
             await self._job.close()
 
     def _remove_if_disabled(self, paths: DataPaths) -> None:
-        if self._is_disabled and folder.is_own_folder(paths):
+        is_needed = self._config.runs_as_etcd and folder.is_old_placeholder(self._database)
+        if self._is_disabled and folder.is_own_folder(paths) and not is_needed:
             folder.remove_database(self._database)
 
     async def _count_run(self, paths: DataPaths, timeout_s: float) -> None:

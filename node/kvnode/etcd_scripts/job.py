@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from kvnode.backoff import Backoff
 from kvnode.base.beat import on_beat
 from kvnode.etcd_scripts.feed import CompactionNeededError, Feed
-from kvnode.etcd_scripts.folder import mark_pending, remove_database
+from kvnode.etcd_scripts.folder import is_old_placeholder, mark_pending, remove_database
 from kvnode.etcd_scripts.mirror import NO_SPACE, Mirror, needed_bytes, spare_bytes
 from kvnode.etcd_scripts.ownership import check_database
 from kvnode.etcd_scripts.run_count import Run
@@ -251,8 +251,8 @@ class DbFileJob:
         return spare_bytes(*free_and_reserve_bytes(self._path.parent, self._member.config), is_new=is_new)
 
     def _remove_if_damaged(self) -> None:
-        """No job may copy a damaged file, or a placeholder of 0.5.0, over a good backup."""
-        if check_database(self._member.paths, self._identity):
+        """No job may copy a damaged file over a good backup."""
+        if is_old_placeholder(self._path) or check_database(self._member.paths, self._identity):
             return
         if os.path.lexists(self._path):
             remove_database(self._path)

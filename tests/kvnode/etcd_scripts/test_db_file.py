@@ -4,6 +4,8 @@ import os
 import re
 import shutil
 import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 from kvclient import KvClientError
@@ -264,7 +266,8 @@ def test_directories_of_040_and_050_open_and_get_a_whole_file(
     member.command = (*ours, "--etcd-db-file=always") if releases == "fceea2f9" else ours
     assert put(start(member)) == revision + 1
     if is_tight:
-        assert (files_in_snap(member), is_behind(member)) == (["db.pending"], True)
+        # A start script that found a file before the upgrade must find one after it.
+        assert (database(member).is_file(), is_behind(member)) == ("52eba8b2" in releases, True)
         member.restart()
         filler.unlink()
     wait_current(member)
@@ -273,6 +276,16 @@ def test_directories_of_040_and_050_open_and_get_a_whole_file(
     member.command = old
     member.restart(is_clean=True)
     assert put(member) == revision + 2
+
+
+@pytest.mark.parametrize("name", ["etcd", "kvnode"])
+def test_never_keeps_a_placeholder_of_050_only_for_scripts(member, start, tmp_path, name):
+    member.terminate()
+    database(member).write_text("no-backup-use-snapshot-save\n")
+    (tmp_path / name).symlink_to(Path(sys.executable).with_name("kvnode"))
+    member.command = (str(tmp_path / name),)
+    member.flags["etcd-db-file"] = "never"
+    assert database(start(member)).exists() == (name == "etcd")
 
 
 def test_it_follows_a_leaders_snapshot(tmp_path):
