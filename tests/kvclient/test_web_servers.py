@@ -18,7 +18,7 @@ from kvtest.ports import free_ports
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S, wait_until
 
-pytestmark = [pytest.mark.costly, pytest.mark.impatient]
+pytestmark = [pytest.mark.outside, pytest.mark.costly, pytest.mark.impatient]
 
 REQUESTS = 1000
 GUNICORN = "gunicorn --preload --bind 127.0.0.1:{port} --workers 4"

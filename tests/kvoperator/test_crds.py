@@ -139,12 +139,14 @@ REFUSED_CLUSTERS = [
 
 
 @pytest.mark.parametrize("spec", ACCEPTED_CLUSTERS)
+@pytest.mark.outside
 def test_a_valid_cluster_is_accepted(api_server: ApiServer, spec: dict[str, Any]) -> None:
     code, answer = api_server.request("POST", CLUSTERS, cluster(spec))
     assert code == 201, answer
 
 
 @pytest.mark.parametrize("resource", [pytest.param(resource, id=place) for place, resource in manifests()])
+@pytest.mark.outside
 def test_a_manifest_in_the_documents_is_accepted(api_server: ApiServer, resource: dict[str, Any]) -> None:
     path = CLUSTERS.replace("kvclusters", f"{resource['kind'].lower()}s")
     code, answer = api_server.request("POST", f"{path}?dryRun=All&fieldValidation=Strict", resource)
@@ -154,6 +156,7 @@ def test_a_manifest_in_the_documents_is_accepted(api_server: ApiServer, resource
 
 
 @pytest.mark.parametrize(("spec", "message"), REFUSED_CLUSTERS)
+@pytest.mark.outside
 def test_an_invalid_cluster_is_refused_with_the_reason(
     api_server: ApiServer, spec: dict[str, Any], message: str
 ) -> None:
@@ -170,6 +173,7 @@ def test_an_invalid_cluster_is_refused_with_the_reason(
         pytest.param("a.b", "starts with a letter", id="has-a-dot"),
     ],
 )
+@pytest.mark.outside
 def test_a_name_that_services_cannot_have_is_refused(api_server: ApiServer, name: str, message: str) -> None:
     code, answer = api_server.request("POST", CLUSTERS, cluster({}, name))
     assert code == 422
@@ -228,6 +232,7 @@ def test_a_name_that_services_cannot_have_is_refused(api_server: ApiServer, name
         pytest.param({}, {"paused": True}, None, id="paused"),
     ],
 )
+@pytest.mark.outside
 def test_an_update_may_change_only_some_fields(
     api_server: ApiServer, before: dict[str, Any], patch: dict[str, Any], message: str | None
 ) -> None:
@@ -245,6 +250,7 @@ def test_an_update_may_change_only_some_fields(
         assert message in answer["message"]
 
 
+@pytest.mark.outside
 def test_bootstrap_can_be_removed_once_the_restore_has_finished(api_server: ApiServer) -> None:
     body = cluster({"bootstrap": {"restore": {"snapshotRef": {"name": "s"}}}})
     api_server.request("POST", CLUSTERS, body)
@@ -266,6 +272,7 @@ def test_bootstrap_can_be_removed_once_the_restore_has_finished(api_server: ApiS
         ("SpecInvalid", "Any", 1, {"restore": {"bumpRevision": 1}}, 422),
     ],
 )
+@pytest.mark.outside
 def test_bootstrap_can_be_corrected_unless_a_restore_may_be_running(
     api_server: ApiServer, kind: str, reason: str, pods: int, bootstrap: object, code: int
 ) -> None:
@@ -278,6 +285,7 @@ def test_bootstrap_can_be_corrected_unless_a_restore_may_be_running(
     assert api_server.request("PATCH", path, {"spec": {"bootstrap": bootstrap}}, MERGE)[0] == code
 
 
+@pytest.mark.outside
 def test_bootstrap_cannot_be_added_while_a_pod_waits_to_begin_empty(api_server: ApiServer) -> None:
     path = f"{CLUSTERS}/{api_server.request('POST', CLUSTERS, cluster({}))[1]['metadata']['name']}"
     shown = {"type": "Ready", "status": "False", "reason": "Unschedulable", "message": ""}
@@ -287,6 +295,7 @@ def test_bootstrap_cannot_be_added_while_a_pod_waits_to_begin_empty(api_server: 
     assert "bootstrap can't be changed" in api_server.request("PATCH", path, patch, MERGE)[1]["message"]
 
 
+@pytest.mark.outside
 def test_defaults_are_filled_in(api_server: ApiServer) -> None:
     code, answer = api_server.request("POST", CLUSTERS, cluster({}))
     assert code == 201
@@ -301,6 +310,7 @@ def test_defaults_are_filled_in(api_server: ApiServer) -> None:
     }
 
 
+@pytest.mark.outside
 def test_the_scale_subresource_reads_and_writes_replicas(api_server: ApiServer) -> None:
     body = cluster({"replicas": 3})
     api_server.request("POST", CLUSTERS, body)
@@ -331,6 +341,7 @@ def test_the_scale_subresource_reads_and_writes_replicas(api_server: ApiServer) 
         pytest.param({"pvc": {"claimName": "c", "path": "../x"}}, "must not contain '..'", id="path-climbs"),
     ],
 )
+@pytest.mark.outside
 def test_a_snapshot_has_exactly_one_target(
     api_server: ApiServer, target: dict[str, Any], message: str | None
 ) -> None:
@@ -344,6 +355,7 @@ def test_a_snapshot_has_exactly_one_target(
         assert message in answer["message"]
 
 
+@pytest.mark.outside
 def test_a_snapshots_spec_is_immutable(api_server: ApiServer) -> None:
     body = snapshot({"clusterRef": {"name": "demo"}, "target": {"pvc": {"claimName": "c"}}})
     assert api_server.request("POST", SNAPSHOTS, body)[0] == 201
@@ -354,6 +366,7 @@ def test_a_snapshots_spec_is_immutable(api_server: ApiServer) -> None:
     assert api_server.request("PATCH", path, {"metadata": {"labels": {"a": "b"}}}, MERGE)[0] == 200
 
 
+@pytest.mark.outside
 def test_a_long_snapshot_name_is_refused(api_server: ApiServer) -> None:
     body = snapshot({"clusterRef": {"name": "d"}, "target": {"pvc": {"claimName": "c"}}}, "x" * 53)
     assert api_server.request("POST", SNAPSHOTS, body)[0] == 422
@@ -382,6 +395,7 @@ def test_kubectl_delete_all_deletes_no_cluster() -> None:
         assert "all" not in yaml.safe_load(file.read_text())["spec"]["names"]["categories"]
 
 
+@pytest.mark.outside
 def test_kubectl_get_prints_the_columns_that_the_readme_shows(api_server: ApiServer) -> None:
     code, table = api_server.request("GET", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions")
     assert code == 200

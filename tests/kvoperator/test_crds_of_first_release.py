@@ -10,6 +10,8 @@ import yaml
 from kvtest.operator.apiserver import ApiServer
 from kvtest.waiting import wait_until
 
+pytestmark = pytest.mark.outside
+
 Json = dict[str, Any]
 
 SCHEMAS = yaml.safe_load((Path(__file__).parent / "released/first-schemas.yaml").read_text())

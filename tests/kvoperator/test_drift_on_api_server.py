@@ -11,6 +11,8 @@ from kvoperator.clients.login import log_in
 from kvoperator.manifests.metadata import drift
 from kvtest.operator.apiserver import ApiServer
 
+pytestmark = pytest.mark.outside
+
 GOLDEN = Path(__file__).parent / "golden"
 # No other test uses this namespace: it may start Kubernetes' controllers, which would create pods there.
 NAMESPACE = "drift"

@@ -4,6 +4,8 @@ import pytest
 from kvoperator.model.spec import parse_cluster_spec
 from kvtest.operator.apiserver import ApiServer
 
+pytestmark = pytest.mark.outside
+
 PATH = "/apis/kvcluster.dev/{}/namespaces/default/kvclusters"
 MERGE = "application/merge-patch+json"
 

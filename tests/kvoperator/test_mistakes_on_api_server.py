@@ -18,6 +18,8 @@ from kvtest.operator.apiserver import ApiServer, running_controllers
 from kvtest.operator.server_world import CONTROLLERS, ServerWorld
 from kvtest.operator.world import NAMESPACE
 
+pytestmark = pytest.mark.outside
+
 DAYS = int(os.environ.get("KVOPERATOR_DAYS", "1"))
 SEEDS = st.integers(0, 999)
 

@@ -270,6 +270,7 @@ def test_the_peer_port_is_recognized_in_every_form(port: Json, opens: bool) -> N
     assert found.opens_peer_port is opens
 
 
+@pytest.mark.outside
 def test_the_api_server_takes_a_list_and_its_policy_unchanged(api_server: ApiServer) -> None:
     expression = {"matchExpressions": [{"key": "app", "operator": "Exists"}]}
     clients = [

@@ -61,6 +61,7 @@ def claim(name: str) -> dict[str, Any]:
     }
 
 
+@pytest.mark.outside
 async def test_applying_the_same_object_twice_changes_nothing(kube: KubeClient) -> None:
     manifest = headless_service(unique("svc"), NAMESPACE, "0000")
     first = await kube.apply(manifest)
@@ -68,12 +69,14 @@ async def test_applying_the_same_object_twice_changes_nothing(kube: KubeClient) 
     assert second["metadata"]["resourceVersion"] == first["metadata"]["resourceVersion"]
 
 
+@pytest.mark.outside
 async def test_a_field_that_is_no_longer_applied_is_removed(kube: KubeClient) -> None:
     manifest = headless_service(unique("svc"), NAMESPACE, "0000")
     await kube.apply({**manifest, "spec": {**manifest["spec"], "sessionAffinity": "ClientIP"}})
     assert (await kube.apply(manifest))["spec"]["sessionAffinity"] == "None"
 
 
+@pytest.mark.outside
 async def test_applying_takes_fields_back_from_others(kube: KubeClient, api_server: ApiServer) -> None:
     manifest = headless_service(unique("svc"), NAMESPACE, "0000")
     await kube.apply(manifest)
@@ -84,6 +87,7 @@ async def test_applying_takes_fields_back_from_others(kube: KubeClient, api_serv
     assert (await kube.apply(manifest))["spec"]["publishNotReadyAddresses"] is True
 
 
+@pytest.mark.outside
 async def test_applying_on_a_stale_version_is_refused(kube: KubeClient) -> None:
     manifest = headless_service(unique("svc"), NAMESPACE, "0000")
     stored = await kube.apply(manifest)
@@ -94,6 +98,7 @@ async def test_applying_on_a_stale_version_is_refused(kube: KubeClient) -> None:
         await kube.apply(manifest, resource_version=version)
 
 
+@pytest.mark.outside
 async def test_only_the_object_with_the_uid_is_deleted(kube: KubeClient) -> None:
     name = unique("claim")
     stored = await kube.create(CLAIMS, NAMESPACE, claim(name))
@@ -106,6 +111,7 @@ async def test_only_the_object_with_the_uid_is_deleted(kube: KubeClient) -> None
     await kube.delete(CLAIMS, NAMESPACE, unique("nothing"), uid="x")
 
 
+@pytest.mark.outside
 async def test_a_patch_for_another_uid_is_refused(kube: KubeClient) -> None:
     name = unique("claim")
     await kube.create(CLAIMS, NAMESPACE, claim(name))
@@ -117,6 +123,7 @@ async def test_a_patch_for_another_uid_is_refused(kube: KubeClient) -> None:
     assert "labels" not in stored["metadata"]
 
 
+@pytest.mark.outside
 async def test_a_status_patch_on_a_stale_version_is_refused(kube: KubeClient) -> None:
     name = unique("kvc")
     stored = await kube.create(CLUSTERS, NAMESPACE, cluster(name))
@@ -135,6 +142,7 @@ class Clock:
         return self.now_s
 
 
+@pytest.mark.outside
 async def test_one_of_two_holds_the_lease_and_a_dead_holder_is_replaced(kube: KubeClient) -> None:
     clock, name = Clock(), unique("lease")
     first, second = (
@@ -160,6 +168,7 @@ async def test_one_of_two_holds_the_lease_and_a_dead_holder_is_replaced(kube: Ku
     assert (lease["spec"]["holderIdentity"], lease["spec"]["leaseTransitions"]) == ("second", 2)
 
 
+@pytest.mark.outside
 async def test_a_frozen_leader_notices_the_lost_lease_before_it_acts(kube: KubeClient) -> None:
     name = unique("lease")
     frozen_clock, other_clock = Clock(), Clock()
@@ -175,6 +184,7 @@ async def test_a_frozen_leader_notices_the_lost_lease_before_it_acts(kube: KubeC
         await frozen.confirm()
 
 
+@pytest.mark.outside
 async def test_a_released_lease_is_taken_at_once(kube: KubeClient) -> None:
     name = unique("lease")
     first = Leadership(kube, namespace=NAMESPACE, name=name, identity="first")
@@ -254,6 +264,7 @@ def read(api_server: ApiServer, path: str) -> dict[str, Any] | None:
 
 
 @pytest.mark.slow
+@pytest.mark.outside
 def test_a_new_cluster_gets_its_objects_once(api_server: ApiServer, tmp_path: Path) -> None:
     name = unique("fresh")
     with operators(api_server, tmp_path, "one") as (operator,):
@@ -315,6 +326,7 @@ def _stable(read_now: Callable[[], list[str]], seconds: float) -> list[str] | No
 
 
 @pytest.mark.slow
+@pytest.mark.outside
 def test_the_second_operator_takes_over_when_the_first_is_killed(
     api_server: ApiServer, tmp_path: Path
 ) -> None:
@@ -335,6 +347,7 @@ def test_the_second_operator_takes_over_when_the_first_is_killed(
 
 
 @pytest.mark.slow
+@pytest.mark.outside
 def test_an_operator_whose_lease_is_stolen_exits(api_server: ApiServer, tmp_path: Path) -> None:
     with operators(api_server, tmp_path, "robbed") as (operator,):
         wait_until(operator.is_leading, "leading")

@@ -16,6 +16,8 @@ from kvoperator.model.status import Images
 from kvtest.operator.apiserver import ApiServer, running_controllers
 from kvtest.waiting import DEADLINE_S, until
 
+pytestmark = pytest.mark.outside
+
 NAMESPACE = "controlled"
 
 CONTROLLERS = ("statefulset", "garbage-collector", "persistentvolume-binder", "resourcequota")

@@ -40,6 +40,8 @@ from kvtest.operator.server_world import CONTROLLERS, ServerWorld
 from kvtest.operator.world import NAME, NAMESPACE, World
 from kvtest.waiting import until, wait_until
 
+pytestmark = pytest.mark.outside
+
 POLICIES = yaml.safe_load(Path(__file__).with_name("policies.yaml").read_text())
 ADMISSION = "/apis/admissionregistration.k8s.io/v1"
 RBAC = "/apis/rbac.authorization.k8s.io/v1"

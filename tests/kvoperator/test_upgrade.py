@@ -115,6 +115,7 @@ def test_the_new_field_names_mean_the_same_as_the_old_ones() -> None:
 
 
 @pytest.mark.parametrize("spec", [KVCLUSTER["spec"], *(made["spec"] for made in MADE_BY_0_1_0["hashes"])])
+@pytest.mark.outside
 def test_the_api_server_drops_nothing_of_a_v1alpha1_object(
     api_server: ApiServer, spec: dict[str, Any]
 ) -> None:

@@ -61,6 +61,7 @@ async def watching(
         await stage.kube.close()
 
 
+@pytest.mark.outside
 async def test_kopf_alone_reports_every_change(
     api_server: ApiServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -76,6 +77,7 @@ async def test_kopf_alone_reports_every_change(
             await stage.reported(kind, None)
 
 
+@pytest.mark.outside
 async def test_lists_replace_lost_events_and_restart_kopf(
     api_server: ApiServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

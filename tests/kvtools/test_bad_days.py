@@ -54,11 +54,13 @@ def passed_checks(story: str, directory: Path, released: dict[str, Path]) -> Cou
 
 @pytest.mark.sample(6)
 @pytest.mark.parametrize("seed", range(4, 10))
+@pytest.mark.outside
 def test_a_random_story_breaks_no_rule(seed: int, tmp_path: Path, released: dict[str, Path]) -> None:
     checks = passed_checks(story_of(seed, SOURCES), tmp_path, released)
     assert checks["restore-is-true"] or checks["copy-is-true"]
 
 
+@pytest.mark.outside
 def test_a_released_archive_is_continued_and_restored(tmp_path: Path, released: dict[str, Path]) -> None:
     story = (
         "0.2.0 add-user write start-archiver settle lease write:4 check kill-archiver write:2"
@@ -76,6 +78,7 @@ def test_a_released_archive_is_continued_and_restored(tmp_path: Path, released: 
     ],
     ids=["follower first", "members first"],
 )
+@pytest.mark.outside
 def test_a_released_standby_goes_on_and_takes_over(
     upgrade: str, tmp_path: Path, released: dict[str, Path]
 ) -> None:
@@ -87,10 +90,12 @@ def test_a_released_standby_goes_on_and_takes_over(
 
 @pytest.mark.sample(9)
 @pytest.mark.parametrize(("rule", "story"), FAULTS_OF_0_3)
+@pytest.mark.outside
 def test_time_breaks_no_rule(rule: str, story: str, tmp_path: Path, released: dict[str, Path]) -> None:
     assert passed_checks(story, tmp_path, released)[rule]
 
 
+@pytest.mark.outside
 def test_a_clock_step_that_the_archiver_has_missed_costs_only_the_overlap(tmp_path: Path) -> None:
     story = (
         "kvcluster write start-archiver settle stop-archiver update wait:day step-clock:-30 wait:day update"
@@ -108,18 +113,21 @@ def test_a_clock_step_that_the_archiver_has_missed_costs_only_the_overlap(tmp_pa
         "0.2.0+level1 write start-follower settle upgrade-source upgrade-tools switch",
     ],
 )
+@pytest.mark.outside
 def test_a_switch_is_true(story: str, tmp_path: Path, released: dict[str, Path]) -> None:
     assert passed_checks(story, tmp_path, released)["switch-is-true"]
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(("rule", "story"), FAULTS_OF_0_3)
+@pytest.mark.outside
 def test_the_hunt_finds_the_faults_of_time(
     rule: str, story: str, tmp_path: Path, released: dict[str, Path]
 ) -> None:
     assert rule in dict(decide(story, tmp_path, Settings(former=released["0.3.0"], patience_s=30)).findings)
 
 
+@pytest.mark.outside
 def test_the_hunt_finds_a_known_fault(tmp_path: Path, released: dict[str, Path]) -> None:
     story = "kvcluster write:2 back-up wipe write:4 compact prune"
     assert "archive-keeps-last-copy" in dict(

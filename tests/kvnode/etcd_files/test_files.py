@@ -73,6 +73,7 @@ def restore(file: Path, *flags: str) -> Finished:
 
 
 @pytest.mark.parametrize("leaves", [1, 2, 118, 119, 120, 237, 238])
+@pytest.mark.outside
 def test_no_branch_has_a_single_child(leaves: int, file: Path) -> None:
     pairs = puts(leaves, 3900)
     file.write_bytes(with_hash(data := database(key=pairs)))

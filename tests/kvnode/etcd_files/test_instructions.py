@@ -14,7 +14,7 @@ from kvtest.etcd_versions import Etcd, etcdctl
 from kvtest.processes import MemberProcess
 from kvtest.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.outside, pytest.mark.slow]
 
 Start = Callable[[MemberProcess], MemberProcess]
 

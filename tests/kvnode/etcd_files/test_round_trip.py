@@ -23,7 +23,7 @@ from kvtest.fuzz.etcd_files import database_of
 from kvtest.processes import MemberProcess
 from kvtest.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.outside, pytest.mark.slow]
 
 Start = Callable[[MemberProcess], MemberProcess]
 

@@ -62,6 +62,7 @@ def test_kvctl_saves_either_format(
     assert snapshot_file_status(tmp_path / "file").version == version
 
 
+@pytest.mark.outside
 def test_an_empty_store_is_a_valid_database(start: Callable[..., MemberProcess], tmp_path: Path) -> None:
     """This member has the other transport, which must pass on the user agent, too."""
     empty = start(MemberProcess("empty", tmp_path, flags={"rpc": "grpcio"}))
@@ -75,6 +76,7 @@ def test_an_empty_store_is_a_valid_database(start: Callable[..., MemberProcess],
     assert SnapshotResponse.FromString(asyncio.run(like_a_released_tool())).blob.startswith(b"kvsnap")
 
 
+@pytest.mark.outside
 async def test_writes_and_compactions_during_a_snapshot_do_not_reach_it(
     member: MemberProcess, tmp_path: Path
 ) -> None:
@@ -96,6 +98,7 @@ async def test_writes_and_compactions_during_a_snapshot_do_not_reach_it(
 @pytest.mark.parametrize(
     "release", [*(pytest.param(old, marks=pytest.mark.nightly) for old in RELEASES[:-1]), RELEASES[-1]]
 )
+@pytest.mark.outside
 def test_released_tools_save_from_a_new_member_and_restore_it(
     member: MemberProcess, release: str, start: Callable[..., MemberProcess], tmp_path: Path
 ) -> None:
@@ -139,6 +142,7 @@ for line in (
     assert start(restored).hash_kv().hash == member.hash_kv().hash
 
 
+@pytest.mark.outside
 def test_a_released_member_cannot_send_etcds_format(
     start: Callable[..., MemberProcess], tmp_path: Path
 ) -> None:

@@ -199,6 +199,7 @@ def leave_free(member, mib):
     return filler
 
 
+@pytest.mark.outside
 def test_on_a_tight_disk_it_stays_whole_and_catches_up_later(on_small_disk, start, tmp_path):
     member = start(on_small_disk)
     revision = put(member, 50, 1 << 20)
@@ -224,6 +225,7 @@ def test_on_a_tight_disk_it_stays_whole_and_catches_up_later(on_small_disk, star
 
 
 @pytest.mark.nightly
+@pytest.mark.outside
 def test_a_file_that_cannot_be_rewritten_leaves_the_freed_space_to_the_member(on_small_disk, start):
     member = start(on_small_disk)
     revision = put(member, 40, 1 << 20)
@@ -248,6 +250,7 @@ def test_a_file_that_cannot_be_rewritten_leaves_the_freed_space_to_the_member(on
         for is_tight in (False, True)
     ],
 )
+@pytest.mark.outside
 def test_directories_of_040_and_050_open_and_get_a_whole_file(
     on_small_disk, start, tmp_path, releases, is_tight
 ):

@@ -56,6 +56,7 @@ def begun(tmp_path):
 
 
 @pytest.mark.parametrize("seed", [1, 2, pytest.param(3, marks=pytest.mark.outside)])
+@pytest.mark.outside
 def test_the_file_equals_the_state_through_transactions_and_restarts(begun, monkeypatch, seed):
     monkeypatch.setattr(bbolt_writer, "_CHILDREN", 3)  # for deep trees
     chance, (engine, file, _) = random.Random(seed), begun

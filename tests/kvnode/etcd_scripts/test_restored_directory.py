@@ -16,7 +16,7 @@ from kvtest.released.checkouts import released_kvnode
 from kvtest.waiting import DEADLINE_S
 from kvtools.offline import snapshot_file_status
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.outside, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")

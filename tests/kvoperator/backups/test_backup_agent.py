@@ -282,6 +282,7 @@ async def test_a_cluster_that_lost_archived_writes_goes_on_in_a_new_generation(
     assert (report.location, report.generation, report.snapshots) == (f"file://{target}-2", 1, 1)
 
 
+@pytest.mark.outside
 async def test_a_cluster_begins_with_a_snapshot_of_etcd(
     start: Start, restore: Restore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

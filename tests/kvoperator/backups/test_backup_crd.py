@@ -8,6 +8,8 @@ from kvoperator.model.spec import SpecError, parse_cluster_spec
 from kvtest.operator.apiserver import ApiServer
 from kvtest.operator.archiver import BACKUP
 
+pytestmark = pytest.mark.outside
+
 CLUSTERS = "/apis/kvcluster.dev/v1beta1/namespaces/default/kvclusters"
 MERGE = "application/merge-patch+json"
 ARCHIVE = BACKUP["target"]

@@ -8,6 +8,8 @@ from kvoperator.model.spec import SpecError, parse_cluster_spec
 from kvtest.operator.apiserver import ApiServer
 from kvtest.operator.follower import FOLLOW
 
+pytestmark = pytest.mark.outside
+
 CLUSTERS = "/apis/kvcluster.dev/v1beta1/namespaces/default/kvclusters"
 MERGE = "application/merge-patch+json"
 SECRET = {"secretName": "theirs"}

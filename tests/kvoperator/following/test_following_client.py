@@ -65,6 +65,7 @@ async def test_a_switch_is_asked_for_withdrawn_and_made(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.outside
 async def test_the_fence_of_version_0_2_is_seen_as_an_alarm(tmp_path: Path) -> None:
     async def has_alarm() -> bool:
         seen = await MemberClient().observe({0: old.endpoints[0]})

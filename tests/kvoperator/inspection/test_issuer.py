@@ -53,6 +53,7 @@ async def test_certificates_and_their_secrets_follow_the_common_labels() -> None
         assert [part["labels"].get("team") for part in parts] == [team] * 6
 
 
+@pytest.mark.outside
 async def test_without_the_kinds_of_cert_manager(
     api_server: ApiServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -38,6 +38,7 @@ def deny(world: World, name: str) -> Json:
     ],
     ids=str,
 )
+@pytest.mark.outside
 def test_a_selector_is_refused_at_once_or_stored_as_rendered(
     api_server: ApiServer, selector: Json, is_valid: bool
 ) -> None:

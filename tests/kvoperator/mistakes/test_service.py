@@ -24,6 +24,7 @@ def pod(**fields: Any) -> dict[str, Any]:
     return {"podTemplate": {"spec": fields}}
 
 
+@pytest.mark.outside
 def test_all_fields_are_accepted(api_server: ApiServer) -> None:
     service = {
         "type": "LoadBalancer",
@@ -58,6 +59,7 @@ def test_all_fields_are_accepted(api_server: ApiServer) -> None:
         (pod(volumes=VOLUMES, volumeMounts=[{"name": "keys", "mountPath": "/var/lib/kvnode"}]), "mountPath"),
     ],
 )
+@pytest.mark.outside
 def test_the_api_server_and_the_operator_name_a_wrong_field(
     api_server: ApiServer, spec: dict[str, Any], field: str
 ) -> None:
@@ -70,12 +72,14 @@ def test_the_api_server_and_the_operator_name_a_wrong_field(
 
 
 @pytest.mark.parametrize("name", ["kv.example.com:2379", "https://kv", "a b", "10.0.0.300", ""])
+@pytest.mark.outside
 def test_a_name_that_no_certificate_can_have_is_refused(api_server: ApiServer, name: str) -> None:
     code, answer = submit(api_server, {"service": {"extraNames": [name]}})
     assert code == 422, answer
     assert "service.extraNames" in answer["message"]
 
 
+@pytest.mark.outside
 def test_the_node_port_and_the_annotations_of_others_survive_changes(api_server: ApiServer) -> None:
     """With other operators, the port has changed at each update, which broke load balancers."""
     path = "/api/v1/namespaces/default/services/reach"

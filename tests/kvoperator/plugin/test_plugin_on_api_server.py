@@ -23,7 +23,7 @@ from kvoperator.plugin.kubectl import Json
 from kvtest.operator.apiserver import BINARIES, ApiServer
 from kvtest.plugin import Plugin
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.outside, pytest.mark.slow]
 
 MERGE = "application/merge-patch+json"
 ADVICE = "Applied log entries: 7 on demo-0. Then: kubectl annotate ... kvcluster.dev/recover-from=demo-0"

@@ -6,6 +6,8 @@ import pytest
 from kvoperator.model.spec import SpecError, parse_cluster_spec
 from kvtest.operator.apiserver import ApiServer
 
+pytestmark = pytest.mark.outside
+
 CLUSTERS = "/apis/kvcluster.dev/v1beta1/namespaces/default/kvclusters?dryRun=All"
 
 

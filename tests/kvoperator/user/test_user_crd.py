@@ -7,6 +7,8 @@ import pytest
 from kvoperator.user.spec import parse_user_spec
 from kvtest.operator.apiserver import ApiServer
 
+pytestmark = pytest.mark.outside
+
 USERS = "/apis/kvcluster.dev/v1beta1/namespaces/default/kvusers"
 _serial = itertools.count()
 

@@ -376,6 +376,7 @@ async def test_a_proof_finds_joined_histories(member: MemberProcess, client: Cli
 
 
 @pytest.mark.parametrize("member", [{"max-feature-level": "1"}], indirect=True)
+@pytest.mark.outside
 async def test_the_last_release_refuses_an_archive_with_generations(
     member: MemberProcess, client: Client, archive: Archive, tmp_path: Path
 ) -> None:

@@ -351,6 +351,7 @@ def test_without_a_history_id_a_later_revision_is_the_proof(tmp_path: Path) -> N
         assert site.contents("") == {"k": "v"}, done
 
 
+@pytest.mark.outside
 def test_nothing_is_written_through_etcds_proxy(site: Site, etcd: str, space: str, tmp_path: Path) -> None:
     rollback = ("rollback", space, f"--revision={site.put(space, 'old')}", *site.options[1:])
     site.put(space, "new")

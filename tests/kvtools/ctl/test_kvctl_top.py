@@ -99,6 +99,7 @@ def test_the_live_screen_escapes_keys_and_outlasts_a_restart(tmp_path: Path) -> 
     assert "\x1b[?1049l" in running.text, "the terminal is restored"
 
 
+@pytest.mark.outside
 def test_etcd_is_refused_with_the_reason(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, command=[program("etcd") or pytest.skip("no etcd")]) as cluster:
         done = top(cluster.endpoints)
@@ -107,6 +108,7 @@ def test_etcd_is_refused_with_the_reason(tmp_path: Path) -> None:
 
 
 @pytest.mark.nightly
+@pytest.mark.outside
 def test_an_older_member_is_named(tmp_path: Path) -> None:
     cluster = ClusterProcesses(tmp_path, 2)
     cluster[0].command = released_kvnode("2184b70", tmp_path)

@@ -113,6 +113,7 @@ def test_scripts_parse_the_output(site):
     assert fields == [["id", "peerURLs", "isLearner"], ["id", "peerURLs", "name", "clientURLs"]]
 
 
+@pytest.mark.outside
 def test_etcds_tool_reads_our_snapshot_alike(single, kvctl, etcd, tmp_path, capsys):
     for line in "put a 1", "put a 2", "put b 1", "del b":
         kvctl(*line.split())

@@ -30,7 +30,7 @@ from kvtools.migrate.follower import Follower
 Start = Callable[..., ClusterProcesses]
 Connect = Callable[..., Client]
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.outside, pytest.mark.slow]
 SOURCES = ["etcd", "kvnode", pytest.param("etcd37", marks=pytest.mark.nightly)]
 
 

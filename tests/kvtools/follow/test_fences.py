@@ -27,7 +27,7 @@ from kvtools.migrate.stragglers import find_stragglers, renewal_period_s
 Start = Callable[..., ClusterProcesses]
 Connect = Callable[..., Client]
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.outside, pytest.mark.slow]
 #: What members raise if no majority has the same data.
 CORRUPT = AlarmRequest(action=AlarmRequest.ACTIVATE, alarm=AlarmType.CORRUPT)
 each_kind = pytest.mark.parametrize("kind", ["etcd", "kvnode", "2184b70"])

@@ -20,7 +20,7 @@ from kvtest.waiting import DEADLINE_S
 Start = Callable[..., ClusterProcesses]
 Connect = Callable[..., Client]
 
-pytestmark = [pytest.mark.impatient, pytest.mark.slow]
+pytestmark = [pytest.mark.outside, pytest.mark.impatient, pytest.mark.slow]
 FOLLOW, STATUS, SWITCH, DISARM, STAND_BY, FORCE = (
     block.text
     for block in blocks("sh")

@@ -28,7 +28,7 @@ from kvtools.migrate.follower import Follower
 Start = Callable[..., ClusterProcesses]
 Connect = Callable[..., Client]
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.outside, pytest.mark.slow]
 
 
 async def restart(cluster: ClusterProcesses, *, wipes: bool = False) -> None:

@@ -22,7 +22,7 @@ from kvtest.waiting import DEADLINE_S
 Start = Callable[..., ClusterProcesses]
 Connect = Callable[..., Client]
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.outside, pytest.mark.slow]
 SOURCES = ["etcd", "kvnode", pytest.param("etcd37", marks=pytest.mark.nightly)]
 
 

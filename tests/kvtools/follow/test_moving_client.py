@@ -10,6 +10,8 @@ from kvclient.aio import Client
 from kvtest.following import following
 from kvtest.waiting import DEADLINE_S
 
+pytestmark = pytest.mark.outside
+
 
 async def test_only_a_watch_that_was_ahead_of_the_standby_ends(start, connect, tmp_path: Path, monkeypatch):
     source, standby = connect(start()), connect(start())

@@ -11,7 +11,7 @@ from kvtest.chaos.quotas import counted_usage
 from kvtest.following import following
 from kvtest.processes import ClusterProcesses
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.outside, pytest.mark.slow]
 
 
 async def test_quotas_survive_a_switch(

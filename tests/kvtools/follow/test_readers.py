@@ -2,10 +2,13 @@
 
 from collections.abc import Callable
 
+import pytest
 from kvclient.aio import Client
 from kvtest.following import following
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S
+
+pytestmark = pytest.mark.outside
 
 
 async def test_the_follower_prefers_a_voter_and_the_reader_passes_writes_on(

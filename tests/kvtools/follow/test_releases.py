@@ -18,7 +18,7 @@ from kvtest.released.checkouts import RELEASES_0_1, released_kvnode
 Start = Callable[..., ClusterProcesses]
 Connect = Callable[..., Client]
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.outside, pytest.mark.slow]
 
 
 @pytest.mark.parametrize("release", [None, pytest.param(RELEASES_0_1[-1], marks=pytest.mark.nightly)])

@@ -12,6 +12,7 @@ from kvtest.processes import ClusterProcesses
 
 
 @pytest.mark.slow
+@pytest.mark.outside
 async def test_the_time_before_the_fill_is_not_an_empty_past(
     start: Callable[..., ClusterProcesses], connect: Callable[..., Client]
 ) -> None:

@@ -11,7 +11,7 @@ from kvnode.pb.follow_pb2 import FollowState
 from kvtest.following import caught_up, contents, following
 from kvtest.processes import ClusterProcesses
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.outside, pytest.mark.slow]
 
 
 async def test_the_earlier_follower_gives_way_and_the_copy_stays_exact(

@@ -130,6 +130,7 @@ def test_a_failed_export_keeps_the_old_file(kvctl, tmp_path: Path) -> None:
     assert [path.read_text() for path in tmp_path.iterdir()] == ["a: b\n"]
 
 
+@pytest.mark.outside
 def test_the_output_of_etcdctl_is_read(kv, kvctl, endpoints: list[str], space: str) -> None:
     etcdctl = program("etcdctl") or pytest.skip("no etcdctl")
     kv.put(space + "a", b"\xff")

@@ -22,7 +22,7 @@ from kvtest.programs import program
 from kvtest.waiting import DEADLINE_S, wait_until
 from kvtools.stores import DeniedError, Key, MissingError, StoreOptions, open_store, pack, unpack
 
-pytestmark = pytest.mark.nightly
+pytestmark = [pytest.mark.outside, pytest.mark.nightly]
 
 CONTENT = random.Random(1).randbytes(20_000_000)
 

@@ -4,8 +4,11 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 from kvtest.documents import ROOT
 from release.tools import run
+
+pytestmark = pytest.mark.outside
 
 
 def test_members_keep_their_data_and_ports_are_published_on_loopback_only(need: Callable[[str], str]) -> None:

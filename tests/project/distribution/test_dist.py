@@ -10,6 +10,8 @@ from release.__main__ import PARTS, build, main
 from release.settings import Release, own_architecture
 from release.tools import ReleaseError, run, sha256
 
+pytestmark = pytest.mark.outside
+
 
 @pytest.fixture
 def source(need: Callable[[str], str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:

@@ -98,6 +98,7 @@ def check_plugin(programs: Path, kubeconfig: str) -> None:
         run(programs / "kubectl-kv", command, "--help")
 
 
+@pytest.mark.outside
 def test_the_portable_wheel(whole_dist: Path, kubeconfig: str) -> None:
     (wheel,) = whole_dist.glob("kvcluster-*-py3-none-any.whl")
     programs = installed(wheel)
@@ -130,6 +131,7 @@ def check_three_members(programs: Path, folder: Path) -> None:
             assert run(*kvctl, f"--endpoints={member.client_url}", "get", "hello") == "hello\nworld\n"
 
 
+@pytest.mark.outside
 def test_a_git_url(kubeconfig: str) -> None:
     programs = installed(f"git+{ROOT.as_uri()}", **NO_COMPILER)
     check_console(programs)
@@ -141,6 +143,7 @@ def test_the_wheel_of_the_client(whole_dist: Path) -> None:
     run(installed(wheel) / "python", "-c", "import kvclient.aio; from kvclient import Client")
 
 
+@pytest.mark.outside
 def test_the_archive_for_krew(whole_dist: Path, kubeconfig: str, tmp_path: Path) -> None:
     platforms = yaml.safe_load((whole_dist / "kv.yaml").read_text())["spec"]["platforms"]
     (platform,) = (

@@ -16,7 +16,7 @@ from release.charts import NAMESPACE, build_charts
 from release.settings import Release
 from release.tools import run
 
-pytestmark = [pytest.mark.slow, pytest.mark.nightly]
+pytestmark = [pytest.mark.outside, pytest.mark.slow, pytest.mark.nightly]
 
 REGISTRY = "127.0.0.1:5000/team"
 

@@ -7,6 +7,8 @@ import pytest
 from release import portable
 from release.tools import ReleaseError, run
 
+pytestmark = pytest.mark.outside
+
 
 @pytest.fixture
 def link(need: Callable[[str], str], tmp_path: Path) -> Callable[..., Path]:

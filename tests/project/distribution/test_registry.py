@@ -46,6 +46,7 @@ def registry(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[str]:
 
 
 @pytest.mark.nightly
+@pytest.mark.outside
 def test_helm_pulls_every_chart_as_it_was_built(
     registry: str, need: Callable[[str], str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -75,6 +76,7 @@ def test_helm_pulls_every_chart_as_it_was_built(
         main(["publish"], dist)
 
 
+@pytest.mark.outside
 def test_a_registry_that_is_down_is_not_taken_for_empty(need: Callable[[str], str], tmp_path: Path) -> None:
     need("oras")
     release = Release(dist=tmp_path, work=tmp_path, registry=f"127.0.0.1:{free_port()}")
@@ -84,6 +86,7 @@ def test_a_registry_that_is_down_is_not_taken_for_empty(need: Callable[[str], st
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("registry", ["with a login"], indirect=True)
+@pytest.mark.outside
 def test_a_registry_that_wants_a_login_is_not_taken_for_empty(registry, need, tmp_path):
     need("oras")
     with pytest.raises(ReleaseError, match=r"(?s)can't tell whether.*credential not found"):
@@ -114,6 +117,7 @@ def test_a_mistake_is_named_and_deletes_nothing(
     assert (tmp_path / "earlier.whl").exists()
 
 
+@pytest.mark.outside
 def test_a_failed_part_does_not_stop_the_others(
     need: Callable[[str], str],
     tmp_path: Path,
@@ -133,6 +137,7 @@ def test_a_failed_part_does_not_stop_the_others(
 
 @pytest.mark.nightly
 @pytest.mark.timeout(3600)
+@pytest.mark.outside
 def test_published_images_can_be_pulled_and_run(
     whole_dist: Path,
     registry: str,

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Callable
 
+import pytest
 from kvtest.documents import ROOT
 from release.__main__ import PARTS
 from release.tools import run
@@ -10,6 +11,7 @@ from release.tools import run
 WORKFLOWS = ROOT / ".github/workflows"
 
 
+@pytest.mark.outside
 def test_actionlint_accepts_the_workflows(need: Callable[[str], str]) -> None:
     run(need("actionlint"), "-shellcheck", need("shellcheck"), *WORKFLOWS.glob("*.yml"))
 

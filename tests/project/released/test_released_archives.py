@@ -11,7 +11,7 @@ from kvtest.processes import ClusterProcesses
 from kvtest.released.checkouts import RELEASES, RELEASES_0_1, released_kvnode
 from kvtest.waiting import DEADLINE_S, wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.nightly]
+pytestmark = [pytest.mark.outside, pytest.mark.slow, pytest.mark.nightly]
 
 
 @pytest.mark.parametrize("release", RELEASES[len(RELEASES_0_1) :])

@@ -85,6 +85,7 @@ def test_a_released_log_is_refused_beside_restored_data(
 
 
 @pytest.mark.parametrize("release", RELEASES[1:])
+@pytest.mark.outside
 def test_a_directory_goes_back_to_its_release_and_forward_again(
     member: MemberProcess, tmp_path: Path, release: str
 ) -> None:
@@ -102,6 +103,7 @@ def test_a_directory_goes_back_to_its_release_and_forward_again(
         expected = contents(member)
 
 
+@pytest.mark.outside
 def test_data_in_the_folder_member_go_back_to_040_and_forward_again(member, tmp_path):
     expected = extract("fceea2f9", tmp_path)
     (member.data_dir / HOME).mkdir(parents=True)
@@ -126,6 +128,7 @@ def test_a_member_of_the_operator_has_the_layout_of_040(member):
     assert not (member.data_dir / "member").exists()
 
 
+@pytest.mark.outside
 def test_the_manuals_step_lets_040_delete_a_state(member, tmp_path):
     expected = extract("fceea2f9", tmp_path)
     restore(member)

@@ -12,21 +12,13 @@ from kvnode.apply import writes
 from kvnode.read import range_read
 
 TESTS = """
-import subprocess, sys, pytest
-from kvtest import programs
+import sys, pytest
 
-class Server:
-    def start(self): return [programs.program(name) for name in ["etcd"]]
-@pytest.fixture
-def server(): Server().start()
-@pytest.fixture
-def client(server): pass
-
-def test_fixture(client): pass
+@pytest.mark.outside
 def test_skip(): sys.argv or pytest.skip()
 @pytest.mark.skipif(False, reason="")
 def test_mark(): pass
-@pytest.mark.parametrize("value", [Server(), 1], ids=["server", "number"])
+@pytest.mark.parametrize("value", [pytest.param(0, marks=pytest.mark.outside), 1], ids=["server", "number"])
 def test_value(value): pass
 def test_hidden(): pytest.importorskip("no_such_module")
 def test_plain(tmp_path): pass
@@ -65,7 +57,7 @@ def test_a_test_that_may_skip_is_marked_or_fails(tmp_path: Path) -> None:
 
 def test_each_test_is_in_one_slice(tmp_path: Path) -> None:
     first, second = (outcomes(tmp_path, "slices", f"--slice={number}/2") for number in (1, 2))
-    assert 0 < len(first) < len(first) + len(second) == len(first | second) == 7
+    assert 0 < len(first) < len(first) + len(second) == len(first | second) == 6
 
 
 def test_the_costs_include_children(tmp_path: Path) -> None:

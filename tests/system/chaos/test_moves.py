@@ -21,6 +21,7 @@ def settings(tmp_path: Path) -> Settings:
 
 
 @pytest.mark.parametrize("kills", [False, pytest.param(True, marks=pytest.mark.nightly)])
+@pytest.mark.outside
 async def test_a_move_under_load_loses_nothing(settings: Settings, kills: bool) -> None:
     if (etcd := program("etcd")) is None:
         pytest.skip("no etcd: `tests/tools/kube/kube build` makes one")

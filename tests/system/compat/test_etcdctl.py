@@ -11,6 +11,8 @@ import pytest
 from kvtest.etcdctl import FILL, Followed, Side, Sides, Step, assert_same, on_both
 from kvtest.waiting import wait_until
 
+pytestmark = pytest.mark.outside
+
 TXN = """mod("c/a") > "0"
 
 put c/a new

@@ -10,6 +10,8 @@ import pytest
 from kvtest.certificates import TestAuthority
 from kvtest.etcdctl import Followed, Side, Sides, Step, assert_same, on_both, two_sides
 
+pytestmark = pytest.mark.outside
+
 #: Cheap password hashes save time.
 FLAGS = {"bcrypt-cost": "4"}
 

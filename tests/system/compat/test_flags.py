@@ -11,6 +11,8 @@ from kvnode.config.flag import Treatment
 from kvtest.programs import program
 from kvtest.waiting import DEADLINE_S
 
+pytestmark = pytest.mark.outside
+
 #: Flags with a different default in kvnode, and why.
 OTHER_DEFAULTS: Mapping[str, str] = {
     "data-dir": "the suffix names the program",

@@ -19,6 +19,8 @@ from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S
 
+pytestmark = pytest.mark.outside
+
 #: The time limit of an answer.
 
 

@@ -13,6 +13,8 @@ from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtest.programs import program
 from kvtest.waiting import DEADLINE_S, wait_until
 
+pytestmark = pytest.mark.outside
+
 #: Metrics of etcd that kvnode does not have, and why.
 WITHOUT_MEANING_HERE: Mapping[str, str] = {
     "etcd_debugging_disk_backend_commit_rebalance_duration_seconds": "a step of bbolt",

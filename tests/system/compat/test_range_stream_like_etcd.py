@@ -12,6 +12,8 @@ from kvtest.processes import ClusterProcesses
 from kvtest.programs import program
 from kvtest.waiting import DEADLINE_S
 
+pytestmark = pytest.mark.outside
+
 Channels = tuple[grpc.Channel, grpc.Channel]
 
 

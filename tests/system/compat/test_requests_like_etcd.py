@@ -24,6 +24,8 @@ from kvtest.members.asked_members import ENDLESS, AskedMember
 from kvtest.processes import ClusterProcesses
 from kvtest.programs import program
 
+pytestmark = pytest.mark.outside
+
 GOLDEN: Final = Path(__file__).parent / "golden" / "etcd_answers.txt"
 STEPS: Final = 1000
 SEEDS: Final = [int(os.environ["KVTEST_SEED"])] if "KVTEST_SEED" in os.environ else [1, 2, 3, 4]

@@ -10,6 +10,7 @@ SETUPS = [
 
 
 @pytest.mark.parametrize("setup", SETUPS)
+@pytest.mark.outside
 def test_kvnode_does_what_etcd_does(setup: Setup) -> None:
     both = programs()
     if both is None:

@@ -84,6 +84,7 @@ def wait_auth_enabled(etcdctl: Etcdctl, members: ClusterProcesses) -> None:
         )
 
 
+@pytest.mark.outside
 def test_every_member_serves_users_and_refuses_others(guarded: ClusterProcesses, etcdctl: Etcdctl) -> None:
     for number, member in enumerate(guarded):
         etcdctl.say(member, "put", f"a/{number}", "v", user="alice")
@@ -98,6 +99,7 @@ def test_every_member_serves_users_and_refuses_others(guarded: ClusterProcesses,
         assert etcdctl.say(guarded, "get", "a/", "--prefix", "--count-only", "-w", "fields", user="alice")
 
 
+@pytest.mark.outside
 def test_users_and_roles_survive_the_restart_of_one_and_of_all(
     guarded: ClusterProcesses, etcdctl: Etcdctl
 ) -> None:
@@ -124,6 +126,7 @@ def login(channel: grpc.Channel, user: str) -> str:
     return pb.AuthenticateResponse.FromString(answer).token
 
 
+@pytest.mark.outside
 def test_a_token_from_one_member_is_valid_on_all_others_at_once(guarded: ClusterProcesses) -> None:
     channels = [member._channel() for member in guarded]
     try:
@@ -140,6 +143,7 @@ def test_a_token_from_one_member_is_valid_on_all_others_at_once(guarded: Cluster
             channel.close()
 
 
+@pytest.mark.outside
 def test_simple_tokens_do_not_survive_a_restart(guarded: ClusterProcesses) -> None:
     member = guarded[1]
     with member._channel() as channel:
@@ -154,6 +158,7 @@ def test_simple_tokens_do_not_survive_a_restart(guarded: ClusterProcesses) -> No
         call(request, metadata=(("token", login(channel, "alice")),), timeout=DEADLINE_S)
 
 
+@pytest.mark.outside
 def test_signed_tokens_survive_a_restart_and_are_valid_on_members_that_can_not_sign(
     cluster: Callable[..., ClusterProcesses], etcdctl: Etcdctl, tmp_path: Path
 ) -> None:
@@ -188,6 +193,7 @@ def test_a_member_with_unusable_token_keys_refuses_to_start(
     assert not members[0].data_dir.exists()
 
 
+@pytest.mark.outside
 def test_many_logins_do_not_delay_other_requests(
     cluster: Callable[..., ClusterProcesses], etcdctl: Etcdctl
 ) -> None:

@@ -52,6 +52,7 @@ def run_agent(member: MemberProcess, chosen: str) -> subprocess.CompletedProcess
 @pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES)
 @pytest.mark.sample(len(RELEASES) - 1)  # the oldest and the newest
+@pytest.mark.outside
 def test_a_copy_is_refused_until_it_is_a_cluster_of_its_own(
     cluster: Callable[..., ClusterProcesses], tmp_path: Path, release: str
 ) -> None:

@@ -58,6 +58,7 @@ def run_as(member: MemberProcess, command: tuple[str, ...]) -> None:
 
 @pytest.mark.parametrize("release", RELEASES_0_1)
 @pytest.mark.sample(2)
+@pytest.mark.outside
 def test_a_new_command_is_refused_until_all_members_are_upgraded(
     cluster: Callable[..., ClusterProcesses], tmp_path: Path, release: str
 ) -> None:
@@ -107,6 +108,7 @@ async def test_a_command_of_the_leader_raises_the_level_too(cluster: Callable[..
     assert await MemberClient().feature_level(member.client_url) == 1
 
 
+@pytest.mark.outside
 async def test_an_old_member_that_joins_later_gets_no_entries(
     cluster: Callable[..., ClusterProcesses], tmp_path: Path
 ) -> None:

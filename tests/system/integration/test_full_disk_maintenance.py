@@ -11,6 +11,8 @@ from kvtest.processes import MemberProcess
 from kvtest.released.data import connect
 from kvtest.waiting import wait_until
 
+pytestmark = pytest.mark.outside
+
 
 @pytest.fixture
 def member(tmp_path):

@@ -44,6 +44,7 @@ def test_values_stay_out_of_leveldb_at_four_fifths_of_the_quota(member):
 
 
 @pytest.mark.nightly
+@pytest.mark.outside
 def test_after_a_defragmentation_040_takes_writes_with_a_third_of_the_quota_free(member, tmp_path):
     """The manual's advice for going back."""
     quota_bytes, keys = 150 << 20, 30_000

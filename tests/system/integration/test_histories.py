@@ -215,6 +215,7 @@ def test_a_leader_with_a_wrong_clock_stamps_the_majoritys_time(cluster: Make) ->
     assert time_of(wrong, revision + 1) > begun_s
 
 
+@pytest.mark.outside
 def test_an_upgrade_can_be_rolled_back_until_the_level_rises(cluster: Make, tmp_path: Path) -> None:
     members = cluster(1, is_started=False)
     (member,) = members

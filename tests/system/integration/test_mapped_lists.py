@@ -4,10 +4,13 @@ import random
 from pathlib import Path
 
 import grpc
+import pytest
 from kvnode.pb import rpc_pb2 as pb
 from kvtest.mappings import mapped_values, require_cached_reads
 from kvtest.processes import MemberProcess
 from kvtest.waiting import DEADLINE_S, wait_until
+
+pytestmark = pytest.mark.outside
 
 ALL = pb.RangeRequest(key=b"k", range_end=b"l").SerializeToString()
 PAIRS = [(b"k%03d" % number, b"%05d" % number * 1000) for number in range(600)]

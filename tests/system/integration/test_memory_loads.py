@@ -17,6 +17,8 @@ from kvtest.memory_limit import limited_member, peak_mib
 from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtest.waiting import until
 
+pytestmark = pytest.mark.outside
+
 nightly = pytest.mark.nightly
 
 #: 200 MB.

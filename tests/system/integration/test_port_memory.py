@@ -27,6 +27,8 @@ from kvtest.ports import free_port
 from kvtest.processes import MemberProcess
 from kvtest.waiting import DEADLINE_S, wait_until
 
+pytestmark = pytest.mark.outside
+
 nightly = pytest.mark.nightly
 WATCH, RANGE, PUT = "/etcdserverpb.Watch/Watch", "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Put"
 VALUE = bytes(1_000_000)

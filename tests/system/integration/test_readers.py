@@ -201,6 +201,7 @@ async def test_a_removed_reader_ends(pair: ClusterProcesses, voter: Client) -> N
         pair.members.remove(another)
 
 
+@pytest.mark.outside
 async def test_a_reader_needs_all_members_upgraded(
     cluster: Callable[..., ClusterProcesses], tmp_path: Path
 ) -> None:

@@ -16,6 +16,8 @@ from kvtest.processes import ClusterProcesses, MemberProcess, server_command
 from kvtest.released.checkouts import RELEASES, released_kvnode
 from kvtest.waiting import DEADLINE_S, wait_until
 
+pytestmark = pytest.mark.outside
+
 #: The log is short, so that each restarted member gets a snapshot.
 FLAGS = {"snapshot-count": "10", "snapshot-catchup-entries": "5", "peer-cert-allowed-cn": "member"}
 

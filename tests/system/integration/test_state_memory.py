@@ -126,6 +126,7 @@ async def test_the_flag_alone_refuses_no_data(tmp_path, connect):
 @pytest.mark.nightly
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("name", LOADS)
+@pytest.mark.outside
 async def test_three_members_hold_undo_and_start_with_what_they_accept(tmp_path, connect, name):
     with limited_cluster(tmp_path, 3, 128) as cluster:
         client = connect(cluster.members[0])
@@ -146,6 +147,7 @@ async def test_three_members_hold_undo_and_start_with_what_they_accept(tmp_path,
 
 @pytest.mark.nightly
 @pytest.mark.timeout(1800)
+@pytest.mark.outside
 async def test_a_full_member_takes_a_snapshot(tmp_path, connect):
     with limited_cluster(tmp_path, 3, 256) as cluster:
         behind, other = cluster.followers()
@@ -164,6 +166,7 @@ async def test_a_full_member_takes_a_snapshot(tmp_path, connect):
 
 @pytest.mark.nightly
 @pytest.mark.timeout(1800)
+@pytest.mark.outside
 async def test_a_member_with_a_lowered_limit_says_how_much_it_needs(tmp_path, connect):
     with ExitStack() as groups, ClusterProcesses(tmp_path) as cluster:
         [member] = cluster.members

@@ -67,11 +67,13 @@ def reads_of_a_list(engine: LevelDbEngine, keys: list[bytes] = SCATTERED) -> int
         return os.pread.call_count + os.preadv.call_count
 
 
+@pytest.mark.outside
 def test_mapped_values_need_no_reads_of_their_own(engine: LevelDbEngine) -> None:
     assert reads_of_a_list(engine) == 0
     assert reads_of_a_list(engine, SCATTERED * 21) == 50 * 21 - mapped_files.MAX_EXTENTS
 
 
+@pytest.mark.outside
 def test_an_old_check_of_the_cache_is_not_trusted(
     engine: LevelDbEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -79,6 +81,7 @@ def test_an_old_check_of_the_cache_is_not_trusted(
     assert reads_of_a_list(engine) == len(SCATTERED)
 
 
+@pytest.mark.outside
 def test_a_value_with_an_uncached_page_is_not_gathered(engine: LevelDbEngine) -> None:
     # The kernel may ignore the advice to drop a page, or read it ahead again.
     for mapping in engine._values.mapped._mappings.values():
@@ -95,6 +98,7 @@ def test_pages_that_were_never_read_count_as_uncached(tmp_path: Path) -> None:
     assert (pages[0] & 1, pages[-1] & 1) == (1, 0)
 
 
+@pytest.mark.outside
 def test_a_file_may_grow_after_it_was_mapped(engine: LevelDbEngine) -> None:
     key, record = revision_key(200, 0), encode_record(b"k", 2, 200, 1, b"new" * 3000, 0)
     engine.load([(key, record)])
@@ -102,6 +106,7 @@ def test_a_file_may_grow_after_it_was_mapped(engine: LevelDbEngine) -> None:
 
 
 @pytest.mark.parametrize("damage", ["overwritten", "truncated"])
+@pytest.mark.outside
 def test_damage_in_a_mapped_file_is_an_error_and_no_signal(engine: LevelDbEngine, damage: str) -> None:
     reported: list[StorageCorruptError] = []
     engine.set_damage_handler(reported.append)
@@ -116,6 +121,7 @@ def test_damage_in_a_mapped_file_is_an_error_and_no_signal(engine: LevelDbEngine
     assert first_file(engine).name in str(raised.value)
 
 
+@pytest.mark.outside
 def test_lists_work_where_the_system_call_is_forbidden(
     engine: LevelDbEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -128,6 +134,7 @@ def test_lists_work_where_the_system_call_is_forbidden(
     assert (copy.call_count, mapped_values(engine.path)) == (1, [])
 
 
+@pytest.mark.outside
 def test_space_is_freed_after_the_last_list_that_needs_it(engine: LevelDbEngine) -> None:
     kept, emptied = sorted(SCATTERED)[25:], first_file(engine)
     with closing(engine.snapshot()) as older:
@@ -144,6 +151,7 @@ def test_space_is_freed_after_the_last_list_that_needs_it(engine: LevelDbEngine)
     check_lists(engine, kept)
 
 
+@pytest.mark.outside
 def test_a_replaced_engine_unmaps_its_files_under_an_open_list(engine: LevelDbEngine) -> None:
     with closing(engine.snapshot()) as view:
         batch = view.get_many(SCATTERED, 0, 1)
@@ -154,6 +162,7 @@ def test_a_replaced_engine_unmaps_its_files_under_an_open_list(engine: LevelDbEn
             check_lists(view)
 
 
+@pytest.mark.outside
 def test_only_idle_files_are_unmapped(engine: LevelDbEngine, monkeypatch: pytest.MonkeyPatch) -> None:
     for idle_s, left in (math.inf, FILES), (0, 0):
         monkeypatch.setattr(mapped_files, "IDLE_S", idle_s)
@@ -161,6 +170,7 @@ def test_only_idle_files_are_unmapped(engine: LevelDbEngine, monkeypatch: pytest
         assert len(mapped_values(engine.path)) == left
 
 
+@pytest.mark.outside
 def test_the_size_of_all_mappings_is_limited(engine: LevelDbEngine, monkeypatch: pytest.MonkeyPatch) -> None:
     engine._values.mapped.close()
     monkeypatch.setattr(mapped_files, "MAPPED_BYTES", 250_000)
