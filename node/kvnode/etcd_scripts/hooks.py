@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import DbFileMode
 from kvnode.etcd_scripts import folder
-from kvnode.etcd_scripts.job import DbFileJob
+from kvnode.etcd_scripts.db_file import DbFileJob
 from kvnode.etcd_scripts.ownership import check_folder
 from kvnode.etcd_scripts.run_count import next_run, record_run
 from kvnode.storage.directory.identity import Identity
