@@ -308,7 +308,7 @@ class Lessor:
             limit: the maximum number of leases.
             limit_keys: stop adding leases once those returned have this many keys.
         """
-        self._start_fresh(now_s)
+        self._start_new_clocks(now_s)
         queue = self._expiries
         expired: list[int] = []
         keys = 0
@@ -355,7 +355,7 @@ class Lessor:
         Each is returned once per interval.  The caller must report those that it proposes to
         ``checkpoints_proposed``.
         """
-        self._start_fresh(now_s)
+        self._start_new_clocks(now_s)
         queue = self._checkpoints
         due: list[tuple[int, int]] = []
         while len(queue) and queue.next_s <= now_s and len(due) < limit:
@@ -379,7 +379,7 @@ class Lessor:
         """
         if not self.is_primary:
             return []
-        self._start_fresh(now_s)
+        self._start_new_clocks(now_s)
         leases = (
             self._leases.values()
             if lease_ids is None
@@ -423,9 +423,9 @@ class Lessor:
     def _check_primary(self, now_s: float) -> None:
         if not self.is_primary:
             raise NotPrimaryError
-        self._start_fresh(now_s)
+        self._start_new_clocks(now_s)
 
-    def _start_fresh(self, now_s: float) -> None:
+    def _start_new_clocks(self, now_s: float) -> None:
         self._now_s = now_s
         for lease in self._fresh:
             # By identity, because the ID of a revoked lease may have been granted again.

@@ -10,7 +10,7 @@ from kvoperator.clients.warning_events import latest_warnings
 from kvoperator.errors import KubeError
 from kvoperator.manifests.metadata import is_owned_by
 from kvoperator.manifests.trial import TRIAL, trial_labels
-from kvoperator.model.causes import is_about_missing_class, is_about_quota
+from kvoperator.model.causes import means_missing_class, means_quota_exceeded
 from kvoperator.model.conditions import Reason
 from kvoperator.model.names import ANNOTATION_APPLIED_HASH
 from kvoperator.model.observed import Observed
@@ -61,11 +61,11 @@ async def _obstacle(
     warning = warnings.get((pod or job)["metadata"]["uid"], "")
     claim = pod and await kube.get(CLAIMS, namespace, f"{pod['metadata']['name']}-{TRIAL}")
     if pod is None or claim is None:
-        refusal = Reason.QUOTA_EXCEEDED if is_about_quota(warning) else Reason.REFUSED
+        refusal = Reason.QUOTA_EXCEEDED if means_quota_exceeded(warning) else Reason.REFUSED
         return refusal if warning else None, warning
     failure = warnings.get(claim["metadata"]["uid"])
     if failure and (claim.get("status") or {}).get("phase") != "Bound":
-        is_missing = is_about_missing_class(failure)
+        is_missing = means_missing_class(failure)
         return Reason.STORAGE_CLASS_MISSING if is_missing else Reason.PROVISIONING_FAILED, failure
     cause, message = PodState(pod, TRIAL).explain()
     return cause, message or warning

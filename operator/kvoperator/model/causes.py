@@ -7,12 +7,12 @@ from kvoperator.model.conditions import Reason
 
 __all__ = [
     "NO_CLASS",
-    "is_about_fixed_size",
-    "is_about_missing_class",
     "is_about_other_pods",
-    "is_about_quota",
     "is_about_timeout",
     "is_transient",
+    "means_missing_class",
+    "means_not_expandable",
+    "means_quota_exceeded",
     "pod_cause_in",
 ]
 
@@ -30,7 +30,7 @@ def pod_cause_in(text: str) -> Reason | None:
     return next((cause for cause, pattern in _POD_TEXTS.items() if re.search(pattern, text)), None)
 
 
-def is_about_quota(warning: str) -> bool:
+def means_quota_exceeded(warning: str) -> bool:
     """Whether a ResourceQuota has refused an object. The word alone may be part of the object's name."""
     return re.search("(exceeded|failed|insufficient|status unknown for) quota", warning) is not None
 
@@ -50,11 +50,11 @@ def is_transient(warning: str) -> bool:
     return not is_missing and (cause is None or not cause.severity.is_problem)
 
 
-def is_about_missing_class(warning: str) -> bool:
+def means_missing_class(warning: str) -> bool:
     return warning == NO_CLASS or re.search(r'storageclass\S* "[^"]*" not found', warning) is not None
 
 
-def is_about_fixed_size(refusal: str) -> bool:
+def means_not_expandable(refusal: str) -> bool:
     """Whether the API server says that the volume is static, or that its class allows no growth."""
     return "must support resize" in refusal
 

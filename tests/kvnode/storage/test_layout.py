@@ -192,7 +192,7 @@ def test_empty_folders_may_be_made_in_advance(tmp_path):
 
 
 def test_a_running_member_does_not_write_into_a_folder_that_has_replaced_its_own(tmp_path, monkeypatch):
-    monkeypatch.setattr(wal, "PLACE_CHECK_S", 0.0)
+    monkeypatch.setattr(wal, "PATH_CHECK_INTERVAL_S", 0.0)
     make(tmp_path / "restored")
     with DataDirectory(make(tmp_path / "a"), DiskEngines()) as data, closing(data.open()) as opened:
         sh("mkdir old; mv a/member old; mv restored/member a", tmp_path)

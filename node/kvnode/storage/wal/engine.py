@@ -82,7 +82,7 @@ _PADDING_BYTES: Final = 256 << 10
 _UNPADDED_AVERAGE_BYTES: Final = 8 << 10
 _AVERAGED_RECORDS: Final = 64
 #: Writes check at most this often that the log is still at its path.  Not ``Final``, for tests.
-PLACE_CHECK_S = 0.05
+PATH_CHECK_INTERVAL_S = 0.05
 #: Attempts to list and open the segments, because another process may delete some meanwhile.
 _MAX_TRIES: Final = 20
 
@@ -213,7 +213,7 @@ class WalEngine:
         "_retired",
         "_segment_bytes",
         "_segments",
-        "_writes_synced",
+        "_supports_dsync",
         "_written",
         "_zeros",
         "on_damage",
@@ -250,7 +250,7 @@ class WalEngine:
         self._written = threading.Condition(self._lock)
         self._is_writing = False
         self._has_unsynced = False
-        self._writes_synced = _WRITE_SYNCED != 0
+        self._supports_dsync = _WRITE_SYNCED != 0
         self._failure: str | None = None
         self._checked_s = 0.0
         self._is_closed = False
@@ -404,7 +404,7 @@ class WalEngine:
         """Fail if a script has replaced the directory.  Further writes would destroy its new data."""
         now_s = monotonic()
         segment = self._segments[-1]
-        if now_s - self._checked_s < PLACE_CHECK_S:
+        if now_s - self._checked_s < PATH_CHECK_INTERVAL_S:
             return
         try:
             is_replaced = not os.path.samestat(os.stat(segment.path), os.fstat(segment.descriptor))
@@ -489,7 +489,7 @@ class WalEngine:
         written = 0
         if syncs and self._has_unsynced:
             self._sync()  # A start takes this record as proof that all before it are on disk.
-        if syncs and self._writes_synced:
+        if syncs and self._supports_dsync:
             try:
                 written = os.pwritev(segment.descriptor, parts, at, _WRITE_SYNCED)
                 if written == size:
@@ -497,7 +497,7 @@ class WalEngine:
             except OSError as error:
                 if error.errno != errno.EOPNOTSUPP:
                     raise
-                self._writes_synced = False
+                self._supports_dsync = False
         left = b"".join(parts)[written:]
         while left:
             count = os.pwrite(segment.descriptor, left, at + written)

@@ -9,7 +9,7 @@ from typing import Final
 
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.manifests.metadata import drift
-from kvoperator.model.causes import is_about_quota
+from kvoperator.model.causes import means_quota_exceeded
 from kvoperator.model.observed import Observed, ObservedPod, ObservedWorkload
 from kvoperator.model.spec import ClusterSpec, Retention
 from kvoperator.model.status import OperationType
@@ -76,7 +76,7 @@ def has_spare_failed(spec: ClusterSpec, observed: Observed, view: ClusterView, n
 def _is_pod_blocked(spec: ClusterSpec, observed: Observed, workload: ObservedWorkload) -> bool:
     """Whether a ResourceQuota or a retained volume keeps the spare's pod from being made."""
     if workload.replicas > spec.replicas:
-        return is_about_quota(workload.warning)
+        return means_quota_exceeded(workload.warning)
     claim = observed.claim(spec.replicas)
     is_left_over = claim is not None and claim.member_id is not None and claim.created_s < workload.created_s
     return is_left_over and spec.when_scaled is Retention.RETAIN

@@ -3,7 +3,7 @@
 from enum import StrEnum
 from typing import NamedTuple
 
-from kvoperator.model.causes import is_about_fixed_size
+from kvoperator.model.causes import means_not_expandable
 from kvoperator.model.observed import ObservedClaim
 from kvoperator.model.quantity import quantity_text
 from kvoperator.model.storage import StorageEdit
@@ -49,6 +49,6 @@ def _why_replaced(claim: ObservedClaim, edit: StorageEdit, sizes: Sizes) -> str:
         return ""
     if sizes.new_bytes < claim.granted_bytes <= edit.former_bytes:
         return f"its volume is larger than {quantity_text(sizes.new_bytes)}"
-    if 0 < claim.capacity_bytes < sizes.min_bytes and is_about_fixed_size(claim.resize_refusal):
+    if 0 < claim.capacity_bytes < sizes.min_bytes and means_not_expandable(claim.resize_refusal):
         return f"its volume can't grow to {quantity_text(sizes.min_bytes)}"
     return ""

@@ -15,7 +15,7 @@ from kvoperator.cluster.plan.steps.volumes import delete_volumes
 from kvoperator.manifests.workload import STATE_NEW
 from kvoperator.model.actions import DeletePod
 from kvoperator.model.advice import Remedy
-from kvoperator.model.causes import is_about_missing_class
+from kvoperator.model.causes import means_missing_class
 from kvoperator.model.conditions import Reason
 
 __all__ = [
@@ -109,7 +109,7 @@ def _volume_remedies(context: Context) -> Iterator[Remedy]:
     if claim is None or context.mode is not Mode.FOUNDING or not observed.obstacle(0):
         return
     _, outcome = fresh_start(context.spec)
-    if context.volume(claim).content is Content.NOTHING and is_about_missing_class(claim.warning):
+    if context.volume(claim).content is Content.NOTHING and means_missing_class(claim.warning):
         purpose = "Create the class, or name one that `kubectl get storageclass` lists"
         yield by_patch(observed, purpose, {"storage": {"storageClassName": "<class>"}}, outcome)
     elif context.spec.storage_class not in (None, claim.storage_class) and not is_template_outdated(context):

@@ -13,7 +13,7 @@ from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.modes.founding import is_founder_silent
 from kvoperator.cluster.plan.report.health import ClusterHealth, ConditionState
 from kvoperator.model.advice import Verdict
-from kvoperator.model.causes import is_about_missing_class, is_about_quota
+from kvoperator.model.causes import means_missing_class, means_quota_exceeded
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason, Trait
 from kvoperator.model.observed import ObservedPod
 from kvoperator.model.reasons import Severity, severity_of
@@ -148,13 +148,14 @@ def _object_causes(context: Context) -> Iterator[Verdict]:
         yield Verdict(Reason.SNAPSHOT_MISSING, source.reason)
     for claim in context.own_claims:
         if claim.phase == "Pending" and claim.warning:
-            is_class = is_about_missing_class(claim.warning)
+            is_class = means_missing_class(claim.warning)
             yield Verdict(
                 Reason.STORAGE_CLASS_MISSING if is_class else Reason.PROVISIONING_FAILED, claim.warning
             )
     if workload is not None and workload.warning and len(observed.pods) < workload.replicas:
         yield Verdict(
-            Reason.QUOTA_EXCEEDED if is_about_quota(workload.warning) else Reason.REFUSED, workload.warning
+            Reason.QUOTA_EXCEEDED if means_quota_exceeded(workload.warning) else Reason.REFUSED,
+            workload.warning,
         )
 
 

@@ -6,7 +6,7 @@ from kvoperator.cluster.plan.decision import Context, Decision
 from kvoperator.cluster.plan.facts.volume_change import Treatment
 from kvoperator.cluster.plan.remedies import by_patch, by_request
 from kvoperator.model.advice import Verdict, advise
-from kvoperator.model.causes import is_about_fixed_size, is_about_missing_class, is_about_quota
+from kvoperator.model.causes import means_missing_class, means_not_expandable, means_quota_exceeded
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
 from kvoperator.model.observed import Observed, ObservedClaim
@@ -47,7 +47,7 @@ def _judge(context: Context, decision: Decision) -> Verdict:
             unbound = Reason.LOST if claim.phase == "Lost" else Reason.PENDING
             failure = (
                 Reason.STORAGE_CLASS_MISSING
-                if is_about_missing_class(claim.warning)
+                if means_missing_class(claim.warning)
                 else Reason.PROVISIONING_FAILED
             )
             reason = failure if claim.warning else unbound
@@ -97,9 +97,9 @@ def _with_advice(observed: Observed, problem: str) -> str:
             f"{problem}. Set these in spec.resources: kubectl edit kvcluster {observed.name} "
             f"-n {observed.namespace}"
         )
-    if is_about_quota(problem):
+    if means_quota_exceeded(problem):
         return f"{problem}. To see or raise the quota: kubectl edit resourcequota -n {observed.namespace}"
-    if is_about_missing_class(problem):
+    if means_missing_class(problem):
         return f"{problem}. Create the class, or set spec.storage.storageClassName: kubectl get storageclass"
     return problem
 
@@ -113,7 +113,7 @@ def _growing(context: Context, claim: ObservedClaim) -> Verdict:
         return Verdict(Reason.RESIZING, f"volume claim {claim.name} is growing to {wanted}{detail}")
     size = quantity_text(claim.granted_bytes)
     remedies = []
-    is_fixed = is_about_fixed_size(claim.resize_refusal)
+    is_fixed = means_not_expandable(claim.resize_refusal)
     if is_fixed:
         problem += ". After the next edit of spec.storage.size, the operator replaces such volumes"
     # Whatever has refused the size itself would refuse a new volume too.

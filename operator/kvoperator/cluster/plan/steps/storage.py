@@ -7,7 +7,7 @@ from kvoperator.cluster.plan.decision import Context, Decision, act
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.volume_change import Treatment
 from kvoperator.model.actions import DeleteObject, ResizeClaim
-from kvoperator.model.causes import is_about_fixed_size
+from kvoperator.model.causes import means_not_expandable
 from kvoperator.model.conditions import Reason
 from kvoperator.model.quantity import quantity_text
 
@@ -51,7 +51,7 @@ def resize_volumes(context: Context) -> Decision | None:
             and claim.requested_bytes != size_bytes
             and claim.phase == "Bound"
             and not claim.is_terminating
-            and not is_about_fixed_size(claim.resize_refusal)
+            and not means_not_expandable(claim.resize_refusal)
         ):
             size = spec.storage_size if size_bytes == spec.storage_bytes else quantity_text(size_bytes)
             action = ResizeClaim(name=claim.name, uid=claim.uid, size=size)

@@ -20,7 +20,7 @@ from kvoperator.cluster.plan.steps.evidence import why_unused
 from kvoperator.cluster.plan.steps.request import accept, give_up, refuse, request_of, under_way
 from kvoperator.cluster.plan.steps.volumes import delete_volume
 from kvoperator.model.actions import DeletePod, MoveLeader, RemoveMember, UpdateMember
-from kvoperator.model.causes import is_about_missing_class
+from kvoperator.model.causes import means_missing_class
 from kvoperator.model.conditions import Reason
 from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
 from kvoperator.model.observed import MemberView
@@ -105,7 +105,7 @@ def _why_needed(context: Context, member: MemberView) -> str:
         return "it is the only voter"
     trial = context.observed.trial
     warnings = [claim.warning for claim in context.own_claims if claim.phase == "Pending"]
-    lacks_class = any(map(is_about_missing_class, [*warnings, trial.obstacle if trial else ""]))
+    lacks_class = any(map(means_missing_class, [*warnings, trial.obstacle if trial else ""]))
     if lacks_class and member.id in context.view.healthy_ids:
         return "its successor would get no volume. Correct spec.storage.storageClassName first"
     return ""
