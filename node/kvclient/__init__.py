@@ -10,17 +10,17 @@
 `kvclient.aio` has a client for asyncio, which also covers more of etcd's API.  `Election`, `Mirror`,
 `Mutex`, `Session`, `WatchBatch` and `Watcher` belong to that client.
 
-The modules without an underscore are public.  Below them, each of these imports only those after it:
+The modules without an underscore are public.  Each private package imports only those listed after it:
 
-    _compat      released forms: moved modules, and the `Client` that can also be awaited
+    _compat      backward compatibility: old module paths, and the `Client` that can also be awaited
     _recipes     locks, elections, views, registrations and updates
     _services    keys, watches, leases, users, members and maintenance
     _transport   endpoints, channels, failover and forks
     _base        small helpers
 
-Programs get etcd's messages themselves, so three things are patched: `records` gives ``KeyValue`` two
-properties, `_base.mistakes` gives ``TxnResponse`` a ``__bool__`` that warns, and `kvnode.descriptor_pool`
-wraps ``AddSerializedFile`` so that other etcd clients can be imported too.
+The clients return etcd's protobuf messages unwrapped, so three things are monkey-patched: `records` gives
+``KeyValue`` two properties, `_base.mistakes` gives ``TxnResponse`` a ``__bool__`` that warns, and
+`kvnode.descriptor_pool` wraps ``AddSerializedFile`` so that other etcd clients can be imported too.
 
 Modules are imported when one of their names is first used, because `kvctl` imports this package at every
 start, and grpc alone would double its start-up time.

@@ -1,7 +1,7 @@
 """The errors that calls raise: a base class, and subclasses for causes that callers handle.
 
-Servers only report the cause as a text, so the table at the end maps texts to types.  For other texts, a
-plain `KvClientError` with the text is raised.
+Servers report the cause only in the error message, so the table at the end maps messages to types.  Any other
+message raises a plain `KvClientError`.
 """
 
 from collections.abc import Sequence
@@ -45,7 +45,7 @@ E = TypeVar("E", bound=BaseException)
 
 
 class _Picklable(Exception):  # noqa: N818 - not an error itself
-    """Worker pools send errors between processes.  By default, that would call ``__init__`` with the text."""
+    """An error that worker pools can pickle.  Default unpickling would call ``__init__`` with the message."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _restored, (type(self), self.args), self.__dict__
@@ -74,7 +74,7 @@ class ForkError(_Picklable, RuntimeError):
 class ClientClosedError(_Picklable, RuntimeError):
     """The client was closed, before or during the call.
 
-    It is no `KvClientError`, because repeating the call can't help.
+    It is not a `KvClientError`, because repeating the call can't help.
     """
 
     def __init__(self) -> None:

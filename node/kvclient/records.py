@@ -15,7 +15,7 @@ __all__ = ["Change", "KeyValue", "Record"]
 if TYPE_CHECKING:
 
     class KeyValue(kv_pb2.KeyValue):  # type: ignore[misc]
-        """etcd's message, with the names of `Record` that it lacks."""
+        """etcd's message, plus the two attributes of `Record` that it lacks."""
 
         @property
         def text(self) -> str: ...
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
         def lease_id(self) -> int: ...
 
 else:
-    # Programs rely on getting the message itself, and protobuf allows no subclasses.
+    # Patched in place: programs rely on getting the protobuf message itself, which can't be subclassed.
     KeyValue = kv_pb2.KeyValue
     KeyValue.text = property(lambda self: self.value.decode())
     KeyValue.lease_id = property(lambda self: self.lease)
@@ -77,7 +77,8 @@ class Change:
     previous: Record | None = field(default=None, repr=False, compare=False)
 
 
-# A frozen class takes three times as long to fill.  So the loops below fill these, and then change the class.
+# A frozen dataclass takes three times as long to construct.  So the loops below fill these mutable classes
+# with the same slots, and then assign ``__class__``.
 class _OpenRecord:
     __slots__ = Record.__slots__
 
@@ -102,7 +103,7 @@ def records_of(messages: Iterable[kv_pb2.KeyValue]) -> list[Record]:
 
 
 def changes_of(events: Iterable[kv_pb2.Event]) -> list[Change]:
-    """Leaves out the receipts that updates put among a user's keys."""
+    """Convert events to changes, without receipts: the bookkeeping keys of ``update`` in a user's prefix."""
     events = list(events)
     deletion = kv_pb2.Event.DELETE
     changes = []

@@ -64,7 +64,8 @@ class TlsConfig:
             private_key=_read(self.key_file, "PRIVATE KEY"),
             certificate_chain=_read(self.cert_file, "CERTIFICATE"),
         )
-        _unverifying_context(self)  # grpc wouldn't say that the key is the wrong one
+        # This raises if the key doesn't match the certificate, which grpc wouldn't report.
+        _unverifying_context(self)
         return credentials
 
 
@@ -78,7 +79,8 @@ async def channel_security(
         if presented := await presented_certificate(target, timeout_s, tls):
             name, trusted = presented.name, presented.pem
     elif host := _TWO_LABELS.fullmatch(target):
-        # Unlike Go, grpc doesn't let `*.etcd` stand for `etcd-0.etcd`.  It can require this very wildcard.
+        # Unlike Go, grpc doesn't match `*.etcd` against `etcd-0.etcd`.  So if the certificate has that
+        # wildcard, make grpc expect the wildcard itself as the server's name.
         wildcard = f"*{host[1].lower()}"
         presented = await presented_certificate(target, min(timeout_s, _WILDCARD_PROBE_S), tls)
         if presented and wildcard in map(str.lower, presented.names):
@@ -131,7 +133,10 @@ def shown_certificate(target: str, timeout_s: float) -> PresentedCertificate | N
 
 
 def _unverifying_context(tls: TlsConfig) -> ssl.SSLContext:
-    """Return a context with the client's certificate, so that a server has no refusal to log."""
+    """Return a context that verifies nothing.  Raise ValueError if the key doesn't match the certificate.
+
+    The context presents the client's certificate, so that the server doesn't log a refused handshake.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -139,7 +144,7 @@ def _unverifying_context(tls: TlsConfig) -> ssl.SSLContext:
         if tls.cert_file is not None:
             context.load_cert_chain(tls.cert_file, tls.key_file, password=b"")
     except OSError as error:
-        # Other faults are left to `_read`, which takes more forms of files.
+        # Leave other errors to `_read`, which accepts more file formats.
         if getattr(error, "reason", "") in ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH"):
             raise ValueError(
                 f"the key in {tls.key_file} doesn't belong to the first certificate in {tls.cert_file}"

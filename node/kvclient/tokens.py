@@ -5,8 +5,8 @@ It gets a new one when a server reports that the call has no user, that the toke
 and roles have changed since the token was issued.  Servers report these errors before they do anything, so
 the call may be repeated.
 
-If authentication is turned on later, a server takes a call without a token for that of the client
-certificate's user.  So a client with a password also logs in when such a call is refused.
+If authentication is turned on later, a server attributes a call without a token to the user of the client
+certificate.  So a client with a password also logs in when such a call is refused.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ __all__ = ["STAND_IN_SUFFIX", "Credentials", "Metadata", "Tokens", "token_metada
 Metadata = tuple[tuple[str, str], ...]
 
 STAND_IN_SUFFIX: Final = "+next"
-"""Ends the name of the user that has a KVUser's new password during the grace period."""
+"""The suffix of the temporary user that has a KVUser's new password during a rotation's grace period."""
 
 _NOT_ENABLED: Final = "etcdserver: authentication is not enabled"
 _USER_EMPTY: Final = "etcdserver: user name is empty"
@@ -57,7 +57,7 @@ class Tokens:
     ) -> None:
         self._latest = latest
         self.has_certificate = False
-        """Whether to go on without a token if the password is refused."""
+        """Whether to fall back to the client certificate, without a token, if the password is refused."""
         self.old_password: str | None = None
         """Tried if the password is refused, for a copy of a cluster that doesn't have the new one yet."""
         self._credentials = credentials

@@ -28,7 +28,7 @@ LOCK_TIMEOUT_ADVICE: Final = (
 
 
 class _NoLeaseYet(int):
-    """A zero that `check_lease_id` can tell from a caller's own."""
+    """A lease ID of 0 that `check_lease_id` can distinguish from a plain 0, which means no lease."""
 
 
 #: The lease ID of a session that has not started.  A key that was written with it would never expire.
@@ -38,7 +38,7 @@ NO_LEASE_YET: Final[int] = _NoLeaseYet()
 def check_type(name: str, value: object, kinds: type | tuple[type, ...], wanted: str) -> None:
     """Raise TypeError unless ``value`` has one of the types ``kinds``, which ``wanted`` describes."""
     if not isinstance(value, kinds):
-        # Not the value itself, which may be a password.
+        # Don't print the value, which may be a password.
         raise TypeError(f"{name} must be {wanted}, not {type(value).__name__}")
 
 

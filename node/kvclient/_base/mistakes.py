@@ -1,6 +1,6 @@
-"""Warns of results that released programs may rely on, but that are almost surely mistakes.
+"""Warns of calls that are almost surely mistakes, but must keep working for existing programs.
 
-These are log messages, because `warnings` would end programs that run with ``-Werror``.
+The warnings are logged, because the `warnings` module would crash programs that run with ``-Werror``.
 """
 
 import logging
@@ -46,5 +46,5 @@ def _is_true(response: rpc_pb2.TxnResponse) -> bool:
     return True
 
 
-# Programs rely on getting the message itself, and protobuf allows no subclasses.
+# Patched in place: programs rely on getting the protobuf message itself, which can't be subclassed.
 rpc_pb2.TxnResponse.__bool__ = _is_true  # type: ignore[attr-defined]

@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 def loads_old_pickles(cls: type[T]) -> type[T]:
     """Decorate a dataclass with slots, whose new fields come last and have defaults."""
-    # Python 3.11.2 would replace a method in the body of a frozen class.
+    # Set here, because Python 3.11.2 overwrites a `__setstate__` in the body of a frozen dataclass.
     cls.__setstate__ = _set_state  # type: ignore[attr-defined]
     return cls
 

@@ -8,12 +8,12 @@ __all__ = ["may_be_faked", "monotonic"]
 
 
 def monotonic() -> float:
-    """Like `time.monotonic`, which freezegun replaces."""
+    """Like `time.monotonic`, but freezegun doesn't fake it, except on Windows."""
     if sys.platform == "win32":
         return time.monotonic()
     return time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
 def may_be_faked() -> bool:
-    """Whether `time.time` may be wrong.  time-machine changes that function in place, leaving no trace."""
+    """Whether `time.time` may be faked.  time-machine's patch can't be detected, so its import counts."""
     return not isinstance(time.time, BuiltinFunctionType) or "time_machine" in sys.modules

@@ -10,13 +10,13 @@ __all__ = ["NESTED_RECEIPTS", "RECEIPTS", "RECEIPTS_ENTRY", "is_hidden_receipt"]
 RECEIPTS: Final = "kvclient-receipts/"
 #: Appended to the prefix of a user that may write nowhere else.  The tilde sorts after the user's own keys.
 NESTED_RECEIPTS: Final = "~" + RECEIPTS
-#: The entry of a Secret, or the variable, that names such a prefix.  Without it, no receipt goes among a
-#: user's keys: released programs that read them don't expect any.
+#: The Secret entry or environment variable that names such a prefix.  If it is unset, no receipt is written
+#: among a user's keys, because existing programs that list those keys don't expect receipts.
 RECEIPTS_ENTRY: Final = "KVCLUSTER_RECEIPTS_UNDER"
 
 _TOP, _NESTED = RECEIPTS.encode(), NESTED_RECEIPTS.encode()
 
 
 def is_hidden_receipt(key: bytes, prefix: bytes) -> bool:
-    """Whether ``key`` is a receipt that the reader of ``prefix`` has not asked for by name."""
+    """Whether ``key`` is a receipt to hide.  A ``prefix`` that names the receipts' folder hides nothing."""
     return (key.startswith(_TOP) or _NESTED in key) and _TOP[:-1] not in prefix

@@ -18,7 +18,7 @@ _background: Final[set[asyncio.Task[Any]]] = set()
 
 
 class Releases:
-    """The running releases of a client's locks and leases.  They outlive a cancelled caller."""
+    """The tasks that are releasing a client's locks and leases.  They outlive a cancelled caller."""
 
     def __init__(self) -> None:
         self._running: set[asyncio.Task[Any]] = set()
@@ -38,7 +38,11 @@ class Releases:
         return task.result()
 
     async def wait(self, timeout_s: float) -> None:
-        """Wait for all releases.  In a cancelled scope of anyio, every ``await`` is cancelled anew."""
+        """Start the releases in ``at_close``, and wait for all releases.
+
+        If the caller is cancelled, wait up to ``_GRACE_S`` longer.  That takes a loop, because in a cancelled
+        scope of anyio every ``await`` is cancelled again.
+        """
         while self.at_close:
             self._start(self.at_close.pop()())
         loop = asyncio.get_running_loop()
@@ -99,7 +103,7 @@ async def isolated(work: Awaitable[T]) -> T:
 
 
 async def result_of(call: Awaitable[T]) -> T:
-    """Like `isolated`, for a unary call that the caller cancels afterwards.  It has a task already."""
+    """Like `isolated`, but reuses grpc's own task for a unary call.  The caller must cancel the call."""
     task = getattr(call, "_call_response", None)
     if task is None:  # an interceptor's call, or another version of grpc
         return await isolated(call)

@@ -1,4 +1,4 @@
-"""Finds out whether a caller is going to await the result of its call; `either` says why.
+"""Finds out whether a caller will await its call, so that `either` can choose the sync or async client.
 
 The answer is yes only if the caller's code makes it certain.  A wrong no makes ``await`` raise TypeError
 after the call has run.  A wrong yes would be worse: the call would never run.
@@ -72,7 +72,10 @@ def awaits_result(frame: FrameType | None) -> bool:
 
 
 def drops_result(frame: FrameType, method: str) -> bool:
-    """Return whether ``frame`` calls ``method``, and discards the result or only tests its truth."""
+    """Return whether the result of ``method`` is discarded by ``frame``, or only tested for truth.
+
+    The result also counts as discarded if it is returned to a thread or event loop that runs a callback.
+    """
     return _dropped_at(frame.f_code, frame.f_code.co_filename, frame.f_lasti) == method or _is_callback(frame)
 
 
@@ -118,6 +121,7 @@ def _is_awaited_at_once(code: CodeType, offset: int) -> bool:
 
 
 def _call_at(code: CodeType, file: str, offset: int) -> "tuple[_Source, ast.Call | None]":
+    # There is one position for each instruction, and an instruction has two bytes.
     _, line, _, column = list(code.co_positions())[offset // 2]
     source = _source("".join(linecache.getlines(file)))
     return source, source.calls.get((line, column))

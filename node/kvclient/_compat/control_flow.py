@@ -13,13 +13,18 @@ class Goals:
     """The expressions that await a variable."""
 
     nodes: Set[ast.AST]
-    #: The variable's name, if it is a list of calls.  Tests of its length only delay the ``await``.
+    #: The variable's name, if it holds a list of coroutines.  An `if` on its length only delays the
+    #: ``await``.
     collection: str | None
-    #: The statements that give the variable another value.
+    #: The statements that reassign the variable.
     assignments: Set[ast.AST]
 
     def are_reached(self, code: Iterable[ast.AST]) -> bool | None:
-        """Return True if each path reaches a goal, False if one loses the value before, and else None."""
+        """Return True if every path through ``code`` reaches one of ``nodes``.
+
+        Return False if some path reassigns the variable or jumps away first, and None if ``code`` doesn't
+        decide.
+        """
         return next((found for node in code if (found := self._reached_in(node)) is not None), None)
 
     def _reached_in(self, node: ast.AST) -> bool | None:
@@ -46,7 +51,7 @@ class Goals:
             case ast.Return() | ast.Continue() | ast.Break() | ast.Raise():
                 return bool(self.are_reached(ast.iter_child_nodes(node)))
             case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.For() | ast.AsyncFor() | ast.While():
-                # Their jumps and errors say nothing about the code after them.
+                # Jumps and raises inside a nested function or a loop say nothing about the code after it.
                 if self.nodes.isdisjoint(ast.walk(node)):
                     return self._skip(node)
         return self.are_reached(ast.iter_child_nodes(node))
@@ -55,7 +60,7 @@ class Goals:
         return None if self.assignments.isdisjoint(ast.walk(node)) else False
 
     def _reached_in_all(self, test: ast.expr, *branches: Sequence[ast.AST]) -> bool | None:
-        # A branch that raises is a guard, unless there is no other.
+        # Ignore branches that end in `raise`, as guard clauses do, unless all branches end that way.
         usual = [branch for branch in branches if not (branch and isinstance(branch[-1], ast.Raise))]
         found = [self.are_reached(branch) for branch in usual or branches]
         name = re.escape(self.collection or "")

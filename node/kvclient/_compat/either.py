@@ -1,8 +1,9 @@
 """``kvclient.Client``: the synchronous client, which becomes the asynchronous one if a program awaits it.
 
-This name was released for both clients, and programs for both must keep working.  A running event loop
-doesn't tell them apart, because a coroutine may use the synchronous client.  So the first use decides:
-``async with`` or a call that is certain to be awaited chooses asyncio, and anything else doesn't.
+Earlier releases used this name for each of the two clients, and programs for both must keep working.  A
+running event loop doesn't tell them apart, because a coroutine may use the synchronous client.  So the first
+use decides: ``async with`` or a call that is certain to be awaited chooses asyncio, and anything else the
+synchronous client.
 
 A synchronous client outside a ``with`` block still serves a call that is certain to be awaited, because
 released programs may mix both kinds.  That changes nothing for its other calls.
@@ -73,7 +74,7 @@ class _GuardedCalls:
         return _guarded(self._client, getattr(self._calls, name))
 
     def __setattr__(self, name: str, value: object) -> None:
-        # A test's patch must outlive this wrapper.
+        # Set it on the wrapped object, so that a test's patch outlives this temporary wrapper.
         object.__setattr__(self if name in ("_client", "_calls") else self._calls, name, value)
 
     def __delattr__(self, name: str) -> None:
@@ -212,7 +213,7 @@ class Client(sync.Client):
         self._aio._follow(secret)
 
     async def _close_async(self) -> None:
-        # Released programs rely on a closed client connecting again at its next call.
+        # Existing programs expect a closed client to reconnect at its next call.
         closing, self._aio = self._aio, self._new_aio()
         await closing.close()
 
@@ -224,10 +225,11 @@ class Client(sync.Client):
         return self._is_async
 
     def _serves_async(self, caller: FrameType, method: str) -> bool:
+        """Return whether this call goes to the asyncio client.  The first call also sets the mode."""
         if not self._mode() and (self._has_with_block or not awaits_result(caller)):
             self._is_async = False
             return False
-        # Without an `await`, `close` loses nothing, and such programs have always run.
+        # `close` is exempt: skipping it loses no data, and existing programs call it without `await`.
         if method != "close" and drops_result(caller, method):
             raise TypeError(
                 f"{method}() must be awaited, because the first use of this client was."
@@ -237,6 +239,7 @@ class Client(sync.Client):
         return True
 
     def _note_await(self, stacklevel: int) -> None:
+        """Warn once that awaiting is deprecated.  If this is the client's first use, choose asyncio."""
         if not self._has_warned:
             text = "awaiting kvclient.Client is deprecated since 0.3.0; use kvclient.aio.Client"
             with suppress(DeprecationWarning):  # released programs must work under -Werror too

@@ -1,6 +1,6 @@
-"""Lets programs import modules by the paths that they were released under.
+"""Keeps the import paths of earlier releases working for modules that have moved.
 
-``kvclient-stubs`` does the same for type checkers.  Loggers keep the released paths as their names.
+``kvclient-stubs`` does the same for type checkers.  Loggers keep the old paths as their names.
 """
 
 import sys
@@ -12,7 +12,7 @@ from types import ModuleType
 
 __all__ = ["MovedModules", "has_moved"]
 
-#: Released path -> present path.  A package's line also covers those of its modules that have none.
+#: Old path -> current path.  A package's entry also covers its modules, unless they have their own entries.
 _MOVED = {
     "kvclient._mistakes": "kvclient._base.mistakes",
     "kvclient._one_stream": "kvclient._recipes.one_stream",
@@ -73,7 +73,7 @@ _MOVED = {
     "kvclient.tenure": "kvclient._recipes.tenure",
     "kvclient.watch": "kvclient._services.watch",
 }
-#: Released path of a moved module -> released name -> present name.
+#: Old path of a moved module -> old name -> current name.
 _RENAMED = {
     "kvclient.console.edits": {"weigh": "count_keys"},
     "kvclient.follow.passing": {"Passing": "Forwarder"},
@@ -81,7 +81,7 @@ _RENAMED = {
 
 
 class MovedModules:
-    """A finder and loader for the released paths that have no file.
+    """An import finder and loader for the old paths, which no longer have a file.
 
     It comes first in ``sys.meta_path``.  An updated checkout keeps the old folders for their ``__pycache__``,
     and Python would import them as empty packages.
@@ -106,7 +106,8 @@ class MovedModules:
     def exec_module(self, module: ModuleType) -> None:
         present = import_module(_present_path(module.__name__))
         if hasattr(present, "__path__"):
-            # With the present package's folder, Python would load each of its modules a second time.
+            # Use a proxy.  With the real package's `__path__`, Python would load each submodule a second
+            # time.
             module.__class__ = _MovedPackage
         else:
             for released, name in _RENAMED.get(module.__name__, {}).items():
@@ -126,7 +127,7 @@ def has_moved(name: str) -> bool:
 
 
 def _present_path(name: str) -> str:
-    """Return the present path of a released module, or "" if it hasn't moved."""
+    """Return the current path for a module's old path, or "" if it hasn't moved."""
     released = name
     while released and released not in _MOVED:
         released = released.rpartition(".")[0]

@@ -1,4 +1,4 @@
-"""The result of an asynchronous call that its caller may take for a synchronous one."""
+"""Wraps the coroutine of a call whose caller may mistake it for a synchronous result."""
 
 import sys
 from collections.abc import Coroutine, Generator
@@ -9,7 +9,7 @@ __all__ = ["Pending"]
 
 
 class Pending:
-    """A coroutine without a truth value.  The real one inside gives the warning if it is never awaited."""
+    """A coroutine that raises if it is tested for truth.  The wrapped one still warns if never awaited."""
 
     def __init__(self, call: Coroutine[Any, Any, Any]) -> None:
         self._call = call

@@ -150,7 +150,7 @@ class Election(Tenure):
     async def _replace_value(self, place: Place, value: str | bytes) -> rpc_pb2.TxnResponse:
         """Change the value of the candidate's key, if the key is still its own.
 
-        Each request replaces one known version, so that a copy that arrives late changes nothing.
+        Each request compares the key's mod revision, so that a delayed duplicate changes nothing.
         """
         client = asynchronous(self._session.client)
         put = op_put(place.key, value, lease_id=self._session.lease_id)

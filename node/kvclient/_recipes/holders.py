@@ -92,7 +92,8 @@ class Leased(ABC):
 
 class BaseLease(Leased):
     _id = 0
-    #: The process whose next ``with`` block takes over the lease, instead of granting a new one.
+    #: The PID of the process that granted the lease outside a block, or 0.  Its next ``with`` block reuses
+    #: the lease instead of granting a new one.
     _granted_by = 0
 
     def _id_to_enter(self) -> int:
@@ -112,7 +113,8 @@ class BaseLease(Leased):
     async def _revoke(self) -> None:
         for holder in self._holders.copy():
             if holder.session.lease_id == self._id:
-                holder.session._reporters += 1  # The program wants this, so it needs no warning.
+                # The revocation is deliberate, so suppress the session's warning about a lost lease.
+                holder.session._reporters += 1
         try:
             await self._client._connections.releases.run(self._client.lease.revoke(self._id))
         except LeaseNotFoundError:
@@ -140,7 +142,8 @@ class BaseLock(Leased):
         self._timeout_s = timeout_s
         self._on_lost = on_lost
         self._raise_if_lost = raise_if_lost
-        # A caller must learn of its loss even if the next one holds this object's lock already.
+        # Each thread's or task's latest holder.  A caller must learn that it lost the lock even if another
+        # caller has since acquired it through this object.
         self._latest_of: weakref.WeakKeyDictionary[object, Holder] = weakref.WeakKeyDictionary()
 
     @property
@@ -207,6 +210,7 @@ class BaseLock(Leased):
         return self._timeout_s if timeout is None else None if timeout == -1 else timeout
 
     async def _lock(self, holder: Holder, timeout_s: float | None) -> None:
+        # The mutex reports a lost lease, so the session need not log it.
         holder.session._reporters += 1
         holder.tenure = Mutex(holder.session, self._name, on_lost=self._on_lost)
         await holder.tenure.lock(timeout_s=timeout_s)
@@ -259,6 +263,7 @@ class BaseElection(Leased):
 
     def _joined(self, holder: Holder) -> None:
         self._is_elected = False
+        # The election reports a lost lease, so the session need not log it.
         holder.session._reporters += 1
         holder.tenure = self._election = Election(holder.session, self._name, on_lost=self._on_lost)
         self._holders.append(holder)

@@ -37,7 +37,7 @@ __all__ = [
 
 logger = logging.getLogger("kvclient.queueing")
 
-# The keys whose deletion got no answer yet, with the revisions of their creation.
+# For each client, the keys whose deletion is still unanswered, with their create revisions.
 _unanswered: Final[WeakKeyDictionary[Client, dict[bytes, int]]] = WeakKeyDictionary()
 
 

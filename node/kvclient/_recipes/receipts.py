@@ -1,7 +1,7 @@
 """Receipts: the keys by which updates find out whether an unanswered transaction was applied.
 
-The updated keys can't tell: two workers that count from 7 both write 8.  So the transaction also writes a key
-that only its sender uses.  A client has one receipt for each concurrent update.  They share a lease.
+The updated keys can't show that: two workers that increment 7 both write 8.  So the transaction also writes a
+key that only its sender uses.  A client has one receipt for each concurrent update, all on one lease.
 """
 
 import asyncio
@@ -18,8 +18,8 @@ from kvclient.keys import prefix as prefix_range
 
 __all__ = ["RECEIPTS", "Receipt", "Receipts"]
 
-# The TTL of that lease, which is never renewed.  New updates use it for half of this time, so that a receipt
-# outlasts an outage.
+# The TTL of the receipts' lease, which is never renewed.  New updates use the lease only for the first half
+# of its TTL, so that a receipt outlasts an outage.
 _TTL_S: Final = 600
 
 
@@ -36,7 +36,7 @@ class Receipts:
         self._lease_id = 0
         self._until_s = 0.0
         self._free: list[Receipt] = []
-        #: The default folder, if the user may not write it.
+        #: The default prefix for receipts, once the cluster has denied this user a write there.
         self.denied: str | None = None
         #: The keys that were written with the present lease.
         self.written: set[str] = set()
@@ -62,14 +62,17 @@ class Receipts:
     def note_written(self, client: Client, receipt: Receipt, key: str) -> None:
         if receipt.lease_id == self._lease_id:
             self.written.add(key)
-        if NESTED_RECEIPTS in key and not self._ends_with_client:  # Short jobs would fill their user's quota.
+        # Receipts in a user's prefix count against its quota, which short-lived jobs would fill.  So delete
+        # them when the client closes.
+        if NESTED_RECEIPTS in key and not self._ends_with_client:
             self._ends_with_client = True
             client._connections.releases.at_close.add(partial(self.delete_all, client))
 
     async def delete_all(self, client: Client, folder: str = "") -> None:
-        """Delete this client's receipts, and everybody's if ``folder`` is the default one in a user's prefix.
+        """Delete this client's receipts.  If ``folder`` ends in ``NESTED_RECEIPTS``, delete all in it too.
 
-        This revokes their leases.  After a plain deletion, an update could seem not to be applied.
+        This revokes their leases.  If only the keys were deleted, a running update could miss its receipt and
+        conclude that it was not applied.
         """
         async with self._lock:
             lease_ids = set()

@@ -45,7 +45,7 @@ class Registration:
         self._first_value = self._value = as_value(value)
         self._session: Session | None = None
         self._task: asyncio.Task[None] | None = None
-        #: 0 unless this registration has the key.
+        #: The key's lease while this registration owns the key, otherwise 0.
         self._lease_id = 0
         self._is_replaced = self._is_entered = False
         self._starting: dict[asyncio.AbstractEventLoop, asyncio.Lock] = {}
@@ -119,7 +119,7 @@ class Registration:
 
     async def _end(self, session: Session, *, had_key: bool) -> None:
         try:
-            # A transaction or another client may have detached the key just now.
+            # If a write has just detached the key from its lease, revoking the lease won't delete it.
             with suppress(KvClientError):  # The session warns of an outage.
                 if had_key and (pair := await self._client.get(self._key)) and not pair.lease:
                     is_unchanged = compare_mod(self._key, "=", pair.mod_revision)
@@ -131,7 +131,8 @@ class Registration:
 
     def _new_session(self, lease_id: int = 0) -> Session:
         session = Session(self._client, ttl_s=self._ttl_s, lease_id=lease_id)
-        session._reporters += 1  # ``_note_loss`` warns, and the lease may outlast an outage.
+        # Suppress the session's own warning: ``_note_loss`` warns, and the lease may outlast an outage.
+        session._reporters += 1
         return session
 
     async def _keep_registered(self, session: Session) -> None:
@@ -201,6 +202,7 @@ class Registration:
         self._value = value
 
     def _note_lease(self, lease_id: int) -> None:
+        """Set the key's lease, or 0.  Also tell the client, so that its puts to the key keep that lease."""
         registered = self._client._connections.registered
         if lease_id:
             registered[self._key] = lease_id, self._note_value

@@ -45,7 +45,8 @@ class Session(LeaseKeeper):
         self._is_revoked = False
         self._starting = asyncio.Lock()
         self._turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
-        #: By name, the tasks that try to get a lock or to be elected, with their `cancelling()` at the start.
+        #: By lock or election name, the tasks that are trying to acquire it, each with its
+        #: `Task.cancelling()` count at the start.
         self._attempts: dict[bytes, dict[asyncio.Task[object], int]] = {}
         #: Maps each `Mutex` or `Election` that is held to its name.
         self._tenures: dict[object, bytes] = {}
@@ -100,7 +101,7 @@ class Session(LeaseKeeper):
         return self.lease_id
 
     def turn(self, name: bytes) -> asyncio.Lock:
-        """Return the lock that this session's tasks take for ``name``.  The cluster can't tell them apart."""
+        """Return the local lock for ``name``.  The cluster can't tell apart tasks that share a session."""
         return self._turns.setdefault(name, asyncio.Lock())
 
     async def __aenter__(self) -> Self:

@@ -8,7 +8,7 @@ from kvclient.records import Change, Record
 
 __all__ = ["State"]
 
-# States share the buckets in which they don't differ.  So with 100,000 keys, a change copies 400 of them.
+# Hash buckets are shared between states, and copied on write.  With 100,000 keys, a change copies 400 keys.
 _BUCKETS: Final = 256
 
 
@@ -22,7 +22,7 @@ class State(Mapping[str, Record]):
 
     Attributes:
         revision: The revision of the store that it shows.
-        is_stale: Whether the view was out of touch or closed, so that the store may have newer values.
+        is_stale: Whether the view had lost contact or was closed, so that the store may have newer values.
     """
 
     def __init__(

@@ -40,7 +40,7 @@ OnLost: TypeAlias = Callable[[], object]
 # retry.
 _WATCH_AFTER_S: Final = 0.25
 _CLEANUP_POLL_S: Final = 0.01
-# How often `_sweep` looks for a leftover key.  With pauses that grow to 2 s, that takes a minute.
+# How many times `_sweep` looks for a leftover key.  With pauses that grow to 2 s, that takes a minute.
 _SWEEP_READS: Final = 35
 _GONE: Final = "its lease has ended, or its key was deleted"
 
@@ -87,10 +87,13 @@ class Tenure:
 
     @asynccontextmanager
     async def _attempt(self) -> AsyncIterator[None]:
-        """Wait for the session's cancelled attempts, which delete the key that this one would use."""
+        """Register an attempt to acquire ``name``, after the session's cancelled attempts have finished.
+
+        Their cleanup deletes the key that this attempt would use.
+        """
         attempts = self._session._attempts
         name = self._name
-        # Polled, because a timeout inside an attempt takes its cancellation back, and that attempt goes on.
+        # Poll instead of awaiting the tasks: `asyncio.timeout` may uncancel an attempt, which then continues.
         while any(other.cancelling() > count for other, count in attempts.get(name, {}).items()):
             await asyncio.sleep(_CLEANUP_POLL_S)
         task = asyncio.current_task()
@@ -117,7 +120,8 @@ class Tenure:
         try:
             await asyncio.wait([waiting, renewing], return_when=asyncio.FIRST_COMPLETED)
             if not (session.is_lost or session._is_revoked):
-                await asyncio.wait([waiting])  # An orphaned session waits on.
+                # After `Session.orphan`, renewals have stopped but the lease lives on, so keep waiting.
+                await asyncio.wait([waiting])
             # After an outage, the cluster extends even a lease that its session has given up.
             return waiting.result() if waiting.done() and not session.is_lost else None
         finally:
@@ -192,7 +196,8 @@ class Tenure:
         if sweep := self._session._sweeps.get(self._name):
             sweep.cancel()
         try:
-            with suppress(KvClientError):  # Without an answer, the last renewal still vouches for the lease.
+            # If the check fails, rely on the last renewal, which shows that the lease is alive.
+            with suppress(KvClientError):
                 if self._held and not await self.owned():
                     self._lose()
         finally:
@@ -202,7 +207,7 @@ class Tenure:
         while True:
             await asyncio.sleep(_WATCH_AFTER_S)
             with suppress(KvClientError, TimeoutError):
-                # A watch on a frozen member is silent, so start again as often as the lease is renewed.
+                # A watch on a frozen member is silent, so restart it at the lease's renewal interval.
                 async with asyncio.timeout(max(self._session._ttl_s / 3, 1)):
                     return await wait_until_gone(self._session.client, place)
 

@@ -31,11 +31,11 @@ __all__ = ["STALE_AFTER_S", "Tracker"]
 logger = logging.getLogger("kvclient._tracker")
 
 STALE_AFTER_S: Final = 10.0
-# Several checks fit into ``stale_after_s``, so that an election or one lost answer doesn't make it stale.
+# Checks per ``stale_after_s``.  With several, an election or one lost answer doesn't make the state stale.
 _CHECKS_PER_PERIOD: Final = 4
 # etcd ignores progress requests while the watch is behind.
 _PROGRESS_RETRY_S: Final = 0.25
-# The values may be large, so pages grow only while they are small.
+# Values may be large, so the first page has few keys.  Later pages grow, up to about `_PAGE_BYTES`.
 _FIRST_PAGE_KEYS: Final = 64
 _MAX_PAGE_KEYS: Final = 2000
 _PAGE_BYTES: Final = 4 << 20
@@ -59,7 +59,7 @@ class Tracker:
         self._stale_after_s = stale_after_s
         self.state = State(is_stale=True) if state is None else state._after((), state.revision, True)
         self.error: KvClientError | None = None
-        #: The cause of ``error`` if that is not the cluster's, such as a missing certificate file.
+        #: The cause of ``error`` if the problem is local, such as a missing certificate file.
         self._fault: Exception | None = None
         self.is_closed = False
         self._changed = asyncio.Event()
@@ -143,7 +143,7 @@ class Tracker:
     async def _read_and_follow(self) -> None:
         """Read all keys, and then apply the watch's events until it fails.
 
-        The watch starts first.  While its stream lasts, all pages come from one history.
+        The watch starts first.  As long as its stream stays open, no restore can have come between two pages.
         """
         watcher = OneStream(self._client._connections, self._keys)
         pending: list[WatchBatch] = []

@@ -1,6 +1,6 @@
-"""Lets the updates of one client take turns by key.
+"""Queues one client's read-modify-write updates by key, so that they don't conflict with each other.
 
-This only spares them conflicts with each other.  An update that goes out of turn is still atomic.
+This is only an optimization.  An update that runs out of turn is still atomic.
 """
 
 import asyncio
@@ -53,7 +53,7 @@ class Turn:
     def wake_all(self) -> None:
         """Wake every update that waits for one of these keys, so that they run concurrently."""
         for key in self._keys:
-            # Stopping early keeps a thousand calls from each visiting a thousand turns.
+            # Stop at the first turn that is already awake, or many calls would take quadratic time.
             for turn in reversed(self._queues.get(key, OrderedDict())):
                 if turn._may_go.is_set():
                     break

@@ -52,7 +52,8 @@ NewValues: TypeAlias = Mapping[str, NewValue] | None
 Records: TypeAlias = dict[str, Record | None]
 Writes: TypeAlias = Mapping[str, bytes | None]
 
-# A function that takes longer loses its turn: it may be waiting for another update of the same key.
+# An update loses its turn if the user's function takes longer: it may be waiting for another update of the
+# same key.
 _MAX_TURN_S: Final = 1.0
 # A function counts as slow if it takes more than this fraction of `_MAX_TURN_S`.
 _SLOW_SHARE: Final = 0.01
@@ -62,7 +63,7 @@ _PAUSE_ROUND_TRIPS: Final = 64
 
 
 class _Shared:
-    """What the updates of a client share.  It begins anew after a restart, a fork, or in another loop."""
+    """State that a client's updates share.  It is replaced after a restart, a fork, or a change of loop."""
 
     def __init__(self, epoch: object) -> None:
         self.epoch = epoch
@@ -123,7 +124,9 @@ class Update:
         if answer is None or not self._turn.is_held:
             await self._turn.wait(self._deadline_s - monotonic())
             with self._preparing():
-                await self._take_receipt()  # The read's revision must include its last use.
+                # Take the receipt before reading: the commit requires that it was last written at or before
+                # the read's revision.
+                await self._take_receipt()
                 sent_s = monotonic()
                 answer = await self._client.txn(success=[op_get(key) for key in self._records])
                 self._round_trip_s = monotonic() - sent_s
@@ -161,7 +164,8 @@ class Update:
     async def close(self) -> None:
         if self._turn_timer:
             self._turn_timer.cancel()
-            # Slow functions that change nothing have no conflicts, and lose much by taking turns.
+            # The timer is still set, so nothing was written.  Slow functions that only read can't conflict,
+            # so let the waiting updates run concurrently.
             if monotonic() - self._read_s > _MAX_TURN_S * _SLOW_SHARE:
                 self._turn.wake_all()
         self._turn.leave()
@@ -172,12 +176,12 @@ class Update:
     async def _pause(self) -> None:
         """Back off after conflicts.  The slower the cluster answers, the longer the pause.
 
-        After each pause, the update makes one more attempt in a row than before.  Those attempts use the
-        records that the failed transaction returned, without a read.  So an old update overtakes new ones.
+        After the n-th pause, the update makes n + 1 attempts in a row.  The retries use the records that the
+        failed transaction returned, which saves a read.  So an old update overtakes new ones.
         """
         self._pauses += 1
         self._attempts_left = self._pauses + 1
-        # One slow answer may only have waited for an election.
+        # Use the faster of the read and the write, because one may have waited for an election.
         round_trip_s = min(self._round_trip_s, monotonic() - self._read_s)
         limit_s = min(self._backoff.take_s() + _PAUSE_ROUND_TRIPS * round_trip_s, self._timeout_s / 8)
         share = os.urandom(1)[0] / 255  # The module random would disturb the program's own sequence.
@@ -200,7 +204,8 @@ class Update:
         try:
             yield
         except KvClientError as error:
-            if is_temporary(error):  # The others would wait for their timeouts one after the other.
+            # Wake the queued updates, or they would time out one after the other.
+            if is_temporary(error):
                 self._turn.wake_all()
             error.is_maybe_applied = False
             raise
@@ -210,7 +215,9 @@ class Update:
             try:
                 self._receipt = await self._pool.take(self._client)
             except KvClientError as error:
-                if is_temporary(error):  # A full store grants no lease, but still deletes.
+                # After other errors, continue without a receipt: a full store grants no lease, but allows
+                # deletions.
+                if is_temporary(error):
                     raise
 
     def _checked_writes(self, values: NewValues) -> dict[str, bytes | None]:
@@ -269,7 +276,8 @@ class Update:
             with self._preparing():
                 await self._pool.delete_all(self._client, folder)
             revision = await self._commit(writes, None)
-        if was_denied and folder and folder != self._pool.denied:  # The keys themselves were not the reason.
+        # The commit was permitted without the receipt, so the receipt was the reason for the denial.
+        if was_denied and folder and folder != self._pool.denied:
             self._pool.denied = folder
             warn_of_denied_receipts(folder)
         return revision
@@ -298,7 +306,8 @@ class Update:
             return answer.header.revision if answer.succeeded else 0
         except KvClientError as error:
             txn_error = without_frames(error)
-        if receipt and isinstance(txn_error, NoSpaceError):  # etcd may apply the write that fills it.
+        # etcd may apply the write that fills its quota, and still return this error.
+        if receipt and isinstance(txn_error, NoSpaceError):
             if revision := _revision_of(mark, await self._txn_with_retries([], [op_get(receipt_key)], [])):
                 return revision
             raise txn_error
@@ -306,7 +315,7 @@ class Update:
             raise txn_error
         self._turn.leave()
         if receipt:
-            # Whichever writes the receipt first shuts out the other, so the lost request can't arrive later.
+            # Race the lost request for the receipt.  If this write wins, that request can no longer succeed.
             cancel = op_put(receipt_key, "cancelled", lease_id=receipt.lease_id, prev_kv=True)
             answer = await self._txn_with_retries([is_receipt_unused], [cancel], [op_get(receipt_key)])
             was_missing = answer.succeeded and not answer.responses[0].response_put.HasField("prev_kv")

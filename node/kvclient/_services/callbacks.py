@@ -1,4 +1,4 @@
-"""Calls a program's functions.  Their errors are logged, because no caller is there to catch them."""
+"""Calls the user's callbacks.  Their errors are logged, because no caller is there to catch them."""
 
 import asyncio
 import inspect
@@ -33,7 +33,8 @@ async def notify_async(callback: Callable[..., object], *arguments: object) -> N
     try:
         if inspect.isawaitable(result := callback(*arguments)):
             await result
-    except (Exception, asyncio.CancelledError):  # It may have awaited a task that it has cancelled.
+    except (Exception, asyncio.CancelledError):
+        # A CancelledError may also come from a task that the callback has cancelled and awaited.
         if is_cancelled():
             raise
         logger.exception("the callback %r failed", callback)

@@ -58,7 +58,8 @@ class Client:
     Every call raises `KvClientError` or a subclass.
     """
 
-    # The synchronous client makes its watches outside the event loop that runs them.
+    # False here, because the synchronous client creates its watches outside the event loop that runs them.
+    # `kvclient.aio.Client` sets it.
     _starts_watches_at_once = False
 
     def __init__(
@@ -119,8 +120,8 @@ class Client:
         """Return a client for the Secret that is mounted at ``/etc/kvcluster/client``.
 
         ``KVCLUSTER_CREDENTIALS`` names another folder.  kvctl's variables, such as ``KVCTL_ENDPOINTS``, work
-        too.  The client follows the Secret: a new password, new certificates, TLS that is turned on or off,
-        a switch to a standby.
+        too.  The client rereads the Secret while it runs.  So it picks up a new password, new certificates,
+        TLS being turned on or off, and a switch to a standby cluster.
 
         Raises:
             ValueError: There is neither a Secret nor a variable for the endpoints, or a value is invalid.
@@ -210,7 +211,7 @@ class Client:
         max_create_revision: int = 0,
         timeout_s: float | None = None,
     ) -> rpc_pb2.RangeResponse:
-        """Return the records of ``keys``.  The options are those of RangeRequest; 0 turns a number off.
+        """Return the records of ``keys``.  The options are those of RangeRequest; 0 means unset.
 
         ``is_serializable`` reads the member's local state, which is faster but may be stale.
         ``at`` reads the state at a time; see `HistoryCalls.revision_at`.
@@ -245,7 +246,7 @@ class Client:
         revision: int = 0,
         at: When | None = None,
     ) -> list[Record]:
-        """Return the records from ``start`` up to, but without, ``end``.  None means no end."""
+        """Return the records from ``start`` (inclusive) to ``end`` (exclusive).  None means unbounded."""
         keys = KeyRange(from_key(start).key, as_bytes(end)) if end else from_key(start)
         order = rpc_pb2.RangeRequest.DESCEND if reverse else rpc_pb2.RangeRequest.NONE
         return await self._list(keys, limit=limit, sort_order=order, revision=revision, at=at)
@@ -480,7 +481,10 @@ class Client:
         return await self.history.revision_at(at, timeout_s=timeout_s)
 
     async def _list(self, keys: KeyRange, *, limit: int, **options: Any) -> list[Record]:
-        """Return records without the receipts that updates have put among them."""
+        """Return the records of ``keys``, without receipts: the bookkeeping keys that ``update`` writes.
+
+        Receipts are included if the range's start names their folder.
+        """
         asked = limit
         while True:
             response = await self.range(keys, limit=asked, **options)
@@ -497,7 +501,7 @@ class Client:
         return max((await self.delete(prefix(start))).deleted - receipts, 0)
 
     async def _count_receipts(self, start: str | bytes, revision: int = 0, at: When | None = None) -> int:
-        """Return how many of this user's receipts begin with ``start``, unless that names them."""
+        """Return how many of this user's receipts begin with ``start``; 0 if that is their own folder."""
         own = self._connections.receipts
         if own and as_bytes(own.removesuffix(NESTED_RECEIPTS)).startswith(as_bytes(start)):
             folder = prefix(own)
@@ -506,7 +510,7 @@ class Client:
         return 0
 
     async def _keeping_lease(self, write: Callable[[int], Awaitable[Resp]], put: rpc_pb2.PutRequest) -> Resp:
-        """Write a registered key.  Without its lease, it would stay for ever if this process died now."""
+        """Write the key of a `Registration` with its lease, so that it still expires if this process dies."""
         lease_id, note_value = self._connections.registered[put.key]
         with suppress(LeaseNotFoundError):  # The registration will attach its next lease.
             response = await write(lease_id)
@@ -538,7 +542,7 @@ class Client:
 
 
 def asynchronous(client: Client) -> Client:
-    """Return the client that makes the calls.  Programs also pass `kvclient.Client` to sessions and locks."""
+    """Unwrap a `kvclient.Client`, which programs also pass to sessions and locks, to its asyncio client."""
     return getattr(client, "_aio", client)
 
 

@@ -94,7 +94,8 @@ class Ancestry(Enum):
     ANCESTOR = "ancestor"
     #: The cluster was created again, restored or recovered, or it is another one.
     OTHER_HISTORY = "other history"
-    #: The history ID is the same, but the revision is missing or another one: a rolled-back or copied volume.
+    #: The history ID is the same, but the revision is missing or from another term, as after a volume was
+    #: rolled back or copied.
     DIVERGED = "diverged"
     #: The position is older than all terms that the cluster remembers.
     UNKNOWN = "unknown"
@@ -135,7 +136,7 @@ class HistoryCalls:
         return await self._call(methods.HISTORY_STATUS, request, endpoint, timeout_s)
 
     async def revision_at(self, when: When, *, timeout_s: float | None = None) -> int:
-        """Return the revision at the start of the second of ``when``.  So it has no later write.
+        """Return the store's revision at ``when``, rounded down to the second.  It includes no later write.
 
         Raises:
             UnknownTimeError: The time is compacted, in the future, or not recorded.

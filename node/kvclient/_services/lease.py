@@ -33,7 +33,7 @@ logger = logging.getLogger("kvclient.lease")
 
 _BACKOFF_S: Final = 0.1
 _MIN_PAUSE_S: Final = 0.5
-# See `connection`: a new token may be outdated before it is used.
+# While users and roles are being changed, a new token may be outdated before it is used.
 _TOKEN_RENEWALS: Final = 3
 
 _GONE_TEXT: Final = "etcdserver: requested lease not found"
@@ -64,8 +64,8 @@ class LeaseCalls:
         def attempt() -> Awaitable[rpc_pb2.LeaseGrantResponse]:
             return self._connections.unary(methods.LEASE_GRANT, request, timeout_s=repeater.timeout_s)
 
-        # A lease whose ID never arrives expires unused.  With a chosen ID, a second attempt couldn't tell
-        # whose lease it finds.
+        # A retry is safe if the server chooses the ID: a lease whose answer was lost expires unused.  If the
+        # caller chooses it, a retry couldn't tell who created the existing lease.
         response = await (attempt() if lease_id else repeater.send(attempt))
         if response.error:
             raise KvClientError(response.error)
@@ -117,7 +117,7 @@ class LeaseCalls:
         If an endpoint fails, this tries others until the lease may have expired.  If the loop may end
         early, wrap the iterator in ``contextlib.aclosing``, so that the stream is closed too.
         ``on_renewal`` gets the seconds for which the lease is now certain to last.
-        Until the first answer tells the TTL, ``ttl_s`` stands for it, or else the client's timeout.
+        Until the first answer reports the TTL, ``ttl_s`` is assumed, or the client's timeout if that is 0.
 
         Raises:
             LeaseNotFoundError: The lease is gone.
@@ -164,7 +164,7 @@ class LeaseKeeper:
     @property
     def is_lost(self) -> bool:
         """Whether the lease is gone, or could not be renewed in time."""
-        # After the process was frozen or its event loop blocked, only the clock knows at once.
+        # Check the clock too: after a frozen process or a blocked event loop, the task hasn't noticed yet.
         task = self._task
         return task is not None and (task.done() or time.monotonic() > self._expires_s)
 
@@ -263,7 +263,9 @@ class _RenewalStream:
                         continue
             except TimeoutError:
                 pass
-            except KvClientError as error:  # After a new password, all its clients log in at once.
+            except KvClientError as error:
+                # The login may fail from overload: after a password change, all the user's clients log in at
+                # once.
                 failure = without_frames(error)
             self._connections.avoid(self._endpoint)
             is_final = isinstance(

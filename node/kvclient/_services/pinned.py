@@ -62,7 +62,7 @@ class _PinnedConnection(Connection):
         if self.is_lost or channel is None or channel.get_state() is not ChannelConnectivity.READY:
             self.is_lost = True
             text = "the connection was lost" + (self.cause and f": {self.cause}")
-            # Calls and watches would try again after UNAVAILABLE.
+            # Not UNAVAILABLE, which calls and watches would retry.
             raise ConnectionLostError(text, code=StatusCode.FAILED_PRECONDITION, endpoint=self.endpoint.text)
         return channel
 

@@ -35,7 +35,7 @@ class QuotaCalls:
     ) -> None:
         """Add a rule, or replace the one with this prefix.  A limit of 0 means none.
 
-        If ``prefix`` ends with ``*/``, each child gets these limits, unless another rule names it.
+        If ``prefix`` ends with ``*/``, each subfolder gets these limits, unless another rule names it.
         A program can name itself as the ``owner``, to recognize its rules later.
         """
         rule = pb.QuotaRule(
@@ -60,7 +60,10 @@ class QuotaCalls:
     async def usage(
         self, prefix: str | bytes = b"", *, limit: int = 0, timeout_s: float | None = None
     ) -> pb.QuotaUsageResponse:
-        """Return the ``usages`` under a prefix, or of a rule: the fullest first, and at most 5,000."""
+        """Return the ``usages`` under ``prefix``, or of the rule with that pattern.
+
+        The fullest come first, and there are at most 5,000.
+        """
         request = pb.QuotaUsageRequest(prefix=as_bytes(prefix, "prefix"), limit=_checked("limit", limit))
         return await self._call("Usage", request, pb.QuotaUsageResponse, timeout_s)
 

@@ -41,7 +41,11 @@ class Origin:
         self._raft_term = self._term_id = 0
 
     def note(self, revision: int, raft_term: int = 0) -> None:
-        """Advance the position.  A cluster restarted from older disks would reach it in another term."""
+        """Record that the watch has reached ``revision``.
+
+        The position includes the term, because a cluster restarted from older disks would reach the same
+        revision in another term.
+        """
         self._revision = max(self._revision, revision)
         if (position := self._position) is None or revision <= position.revision:
             return
@@ -58,7 +62,8 @@ class Origin:
         if self._endpoint and header.cluster_id != self._cluster_id:
             state = await self._follow_state(endpoint)
             is_standby = state.source_id == self._cluster_id
-            # At the same address, a cluster may also take over by a snapshot, which leaves no record.
+            # A new cluster at the same address may come from a snapshot, which records no source.  So refuse
+            # only one at another address.
             if not is_standby and self._endpoint not in self._connections.endpoints:
                 raise _canceled_error(
                     "the Secret names another cluster, which is no standby of the last", endpoint
@@ -67,7 +72,7 @@ class Origin:
                 raise _behind_error("a standby has taken over", state.switched_revision, seen, endpoint)
             if is_standby:
                 self._position = None  # It has the same revisions under another history ID.
-        # A member that is only catching up has a lower revision too.
+        # The member may only be lagging, so confirm its low revision with a linearizable read.
         if header.revision < seen and (revision := await self._newest_revision(endpoint)) < seen:
             raise _behind_error("the cluster is back", revision, seen, endpoint)
         if self._checks_history:

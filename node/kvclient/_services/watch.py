@@ -42,7 +42,7 @@ logger = logging.getLogger("kvclient.watch")
 
 _FIRST_BACKOFF_S: Final = 0.05
 _MAX_BACKOFF_S: Final = 1.0
-# See `connection`: a new token may be outdated before it is used.
+# While users and roles are being changed, a new token may be outdated before it is used.
 _TOKEN_RENEWALS: Final = 3
 # The watch ID in the answer to a request for progress.  Regular reports have the ID of their watch.
 _ALL_WATCHES: Final = -1
@@ -175,7 +175,8 @@ class Watcher:
         except (aio.AioRpcError, asyncio.InvalidStateError):
             pass  # The iterating task gets the same failure and reconnects.
         except asyncio.CancelledError:
-            if is_cancelled():  # and not only the stream
+            # Raise only if this task was cancelled.  grpc raises the same error for a cancelled stream.
+            if is_cancelled():
                 raise
 
     async def close(self) -> None:
@@ -196,7 +197,7 @@ class Watcher:
     # -- private ---------------------------------------------------------------
 
     def _start_now(self) -> None:
-        """Start a watch "from now on" before the client's next call, even if nobody awaits that."""
+        """Start a watch "from now on" in the background.  The client's next calls wait until it runs."""
         if self.next_revision or self._since is not None:
             return
         try:
@@ -276,7 +277,7 @@ class Watcher:
         backoff = Backoff(_FIRST_BACKOFF_S, _MAX_BACKOFF_S)
         renewals = _TOKEN_RENEWALS
         token = ""
-        # Each frozen member takes a whole timeout.
+        # A frozen member uses up a whole timeout, so try a majority of the endpoints even after the deadline.
         spare_attempts = len(self._connections.endpoints) // 2
         while True:
             try:
@@ -305,7 +306,11 @@ class Watcher:
             await asyncio.sleep(backoff.take_s())
 
     async def _logged_in_after(self, error: KvClientError, token: str, backoff: Backoff) -> bool:
-        """A new password makes all its clients log in at once, so a running watch outwaits a busy member."""
+        """Log in again if ``error`` requires it, and return whether to retry the watch.
+
+        An established watch keeps retrying the login.  After a password change, all the user's clients log in
+        at once, so the member may be busy.
+        """
         while True:
             try:
                 return await self._connections.tokens.renewed_after(error, token)
@@ -315,15 +320,15 @@ class Watcher:
             await asyncio.sleep(backoff.take_s())
 
     async def _open(self, token: str) -> None:
-        # No variable here may refer to the stream or its channel.  A fork holds up the calls that check the
-        # history, and must be able to free both meanwhile.
+        # No local variable may refer to the stream or its channel.  A fork can pause the history check below,
+        # and must be able to free both meanwhile.
         response = await self._create(token)
         try:
             await self._origin.continue_at(self.endpoint, response.header, self.next_revision)
         except WatchCanceledError:
             self._is_closed = True
             raise
-        # Only now, or the answer to ``request_progress`` could arrive before the confirmation.
+        # Set only now, or the answer to ``request_progress`` could arrive before the watch's confirmation.
         self._stream = self._new_stream
         self.created = response
         if self.next_revision == 0:
@@ -380,7 +385,8 @@ class Watcher:
         except asyncio.CancelledError:
             if is_cancelled():
                 raise
-            # Somebody cancelled ``request_progress``, which ends the stream, or closed the client, or forks.
+            # The stream was cancelled: by a cancelled ``request_progress``, by closing the client, or by a
+            # fork.
             response = None
         if not isinstance(response, rpc_pb2.WatchResponse):
             raise KvClientError("the stream has ended", code=StatusCode.UNAVAILABLE, endpoint=self.endpoint)

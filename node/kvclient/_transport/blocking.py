@@ -27,11 +27,13 @@ from kvclient.tokens import token_metadata
 __all__ = ["BlockingCalls"]
 
 _OPEN_S: Final = 1.0
-# A blocking read can't be hedged.  So it is given up after this time, at most a tenth of the timeout.
+# A blocking read can't be hedged (also sent to a second member).  So it falls back to `Connections` after
+# this time, or after a tenth of the timeout if that is shorter.
 _QUICK_S: Final = 0.25
 # Clients that make fewer calls in a row are not worth a second connection.
 _MIN_CALLS: Final = 5
-# A firewall may forget an idle connection.  This is also the pause after a failure to connect.
+# An idle channel is replaced after this time, because a firewall may have dropped its connection.  This is
+# also the pause after a failure to connect.
 _MAX_IDLE_S: Final = 30.0
 
 _READY: Final = grpc.ChannelConnectivity.READY.value[0]
@@ -39,7 +41,7 @@ _FAILED: Final = grpc.ChannelConnectivity.TRANSIENT_FAILURE.value[0]
 
 
 class _Channel:
-    """The blocking twin of one connection.  It never reconnects."""
+    """A blocking gRPC channel to the same endpoint as an asyncio `Connection`.  It never reconnects."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection, self.dials = connection, connection.dials
@@ -53,7 +55,7 @@ class _Channel:
 
     def is_ready(self) -> bool:
         try:
-            # grpc's public way to ask needs a thread.
+            # A private API, because grpc's public one for the connectivity state needs a thread.
             state = self.grpc._channel.check_connectivity_state(not self._was_ready)
         except (AttributeError, ValueError):  # It has an interceptor, or is closed.
             state = _FAILED
@@ -85,7 +87,7 @@ class BlockingCalls:
         self._is_paused = self._is_closed = False
 
     def note_answer(self, sent_s: float) -> None:
-        """Count a call that `Connections` has answered."""
+        """Count a call that `Connections` has answered.  Open the shortcut if it was quick, else close it."""
         now_s = monotonic()
         self._quick_calls = self._quick_calls + 1 if sent_s < self._open_until_s else 1
         self._open_until_s = now_s + _OPEN_S if now_s - sent_s < self._quick_s else -inf
@@ -105,7 +107,7 @@ class BlockingCalls:
             self._callers.remove(caller)
 
     def remaining_s(self, begun_s: float) -> float:
-        """Return the timeout for the next attempt.  A slow read gets all its time again."""
+        """Return the timeout for the fallback to `Connections`.  Time lost on a slow read isn't deducted."""
         return self._connections.timeout_s - max(monotonic() - begun_s - self._quick_s, 0)
 
     def pause(self, timeout_s: float) -> None:
@@ -119,7 +121,7 @@ class BlockingCalls:
         self._is_paused = self._is_closed
 
     def close(self) -> None:
-        """Running calls raise `ClientClosedError`."""
+        """Disconnect for good.  Running calls raise `ClientClosedError`."""
         self._is_paused = self._is_closed = True
         self._disconnect()
 

@@ -58,7 +58,7 @@ class ConnectionOptions:
     max_receive_bytes: int = 0
     """Maximum size of a response.  0 means no limit."""
     tunnel: Tunnel | None = None
-    """Certificates are still checked for the endpoint's own host."""
+    """Reaches members through local addresses.  Certificates are still checked for the endpoint's host."""
 
 
 class Connection:
@@ -77,7 +77,7 @@ class Connection:
         self._stubs: dict[str, tuple[object, aio.UnaryUnaryMultiCallable[Any, Any]]] = {}
         self._choosing = asyncio.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
-        #: The uses of each channel.  A replaced one stays open until its last use has ended.
+        #: The number of users of each channel.  A replaced channel stays open until its last user is done.
         self._users: dict[aio.Channel, int] = {}
         self._streams: set[DropStream] = set()
         #: The state of the TLS files that the channel was made with.
@@ -85,22 +85,22 @@ class Connection:
         self.is_closed = False
         #: Opens a blocking channel like the present one.
         self.open_blocking: Callable[[], grpc.Channel] | None = None
-        #: Grows whenever the endpoint may have become another process.
+        #: Counts the attempts to connect.  After each one, another process may be behind the endpoint.
         self.dials = 0
 
     @property
     def is_ready(self) -> bool:
-        """Any thread may ask."""
+        """Whether the channel is connected.  Safe to read from any thread."""
         channel = self._channel
         return channel is not None and channel.get_state() is _READY
 
     async def call(self, method: Method[Req, Resp], request: Req, deadline_s: float, token: str) -> Resp:
-        """Send one request.  Raises AioRpcError, and like `use`."""
+        """Send one request.  Raises AioRpcError, or the errors of `use`."""
         loop, gate = asyncio.get_running_loop(), self._gate
         if FORKS.is_broken or self._loop is not loop or not (self.is_ready and gate.try_enter()):
             async with self.use(deadline_s) as channel:
                 return await call_once(channel, method, request, deadline_s - loop.time(), token)
-        # What remains of `use` for a ready channel, without its generator, lock and timer.
+        # Fast path for a ready channel: `use`, inlined without its generator, lock and timer.
         assert self._channel is not None
         channel = self._channel
         self._users[channel] = self._users.get(channel, 0) + 1
@@ -183,7 +183,7 @@ class Connection:
         return tls_stamp is not None and _stamp(self._tls) not in (None, tls_stamp)
 
     def _raise_if_closed(self) -> None:
-        """On a closed channel, grpc raises CancelledError or an error of its own."""
+        """If closed, raise `ClientClosedError` in place of grpc's CancelledError or other error."""
         if self.is_closed and not is_cancelled():
             raise ClientClosedError from None
 
@@ -195,7 +195,7 @@ class Connection:
                 await _close(channel)
 
     async def _adopt_loop(self) -> None:
-        """A channel works only in the event loop that has opened it."""
+        """Move to the running event loop.  This disconnects, because a channel works only in its own loop."""
         if self._loop is not None and self._loop.is_running():
             raise RuntimeError(
                 "this client is in use by the event loop of another thread."
@@ -244,8 +244,8 @@ class Connection:
             ("grpc.keepalive_timeout_ms", _option_ms(wanted.keepalive_timeout_s)),
             # Newer versions of grpc use this instead, by default a minute.
             ("grpc.http2.ping_timeout_ms", _option_ms(max(wanted.keepalive_timeout_s, self._dial_timeout_s))),
-            # After two pings, a quiet watch would send only one a minute.  0 lifts that limit, which must
-            # stay for intervals so short that the server would hang up.
+            # By default, grpc sends only one ping a minute after two pings without data, as on a quiet watch.
+            # 0 lifts that limit.  Keep it for intervals so short that the server would close the connection.
             ("grpc.http2.max_pings_without_data", 0 if wanted.keepalive_s >= _KEEPALIVE_S else 2),
             # grpc's minimum time for a connection attempt, by default 20 s.
             ("grpc.min_reconnect_backoff_ms", _option_ms(self._dial_timeout_s)),
@@ -352,7 +352,8 @@ async def _invoke(
     stub: "aio.UnaryUnaryMultiCallable[Req, Resp]", request: Req, timeout_s: float, token: str
 ) -> Resp:
     limit_s = None if timeout_s == inf else max(timeout_s, 0.001)
-    # grpc computes its deadline with `time.time`, and compares it with the real time.
+    # grpc computes its deadline with `time.time`, but compares it with the real clock.  So use our own timer
+    # if a test may fake the time.
     own_limit_s, grpc_limit_s = (limit_s, None) if may_be_faked() else (None, limit_s)
     call = stub(
         request, timeout=grpc_limit_s, metadata=aio.Metadata(*token_metadata(token)) if token else None
@@ -394,5 +395,5 @@ def is_cancelled() -> bool:
 
 
 def _option_ms(seconds: float) -> int:
-    """grpc's options have 32 bits."""
+    """Convert to milliseconds, capped to fit grpc's 32-bit options."""
     return int(min(seconds * 1000, 2**31 - 1))

@@ -55,7 +55,7 @@ class Connections:
     """All endpoints of one client.  Calls go to the same endpoint until it fails."""
 
     reconnects = True
-    #: Streams that were opened before a restart must not come back after it.
+    #: How many times the client was reopened after `close`.  Streams from before that must not reconnect.
     restarts = 0
 
     def __init__(
@@ -83,11 +83,11 @@ class Connections:
         self.reset()
 
     def reset(self) -> None:
-        """Forget all that belongs to an event loop, as a forked child must."""
+        """Discard all state that is tied to an event loop, as a forked child must."""
         self.gate = Gate()
         self.releases = Releases()
         self._hedge_timer: HedgeTimer | None = None
-        #: For each key that this client has registered: its lease, and the callback for a new value.
+        #: For the key of each active `Registration`: its lease, and the callback for a new value.
         self.registered: dict[bytes, tuple[int, Callable[[bytes], None]]] = {}
         self._watch_starts: set[asyncio.Future[None]] = set()
         latest = None if self._secret is None else self._secret.credentials
@@ -106,7 +106,7 @@ class Connections:
 
     @property
     def receipts(self) -> str:
-        """The folder for the receipts of updates, if the Secret names one."""
+        """The prefix for receipts (the bookkeeping keys of ``update``), if the Secret names one."""
         return self._secret.receipts if self._secret else ""
 
     @property
@@ -121,7 +121,7 @@ class Connections:
                 await connection.close()
 
     async def disconnect(self) -> None:
-        """Close the gate, and then all channels.  When the gate opens, calls connect again."""
+        """Before a fork, block new calls and close all channels.  Calls reconnect once ``gate`` reopens."""
         await self.gate.close()
         for connection in [*self._connections, *self._others.values()]:
             await connection.disconnect()
@@ -149,7 +149,7 @@ class Connections:
         return copy
 
     def call_after(self, start: asyncio.Future[None]) -> None:
-        """Make calls wait for the start of a watch, so that it misses nothing after them."""
+        """Make calls wait until a watch has started, so that it sees their writes."""
         self._watch_starts.add(start)
         start.add_done_callback(self._watch_starts.discard)
 
@@ -196,9 +196,11 @@ class Connections:
                     and is_fenced(error)
                     and loop.time() + LOOK_S < deadline_s
                 ):
-                    await asyncio.sleep(_MAX_BACKOFF_S)  # the Secret may soon name the standby
+                    # This cluster refuses writes as after a switch to a standby, which the Secret may soon
+                    # name.
+                    await asyncio.sleep(_MAX_BACKOFF_S)
                     continue
-                # The last attempt may have had only a moment.  Then the refusal before it says more.
+                # The last attempt may have had almost no time left, so the previous error is more useful.
                 if answers and is_read and error.code is StatusCode.DEADLINE_EXCEEDED:
                     raise answers[-1] from error
                 raise
@@ -251,7 +253,7 @@ class Connections:
 
     @property
     def current(self) -> Connection:
-        """Where the next call goes.  Any thread may ask."""
+        """The connection that the next call uses.  Safe to read from any thread."""
         connections = self._connections
         return connections[self._current % len(connections)]
 
@@ -273,6 +275,7 @@ class Connections:
     # -- private ---------------------------------------------------------------
 
     def _may_use_certificate(self) -> bool:
+        """Whether the client certificate may stand in while the Secret's password is outdated."""
         return bool(self._secret and self._secret.may_be_late and self._tls and self._tls.cert_file)
 
     @property
@@ -292,7 +295,7 @@ class Connections:
         return connection.is_closed or connection.endpoint.target not in _targets(self._endpoints)
 
     def _has_moved(self, tried: Sequence[Connection]) -> bool:
-        """Adopt the Secret's endpoints and TLS files.  Return whether ``tried`` were others."""
+        """Adopt the Secret's endpoints and TLS files.  Return whether ``tried`` has been replaced."""
         route = self._secret and self._secret.route()
         if route and route != (self._endpoints, self._tls):
             self._adopt(*route)
@@ -358,7 +361,7 @@ class Connections:
                 if _may_repeat(error, is_read=True):
                     failures.append(error)
                     return await hedge.backup() if hedge.has_started or loop.time() < deadline_s else None
-                # The others have the same deadline, and one of them may have made it.
+                # The hedged attempts have the same deadline, and one of them may have been answered in time.
                 is_late = error.code is StatusCode.DEADLINE_EXCEEDED
                 if not (is_late and hedge.has_started) or (response := await hedge.backup()) is None:
                     raise
@@ -376,7 +379,7 @@ class Connections:
             response = await self._plain_round(order[1:], method, request, deadline_s, failures, True)
         else:
             response = await self._hedged_round(order[1:], method, request, deadline_s, failures)
-        # Unless a later endpoint has answered, or another call has chosen one since.
+        # Prefer the second endpoint, unless a later one has answered or another call has since chosen one.
         if response is not None and self.current not in order[2:]:
             self.prefer(order[1].endpoint.text)
         return response

@@ -24,7 +24,7 @@ class Endpoint:
 
 
 class Tunnel(Protocol):
-    """A way to members whose own addresses can't be reached from here.  ``target`` is ``host:port``."""
+    """Forwards connections to members that can't be reached directly.  ``target`` is ``host:port``."""
 
     def local_address(self, target: str) -> str | None:
         """Return the ``host:port`` that leads to ``target``; None to connect directly."""

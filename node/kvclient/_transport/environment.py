@@ -1,7 +1,7 @@
 """Finds endpoints and credentials in a mounted Secret and in environment variables.
 
 The Secret of a KVUser is mounted as a folder, and the kubelet keeps its files up to date.  Variables keep the
-values that they had when the container started.  So if a variable came from that Secret, the file counts.
+values that they had when the container started.  So if a variable came from that Secret, the file wins.
 """
 
 import os
@@ -24,7 +24,7 @@ DEFAULT_FOLDER: Final = "/etc/kvcluster/client"
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
 class Access:
-    """Where a cluster is and how to get in, in the form of kvctl's options."""
+    """A cluster's endpoints and credentials, in the form of kvctl's options."""
 
     endpoints: Sequence[str] = ()
     user: str | None = None
@@ -66,7 +66,7 @@ class Access:
         found = self
         if endpoints and list(self.endpoints) in ([], _split(os.environ.get("ETCDCTL_ENDPOINTS"))):
             found = replace(found, endpoints=endpoints)
-        # While a password changes, the Secret may name the user's stand-in.
+        # During a password rotation, the Secret may name a temporary user, NAME+next, with the new password.
         names = {user.removesuffix(STAND_IN_SUFFIX) for user in ((self.user or "").partition(":")[0], name)}
         is_own = self.user == os.environ.get("ETCDCTL_USER") and len(names) == 1
         if name and password and not self.password and (is_own or self.user in (None, name)):
@@ -136,7 +136,7 @@ class FollowedSecret:
     def __init__(self, given: Access) -> None:
         self._found = given.with_secret()
         self.has_endpoints = given.has_endpoints_of_secret()
-        """Whether the client goes where the Secret leads, which may become another cluster."""
+        """Whether the client takes its endpoints from the Secret, which may later name another cluster."""
         self._given = replace(given, endpoints=()) if self.has_endpoints else given
         self._credentials = self._found.credentials()
 
@@ -151,7 +151,7 @@ class FollowedSecret:
 
     @property
     def may_be_late(self) -> bool:
-        """Whether the password comes from the Secret, which gets a new one later than the cluster does."""
+        """Whether the password may be outdated: it comes from the Secret, which lags behind the cluster."""
         return self._found.password != self._given.password or not self._found.user
 
     def credentials(self) -> Credentials | None:
@@ -200,7 +200,7 @@ def _folder() -> Path | None:
 
 
 def _read(folder: Path, *names: str) -> list[str]:
-    """Return the texts of files.  A missing file counts as empty."""
+    """Return the contents of files.  A missing file counts as empty."""
     texts = []
     for name in names:
         try:

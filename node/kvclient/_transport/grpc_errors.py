@@ -1,4 +1,4 @@
-"""Translates grpc's errors.  It has no codes for why a connection fails, so this module reads its texts."""
+"""Translates grpc's errors.  It has no codes for why a connection fails, so this parses its messages."""
 
 import re
 from collections.abc import Sequence

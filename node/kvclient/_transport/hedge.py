@@ -1,4 +1,7 @@
-"""Races a backup against an attempt that is slow.  Most attempts are not, so only the backup gets a task."""
+"""Hedged requests: if an attempt is slow, a backup attempt starts, and the first answer wins.
+
+Most attempts are fast, so they run in the caller's task.  Only the backup gets a task of its own.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
@@ -13,7 +16,7 @@ T = TypeVar("T")
 
 
 class HedgeTimer:
-    """Starts the backups that are due.  A timer for each read would add a twentieth to its CPU time."""
+    """One shared timer that starts all due backups.  A timer per read would cost 5 % more CPU."""
 
     def __init__(self, delay_s: float) -> None:
         self.loop = asyncio.get_running_loop()
@@ -42,7 +45,7 @@ class HedgeTimer:
 
 
 class Hedge(Generic[T]):
-    """The backup returns None if it has no answer.  The end of the ``with`` block cancels it."""
+    """One hedged request.  ``backup`` returns None if it has no answer.  Leaving ``with`` cancels it."""
 
     def __init__(self, backup: Callable[[], Coroutine[Any, Any, T | None]]) -> None:
         self.context = copy_context()
@@ -64,6 +67,7 @@ class Hedge(Generic[T]):
         try:
             return await attempt
         except asyncio.CancelledError:
+            # Swallow only the one cancellation that came from `_interrupt`.
             if not self._has_interrupted or racer.cancelling() > cancellations + 1:
                 raise
         finally:

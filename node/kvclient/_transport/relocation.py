@@ -1,6 +1,6 @@
 """Helps a client to leave a cluster when its Secret names another, after a switch to a standby.
 
-The old cluster still answers reads and keeps watches open, so no failure tells the client to look.
+The old cluster still answers reads and keeps watches open, so the client sees no failure and must poll.
 """
 
 import asyncio
@@ -20,7 +20,10 @@ _RETRY_S: Final = 0.01
 
 
 def is_fenced(error: KvClientError) -> bool:
-    """Whether a write was refused as after a switch.  Below feature level 2, the fence is a CORRUPT alarm."""
+    """Whether a write hit the fence that blocks a cluster's writes once its standby takes over.
+
+    Below feature level 2, the fence is a CORRUPT alarm, which gives DATA_LOSS.
+    """
     return error.code is StatusCode.DATA_LOSS or ReasonCode.SWITCHED.numbers_in(error.text) is not None
 
 
@@ -43,6 +46,7 @@ class StreamMover:
         self._next = asyncio.create_task(self._move()) if self._is_obsolete() else self._schedule_poll()
 
     async def _move(self) -> None:
+        # Wait until no stream is in the middle of a request (see `Gate.uninterrupted`).
         while self._gate.exchanges:
             await asyncio.sleep(_RETRY_S)
         self._next = self._schedule_poll()  # dropping calls `cancel`, which must not interrupt this task

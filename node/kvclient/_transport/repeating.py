@@ -1,4 +1,4 @@
-"""Repeats a write that got no clear answer.  The caller must know that a second copy does no harm."""
+"""Retries a write whose outcome is unknown.  The caller must know that a duplicate does no harm."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

@@ -59,7 +59,7 @@ class Client(client.Client):
 
     _starts_watches_at_once = True
 
-    # Each client has its own.  These are for `unittest.mock.create_autospec`, which sees only the class.
+    # Placeholders for `unittest.mock.create_autospec`, which sees only the class.  Each client replaces them.
     auth = object.__new__(AuthCalls)
     cluster = object.__new__(ClusterCalls)
     history = object.__new__(HistoryCalls)
@@ -83,7 +83,7 @@ class Client(client.Client):
         return await self._delete_prefix(start)
 
     async def revision_at(self, when: When) -> int:
-        """Return the revision at the start of the second of ``when``."""
+        """Return the store's revision at ``when``, rounded down to the second."""
         return await self.history.revision_at(when)
 
     async def time_of(self, revision: int) -> datetime | None:

@@ -35,7 +35,7 @@ class _InLoop(Leased):
 
 
 class Lease(_InLoop, BaseLease):
-    """Like `kvclient.sync.Lease`.  Its properties that ask the cluster are methods here.
+    """Like `kvclient.sync.Lease`, but ``remaining_ttl`` and ``keys`` are coroutine methods, not properties.
 
     Example:
         async with kv.lease(ttl_s=10) as lease:

@@ -136,7 +136,7 @@ class Client:
         revision: int = 0,
         at: When | None = None,
     ) -> list[Record]:
-        """Return the records from ``start`` up to, but without, ``end``.  None means no end."""
+        """Return the records from ``start`` (inclusive) to ``end`` (exclusive).  None means unbounded."""
         return self._thread.run(
             self._client.get_range(start, end, limit=limit, reverse=reverse, revision=revision, at=at)
         )
@@ -152,7 +152,7 @@ class Client:
         return self._thread.run(self._client.count_prefix(start, revision=revision, at=at))
 
     def revision_at(self, when: When) -> int:
-        """Return the revision at the start of the second of ``when``: a datetime, an age or a Unix time.
+        """Return the revision at ``when`` (a datetime, an age or a Unix time), rounded down to the second.
 
         Raises:
             UnknownTimeError: The time is compacted, in the future, or not recorded.
@@ -201,6 +201,7 @@ class Client:
             expected: The value that the key must have; or a result of ``get``, and then nobody may have
                 written the key since; or None, and then the key must not exist.
         """
+        # None means that the caller named no lease.  Only then does detaching the key's lease log a warning.
         chosen = None if lease is None and type(lease_id) is int and not lease_id else _id_of(lease, lease_id)
         return self._thread.run(
             self._client.compare_and_swap(key, expected, value, lease=chosen, ttl_s=ttl_s)
@@ -268,7 +269,7 @@ class Client:
         Args:
             function: Gets the record, or None if there is none.  Returns the new value, ``DELETE``, or None
                 to change nothing.  It is called again if somebody else writes the key first.
-            timeout_s: How long to queue and to repeat after conflicts, and to ask after a lost answer.
+            timeout_s: Limits queueing and retries after conflicts, and also the check after a lost answer.
             receipts: The prefix of an expiring key that the update also writes, to find out what happened
                 after a lost answer.  None writes none.  A tenant's Secret moves the default into its prefix.
             ttl_s: If the update creates the key, it is deleted after this time.
@@ -368,7 +369,7 @@ class Client:
     ) -> Registration:
         """Return a key that exists during a ``with`` block, or from ``start`` to ``close``.
 
-        If this process dies, the key goes after ``ttl_s``.
+        If this process dies, the key expires after ``ttl_s``.
         """
         return Registration(self._thread, partial(AsyncRegistration, self._client, key, value, ttl_s))
 

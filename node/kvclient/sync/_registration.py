@@ -19,8 +19,9 @@ class Registration:
         with kv.registration("web/a", "10.0.0.1:80"):
             serve()
 
-    Change its value with ``update`` or ``put``.  If another process registers the same key, the later one
-    has it until it ends.  After a fork, it stays with the parent, unless the child starts it too.
+    Change its value with ``update`` or ``put``.  If two processes register the same key, the later
+    registration owns it until it is closed.  After a fork, the parent keeps the key, unless the child starts
+    the registration too.
     """
 
     def __init__(self, runner: Runner, new: Callable[[], _registration.Registration]) -> None:
@@ -63,6 +64,7 @@ class Registration:
 
     async def _begin(self, start: Callable[[_registration.Registration], Awaitable[object]]) -> None:
         if self._pid != os.getpid():
+            # The object that is replaced here must not warn that it was never started.
             self._inner._is_unused = False
             self._inner, self._pid = self._new(), os.getpid()
         await start(self._inner)

@@ -36,10 +36,10 @@ class View:
     ) -> None:
         self._runner, self._new_tracker, self._callback = runner, new_tracker, callback
         self._current = new_tracker(None)
-        #: The process of that tracker, and the last one in which a tracker has read its keys.
+        #: The PID that created ``_current``, and the last PID in which a tracker has read its keys.
         self._pid = self._started_pid = os.getpid()
         self._calling: threading.Thread | None = None
-        #: The client's restarts when the view started; None after its own ``close``.
+        #: The client's restart count when the view started; None after the view's own ``close``.
         self._restarts: int | None = None
         self.start()
 
@@ -50,7 +50,7 @@ class View:
 
     @property
     def error(self) -> KvClientError | None:
-        """The last failure since the view was in touch.  The view keeps trying."""
+        """The last failure since the cluster last confirmed the state.  The view keeps retrying."""
         return self._tracker().error
 
     def wait(self, condition: Callable[[State], object], *, timeout_s: float | None = None) -> State:
@@ -113,6 +113,7 @@ class View:
                 notify(callback, state)
 
     def _tracker(self) -> Tracker:
+        """Return the tracker, after restarting it if the client was reopened or the process has forked."""
         if self._restarts not in (None, self._runner.restarts):
             with suppress(ClientClosedError):
                 self.start()
@@ -121,7 +122,7 @@ class View:
         return self._current
 
     def _replace_tracker(self, *, is_closed: bool) -> None:
-        """Replace a tracker that is closed, or the parent's.  The new one begins with its keys."""
+        """Replace a tracker that is closed or inherited through a fork.  The new one keeps its state."""
         tracker = self._new_tracker(self._current.state)
         tracker.is_closed = is_closed
         self._current, self._pid, self._calling = tracker, os.getpid(), None

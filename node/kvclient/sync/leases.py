@@ -207,7 +207,7 @@ class Election(_InThread, BaseElection):
     ) -> None:
         super().__init__(client, name, ttl_s, _in_new_thread(on_lost))
         self._runner = thread
-        # By process, because a fork may copy a lock while another thread holds it.
+        # One lock per PID, because a fork may copy a lock while another thread holds it.
         self._joining: dict[int, threading.RLock] = {}
 
     def campaign(self, value: str | bytes, *, timeout_s: float | None = None) -> bool:
@@ -279,7 +279,10 @@ class Election(_InThread, BaseElection):
 
 
 def _in_new_thread(on_lost: OnLost | None) -> OnLost | None:
-    """In the client's thread, a callback could not use the client, and would hold up all renewals."""
+    """Wrap ``on_lost`` so that it runs in a new thread.
+
+    In the client's thread, a callback could not use the client, and would block all lease renewals.
+    """
     check_callback("on_lost", on_lost, can_await=False)
     if on_lost is None:
         return None

@@ -24,7 +24,7 @@ class Quotas:
         report_only: bool = False,
         owner: str = "",
     ) -> None:
-        """Add or replace the rule for a prefix, or with ``*/`` for each child.  A limit of 0 means none."""
+        """Add or replace the rule for a prefix, or with ``*/`` for each subfolder.  0 means no limit."""
         setting = self._calls.set(
             prefix,
             max_keys=max_keys,
@@ -44,5 +44,8 @@ class Quotas:
         return self._thread.run(self._calls.list())
 
     def usage(self, prefix: str | bytes = b"", *, limit: int = 0) -> pb.QuotaUsageResponse:
-        """Return the ``usages`` under a prefix, or of a rule: the fullest first, and at most 5,000."""
+        """Return the ``usages`` under ``prefix``, or of the rule with that pattern.
+
+        The fullest come first, and there are at most 5,000.
+        """
         return self._thread.run(self._calls.usage(prefix, limit=limit))

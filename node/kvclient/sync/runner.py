@@ -26,7 +26,8 @@ T = TypeVar("T")
 _GRACE_S: Final = 5.0
 _DRAIN_S: Final = 0.5
 
-# A lock stays held even if the program has dropped all references to it and to its client.
+# Keeps runners alive, so that a lock stays held even if the program drops all references to it and its
+# client.
 _holders: Final[dict[object, "Runner"]] = {}
 
 
@@ -68,7 +69,7 @@ class Runner:
             raise without_frames(error) from None
 
     def call(self, method: Method[Req, Resp], request: Req) -> Resp:
-        """Send a request whose answer comes at once, if possible from the caller's thread."""
+        """Send a short unary request, if possible from the caller's own thread (see `BlockingCalls`)."""
         thread = None if sys.is_finalizing() else self._own_thread()
         if thread is None:
             return self.run(self._connections.unary(method, request))
@@ -154,7 +155,8 @@ class _Call(Generic[T]):
 
     def cancel(self) -> None:
         if self._task is not None:
-            # After the task's first step, in which a release makes itself independent of its caller.
+            # Let the task take its first step, in which the release of a lock shields itself from
+            # cancellation.
             self._task.get_loop().call_soon(self._task.cancel)
 
 

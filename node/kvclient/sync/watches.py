@@ -96,7 +96,10 @@ class Watch:
 
 
 async def _read_into(changes: deque[Change], watcher: Watcher) -> bool:
-    """Store the next batch, and return whether there was one.  Ctrl-C would lose a returned batch."""
+    """Append the next batch to ``changes``, and return whether there was one.
+
+    The batch is not returned, because Ctrl-C in the waiting thread would then lose it.
+    """
     if batch := await anext(watcher, None):
         changes.extend(batch.changes)
     return batch is not None

@@ -1,8 +1,8 @@
-"""Admission control: clients' requests wait here, before the log, where they can still be reordered.
+"""Admission control: requests wait here before they enter the Raft log, while they can still be reordered.
 
 A ``Window`` limits the estimated CPU time of the requests in flight, and queues the others fairly.  Each kind
-of work has its own, so that none waits for a resource that it doesn't need.  The windows are resized after
-each period of ``PERIOD_S``.  Lease renewals, health checks and the member's own commands pass no window.
+of work has its own window, so that no request waits for a resource that it doesn't need.  The windows are
+resized every ``PERIOD_S``.  Lease renewals, health checks and the member's own commands bypass them.
 """
 
 from __future__ import annotations
@@ -32,11 +32,12 @@ BUSY_FRACTION: Final = 0.8
 MAX_WAITING: Final = 10_000
 #: A full window still has this much room for cheap requests from connections that have nothing waiting.
 RESERVE_US: Final = 2000
-#: Serializable reads get half of a turn of the event loop.  The rest is for reading requests, so that they
-#: wait in a fair queue and not in their sockets.
+#: Serializable reads get half of a turn (one iteration of the event loop).  The rest is for receiving
+#: requests, so that they wait in a fair queue and not in their sockets.
 TURN_READS_US: Final = 5000
-#: A put with ``ignore_value`` has a few bytes, but makes every member store a value again, which may be large
-#: by then.  Thousands would fit into one log entry, and no member would have the memory to apply it.
+#: The cost of a put with ``ignore_value``.  The request is tiny, but every member stores the key's value
+#: again, which may be large.  Thousands of such puts would fit into one log entry, and no member would have
+#: the memory to apply it.
 COPY_US: Final = 5000
 MAX_COPIES: Final = 8
 
@@ -68,8 +69,9 @@ class Admission:
             "calls": self.calls,
         }
         self._windows_with_timeout = list(self.windows.values())
-        #: Long answers besides ranges are made one at a time, because each holds a copy of what it lists.
-        #: A lease's keys come from the leader, for which the others must not wait.
+        #: Long listings other than ranges are built one at a time, because each holds a copy of what it
+        #: lists.  A lease's keys have their own window, so that other listings don't wait while the leader is
+        #: asked.
         self.reports = self.windows["reports"] = Window(soon, 1, MAX_WAITING)
         self.lease_keys = self.windows["lease_keys"] = Window(soon, 1, MAX_WAITING)
         self._corrections: dict[tuple[bytes, object], Correction] = {}
@@ -83,13 +85,13 @@ class Admission:
         self.own_writes = 0
         self.own_cost_us = 0
         self._revision = 0
-        #: Also at its beginning: the meter's ``changes_us``, the time, and this thread's CPU time.
+        #: At the period's beginning: the meter's ``changes_us``, the time, and this thread's CPU time.
         self._changes_us = 0
         self._begun_s = 0.0
         self._cpu_s = 0.0
         self._sizing = Sizing(member.stats)
         self._has_timer = False
-        #: The watchers of the last write that had many.
+        #: The watchers of the last written key that had many watchers; see ``shares_messages``.
         self._audience: object = None
         member.memory.keep_sized(self._resize)
 
@@ -103,11 +105,16 @@ class Admission:
     def enter(self, window: Window, ticket: Ticket) -> None:
         ticket.flow.cost_us += ticket.cost_us
         if not self._has_timer:
-            self._begin_period(PERIOD_S / 10)  # a burst after a pause soon gets the window that it needs
+            # The first period is short, so that a burst after idle time soon gets the window that it needs.
+            self._begin_period(PERIOD_S / 10)
         window.enter(ticket)
 
     def shares_messages(self, key: bytes) -> bool:
-        """Whether a write follows one for the same watchers, who get one message for a whole batch."""
+        """Whether a write to ``key`` has the same watchers as the last one, while writes are in flight.
+
+        Such writes are cheaper, because a watcher gets one message per batch.  This also remembers the
+        watchers.
+        """
         former, self._audience = self._audience, self._member.hub.audience_of(key)
         return self.writes.used_us > 0 and former == self._audience
 
@@ -118,7 +125,7 @@ class Admission:
         return found
 
     def leave_after_turn(self, ticket: Ticket) -> None:
-        """Count an answered request until the next turn of the event loop."""
+        """Keep an answered request in its window until the next turn of the event loop."""
         if not self._answered:
             self._loop.call_soon(self._end_turn)
         self._answered.append(ticket)
@@ -155,7 +162,8 @@ class Admission:
             has_idled=time.thread_time() - self._cpu_s < BUSY_FRACTION * (time.monotonic() - self._begun_s),
         )
         if member.applier.following.is_on:
-            limit_us = MAX_US  # the requests go to a source, which may be far away
+            # A standby forwards requests to its source cluster, which may be far away.
+            limit_us = MAX_US
         self.flows.clear()
         self._corrections = {
             name: correction for name, correction in self._corrections.items() if correction.age()

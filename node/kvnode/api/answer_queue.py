@@ -1,7 +1,7 @@
 """Lets large answers wait until clients have read earlier ones.
 
 A member builds answers faster than a network delivers them.  If it answered a burst of large reads at once,
-the budget would run out, and the client would lose its connection with all its watches.
+the memory budget would run out, and the client would lose its connection with all its watches.
 
 Clients take turns.  If no memory is freed, the threshold for waiting rises step by step.  So a client that
 doesn't read delays the others for a few seconds at most.  In the end the transport disconnects it.
@@ -64,7 +64,7 @@ class AnswerQueue:
         return excess_bytes > self._tolerated_bytes
 
     def _advance(self) -> None:
-        """Let one answer go in each turn of the event loop, so that it is charged before the next."""
+        """Resume one answer per turn of the event loop, so that its memory is counted before the next one."""
         loop = asyncio.get_running_loop()
         call, resume = self._waiting.peek()
         if not call.is_cancelled:

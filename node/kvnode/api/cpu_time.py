@@ -1,8 +1,8 @@
 """Attributes the process's CPU time to clients, replication and upkeep, for `kvctl top` and the metrics.
 
-Requests are charged for their own work where it runs.  Other work serves many at once: sockets, the log,
-peers and LevelDB.  Its time is divided by the number and the cost of the requests.  That share is limited, so
-an idle member's heartbeats, or work that nobody counts, stay unexplained instead of blaming a quiet client.
+Requests are charged for their own work where it runs.  Shared work serves many requests at once: sockets, the
+Raft log, peers and LevelDB.  Its time is split among clients by the number and cost of their requests.  Each
+share is capped, so that an idle member's heartbeats, or unmetered work, aren't blamed on a quiet client.
 """
 
 import time
@@ -15,8 +15,9 @@ from kvnode.base.stopwatch import Stopwatch
 
 __all__ = ["CpuTime", "Shares"]
 
-#: A request causes about as much shared work as this much counted work does.
+#: When shared work is split, each request weighs this much on top of its own cost.
 REQUEST_WEIGHT_US: Final = 100
+#: A row's part of the shared work is at most this many times its weight.
 MAX_SHARED_FACTOR: Final = 10
 
 

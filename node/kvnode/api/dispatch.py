@@ -33,7 +33,7 @@ def dispatched(gate: Gate, method: Method, token: Token) -> Method:
         raise ValueError(f"{method.path} is a stream, whose token can't be confirmed")
     series = method.series
     if series is not None:
-        # All streams share one handler.  A wrapper for each would leave a cycle behind.
+        # Cached, because all streams share one handler.  A wrapper per stream would leave a reference cycle.
         wrap = lru_cache(maxsize=1)(partial(_unary, gate, token))
         method = method._replace(series=lambda call: wrap(series(call)))
     return method._replace(handler=_stream(gate, method.handler))

@@ -1,4 +1,4 @@
-"""Sends messages that are too large for the memory budget, by reading them as fast as the client does."""
+"""Streams messages from disk, at the client's pace, if they are too large for the memory budget."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
@@ -34,12 +34,12 @@ PIECE_BYTES: Final = 64 * 1024
 LARGE_PIECE_BYTES: Final = 512 * 1024
 #: A client must read the next piece within this time, because no disk space is freed meanwhile.
 STALLED_S = 600
-#: The longest message whose size fits into the four bytes before it.
+#: The limit of gRPC's four-byte length prefix.
 MAX_MESSAGE_BYTES: Final = 2**32 - 1
 #: Some transports can't send a watch response in parts.  It then takes this many times its size in memory,
 #: mostly for the conversion to JSON.
 WHOLE_COPIES: Final = 8
-#: Such a response waits while other answers use its memory, and asks again after this time.
+#: Such a response waits while other answers use the memory, and polls for room at this interval.
 ROOM_POLL_S: Final = 0.05
 #: The records of queued events are kept this long.  A client that is slower must not keep disk space in use.
 QUEUED_S = 60
@@ -79,12 +79,13 @@ class FromDisk:
     def __init__(self, gate: Gate) -> None:
         self._member = gate.member
         self._line = gate.answer_queue
-        #: Messages take turns to prefetch, so that syncs of the log wait behind only a few reads.
+        #: Only one message prefetches at a time, so that an fsync of the Raft log waits behind only a few
+        #: reads.
         self._prefetching = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
 
     def records(self) -> Records:
-        """Keep the current records readable."""
+        """Pin the current records, so that they stay readable even if they are compacted."""
         return Records(self._member.applier.engine)
 
     def reply(
@@ -96,7 +97,7 @@ class FromDisk:
             call: Is always answered.
             parts: Returns the measured parts of the answer.  The first one is bytes, with the header.
             records: Where the stored parts are.
-            held_bytes: The memory to charge until then.
+            held_bytes: The memory to charge to the budget until the answer is sent.
             revision: The revision of the write that this answers, or 0 for a read.
         """
 
@@ -217,7 +218,7 @@ class FromDisk:
         yield _join_and_clear(fields)
 
     def _fields(self, parts: list[Part], records: Records) -> Iterator[bytes | Callable[[], object]]:
-        """Yield the parts' bytes, and prefetches for a thread."""
+        """Yield the parts' bytes, and between them prefetch functions to run in a thread."""
         memory = self._member.memory
         for part in parts:
             if isinstance(part, StoredPairs):

@@ -1,4 +1,7 @@
-"""What all services share: checking whether this member may answer a caller, and filling headers."""
+"""What all services share: checks of the member and the caller, load accounting, and response headers.
+
+A standby is a cluster that keeps a live copy of another one, its source (``following.is_on``).
+"""
 
 from __future__ import annotations
 
@@ -53,7 +56,7 @@ ANONYMOUS_BYTES: Final = 4096
 _WAITING_BYTES: Final = 256
 #: A waiting request takes this many times its size: serialized, parsed, and the fields that were read.
 REQUEST_COPIES: Final = 3
-#: The clients of this many connections are remembered.
+#: The most connections whose ``Flow`` (the client's identity) is cached.
 MAX_FLOWS: Final = 10_000
 
 
@@ -129,12 +132,13 @@ class Gate:
         if applier.following.is_on:
             member.forwarder.linearizable(done)
         elif applier.store.current_revision == FIRST_REVISION:
+            # Only an empty cluster can become a standby, so only then check again after catching up.
             self.consensus.linearizable(partial(self._ask_new_source, done))
         else:
             self.consensus.linearizable(done)
 
     def _ask_new_source(self, done: Callable[[KvError | None], None], error: KvError | None) -> None:
-        """An empty member that lags may learn only during a read that its cluster follows a source."""
+        """After a ReadIndex round, also ask the source if this cluster has turned out to be a standby."""
         if error is None and self.applier.following.is_on:
             self.member.forwarder.linearizable(done)
         else:
@@ -227,7 +231,11 @@ class Gate:
             correction.add(0, cost_us)
 
     async def take_turn(self, flow: Flow, kind: object) -> Correction:
-        """Wait in the queue of calls, which may each compute for milliseconds."""
+        """Wait in the fair queue for calls, each of which may compute for milliseconds.
+
+        Return the ``Correction`` of the client's cost estimates, to which the caller adds the measured CPU
+        time.
+        """
         admission = self.admission
         started = asyncio.get_running_loop().create_future()
         slot = Slot(flow, resolver(started), CALL_US, 0, self.now_s())
@@ -246,7 +254,7 @@ class Gate:
         """Like ``caller``, but for reads, which this member checks against its own users and roles.
 
         Raises:
-            AuthRevisionOldError: These differ from the ones for which the token was made.
+            AuthRevisionOldError: Users or roles differ from those for which the token was issued.
         """
         caller = self.caller(call)
         if caller is not None and caller.auth_revision != self.applier.auth.revision:

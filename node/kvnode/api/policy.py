@@ -29,19 +29,19 @@ class Token(Enum):
 
     #: By what it has applied so far.  Commands on keys notice an outdated caller when they are applied.
     LOCAL = auto()
-    #: It first catches up, to see whether the token is revoked.  For methods that change the cluster or read
-    #: its users: they check the current roles, but not the token's age.
+    #: The member first catches up, to see whether the token is revoked.  For methods that change the cluster
+    #: or read its users: they check the current roles, but not the token's age.
     CONFIRMED = auto()
-    #: It also catches up for a certificate, to see who is still root.  For changes whose log entries name no
-    #: caller.
+    #: Like CONFIRMED, but also for callers with a certificate, to see whether they are still root.  For
+    #: changes whose log entries name no caller.
     CONFIRMED_WITH_ROLES = auto()
 
 
 class Policy(NamedTuple):
     access: Access
     token: Token
-    #: The request's fields that the audit log shows, at any depth, with spaces between them.  Never name a
-    #: value or a secret.  None leaves the calls out.
+    #: The space-separated names of the request fields, at any depth, that the audit log shows.  Never name a
+    #: field that holds a value or a secret.  None means that the method isn't audited.
     audit: str | None
 
 

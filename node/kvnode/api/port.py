@@ -107,8 +107,8 @@ class StreamCall(Call, Protocol):
     async def write(self, payload: bytes, shared: bytes = b"") -> None:
         """Send one message; wait while the client is too slow to take more.
 
-        If many streams send messages with the same end, pass it as ``shared``: streams that wait then don't
-        hold a copy each.
+        If many streams send messages with the same suffix, pass it as ``shared``: streams that wait then
+        don't hold a copy each.
         """
         ...
 
@@ -117,9 +117,9 @@ class StreamCall(Call, Protocol):
         ...
 
 
-#: Sends one message without holding it whole.  It gets the beginning, the size of the whole message, and the
-#: rest, of which it takes the next piece only when the client has read the last.  This completes a unary
-#: call.  If it raises, nothing but an error may follow.
+#: Sends one message without holding all of it in memory.  The arguments are its first bytes, its total size,
+#: and an iterator over the rest, which advances only as the client reads.  This completes a unary call.  If
+#: it raises, the call can only be failed.
 SendInParts = Callable[[bytes, int, AsyncIterator[bytes]], Awaitable[None]]
 
 

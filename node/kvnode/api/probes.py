@@ -70,8 +70,8 @@ class Probes:
             "published": self._published,
             "not_stopping": self._not_stopping,
         }
-        # A reader (a member that never votes) goes by its reads of the last seconds, so that a single slow
-        # one doesn't fail the probe.
+        # A reader (a member that never votes) is judged by its reads of the last few seconds, so that a
+        # single slow read doesn't fail the probe.
         self._reader_checks: Mapping[str, Check] = {
             **{name: check for name, check in self._voter_checks.items() if name != "linearizable_read"},
             "caught_up": self._caught_up,

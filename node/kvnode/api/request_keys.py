@@ -1,4 +1,4 @@
-"""Finds the keys in the beginning of a request, for the log.  It never returns a value or a password."""
+"""Extracts keys from the first bytes of a request, for log messages.  It returns no value or password."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -44,7 +44,7 @@ def _keys(message: str, data: bytes, depth: int) -> Iterator[str]:
 
 
 def _contents(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the fields that have a length.  All others in these requests are varints."""
+    """Yield the length-delimited protobuf fields.  All other fields of these requests are varints."""
     at = 0
     while at < len(data):
         tag, at = _varint(data, at)

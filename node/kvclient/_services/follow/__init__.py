@@ -1,1 +1,1 @@
-"""Asks a cluster that follows another store for its status, and tells it to switch."""
+"""Reads the status of a standby cluster, and tells it to take over from the source that it copies."""

@@ -1,7 +1,8 @@
 """Reads the status of a standby cluster, and asks it to switch: to take over from the source that it copies.
 
-These calls go only to the standby.  Each request is a step in its Raft log.  The follower, a process that
-runs `kvtools.migrate`, carries the switch out.  A fill copies a snapshot of the source into the standby.
+These calls go only to the standby.  Each change is a step: a request in its Raft log.  The follower, a
+process that runs `kvtools.migrate`, carries the switch out.  A fill copies a snapshot of the source into the
+standby, and a refill does so again.  A fence blocks the source's writes.
 """
 
 import asyncio
@@ -42,7 +43,8 @@ __all__ = [
 
 T = TypeVar("T")
 
-#: Below feature level 2, this is added to the ID of each attempt until a resumed fill has been compared.
+#: A flag in the ID of a follower's attempt: a resumed fill has not been compared with the source yet.  It
+#: stands in for ``FollowState.is_unchecked``, which clusters below feature level 2 lack.
 UNCHECKED: Final = 1 << 63
 _STEP: Final = Method(
     "/kvcluster.Follow/Step", FollowRequest.SerializeToString, FollowResponse.FromString, False
@@ -73,7 +75,7 @@ async def status(client: Client) -> FollowStatusResponse:
 
 
 def has_verdict(state: FollowState) -> bool:
-    """Whether a follower has found that the source doesn't continue the copy."""
+    """Whether the state records an `OtherSourceError`: the source's history may differ from the copy's."""
     return state.problem.startswith(OtherSourceError.CODE)
 
 
@@ -86,7 +88,7 @@ def is_lag_known(found: FollowStatusResponse) -> bool:
 
 
 async def step(client: Client, request: FollowRequest) -> FollowResponse:
-    """Put a step through the cluster's log.  Raises FollowError if it would be refused again."""
+    """Commit a step to the Raft log.  Raises FollowError if it is refused and a retry can't help."""
     try:
         return await client.call(_STEP, request, timeout_s=_STEP_TIMEOUT_S)
     except KvClientError as error:
@@ -106,7 +108,7 @@ async def finish_refill(client: Client, state: FollowState) -> None:
 
 
 async def give_up(client: Client, attempt: int, reason: str) -> None:
-    """Store why the follower ends.  A switch that waits is refused, so that it can't happen much later."""
+    """Store why the follower gives up.  Also refuse a pending switch, so that it can't happen much later."""
     request = FollowRequest(step=FollowRequest.GIVE_UP, attempt=attempt, text=reason)
     if switch_id := (await _with_retries(lambda: step(client, request))).state.switch_id:
         await _refuse(client, switch_id, reason)
@@ -119,7 +121,7 @@ async def ask_switch(client: Client, *, skips_hash: bool = False) -> int:
 
 
 async def force_switch(client: Client) -> FollowState:
-    """Promote the cluster with what it has.  The source is neither asked nor stopped."""
+    """Promote the standby with the data that it has.  The source is neither contacted nor fenced."""
     state = (await status(client)).state
     if state.phase != FollowState.SWITCHED and state.attempt > UNCHECKED:
         raise FollowError(
@@ -152,6 +154,7 @@ async def switch(client: Client, *, timeout_s: float = 300.0, skips_hash: bool =
                 state = response.state
                 if state.phase == FollowState.SWITCHED:
                     return state
+                # The switch is no longer pending, and the source is not fenced for it.
                 if state.switch_id != switch_id != state.fence_id:
                     break
             await asyncio.sleep(_POLL_INTERVAL_S)
@@ -172,7 +175,7 @@ async def _refuse(client: Client, switch_id: int, reason: str) -> FollowState:
 
 
 async def _with_retries(take_step: Callable[[], Awaitable[T]]) -> T:
-    """Repeat a step whose outcome is unknown.  Otherwise a switch could follow a report of its failure."""
+    """Retry a step whose outcome is unknown, so that a switch can't happen after we report its failure."""
     for tries_left in reversed(range(_TRIES)):
         try:
             return await take_step()

@@ -10,7 +10,7 @@ class FollowError(Exception):
 
 
 class OtherSourceError(FollowError):
-    """The source is not proven to continue the cluster's copy.  The cluster stores this verdict."""
+    """The source is not proven to have the same history as the standby's copy.  The standby stores this."""
 
     #: The stored text begins with this.
     CODE = FollowState.Verdict.Name(FollowState.OTHER_HISTORY)
@@ -23,7 +23,7 @@ class OtherSourceError(FollowError):
 
 
 class SwitchedError(Exception):
-    """The cluster has switched, so the follower's work is over."""
+    """The standby has taken over, so the follower (the process that copies the source) is done."""
 
     def __init__(self, state: FollowState) -> None:
         super().__init__("the cluster has switched")

@@ -5,7 +5,7 @@ when the last channel and the last call have been freed.  So before a fork, sync
 calls and close their channels.  Afterwards both processes connect again, and watches and leases continue.
 
 An asynchronous client can't do that, because its event loop doesn't run while its program forks.  If one is
-connected, calls in the child raise `ForkError`.  So they do if C code forks a connected process without
+connected, calls in the child raise `ForkError`.  The same happens if C code forks a connected process without
 running Python's hooks, as uWSGI does by default.
 """
 
@@ -25,7 +25,8 @@ from kvclient.errors import ForkError
 
 __all__ = ["FORKS", "Pausable", "check_real_threads", "prepare_for_uwsgi"]
 
-# grpc's threads end within milliseconds, unless other code uses them or the machine is overloaded.
+# How long a fork waits for grpc's threads.  They end within milliseconds, unless other code uses them or the
+# machine is overloaded.
 _PATIENCE_S: Final = 3.0
 # Only the thread of grpc.aio breaks a child, so wait less for the others.
 _NATIVE_PATIENCE_S: Final = 0.5
@@ -56,13 +57,13 @@ class _Forks:
         self.threads: set[Pausable] = set()
         #: The open channels of asynchronous clients.
         self.unguarded: WeakSet[object] = WeakSet()
-        #: Those of all clients.
+        #: The open channels of all clients.
         self.channels: WeakSet[object] = WeakSet()
         self.has_connected = False
         self._pid = os.getpid()
         self._noticing = threading.RLock()
         self._is_broken = self._skipped_hooks = False
-        #: None unless `before` has prepared the fork.
+        #: Whether the child will be unable to use grpc.  None unless `before` has prepared the fork.
         self._breaks_child: bool | None = None
         self._patience_s = _PATIENCE_S
         self._paused = ExitStack()
@@ -138,7 +139,10 @@ def check_real_threads() -> None:
 
 
 def prepare_for_uwsgi() -> None:
-    """Call this before grpc starts.  Its own fork handler may abort a worker before we can say why."""
+    """Turn off grpc's fork handler in uWSGI's master process.  Call this before grpc starts.
+
+    That handler may abort a worker before we can raise a `ForkError` that explains the problem.
+    """
     worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
     if worker_id and not worker_id():  # The workers are still to be forked.
         os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")

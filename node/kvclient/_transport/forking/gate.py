@@ -1,4 +1,4 @@
-"""Holds up a client's calls while the process forks; `forking` says why."""
+"""Blocks a client's calls while the process forks, because grpc must be idle then (see `forking`)."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
@@ -11,14 +11,17 @@ DropStream = Callable[[], Awaitable[None]]
 
 
 class Gate:
-    """Every use of a channel begins with ``enter``.  A call leaves at its end, a stream once it runs."""
+    """Counts the users of a client's channels, so that a fork can wait for them.
+
+    Every use begins with ``enter``.  A unary call leaves when it ends, and a stream once it is connected.
+    """
 
     def __init__(self) -> None:
         #: Whether this gate is closed before a fork.  That works only if the event loop has its own thread.
         self.is_guarded = False
         self.was_entered = False
         self.streams: set[DropStream] = set()
-        #: How many blocks run `uninterrupted`.
+        #: The number of `uninterrupted` blocks that are running.
         self.exchanges = 0
         self._inside = 0
         self._open = asyncio.Event()

@@ -1,11 +1,11 @@
 """Hashes and compares passwords without delaying other requests.
 
 bcrypt takes tens of milliseconds on purpose.  It releases the GIL meanwhile, so it can run in threads, and a
-few are enough.  Clients take turns at them.
+few threads are enough.  Clients share them through a fair queue.
 
-After a restart, thousands of clients log in with one password.  So equal logins share a comparison, and a
-right password is remembered briefly.  Only a keyed digest is kept.  It includes the stored hash, so it
-matches nothing once the password has changed or the user is gone.
+After a restart, thousands of clients log in with one password.  So identical logins share a comparison, and a
+correct password is cached briefly.  Only an HMAC is kept.  It covers the stored hash, so it matches nothing
+once the password has changed or the user is gone.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ ResultT = TypeVar("ResultT")
 #: bcrypt would silently ignore the rest of a longer password.
 MAX_PASSWORD_BYTES: Final = 72
 
-#: This many comparisons may wait.  Refused clients would only try again at once.
+#: This many comparisons may wait.  The limit is high, because refused clients would retry at once.
 _MAX_WAITING: Final = 10_000
 #: How long a correct password is remembered.  Meanwhile, a memory dump would allow fast guessing.
 REMEMBER_S = 60.0
@@ -64,8 +64,9 @@ class Passwords:
         self._cost = cost
         #: Created when first needed.
         self._threads: ThreadPoolExecutor | None = None
-        #: At most half of the cores, because other work needs the rest.  One more thread serves the window's
-        #: reserve, with which a few hosts can each skip the queue for a user who has no login waiting.
+        #: At most half of the cores, because other work needs the rest.  The pool has one more thread, for
+        #: the window's reserve: a few hosts can each let one login skip the queue, if its user has no other
+        #: waiting.
         self._workers = max(1, cpu_limit() // 2)
         self.window = Window(
             asyncio.get_running_loop().call_soon, self._workers, _MAX_WAITING, reserve_us=RESERVE_PARTS
@@ -73,7 +74,7 @@ class Passwords:
         #: The time of one hash: 60 ms at the default cost.
         self._cost_us = 60 << cost
         self._is_closed = False
-        #: Stands in for the hash of users who don't exist: no password has it, and comparing takes as long.
+        #: Compared for users who don't exist.  No password matches it, and it takes as long as a real hash.
         self._dummy_hash = b"$2b$%02d$" % cost + b"." * 53
         self._secret = secrets.token_bytes(32)
         #: Unfinished comparisons, and recent correct logins.  The key of both is the login's digest.
@@ -95,7 +96,7 @@ class Passwords:
     async def matches(
         self, name: str, password: str, password_hash: bytes | None, host: bytes, *, may_share: bool = True
     ) -> bool:
-        """Whether a user's password matches a hash.  Unless it ``may_share``, it gets its own comparison.
+        """Whether a password matches a hash.  ``may_share`` allows a cached or shared comparison.
 
         Without a hash the result is False, but takes as long as any other.  Otherwise the time would reveal
         whether a user exists.
@@ -132,7 +133,8 @@ class Passwords:
         return comparison.task.result()
 
     async def _compare(self, name: str, password: bytes, password_hash: bytes, host: bytes) -> bool:
-        # Nobody is logged in yet, so all names from one host split its share.  Root gets a separate one.
+        # Nobody is logged in yet, so the fair queue gives each host one share, and another for logins as
+        # root.
         flow = Flow(host + b" root" if name == ROOT else host, name)
         is_same = await self._run(flow, lambda: _matches(password, password_hash))
         self._charge(host, self._cost_us)

@@ -55,7 +55,7 @@ class StreamPermissions:
             raise PasswordChangedError
 
     def refusal(self, key: bytes, range_end: bytes, deleted: Container[str] = ()) -> AuthError | None:
-        """Return why the user may no longer read a range, or None.  ``deleted`` has just deleted users."""
+        """Return why the user may no longer read a range, or None.  ``deleted`` names newly deleted users."""
         auth = self._gate.member.applier.auth
         if self._user is not None and self._user in deleted and auth.is_enabled:
             return PermissionDeniedError()
@@ -75,8 +75,8 @@ class StreamPermissions:
     ) -> Iterator[Callable[[], None]]:
         """Call ``end`` once the user may no longer read a range.
 
-        ``end`` may be called a few turns late.  So before each answer, call the function that this yields.
-        It raises if the user has lost the permission.
+        ``end`` may be called a few turns of the event loop late.  So before each answer, call the function
+        that this yields.  It raises if the user has lost the permission.
         """
         refusals: list[AuthError] = []
 

@@ -3,7 +3,7 @@
 A client may log in at one member and continue at another that has not applied the login yet.  That member
 then waits for the token instead of refusing it.  The token says at which log index it was made, and the
 quorum knows whether the log is that long.  So an invented token costs one ReadIndex round and no more.
-So does a signed token that seems revoked, because its password may be newer than this member's.
+A signed token that seems revoked costs a round too: it may be for a password that isn't applied here yet.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """After a restore or a hibernation, refuses the operator's users until the operator has checked them.
 
-A KVUser may have been deleted while no member ran, and its user must not get in.  So the operator starts the
-members with the name of a role that doesn't exist yet.  It removes the stale users, and then adds that role,
-which ends the hold.  Each member applies the removals first.  A member that restarts later finds the role in
-its data, and needs no operator.
+This state is called the hold.  A KVUser may have been deleted while no member ran, and its user must not get
+in.  So the operator starts the members with the name of a role that doesn't exist yet.  It removes the stale
+users, and then adds that role, which ends the hold.  Each member applies the removals first.  A member that
+restarts later finds the role in its data, and needs no operator.
 """
 
 from collections.abc import Callable
@@ -17,7 +17,7 @@ from kvnode.status import KvError, StatusCode
 
 __all__ = ["AWAITED_ROLE_VARIABLE", "UserHold"]
 
-#: Not a flag, because older members would refuse to start.
+#: An environment variable, because older members would refuse to start with an unknown flag.
 AWAITED_ROLE_VARIABLE: Final = "KVNODE_AWAITED_ROLE"
 #: The operator's users have a role with this prefix.
 _OPERATOR_ROLE_PREFIX: Final = "kvuser:"

@@ -1,1 +1,1 @@
-"""Counts the load of clients, and shares a member among them.  These modules read no clock."""
+"""Measures each client's load, and shares a member's capacity fairly.  These modules read no clock."""

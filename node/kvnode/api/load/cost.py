@@ -1,7 +1,7 @@
 """Estimates the work of requests, in microseconds of a compiled member's main thread.
 
 The numbers are rough, and only plain puts and gets rely on them.  Other requests are measured where they run,
-and a ``Correction`` applies the result to their client's next ones.
+and a ``Correction`` scales the estimates for the same client's next requests by the result.
 """
 
 from collections.abc import Callable, Iterator
@@ -37,13 +37,14 @@ KEY_US: Final = 6
 EVENT_US: Final = 2
 WRITTEN_BYTES_PER_US: Final = 256
 READ_BYTES_PER_US: Final = 1024
-#: An event in a message that is sent anyway costs as much as this many bytes, besides its own.
+#: The overhead, in bytes, of adding an event to a watch message that is sent anyway.
 _SHARED_EVENT_BYTES: Final = 256
-#: A correction begins as if it had measured one such request, so that few of a first burst start at once.
+#: A correction starts with one assumed measurement, far above its estimate.  So only a few requests of a
+#: client's first burst start at once.
 _ASSUMED_ESTIMATE_US: Final = 100.0
 _ASSUMED_COST_US: Final = 1600.0
-#: The lower limit of a correction.  A comparison may fail at its first key a thousand times, and then hold
-#: for all keys.
+#: The lower limit of a correction, because cheap requests can turn costly: a range comparison may fail at its
+#: first key a thousand times, and then succeed and scan all keys.
 _MIN_FACTOR: Final = 0.25
 #: The weight that measurements keep from one period to the next.
 _DECAY: Final = 0.75
@@ -84,7 +85,7 @@ def keys_cost_us(
 
 
 def walked_keys(store: Store, request: TxnRequest | DeleteRangeRequest | RangeRequest) -> int:
-    """Return how many keys of ranges a request deletes, reads or compares, in its larger branch."""
+    """Return how many keys a request visits in its ranges.  Of a transaction, the larger branch counts."""
     if not isinstance(request, TxnRequest):
         return _count_keys(store, request) if request.range_end else 0
     keys = 0

@@ -16,7 +16,7 @@ __all__ = ["FairQueue"]
 
 T = TypeVar("T")
 
-#: A search for the heaviest node returns one in this many, so that searches among thousands are rare.
+#: ``heaviest`` returns one child in this many, so that thousands aren't scanned for each dropped item.
 HEAVIEST_ONE_IN: Final = 64
 
 
@@ -81,7 +81,7 @@ def _weight_of(node: _Node) -> int:
 
 
 class FairQueue(Generic[T]):
-    """An item's cost decides when it is served, and its weight which is dropped.  Both must be positive."""
+    """Items are served by cost, and dropped by weight when the queue is too full.  Both must be positive."""
 
     def __init__(self) -> None:
         self._root = _Node(None)

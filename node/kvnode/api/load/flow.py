@@ -27,7 +27,7 @@ class Flow:
 
 
 def host_of(peer: str) -> bytes:
-    """Return the client for an address, however its transport writes it."""
+    """Return the client name for a peer's host, from the address format of any transport."""
     if peer.startswith("unix"):
         return HOST + b"unix"
     host = unquote(peer).removeprefix("ipv4:").removeprefix("ipv6:").rpartition(":")[0]

@@ -19,7 +19,7 @@ _FIRST_GAP_US: Final = 50.0
 
 
 class SampledRequest:
-    """One request.  Compiled, a class is made several times as fast as a named tuple."""
+    """One request.  Not a named tuple, because compiled code creates a plain object several times faster."""
 
     __slots__ = ("chance", "cost_us", "key", "kind", "received_bytes", "sent_bytes")
 
@@ -49,6 +49,7 @@ class KeySample:
         self._current.append(request)
         while len(self._current) > MAX_SAMPLES:
             self._widen_gap()
+        # Gaps are exponentially distributed, which gives the probability in ``_chance``.
         return int(-log1p(-self._draw()) * self._gap_us)
 
     def _widen_gap(self) -> None:

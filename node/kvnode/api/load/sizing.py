@@ -15,19 +15,20 @@ from kvnode.server.stats import MemberStats
 
 __all__ = ["MAX_US", "MIN_US", "Sizing", "has_one_client"]
 
-#: About 600 small puts.  Each batch costs about 1 ms besides its writes, so a quarter of this window lowers
-#: the rate of a bulk load by a third.
+#: About 600 small puts.  Each batch has about 1 ms of overhead, so a window a quarter this size would slow a
+#: bulk load by a third.
 MIN_US: Final = 16_000
 MAX_US: Final = 200_000
-#: The window grows by this many times the delay of disk and network, so that the member isn't left idle.
+#: The window grows by this many times the latency of disk and network, so that the member isn't left idle.
 DELAY_FACTOR: Final = 4
 #: A client without neighbours gets at least this many times the usual window.
 SINGLE_CLIENT_FACTOR: Final = 3
-#: A connection counts as a neighbour if the average one has this many times its load.
+#: A connection counts as a neighbour if the average connection has over this many times its load.
 UNEVEN_FACTOR: Final = 8
 #: The estimates of cost are corrected by at most this factor.
 MAX_SLOWNESS: Final = 8.0
-#: Larger syncs show the disk's bandwidth rather than its delay.  They grow with the window that they size.
+#: Larger fsyncs measure the disk's bandwidth rather than its latency.  They grow with the window, so they
+#: must not enlarge it further.
 SMALL_SYNC_BYTES: Final = 256 * 1024
 
 
@@ -45,7 +46,10 @@ class Sizing:
         self.slowness = 1.0
 
     def calibrate(self, cost_us: int, own_part: float) -> None:
-        """Compare the estimated cost of a period's writes with this member's part of the time in apply."""
+        """Update ``slowness`` by comparing the estimated cost of a period's writes with their apply time.
+
+        ``own_part`` is the fraction of all applied writes that came through this member.
+        """
         before_s, self._applied_s = self._applied_s, self._stats.apply_s.total
         if cost_us >= MIN_US:
             measured = (self._applied_s - before_s) * own_part * 1e6 / cost_us
@@ -69,9 +73,9 @@ class Sizing:
         return max(math.ceil(limit_us / self.slowness), MIN_US)
 
     def _delay_s(self) -> float:
-        """Return the time of a fast sync and a fast round trip.
+        """Return the latency of an fsync plus that of a peer round trip, each at its 10th percentile.
 
-        Slower ones include waits for a busy event loop, so with those a large window would stay large.
+        Slower samples include waits for a busy event loop, so they would keep a large window large.
         """
         syncs = self._stats.wal_fsync_s
         before, self._syncs = self._syncs, list(syncs.counts)
@@ -86,7 +90,7 @@ class Sizing:
 
 
 def _fast_s(bounds: Sequence[float], counts: Sequence[int]) -> float:
-    """Return the lower bound of the bucket that completes the fastest tenth."""
+    """Return the lower bound of the histogram bucket that holds the 10th percentile."""
     left = sum(counts) / 10
     for bound, count in zip((0.0, *bounds), counts, strict=True):
         left -= count
@@ -102,7 +106,7 @@ def has_one_client(flows: Iterable[Flow], foreign_writes: int, changes_us: int) 
     """
     used = [flow for flow in flows if flow.cost_us]
     own_us = sum(flow.cost_us for flow in used)
-    # The margin is for writes that arrived in an earlier period.
+    # The margin of 25 % is for this member's writes that arrived in an earlier period.
     foreign_us = max(foreign_writes * REQUEST_US, changes_us - 5 * own_us // 4)
     return (
         len({flow.client for flow in used}) == 1

@@ -33,8 +33,8 @@ OTHER: Final = 2
 EXTRA_WORK: Final = 3
 REFUSAL: Final = 4
 
-#: The first names of a period get this many rows.  A quarter as many more are reserved for top-level folders,
-#: and another quarter for costly requests.
+#: The first this many names of a period get a row each.  Beyond that, a table grows to 125 % for top-level
+#: folders, and to 150 % for requests that cost at least ``COSTLY_US``.
 ROWS: Final = 1000
 COSTLY_US: Final = 1000
 #: The shared row for all names without their own.  No client and no prefix has this name.

@@ -18,10 +18,10 @@ from kvnode.status import KvError
 
 __all__ = ["RESERVE_PARTS", "Slot", "Ticket", "Window"]
 
-#: One client may use the reserve divided by this number.
+#: One client may use at most 1/RESERVE_PARTS of a window's reserve (see ``Window``).
 RESERVE_PARTS: Final = 4
-#: In the queue, a request counts with at most this cost.  It waits until each other client has been served as
-#: much, so a huge one would time out.
+#: The cap on a request's cost in the queue.  A request waits until every other client has been served as much
+#: as it costs, so without a cap a huge one would time out.
 MAX_QUEUED_US: Final = 100_000
 
 
@@ -56,7 +56,7 @@ class Ticket:
         self._estimate_us = cost_us
 
     def correct_by(self, correction: Correction) -> None:
-        """Treat ``cost_us`` as an estimate, which follows the correction until the request starts."""
+        """Treat ``cost_us`` as an estimate, which ``correction`` keeps rescaling until the request starts."""
         self._correction, self._estimate_us = correction, self.cost_us
         self.update_cost()
 
@@ -122,7 +122,7 @@ class Window:
         call_soon: Makes a call in the next turn of the event loop.
         limit_us: Requests start while less than this is under way, so one of any cost can start.
         max_waiting: Above this number of waiting requests, the heaviest client's newest is refused.
-        max_bytes: The same for their size, if it is not 0.
+        max_bytes: The same limit for the total size of the waiting requests; 0 means none.
         reserve_us: Further room for cheap requests from connections that have nothing waiting.  Root has a
             part of its own.
     """
@@ -179,9 +179,9 @@ class Window:
     def begin_period(self, limit_us: int, is_working: bool = False) -> None:
         """Set the limit, and stop counting the requests that began before the last period.
 
-        Those are lost on their way to the leader, or wait for something else, such as room in the quota.
-        They would block all others until they time out.  While the member ``is_working`` on a long
-        request, they only wait for that.
+        Such requests were lost on their way to the leader, or wait for something else, such as room in the
+        quota.  They would block all others until they time out.  If ``is_working``, they stay counted,
+        because they only wait for the member to finish applying a long request.
         """
         self.limit_us = limit_us
         self.peak_us = 0

@@ -1,1 +1,4 @@
-"""The limits of quotas that are checked before the log.  ``apply.quotas`` checks keys and bytes."""
+"""The prefix quotas that are checked before a write is proposed: write rate and size of history.
+
+``apply.quotas`` enforces the limits on keys and bytes.
+"""

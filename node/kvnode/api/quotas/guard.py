@@ -42,12 +42,12 @@ POLL_INTERVAL_S: Final = 0.02
 SMALL_HISTORY_FRACTION: Final = 1 / 16
 #: The memory of a waiting write, besides its request.
 WAITING_BYTES: Final = 2000
-#: The memory of a bucket with a long prefix.
+#: The memory of a token bucket with a long prefix.
 BUCKET_BYTES: Final = 2000
 #: Kubernetes updates this key before each compaction.
 _COMPACTION_KEY: Final = b"compact_rev_key"
 
-#: A rule, and the prefix that it holds for.
+#: A rule, and one prefix that it applies to.  A wildcard rule has many.
 _Limit = tuple[Rule, bytes]
 
 
@@ -60,7 +60,7 @@ class QuotaGuard:
         self.memory = member.memory.requests
         self._loop = asyncio.get_running_loop()
         self.now_s: Callable[[], float] = self._loop.time
-        #: The key includes the rate, so a new rate begins afresh.
+        #: The key includes the rate, so changing a rule's rate starts a new bucket.
         self._buckets: dict[tuple[Rule, bytes, int], Bucket] = {}
         self._with_queues: set[tuple[Rule, bytes, int]] = set()
         self._history: HistorySizes | None = None
@@ -110,8 +110,10 @@ class QuotaGuard:
         applier = self._member.applier
         quota_bytes = self._member.state.quota_bytes or 0
         used_bytes = self._member.state.db_size_bytes + min(pending_bytes, quota_bytes // 10)
+        # ``quota_bytes`` is 0 if the store has no quota.
         if not applier.quotas.is_on or not 0 < CROWDED_FRACTION * quota_bytes < used_bytes:
             return
+        # This starts counting, so that the sizes are known by the time the store reaches ``FULL_FRACTION``.
         history = self._current_history()
         limiting = applier.quotas.table.limiting
         if used_bytes < FULL_FRACTION * quota_bytes:
@@ -136,7 +138,7 @@ class QuotaGuard:
     # Waiting.
 
     def bucket(self, rule: Rule, prefix: bytes) -> Bucket:
-        """Return the bucket of a rule that has a rate, with the writes of other members so far."""
+        """Return a prefix's token bucket, after charging it for writes through other members."""
         bucket = self._buckets.get((rule, prefix, rule.rate))
         if bucket is None:
             self._evict_buckets()
@@ -160,6 +162,7 @@ class QuotaGuard:
         self._poll_soon()
 
     def hold(self, permit: RatePermit) -> None:
+        """Make a write wait until the keys of its rules are counted."""
         self._held.append(permit)
         self._poll_soon()
 
@@ -168,7 +171,7 @@ class QuotaGuard:
             self._poll = self._loop.call_later(POLL_INTERVAL_S, self.release)
 
     def release(self) -> None:
-        """Pass on the writes whose turn has come, and refuse those that have waited too long."""
+        """Resume the writes whose turn has come, and refuse those that have waited too long."""
         now_s = self.now_s()
         held, self._held = self._held, []
         self._poll = None
@@ -214,8 +217,8 @@ class QuotaGuard:
         applier = self._member.applier
         if rule.cursor is None or applier.quotas.table.by_pattern.get(rule.pattern) is not rule:
             return False
-        # Counting needs a feature level.  A restored cluster gets that before it serves, unless an older
-        # member or a flag prevents it.
+        # Counting needs a high enough feature level.  A restored cluster reaches it before it serves clients,
+        # unless an older member or a flag prevents that.
         may_count = applier.features.allows(CommandKind.QUOTA_COUNT) or not self._member.is_published
         return may_count and not rule.message.report_only
 
@@ -228,7 +231,8 @@ class QuotaGuard:
             self._history = HistorySizes(applier)
             self._meter.on_changes = self._history.count_changes
             after, last = applier.store.compact_revision, self._member.hub.revision
-            if config.quota_compaction:  # it frees all older history when the room is needed
+            # Don't count older history, which is compacted automatically when the room is needed.
+            if config.quota_compaction:
                 after = max(after, last - config.quota_compaction_min_revisions)
             self._counting = this_scheduler().start(self._history.count_stored(after, last), Priority.UPKEEP)
         return self._history
@@ -239,7 +243,11 @@ class QuotaGuard:
         self._history = self._counting = self._meter.on_changes = None
 
     def _permitted(self, intent: Intent, caller: Caller | None) -> TxnRequest | None:
-        """Return a write as a transaction, unless it puts nothing here.  A standby passes its writes on."""
+        """Return a write as a transaction, or None if no quota applies to it.
+
+        None means that it has no puts, that its caller lacks permission, or that this cluster is a standby,
+        which forwards writes to its source.
+        """
         if not intent.puts or self._member.applier.following.is_on:
             return None
         request = intent.as_txn()

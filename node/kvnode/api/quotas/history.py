@@ -1,7 +1,8 @@
 """Keeps a prefix with a quota from filling the store with replaced and deleted values.
 
-In a nearly full store, such a prefix may have no more history than the store has room left.  For example, at
-90 % a prefix is refused if its history takes over 10 %.  So the largest is refused first, and room remains.
+In a nearly full store, such a prefix may have no more history than the store has room left.  For example, in
+a store that is 90 % full, writes to a prefix are refused if its history takes over 10 %.  So the prefix with
+the most history is refused first, and room remains for the others.
 A member counts history only above ``CROWDED_FRACTION`` of its quota, and begins again after each compaction.
 """
 
@@ -58,6 +59,8 @@ class HistorySizes:
             if not records:
                 return
             for db_key, outline, _ in records:
+                # Skip the store's bookkeeping records (batch ends and time stamps), which share this key
+                # range.
                 if not is_seal_key(db_key):
                     self._add(key_of_record(outline), parse_key(db_key))
             start = records[-1][0] + b"\0"
@@ -74,7 +77,10 @@ class HistorySizes:
         )
 
     def allows(self, prefix: bytes, is_update: bool, size_bytes: int, room_bytes: int) -> bool:
-        """Charge a write to the allowance, with which a rollback can put back what it has replaced."""
+        """Charge a write to a refused prefix's allowance, and return whether it fits.
+
+        The allowance lets a rollback put back the values that were replaced.
+        """
         if self._allowed[prefix, is_update] + size_bytes > room_bytes * ALLOWANCE_FRACTION:
             return False
         self._allowed[prefix, is_update] += size_bytes

@@ -2,7 +2,7 @@
 
 Each member has a token bucket for each such prefix.  It charges its own clients' writes when they start, and
 those of other members once they are applied.  So the rate holds for the whole cluster.  While the bucket is
-empty, writes wait in a fair queue.  Light clients use a reserve instead, as in a ``Window``.
+empty, writes wait in a fair queue.  Clients that write little skip the queue, by drawing on a reserve.
 
 For example, at 1,000 bytes a second, a put of 30 kB empties the bucket for 29 s.  Its client is refused
 meanwhile, but another one can still put 100 bytes each second.
@@ -18,12 +18,12 @@ from kvnode.apply.quotas.rules import printable_prefix
 
 __all__ = ["BURST_S", "MAX_DEBT_S", "MAX_DELAY_S", "Bucket"]
 
-#: An idle prefix saves up its rate for this long.
+#: An idle bucket accumulates at most this many seconds of its rate.
 BURST_S: Final = 1.0
 #: Refuse a write that would wait longer.  Many clients give up after 5 s, and would never learn the reason.
 MAX_DELAY_S: Final = 3.0
-#: A bucket owes at most this much.  Otherwise the updates that are never refused could keep new keys out for
-#: days after they have stopped.
+#: The cap on a bucket's debt.  Updates that Kubernetes may need for a deletion are never refused.  Without a
+#: cap, their debt could block new keys for days.
 MAX_DEBT_S: Final = 60.0
 #: A client is light if it uses less than this fraction of the rate.
 LIGHT_FRACTION: Final = 1 / 8
@@ -42,14 +42,15 @@ class Bucket:
         self._prefix = prefix
         self.rate = rate
         self.waiting: FairQueue[Ticket] = FairQueue()
-        #: That time for all writes, for those from the reserve, and for each client's at a light client's
-        #: rate.
+        #: When the debt is paid off: for all writes, for the writes from the reserve, and for each client's
+        #: writes at a light client's rate.
         self._paid_s = self._reserve_paid_s = -BURST_S
         self._client_paid_s: dict[bytes, float] = {}
-        #: The same for the writes that cost more than a bucket may owe.  Only the next such one waits.
+        #: The same for huge writes, which cost more than ``MAX_DEBT_S``.  This debt blocks only other huge
+        #: writes.
         self._huge_paid_s = -BURST_S
-        #: Grows while other members take nearly all of the rate.  Their buckets may always refill a moment
-        #: earlier than this one, whose queue would then never move.
+        #: A credit against the debt, which grows while other members take nearly all of the rate.  Without
+        #: it, their buckets could always refill a moment earlier, and this member's queue would starve.
         self._head_start_s = 0.0
 
     def debt_s(self, now_s: float) -> float:

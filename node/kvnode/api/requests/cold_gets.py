@@ -1,4 +1,4 @@
-"""Lets gets wait together for values that the kernel has not cached."""
+"""Batches the disk reads of gets whose values are not in the page cache."""
 
 from collections.abc import Callable
 from itertools import islice
@@ -14,17 +14,18 @@ __all__ = ["ColdGets"]
 class ColdGets:
     """Runs one prefetch at a time.  Gets that arrive meanwhile share the next.
 
-    They keep their places in the admission's windows, which limit their number.
+    Waiting gets still count in their admission windows, which limits their number.
     """
 
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
-        #: Each get's function to try again, and the packed revision that it needs.  The oldest is first.
+        #: Each get's retry callback, and the packed revision of the record that it needs.  The oldest is
+        #: first.
         self._waiting: dict[Callable[[bool], None], int] = {}
         self._is_running = False
 
     def add(self, packed: int, retry: Callable[[bool], None]) -> None:
-        """Call ``retry`` after a prefetch.  Its argument says whether it must read even if it has to wait."""
+        """Call ``retry`` after a prefetch.  If passed True, it must read even if that blocks on disk."""
         self._waiting[retry] = packed
         if not self._is_running:
             self._is_running = True
@@ -35,11 +36,12 @@ class ColdGets:
             yield self._gate.applier.store.prefetch(batch.values())
             for position, retry in enumerate(batch):
                 del self._waiting[retry]
+                # The oldest get must finish, so that every batch makes progress.
                 retry(position == 0)
                 yield None
 
     def _ended(self, _: object) -> None:
-        """Gets are left only if a prefetch has failed.  Their own reads report the cause."""
+        """Retry the gets that a failed prefetch has left behind.  Their own reads report the error."""
         self._is_running = False
         waiting, self._waiting = self._waiting, {}
         for retry in waiting:

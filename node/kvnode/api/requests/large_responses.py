@@ -1,4 +1,4 @@
-"""Serializes responses to writes in steps if they have many pairs.  At once, 100 MiB would take 0.3 s.
+"""Serializes large responses to writes in steps.  In one go, 100 MiB would block the event loop for 0.3 s.
 
 A response may have stubs in place of previous pairs (``Store.previous_pair``).  A stub has no key, and only
 says where its pair is stored.  Such pairs are sent from disk.
@@ -99,6 +99,7 @@ def _serialize(message: Any, records: Records | None) -> Steps[list[Part]]:
         stored = StoredPairs(tag)
         for item in value if is_repeated(field) else (value,):
             if isinstance(item, KeyValue) and not item.key:
+                # A stub's ``version`` holds the sub-revision of its pair.
                 stored.versions = extended(stored.versions, [pack(item.mod_revision, item.version)])
                 yield None
             elif isinstance(item, (KeyValue, ResponseHeader)):

@@ -17,7 +17,8 @@ from kvnode.server.memory.clients import MemoryBudget, MemoryBudgetError
 
 __all__ = ["check_write_fits"]
 
-#: A value that a put with ``ignore_value`` stores again is in the store's cache, the batch and LevelDB.
+#: A put with ``ignore_value`` needs this many times its value's size, for copies in the store's cache, the
+#: write batch and LevelDB.
 VALUE_COPIES: Final = 4
 
 

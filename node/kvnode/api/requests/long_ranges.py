@@ -4,13 +4,14 @@ An answer shows the state at the moment when its read began, and compactions wai
 
 Clients take turns while the unfinished answers are small enough to be held in memory.  Above that limit, one
 answer is finished before the next goes on.  Reads of few keys have their own queue, so that they don't wait
-behind a huge one.  So do "late" ranges: those of a write, which are read after it was applied.
+behind a huge read.  A third queue is for "late" ranges, which belong to a write and are read after it is
+applied.
 
 While the memory budget is tight, a range only notes where its pairs are, and they are sent from disk.  An
 answer that can't be sent that way is refused once it no longer fits.
 
-Large values that are not in the kernel's cache are prefetched in a thread.  The queue waits meanwhile, so
-that syncs of the log wait behind only a few reads.
+Large values that are not in the page cache are prefetched in a thread.  The queue waits meanwhile, so that an
+fsync of the Raft log waits behind only a few reads.
 """
 
 import time
@@ -45,7 +46,7 @@ from kvnode.storage.values.files import LARGE_BYTES
 
 __all__ = ["LongRanges"]
 
-#: At most this many reads wait in a queue.  Then the client with the most has one refused.
+#: At most this many reads wait in a queue.  Beyond that, the client with the most loses its newest read.
 LIMIT_COUNT: Final = 10_000
 #: Reads stop taking turns once a queue's unfinished answers and unsorted pairs take this much memory.
 LIMIT_BYTES: Final = 64 * 2**20
@@ -194,7 +195,10 @@ class LongRanges:
             yield step
 
     def _joins_answer_queue(self, queue: _Queue, pending: _PendingRead) -> bool:
-        """Let a write's ranges wait before their first step while clients have many answers to read."""
+        """Move a write's ranges to the answer queue if clients have many unread answers.
+
+        This happens only before their first step.  Return whether they were moved.
+        """
         is_first, pending.has_begun = not pending.has_begun, True
         if not (is_first and queue is self._late and self._gate.answer_queue.must_wait()):
             return False
@@ -233,9 +237,10 @@ class LongRanges:
         return step
 
     def _check_room(self, queue: _Queue, pending: _PendingRead) -> None:
+        """Raise if memory for answers has run out, and this read's client holds the most of it."""
         memory, answers = self._member.memory, self._member.memory.answers
         owner = (pending.flow.client,)
-        # Most of what a write's ranges are charged with is only allocated at their end.
+        # A write's ranges allocate most of their charged memory only in their last step.
         needed_bytes = pending.held_bytes if queue is self._late else range_read.STEP_BYTES
         if (
             queue.held_bytes > answers.reserve_bytes

@@ -56,12 +56,13 @@ class RangeStreams:
         self._gate = gate
         self._member: Member = gate.member
         self._answers = self._member.memory.answers
-        #: The largest size of a piece.  The number of readers limits this memory, so no list is refused.
+        #: The memory charged for one piece.  Limiting the readers bounds the total, so no list is refused.
         self._piece_bytes = 3 * self._member.config.max_request_bytes
-        # The memory for streams limits how many wait.
+        # The queue needs no limit, because the memory budget already limits the number of streams.
         self._readers = Window(asyncio.get_running_loop().call_soon, 1, sys.maxsize)
         gate.admission.windows["range_streams"] = self._readers
-        #: Streams take turns to prefetch, so that syncs of the log wait behind only a few reads.
+        #: Only one stream prefetches at a time, so that an fsync of the Raft log waits behind only a few
+        #: reads.
         self._prefetching = asyncio.Lock()
         self._member.memory.keep_sized(self._resize)
 
@@ -100,7 +101,8 @@ class RangeStreams:
                 # The caller may have lost the permission to see what was just read.
                 raise AuthRevisionOldError
             response = b"".join(filter(None, (before, *fields, after)))
-            # A client may not read for long, and the transport counts only what it was given.
+            # Free this copy first: the write may wait long for the client, and only the transport's copy is
+            # counted.
             fields.clear()
             meter(len(response) // READ_BYTES_PER_US, 0, len(response))
             await call.write(stream_prefix(len(response)), response)
@@ -154,7 +156,7 @@ class _Cursor:
             revision=request.revision,
             keys_only=request.keys_only,
         )
-        #: How many pairs are still to be read, and the versions of those that come before ``_rest``.
+        #: How many pairs are still to be read, and the versions already looked up, which precede ``_rest``.
         self.left = 0
         self._ahead = versions_of()
         #: Whether the last piece had large values, and whether these came from all over the database.
@@ -175,7 +177,9 @@ class _Cursor:
             yield from stored.locate(read.view.check().engine, self._ahead)
         read = self._begin(min(pairs, self.left), room_bytes)
         if self._is_large:
-            read.batch_bytes *= 2  # still a millisecond, and a piece of one batch needs no second copy
+            # A doubled batch still takes only a millisecond, and a piece that fits one batch isn't copied
+            # again.
+            read.batch_bytes *= 2
         if self._ahead:
             yield from read.add_found(list(self._ahead[:pairs]))
             del self._ahead[: len(read.stored.versions)]

@@ -1,7 +1,7 @@
 """Answers ranges and read-only transactions, which need no log entry.
 
-A request that waits is an object rather than closures.  Compiled closures that call each other form a cycle,
-and collecting those took a tenth of a read's time.
+A waiting request is an object rather than closures.  Compiled closures that call each other form a reference
+cycle, and collecting those would take a tenth of a read's time.
 """
 
 from __future__ import annotations
@@ -70,7 +70,8 @@ class Read(Ticket):
         admission.enter(admission.serializable_reads if is_serializable else admission.reads, self)
 
     def update_cost(self) -> None:
-        if self._is_one_key:  # only the answer shows its size, so expect that of the connection's last one
+        # The value's size is unknown until it is read, so assume the cost of the connection's last get.
+        if self._is_one_key:
             self.cost_us = max(self.flow.read_us, REQUEST_US)
         else:
             super().update_cost()
@@ -95,7 +96,10 @@ class Read(Ticket):
             self._end(error)
 
     def _read(self, may_wait: bool) -> None:
-        """Answer, or wait for a prefetch or for memory.  Each attempt reads the current state."""
+        """Answer, or wait for a prefetch or for memory.  Each attempt reads the current state.
+
+        With ``may_wait``, a get blocks on the disk instead of asking for a prefetch.
+        """
         gate = self._gate
         try:
             self._release()

@@ -1,8 +1,8 @@
-"""Takes a client's write to the log, and counts it.  Every write passes these checks, in this order:
+"""Proposes a client's write to Raft, and meters it.  Every write passes these checks, in this order:
 
-1. The rates of its prefixes.  It may wait.
+1. The rate limits of its prefixes.  It may wait.
 2. Its client's fair share of the member.  It may wait.
-3. The history of its prefixes, in a nearly full store.
+3. The size of its prefixes' history, in a nearly full store.
 4. The memory that members need to apply it.
 5. The store's quota, and then the memory for what it adds.  It waits if a compaction may make room.
 6. The NOSPACE alarm.  Refused values would otherwise fill the rest of the disk with their log entries.
@@ -58,7 +58,7 @@ def is_permitted(gate: Gate, call: Call, intent: Intent) -> bool:
 
 
 class Write(Ticket):
-    """One checked command.  The caller adds the keys of ranges, or of a revoked lease, to ``cost_us``."""
+    """One validated command.  The caller adds to ``cost_us`` for the keys in ranges or on a revoked lease."""
 
     def __init__(self, gate: Gate, call: Call, intent: Intent, caller: Caller | None) -> None:
         keys = intent.keys
@@ -87,7 +87,8 @@ class Write(Ticket):
             self._window = admission.copies
             self.cost_us = max(self.cost_us, len(intent.copies) * COPY_US)
         elif not intent.is_plain or intent.has_lease:  # checking the permission for a lease may take long
-            # Writes with ranges have a correction of their own, so that many simple ones don't hide them.
+            # Correct the estimates of writes with ranges separately, so that many cheap writes don't mask
+            # their cost.
             self.correct_by(
                 admission.correction(self.flow.client, (intent.kind, self.cost_us > self._named_us))
             )
@@ -111,7 +112,7 @@ class Write(Ticket):
         return self._call.is_cancelled
 
     def start(self) -> None:
-        """Raises ``KvError``, with which the window refuses it."""
+        """Run checks 3 to 6, then propose or wait.  On ``KvError``, the window refuses the write."""
         gate, caller, intent = self._gate, self._caller, self._intent
         applier, admission = gate.applier, gate.admission
         if caller is not None and caller.auth_revision != applier.auth.revision:
@@ -121,7 +122,8 @@ class Write(Ticket):
         if not intent.is_plain:
             self._check_fits()
         if applier.following.is_on:
-            self._propose(caller)  # the source decides whether it has room
+            # This cluster is a standby and forwards the write, so its source decides whether there is room.
+            self._propose(caller)
         elif not gate.state.has_room_for(intent):
             self._wait_for(Shortage.QUOTA)
         elif gate.state_budget.must_check(self.size_bytes) and not gate.state_budget.admits(
@@ -160,7 +162,8 @@ class Write(Ticket):
     def _propose(self, caller: Caller | None) -> None:
         intent = self._intent
         if intent.has_pairs:
-            # A compaction may follow it in the log, and must wait for the pairs that are read late.
+            # The response's pairs may be read after the write is applied.  Hold a view, so that a later
+            # compaction waits for that.
             view = self._view = StoreView(self._gate.applier.store)
             if not intent.is_plain:
                 view.oldest_revision = view.compact_revision
@@ -181,11 +184,13 @@ class Write(Ticket):
         self._close(result)
         self.leave()
         cost_us = self._base_us + self._gate.applied_us()
-        # Compiled, the first test is much faster than the second.
+        # The first test is redundant, but much faster than the second in compiled code.
         if isinstance(result, Written) or not isinstance(result, KvError):
             self._gate.admission.own_writes += 1
             self._gate.admission.own_cost_us += self.cost_us
-            cost_us = max(cost_us, self._named_us)  # only now, or it would reveal watchers to any user
+            # Count the watchers' cost only after success, or it would reveal them to users without
+            # permission.
+            cost_us = max(cost_us, self._named_us)
         self.note_cost(cost_us)
         self._answer(result, cost_us)
 
@@ -257,7 +262,7 @@ class AwaitedWrite(Write):
     def _answer(self, result: Any, cost_us: int) -> None:
         self._gate.meter.count(self.flow.client, self._key, EXTRA_WORK, cost_us)
         try:
-            # At once, because compactions no longer wait for its ranges.
+            # Read the late ranges right now: the view is released, so compactions no longer wait for them.
             self._resolve(result if self.late is None else as_message(self.late))
         except KvError as error:
             self._resolve(error)

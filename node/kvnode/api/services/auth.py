@@ -40,7 +40,7 @@ __all__ = ["AuthService"]
 
 _PATH = "/etcdserverpb.Auth/"
 
-#: The maximum number of logins on their way through the log, where they delay other clients' writes.
+#: The most logins in flight in the Raft log, where they delay other clients' writes.
 _LOGINS_IN_LOG = 128
 
 logger = logging.getLogger(__name__)
@@ -135,13 +135,15 @@ class AuthService:
         user, auth_revision = auth.user(name), auth.revision
         if user is not None and user.has_no_password:
             raise NoPasswordUserError
-        # Each login leaves a token on every member.  Once a user has many, bcrypt's pace limits their number.
+        # Each login leaves a token on every member.  Once a user has many, bypass the password cache, so that
+        # bcrypt's cost limits the rate of new tokens.
         may_share = self._member.tokens.has_room(name, self._member.memory.ceilings.table)
         password_hash = None if user is None else user.password_hash
         is_right = await self._passwords.matches(name, password, password_hash, host, may_share=may_share)
         if user is None or not is_right:
             logger.warning("a login with a wrong name or password was refused", extra={"user": name[:100]})
             raise AuthFailedError
+        # After a restore or a hibernation, this refuses users that the operator has not checked yet.
         self._hold.check_user(name)
         return user, auth_revision
 
@@ -169,7 +171,10 @@ class AuthService:
         return response
 
     def _check_takes_password(self, name: str) -> None:
-        """This can't be checked when the change is applied, because older members accept it."""
+        """Refuse a password for a user who was created without one.
+
+        This can't be checked when the change is applied, because older members would accept the change.
+        """
         user = self._member.applier.auth.user(name)
         if user is not None and user.has_no_password:
             raise CertificateOnlyError

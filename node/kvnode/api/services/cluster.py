@@ -32,7 +32,8 @@ __all__ = ["ClusterService"]
 
 _PATH = "/etcdserverpb.Cluster/"
 
-#: Per member.  Every other member stores, lists and tries each URL; a request with 20,000 took 140 ms.
+#: The most peer URLs of one member.  Every other member stores, lists and tries each URL; a request with
+#: 20,000 took 140 ms.
 MAX_URLS: Final = 128
 
 

@@ -1,7 +1,8 @@
 """The Follow service, with which this cluster becomes a live copy of another one, its source.
 
 Its clients are `kvctl migrate` and the follower.  That is not a Raft follower, but the process that copies
-the source's changes to here, and relays this cluster's calls to the source.
+the source's changes to this cluster, and relays this cluster's calls to the source.  A fill copies a snapshot
+of the source.  In a switch, this cluster takes over, and a fence blocks the source's writes.
 """
 
 from __future__ import annotations
@@ -77,18 +78,22 @@ class FollowService:
             response.source_revision = relay.source_revision
             response.lag_s = relay.lag_s
             response.is_lag_known = bool(relay.synced_ms or response.state.synced_ms)
+            # Whether the source can be fenced without an alarm, so that its health probes keep passing.
             response.spares_probes = (link := relay.link) is not None and link.spares_probes
+            # Whether another cluster has fenced the source in order to take over.
             response.has_rival = link is not None and link.has_rival
         elif applier.following.state.phase == FollowState.NONE:
             response.problem = self._member.forwarder.relay.reported_problem
         return response
 
     async def step(self, request: FollowRequest, call: Call) -> FollowResponse:
+        """Check one step of a migration, and commit it to the Raft log.  ``follow.proto`` lists the steps."""
         member = self._member
         if request.step == FollowRequest.ATTACH or member.applier.following.state.phase == FollowState.NONE:
             await member.consensus.confirm_linearizable()
         following = member.applier.following
         if request.step in FENCE_STEPS:
+            # In these steps, this cluster is the source.  They need feature level 2.
             if not following.has_level_2:
                 raise LevelTooLowError
         elif following.state.phase == FollowState.NONE:
@@ -98,8 +103,9 @@ class FollowService:
             following.check_empty()
             await member.leveling.allow_in_empty_cluster(CommandKind.FOLLOW)
         elif request.step == FollowRequest.ATTACH:
-            # The source was found to have another history.  A follower of 0.2.0 doesn't know that problem,
-            # and would erase it.
+            # If the source was found to have another history, a follower may attach only by naming the
+            # current revision, which gives up the copy.  A follower of 0.2.0 doesn't know that problem, and
+            # would clear it.
             is_given_up = request.revision == member.applier.store.current_revision
             if following.state.problem.startswith(_OTHER_HISTORY) and not is_given_up:
                 raise FollowRefusedError(following.state.problem)

@@ -39,7 +39,10 @@ class HealthService:
         return HealthCheckResponse(status=self._status())
 
     async def watch(self, call: StreamCall) -> None:
-        """Send the status and its changes.  A voter's changes only when it stops, which ends the stream."""
+        """Send the status and its changes.
+
+        A voter's status changes only at shutdown, which ends the stream.
+        """
         async for payload in call:
             request = parse(HealthCheckRequest, payload)
             status = HealthCheckResponse.SERVICE_UNKNOWN if request.service else self._status()

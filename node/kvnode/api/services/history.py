@@ -99,7 +99,7 @@ class HistoryService:
         return now_ms, TimeLookup(applier.history.times, store.current_revision, store.compact_revision)
 
     def _is_readable(self) -> bool:
-        """Whether the leader's first stamp is applied, which takes a tick at most."""
+        """Whether the leader's first stamp is applied (within a tick), and no batch is half applied."""
         self._gate.check_filled()
         applier = self._member.applier
         return applier.history.is_stamped and not applier.store.is_open

@@ -2,7 +2,8 @@
 
 Handlers of writes parse and check a request, then pass the original bytes to the log.  The answer returns by
 callback with its revision set; the handler completes its header and sends it.
-Reads go to ``requests.reading``.
+Reads go to ``requests.reading``.  A "plain" request has a common, simple form that is recognized in its
+bytes, without protobuf's parser.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ class KvService:
         self._long_ranges = LongRanges(gate)
         self._cold_gets = ColdGets(gate)
         self._large = LargeResponses(gate)
-        #: Bound once, and not for each write.
+        #: Cached, so that each write doesn't create a bound method.
         self._reply: Callable[[UnaryWrite, Message], None] = self._reply_with_ranges
         self._max_txn_ops = gate.member.config.max_txn_ops
 
@@ -142,6 +143,8 @@ class KvService:
             if intent.has_ranges:
                 check_comparisons(self._gate.applier.store, request)
         except TooManyOpsError:
+            # This error reveals how many keys a range has.  A caller without permission is refused later
+            # instead.
             if is_permitted(self._gate, call, intent):
                 raise
         if not intent.puts and is_read_only(request):

@@ -112,6 +112,7 @@ class LeaseService:
         flow.cost_us += REQUEST_US
         gate.meter.count(flow.client, None, OTHER, REQUEST_US, len(payload))
         member = gate.member
+        # A standby cluster forwards renewals to its source.
         (member.forwarder if member.applier.following.is_on else member.leases).renew(request.ID, done)
 
     async def time_to_live(self, request: LeaseTimeToLiveRequest, call: Call) -> LeaseTimeToLiveResponse:

@@ -26,11 +26,12 @@ from kvnode.storage.keyspace import prefix_end
 __all__ = ["LoadService"]
 
 PERIOD_S: Final = 5.0
-#: The number of periods for the growth and the recent trend, and for the lasting trend.
+#: How many periods are covered by the growth table and the ``recent`` trend, and by the ``lasting`` trend.
 GROWTH_PERIODS: Final = 6
 TREND_PERIODS: Final = 120
 DEFAULT_ROWS: Final = 100
-#: About a millisecond.  Steps take turns with other work, so with one row in each, ``top`` takes minutes.
+#: Rows per scheduler step, about a millisecond.  Steps alternate with other work, so with one row per step,
+#: ``top`` could take minutes.
 STEP_ROWS: Final = 64
 
 #: The rows are sorted by the first field.
@@ -114,9 +115,10 @@ class LoadService:
     def _sum_sample(
         self, caller: Caller | None, start: int, sample: list[tuple[SampledRequest, float]], shares: Shares
     ) -> Steps[tuple[_Estimates, _Estimates]]:
-        """Add up a sample by the folder after ``start``, and by key.
+        """Add up sampled requests by key, and by folder: the key up to its first slash from offset ``start``.
 
-        There is no row for the rest, with which a user could guess hidden keys letter by letter.
+        Keys that the caller may not read get no summary row, because it would let a user guess them letter by
+        letter.
         """
         folders: _Estimates = defaultdict(lambda: defaultdict(float))
         keys: _Estimates = defaultdict(lambda: defaultdict(float))
@@ -244,5 +246,5 @@ def _client(name: bytes) -> dict[str, Any]:
 
 
 def _milliseconds(seconds: float) -> int:
-    """Never 0, because clients divide by it."""
+    """Convert to milliseconds, but at least 1, because clients divide by the result."""
     return max(round(seconds * 1000), 1)

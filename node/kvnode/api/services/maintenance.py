@@ -128,16 +128,20 @@ class MaintenanceService:
         return cast(AlarmResponse, response)
 
     def _fences(self, kind: AlarmType.ValueType) -> list[AlarmMember]:
-        """Return the fence, which stops writes after a switch to another cluster, as an alarm of its owner.
+        """Return the fence, if any, as a CORRUPT alarm, so that any tool's `alarm disarm` can lift it.
 
-        So any tool's `alarm disarm` can lift it.
+        A fence blocks writes after a switch to another cluster.  The alarm's member ID is the ID of that
+        switch.
         """
         owner = self._member.applier.following.state.fenced_by
         is_listed = owner and kind in (AlarmType.NONE, AlarmType.CORRUPT)
         return [AlarmMember(memberID=owner, alarm=AlarmType.CORRUPT)] if is_listed else []
 
     def _check_not_fenced(self) -> None:
-        """Refuse an alarm behind a fence.  A follower of 0.2.0 sees only alarms, and would take over too."""
+        """Refuse a CORRUPT alarm if this cluster is already fenced.
+
+        `kvctl migrate` of 0.2.0 knows only alarms, not fences, and would let a second cluster take over.
+        """
         if (following := self._member.applier.following).state.fenced_by:
             raise following.refusal()
 

@@ -25,7 +25,7 @@ from kvnode.storage.keyspace import prefix_end
 
 __all__ = ["QuotaService"]
 
-#: More than there can be rules.  Such an answer has at most 6 MB.
+#: More than the maximum number of rules.  An answer with this many usages has at most 6 MB.
 MAX_USAGES: Final = 5000
 _PATH: Final = "/kvcluster.Quotas/"
 
@@ -81,7 +81,8 @@ class QuotaService:
         is_wanted = partial(self._is_wanted, request.prefix, caller)
         steps = fullest(self._member.applier.quotas.table, request.limit or MAX_USAGES, is_wanted)
         try:
-            next(steps)  # at once, so that a short list is exactly that of the header's revision
+            # Run the first step without yielding, so that a short list matches the header's revision exactly.
+            next(steps)
         except StopIteration as done:
             response: pb.QuotaUsageResponse = done.value
         else:

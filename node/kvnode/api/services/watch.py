@@ -2,8 +2,8 @@
 
 Everything that a stream sends goes through one queue: "created" comes before the events of its watch, and a
 progress report after the events that it covers (etcd issue 15220).  The queue is limited.  When it is full,
-the hub keeps the refused events and offers them again.  So a client that does not read costs a fixed amount
-of memory and delays nobody else.
+the watch hub, which distributes the store's events, keeps the refused ones and offers them again.  So a
+client that does not read costs a fixed amount of memory and delays nobody else.
 
 A watch ends when its user loses the permission, before the hub delivers any later change.
 """
@@ -89,6 +89,7 @@ class WatchService:
     async def watch(self, call: StreamCall) -> None:
         """Serve one stream until the client cancels it."""
         flow = self._gate.flow(call)
+        # While auth is on, an anonymous stream must not evict other clients' watches to get memory.
         is_known = flow.client.startswith(USER) or not self._gate.member.applier.auth.is_enabled
         self._budget.take(flow, STREAM_BYTES, may_displace=is_known)
         stream = _WatchStream(
@@ -201,7 +202,8 @@ class _WatchStream:
         self._progress_timer: asyncio.TimerHandle | None = None
         #: Set while a client waits for the progress that it has asked for.
         self._progress_retry: asyncio.TimerHandle | None = None
-        # Kept, because compiled code may not find two bound methods equal.
+        # Stored for the later ``discard``: in compiled code, two bindings of one method may not compare
+        # equal.
         self._listener: Callable[[Container[str]], Iterator[None]] = self._check_permissions
         self._member.state.auth_changes.listeners.add(self._listener)
         budget.add_stream(self.flow, self, self._shed)
@@ -262,7 +264,7 @@ class _WatchStream:
         self._send(response.SerializeToString())
 
     def charge(self, watcher: Watcher, cost_us: int) -> None:
-        """Count the time in which the history was read for a watcher."""
+        """Charge the client for the CPU time spent reading history for a watcher."""
         self._gate.meter.count(self.flow.client, watcher.key, EXTRA_WORK, cost_us)
 
     # Reading requests and writing responses.
@@ -350,6 +352,7 @@ class _WatchStream:
             client=self.flow.client,
         )
         try:
+            # A negative revision is refused below, as compacted, whatever the permissions.
             if request.start_revision >= 0:
                 self._permissions.admit(request.key or _SMALLEST_KEY, request.range_end)
             if request.watch_id and request.watch_id in self._watchers:
@@ -357,7 +360,8 @@ class _WatchStream:
             watcher = self._new_watcher(spec)
         except MemoryBusyError:
             self._gate.meter.count_refusal(self.flow.client, request.key)
-            raise  # clients open a failed stream again, but give up a cancelled watch
+            # Fail the whole stream: clients reopen a failed stream, but don't retry a cancelled watch.
+            raise
         except AuthError as error:
             reason = _go_status_text(error)
             self._respond(WatchResponse(watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=reason))
@@ -490,7 +494,7 @@ class _WatchStream:
         self._send(response.SerializeToString())
 
     def _send(self, payload: bytes, shared: bytes = b"") -> None:
-        """Send a response; ``shared`` is its end, which watches on other streams may send too."""
+        """Send a response; ``shared`` is its suffix, which watches on other streams may send too."""
         if not self._queue and not self._is_writing and self._call.try_write(payload, shared):
             return
         self._enqueue(_Response(payload, shared))
@@ -508,7 +512,7 @@ class _WatchStream:
 
 
 def _go_status_text(error: AuthError) -> str:
-    """Clients parse these errors in the form in which Go prints a status."""
+    """Format an error as Go prints a gRPC status, because clients parse that form."""
     return f"rpc error: code = {_GO_NAMES[error.code]} desc = {error.message}"
 
 

@@ -7,8 +7,8 @@ decide from its own state whose turn it is.  Waiting needs neither polling nor t
 All callers that wait under one prefix share one watch and one queue.  So a change under the prefix costs the
 same, no matter how many callers wait.
 
-A name may be a prefix of all keys.  So a queue remembers only the oldest keys, long ones by their digest, and
-reads the prefix again once those are gone.  Its memory counts as a watch of the client that waited first.
+A lock's name may be a prefix of every key in the store.  So a queue keeps only the oldest keys, hashing long
+ones, and reads the prefix again once those are gone.  Its memory is charged like a watch of the first waiter.
 """
 
 from __future__ import annotations
@@ -37,7 +37,8 @@ __all__ = ["Contenders"]
 
 #: A queue keeps this many keys, two for each waiting caller, or one in ``KEPT_ONE_IN``, whichever is most.
 FEW_KEYS: Final = 16
-#: This limits both the memory, to 4 bytes for each key, and the reading, to 64 keys for each deletion.
+#: A long queue keeps one key in this many.  On average, that costs 4 bytes per key under the prefix, and 64
+#: key reads per deletion.
 KEPT_ONE_IN: Final = 64
 #: The memory of a queue without its keys and its name, and of one key.
 QUEUE_BYTES: Final = 3000
@@ -176,10 +177,11 @@ class _Queue:
         self._loading = this_scheduler().start(self._load(), Priority.CLIENT)
 
     def _max_keys(self) -> int:
-        return max(self._charged_keys, 2 * len(self._waiters))  # a waiting call's own charge covers two
+        # The memory charged for each waiting call covers two keys.
+        return max(self._charged_keys, 2 * len(self._waiters))
 
     def _reserve_keys(self, count: int) -> None:
-        """Keep more of a long queue, as far as memory allows."""
+        """Reserve memory to keep more of a queue of ``count`` keys, up to a fraction of the free budget."""
         room_keys = self._member.memory.watches.room_bytes // LIGHT_PARTS // KEY_BYTES
         more = max(0, min(count // KEPT_ONE_IN - self._charged_keys, room_keys))
         self._charged_keys += more

@@ -1,12 +1,13 @@
 """The queues of Lock and Election: callers take a place, wait until it is the first, and leave.
 
-Each step needs the permissions that callers would need to take it themselves.  If a step fails, they get the
-text of its error, but with the code Unknown.  etcd does the same, because these services are clients of their
-own member there.
+Each read or write needs the same permissions as if the caller sent it directly.  If one fails, the caller
+gets its error message, but with the code Unknown.  etcd does the same, because there these services are
+clients of their own member.
 
 Calls with the same lease share one key, perhaps through different members.  A call that gives up must not
-delete the key if another one holds the lock with it.  So a call that finds the key at version 1 writes it
-again, and its creator deletes it only at version 1.  The other calls delete it only while it isn't the first.
+delete the key if another call holds the lock with it.  So a call that finds the key at version 1 rewrites it,
+which marks it as shared.  The call that created the key deletes it only at version 1.  Other calls delete it
+only while it isn't first in the queue.
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ class Place:
     def __init__(self, prefix: bytes, key: bytes, response: TxnResponse) -> None:
         self.prefix = prefix
         self.key = key
-        #: Response to the transaction that took the place; only the header of one that found it.
+        #: The response to the enqueuing transaction.  If the key already existed, only the header is kept.
         self.response = response
         #: Whether the caller did not have this place before.
         self.is_new = response.succeeded
@@ -90,7 +91,8 @@ class Queueing:
         self._long_ranges = LongRanges(gate)
         #: By key, the tasks that leave a queue after their call has ended.
         self._leaving: dict[bytes, set[asyncio.Task[object]]] = {}
-        #: Set once they have all ended.  If each call waited for each task, memory would grow quadratically.
+        #: By key, an event that is set once all those tasks have ended.  If each call waited for each task,
+        #: memory would grow quadratically.
         self._left: dict[bytes, asyncio.Event] = {}
 
     async def lease(self, lease_id: int, call: Call) -> int:
@@ -219,7 +221,7 @@ class Queueing:
     async def _read(self, request: RangeRequest, call: Call, check: Callable[[], None]) -> RangeResponse:
         check_range(request)
         await self._gate.confirm_linearizable()
-        # One round confirms thousands of reads, and each may sort a thousand keys.
+        # Queue fairly: one ReadIndex round releases thousands of reads, and each may sort a thousand keys.
         correction = None
         if request.range_end:
             correction = await self._gate.take_turn(self._gate.flow(call), Place)
