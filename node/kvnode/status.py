@@ -34,10 +34,11 @@ class StatusCode(IntEnum):
 
 
 class ReasonCode(StrEnum):
-    """Why a member refuses, for programs.  Released codes and the names of their numbers never change.
+    """A machine-readable reason for a refusal.  Released codes and their field names never change.
 
-    A message of our own ends with a tag such as ``[reason=LevelDelay delay_s=900 left_s=12]``.  Unlike a gRPC
-    trailer, that also fits a status's errors and an exit message.  etcd's messages get no tag.
+    Our own messages end with a tag such as ``[reason=LevelDelay delay_s=900 left_s=12]``.  Unlike a gRPC
+    trailer, a tag also works in the errors of a Status response and in an exit message. etcd's messages get
+    no tag.
     """
 
     COPIED_DATA = "CopiedData"
@@ -84,7 +85,8 @@ class KvError(Exception):
     def without_frames(self) -> "KvError":
         """Return this error without its traceback.  Call this where it is caught for the last time.
 
-        Its frames hold the request, and often the error.  Only a rare collection would free that cycle.
+        The frames refer to the request, and often to the error itself.  Only the garbage collector, which
+        runs rarely, would free that cycle.
         """
         error: BaseException | None = self
         while error is not None:

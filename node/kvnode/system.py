@@ -1,4 +1,4 @@
-"""What only Linux has, with a substitute for other systems.
+"""Wraps Linux-only features, with fallbacks for other systems.
 
 Members run on Linux, and for development on macOS.  The client and the tools also run on Windows, so this
 module must import there.
@@ -79,7 +79,7 @@ def sync_data(descriptor: int) -> None:
 
 
 def sync_directory(path: str | Path) -> None:
-    """Sync the names in a directory: a crash would lose a synced file whose name is not synced."""
+    """Sync a directory's entries.  Otherwise a crash could lose a new file even if its data is synced."""
     if sys.platform == "win32":
         return  # Windows can't open a directory as a file.
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)

@@ -18,8 +18,8 @@ __all__ = ["Job", "Jobs", "supervised"]
 #: Returns when there is nothing left to do, for now or for good.
 Job = Callable[[], Awaitable[None]]
 
-#: Pause before a failed job starts again.  It doubles with each failure, up to the longest.
-#: After the job has run for longer than that, the pause is short again.
+#: Pause before a failed job restarts.  It doubles with each failure, up to LONGEST_PAUSE_S, and is reset once
+#: the job has run for longer than LONGEST_PAUSE_S.
 FIRST_PAUSE_S = 1.0
 LONGEST_PAUSE_S = 60.0
 

@@ -1,6 +1,7 @@
-"""Leases, which run by the leader's clock: renewals, remaining times, and the end of expired ones.
+"""Renews leases, reports their remaining time, and revokes expired ones, all by the leader's clock.
 
-A follower passes its clients' requests on to the leader.
+A follower forwards its clients' requests to the leader.  A *checkpoint* records a lease's remaining time in
+the Raft log, so that the next leader doesn't restart the full TTL.
 """
 
 import asyncio
@@ -39,7 +40,7 @@ RENEW_BATCH = 1000
 
 #: How often the leader checks for expired leases.
 CHECK_S = 0.5
-#: Pause after an entry if more leases have expired.
+#: Pause between two revocation entries while more expired leases are waiting.
 PAUSE_S = 0.01
 #: Maximum number of leases that one log entry revokes.
 REVOKE_BATCH = 250
@@ -49,8 +50,8 @@ REVOKE_KEYS = 500
 
 #: Maximum number of leases whose remaining time one log entry contains.
 CHECKPOINT_BATCH = 1000
-#: Before a leader hands over, it logs the remaining times of leases, for at most this many seconds and in
-#: entries of this many leases.
+#: Before a leader hands over, it checkpoints its leases: for at most this many seconds, with this many leases
+#: per entry.
 LAST_CHECKPOINT_S = 0.3
 LAST_CHECKPOINT_BATCH = 5000
 
@@ -163,8 +164,9 @@ class Leases:
             await self._consensus.confirm_linearizable()
             ttls_s = renewal.finish(self._loop.time())
         if (following := self._state.applier.following).state.fenced_by:
-            # The lease may expire in the cluster that takes over, so promise nothing.  The caller asks again
-            # until its timeout, which keeps the lease alive here in case the switch is undone.
+            # A migration has blocked this cluster's writes.  The lease may expire in the cluster that takes
+            # over, so don't acknowledge the renewal.  The caller retries until its timeout, which keeps the
+            # lease alive here in case the switch is undone.
             refusal = following.refusal()
             await asyncio.sleep(CHECK_S)
             raise refusal
@@ -201,12 +203,13 @@ class Leases:
         parts = [answer.SerializeToString()]
         for chunk in slices_of(life.keys, ITEMS_PER_STEP):
             await this_scheduler().pause()
-            # Few keys are in order.  Sorting 100,000 would take 0.1 s, and clients of etcd expect no order.
+            # Sort only within a chunk.  Sorting 100,000 keys would take 0.1 s, and etcd's clients expect no
+            # order.
             parts.append(LeaseTimeToLiveResponse(keys=sorted(chunk)).SerializeToString())
         return b"".join(parts)
 
     async def expire(self) -> None:
-        """Revoke expired leases while this member leads, and log how much time long ones have left."""
+        """Revoke expired leases while this member leads, and checkpoint long-lived ones."""
         pause_s = CHECK_S
         while True:
             await self._state.sleep(pause_s, lambda: len(self._state.applier.lessor) > 0)
@@ -253,7 +256,7 @@ class Leases:
                         await self._checkpoint(checkpoints)
 
     async def _checkpoint(self, checkpoints: Sequence[tuple[int, int]]) -> None:
-        """Log the seconds that leases have left; 0 deletes an earlier checkpoint.
+        """Commit the leases' remaining seconds to the Raft log; 0 deletes an earlier checkpoint.
 
         Raises:
             KvError: Another member leads now, or no quorum answered in time.

@@ -175,7 +175,7 @@ class Member:
         *,
         before_open: BeforeOpen | None = None,
     ) -> "Member":
-        """Open the data, or found or join a cluster if there is none, and start to take part.
+        """Open the data, or bootstrap or join a cluster if there is none, and start to take part.
 
         Raises:
             StartError: This member can't be started; the error has the reason and the exit status.
@@ -314,7 +314,11 @@ class Member:
         self._memory_monitor.applied(size_bytes)
 
     def _follow_cluster(self) -> None:
-        """Connect to exactly the current members, and end if a majority says that this one's data differs."""
+        """React to a change of the membership, the feature level or the alarms.
+
+        This connects to exactly the current members and notifies the other parts.  It ends this member if a
+        CORRUPT alarm says that its data differs from the majority's.
+        """
         applier = self.applier
         if applier.features.level:
             self._data.shut_out_level_0()
@@ -399,7 +403,8 @@ class Member:
         await asyncio.to_thread(self.state.thread.close)
         if not consensus.failure.is_reported:
             consensus.failure.guard(consensus.replica.log.flush)
-            if self.applier.store.has_unsealed:  # after a rollback, 0.3.0 would take them for damage
+            if self.applier.store.has_unsealed:  # tombstones of an unfinished deletion
+                # After a rollback, version 0.3.0 would report them as corruption.
                 consensus.failure.guard(partial(discard_unsealed, self.applier.engine))
             consensus.failure.guard(self.applier.engine.sync)
         await self.snapshots.close()

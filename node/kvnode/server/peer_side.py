@@ -18,7 +18,8 @@ from kvnode.storage.directory.identity import Identity
 
 __all__ = ["PeerSide", "describe_cluster"]
 
-#: How often to check whether held proposals may go on, and after how many checks or proposals they do anyway.
+#: Forwarded proposals are held back during a long apply, which is polled every HOLD_S.  They are released
+#: anyway after MAX_CHECKS polls, or once MAX_HELD are waiting.
 HOLD_S: Final = 0.001
 MAX_CHECKS: Final = 500
 MAX_HELD: Final = 256
@@ -58,8 +59,9 @@ class PeerSide:
     def step(self, message: Message) -> None:
         """Handle a message.  Forwarded writes wait while a batch takes several turns to apply.
 
-        A follower limits its writes until it has applied them itself.  If the leader applies more slowly, for
-        example because it has the watchers, it would otherwise fall ever further behind.
+        A follower throttles its clients' writes only by how fast it applies them itself.  A leader that
+        applies more slowly, for example because it serves the watchers, would otherwise fall ever further
+        behind.
         """
         if type(message) is Propose and (self._held or self.consensus.applying.is_busy):
             self._held.append(message)

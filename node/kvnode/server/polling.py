@@ -1,4 +1,4 @@
-"""Waits for a limited time: for an event, or for a condition that nothing announces."""
+"""Waits for a limited time: for an event, or for a condition that has to be polled."""
 
 import asyncio
 from collections.abc import Callable

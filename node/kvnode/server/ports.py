@@ -51,7 +51,7 @@ class PeerTransport(Protocol):
         """Return the event loop's time at which the member connected; None if it is not connected."""
 
     def feature_level(self, member_id: int) -> int | None:
-        """Return the highest level that the member's process understands; None if it is not connected."""
+        """Return the highest feature level that the member supports; None if it is not connected."""
 
     async def close(self) -> None:
         """Close every connection and listener."""

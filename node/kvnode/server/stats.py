@@ -80,7 +80,7 @@ class MemberStats:
         #: Current values.
         self.is_defragmenting = False
         self.is_installing_snapshot = False
-        #: The time to store a state from the leader, and that of its final sync.
+        #: The time to store a snapshot from the leader, and the time of its final sync.
         self.state_save_s = Histogram(PEER_SNAPSHOT_BUCKETS_S)
         self.state_sync_s = Histogram(DISK_BUCKETS_S)
         self.hash_s = Histogram(HASH_BUCKETS_S)
@@ -104,6 +104,7 @@ class MemberStats:
     def peer(self, member_id: int) -> PeerStats:
         """Return the counters for another member.
 
-        IDs without ``add_peer`` share theirs, because without TLS anybody may invent IDs.
+        IDs never passed to ``add_peer`` share one set of counters, because without TLS anybody can invent
+        IDs.
         """
         return self.peers.get(member_id, self._unknown_peers)

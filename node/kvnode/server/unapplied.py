@@ -19,7 +19,8 @@ from kvnode.server.core.replica import Replica
 
 __all__ = ["may_affect_leases", "unapplied_entries"]
 
-#: With more than this, a renewal waits.  Looking through as many commands takes about 2 ms.
+#: If the unapplied entries exceed either limit, a renewal just waits.  Scanning 2000 commands takes about 2
+#: ms.
 MAX_COMMANDS: Final = 2000
 MAX_BYTES: Final = 16 * 2**20
 
@@ -52,7 +53,7 @@ def unapplied_entries(replica: Replica) -> Sequence[Entry] | None:
 
 
 def may_affect_leases(entries: Iterable[Entry], lease_ids: set[int]) -> bool:
-    """Return False only if the entries certainly leave these living leases as they are."""
+    """Return False only if the entries certainly leave these live leases as they are."""
     commands = 0
     try:
         for entry in entries:

@@ -22,7 +22,7 @@ def unexpected(error: Exception, request: str) -> KvError:
     """Report an unexpected error of a request.
 
     Args:
-        error: No ``KvError``, because those are regular answers.
+        error: Never a ``KvError``, because those are regular answers.
         request: The method, or what was being done for the client.
 
     Returns:

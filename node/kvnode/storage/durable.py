@@ -57,12 +57,13 @@ def make_directory(path: Path, mode: int = 0o777) -> None:
     except OSError as error:
         if error.errno not in (errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL):
             raise
-        # The parent is unlistable or read-only.  ext4, XFS and btrfs sync a new directory with its name.
+        # The parent is unlistable or read-only.  On ext4, XFS and btrfs, syncing a new directory also makes
+        # its entry in the parent durable.
         sync_directory(path)
 
 
 def is_directory(path: str | Path) -> bool:
-    """Like ``os.path.isdir``, but a lack of memory or permission raises, and doesn't look like lost data."""
+    """Like ``os.path.isdir``, but raise errors such as ENOMEM or EACCES, which don't mean lost data."""
     try:
         return stat.S_ISDIR(os.stat(path).st_mode)
     except (FileNotFoundError, NotADirectoryError):

@@ -12,9 +12,11 @@ of ``sync`` has returned.  A batch is applied as a whole or not at all.
 
 Threads: one thread may call ``write`` and ``sync`` while others read.
 
-The event loop doesn't wait for a large value.  It asks only for what the kernel has cached.  After a miss, a
-thread runs a *prefetch* for that value and the next ones.  The loop then reads the first of them even if it
-has to wait, so it makes progress however little the kernel keeps.
+The event loop avoids waiting for the disk to read a large value: it asks only for what is in the page cache.
+After a miss, a thread runs a *prefetch* for that value and the next ones.  The loop then reads the first
+value even if that blocks, so it makes progress however small the page cache is.
+
+A *list* is a range request over many keys.
 """
 
 from collections.abc import Iterable, Iterator
@@ -44,13 +46,13 @@ class WriteBatch(Protocol):
         """Set ``key``."""
 
     def begin_entry(self, index: int, data: bytes, /) -> None:
-        """Say that the next values may be parts of ``data``, the data of a log entry that is on disk."""
+        """Announce that the next values may be slices of ``data``, the payload of a log entry on disk."""
 
     def expect_value(self, at: int, /) -> None:
-        """Say where the next value probably begins in that data, which saves a search."""
+        """Give the probable offset of the next value in the entry's data, which saves a search."""
 
     def put_value(self, key: bytes, record: bytes, value: bytes, at: int, /) -> bytes:
-        """Like ``put``, for the record of a revision with a large value at ``at``.
+        """Like ``put``, for the record of a revision with a large value at offset ``at``.
 
         If the log has the value, the engine need not write it again.  Returns what it will store.
         """
@@ -61,7 +63,7 @@ class WriteBatch(Protocol):
     def delete_record(self, key: bytes, revision: int, outline_bytes: int, size: int, /) -> None:
         """Like ``delete``, for a record of ``revision`` whose space ``Engine.free_space`` should free.
 
-        The sizes are those of what ``Engine.outline`` returns for it.
+        ``outline_bytes`` and ``size`` are the outline's length and the full size from ``Engine.outline``.
         """
 
     def __len__(self) -> int:
@@ -105,7 +107,7 @@ class RevisionsView(ReadView, Protocol):
     def get_many(
         self, keys: list[bytes], room_bytes: int, blocking_reads: int, references: list[bytes] | None = None
     ) -> list[Record]:
-        """Return the records of the first of these revision keys; ``b""`` for one that is missing.
+        """Return the records for a leading part of ``keys``, in order; ``b""`` for a missing record.
 
         Stops after the record that takes the total above ``room_bytes``.  Only the first ``blocking_reads``
         records may wait for the disk to read a large value.  If a later one would, this stops before it.
@@ -123,7 +125,7 @@ class Snapshot(RevisionsView, Protocol):
     """The data at one moment.  While it is open, overwritten data keep using disk space."""
 
     def sketch(self) -> Iterator[tuple[bytes, bytes]]:
-        """Like ``iterate``, but a revision with a large value may be zeros of the same length."""
+        """Like ``iterate``, but a record with a large value may be replaced by as many zero bytes."""
 
     def close(self) -> None:
         """Release the snapshot; reading it afterwards raises StorageClosedError.  Idempotent."""
@@ -163,13 +165,13 @@ class Engine(RevisionsView, Protocol):
         """Return a view of the current data."""
 
     def outlines(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes, int]]:
-        """Like ``iterate``, but large values may be missing from the records; yields also the whole size.
+        """Like ``iterate``, but yield (key, outline, size of the full record).
 
-        A start reads everything in this way that was written since the last ``sync``.
+        At startup, everything written since the last ``sync`` is read this way.
         """
 
     def outline(self, key: bytes) -> tuple[bytes, int]:
-        """Return a record like ``outlines``, and its whole size; nothing and 0 if there is none."""
+        """Return a record's outline and its full size; ``(b"", 0)`` if there is no such record."""
 
     def outlines_at(self, keys: list[bytes]) -> list[tuple[bytes, int]]:
         """Return the ``outline`` of records that are about to be deleted.
@@ -180,8 +182,8 @@ class Engine(RevisionsView, Protocol):
     def locate(self, keys: list[bytes]) -> None:
         """Look up where the large values of these sorted revisions are, if that is faster now than later.
 
-        This serves ``sizes`` and ``get_many``, also those of snapshots and of later lists.  A closed
-        engine does nothing, because the list may go on in the one that has replaced it.
+        The cached locations speed up ``sizes`` and ``get_many``, also for snapshots and later lists.  On a
+        closed engine this is a no-op, because the list may continue in the engine that has replaced it.
         """
 
     @property
@@ -198,7 +200,7 @@ class Engine(RevisionsView, Protocol):
         """Give the space of some deleted records back, in steps.  Return whether there were any.
 
         ``values_only`` is for a defragmentation: free only large values, which ``compact_range`` doesn't, and
-        spare no effort for that.  Files that were begun after ``last_revision``, if given, are left alone.
+        do so whatever it costs.  Files that were begun after ``last_revision``, if given, are left alone.
         """
 
     def compact_range(self, start: bytes | None = None, stop: bytes | None = None) -> None:
@@ -247,7 +249,7 @@ class LogEngine(ReadView, Protocol):
         """See ``Engine``."""
 
     def write_sync_marker(self) -> None:
-        """Let the next start know that the synced writes so far were complete.  It never fails."""
+        """Record for recovery that all synced writes so far are complete.  This never fails."""
 
     def close(self) -> None:
         """Release the database.  Idempotent."""

@@ -1,10 +1,10 @@
 """The file with the copy of the index of keys (``mvcc.index_copy``), in the directory of the state database.
 
-The file only saves time.  A start that finds none, or a damaged one, reads the whole state instead.  A new
-copy replaces the last one when it is complete and on disk.
+The file only speeds up startup.  If it is missing or damaged, the member reads the whole state instead.  A
+new copy replaces the previous one once it is complete and on disk.
 
-Before each piece are its size and the CRC-32C of all pieces up to and including it.  At the end are a size of
-0 and the CRC of all pieces.
+The file is a sequence of pieces.  Each is preceded by its size and by the running CRC-32C of all pieces so
+far, including itself.  A size of 0 and the final CRC end the file.
 """
 
 import contextlib

@@ -22,8 +22,8 @@ State database (contents owned by mvcc, lease and apply)::
     o <name>             role
     p <member id>        member
     r <main> <sub> [t]   a revision: serialized KeyValue; the trailing ``t`` marks a tombstone
-    r <main> fe          the time of the revisions after <main>, see ``apply.stamp_store``
-    r <main> ff          seal of a batch that ended with revision <main>, see ``seal``
+    r <main> fe          stamp: the time of the revisions after <main>, see ``apply.stamp_store``
+    r <main> ff          seal (commit record) of a batch that ended with revision <main>, see ``seal``
 """
 
 import struct
@@ -144,7 +144,7 @@ def seal_key(main: int) -> bytes:
 
 
 def is_seal_key(key: bytes) -> bool:
-    """Return whether a key that begins with ``REVISION_PREFIX`` is no change, but a seal or a stamp."""
+    """Return whether a key that begins with ``REVISION_PREFIX`` is a seal or a stamp, not a change."""
     return len(key) == _SEAL_KEY_BYTES
 
 

@@ -11,7 +11,7 @@ Compaction needs no write of its own: ``compact`` moves the base in memory, and 
 base and deletes the entries below it.
 
 Recent entries stay in memory, up to a number of bytes, so replication to members that keep up reads no disk.
-The terms of all entries are kept in memory as runs, so ``term`` never reads the disk.
+The terms of all entries are kept in memory run-length encoded, so ``term`` never reads the disk.
 """
 
 import struct
@@ -438,7 +438,7 @@ class LogStore:
         )
 
     def _evicted(self, recent_first: Index, recent: list[Entry]) -> tuple[Index, list[Entry]]:
-        """Return the newest entries that fill half the limit, so that this is rarely needed; at least one."""
+        """Shrink the cache to half its limit, so that eviction is rare.  The newest entry always stays."""
         count, limit = 0, self.cache_bytes // 2
         while self._recent_bytes > limit and count < len(recent) - 1:
             self._recent_bytes -= len(recent[count].data) + _ENTRY_OVERHEAD_BYTES

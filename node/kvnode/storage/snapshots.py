@@ -241,7 +241,7 @@ class SnapshotReader:
     ) -> None:
         self._skips_long = skips_long
         self._hashes = not is_from_peer
-        #: The frame that is being skipped: its place, its missing bytes, and its CRC so far and at the end.
+        #: The frame that is being skipped: (offset, bytes still to come, CRC so far, expected CRC).
         self._skipping: tuple[int, int, int, int] | None = None
         self._name = name
         self._allows_digest = allows_digest
@@ -340,7 +340,10 @@ class SnapshotReader:
         return tag, payload
 
     def _may_buffer(self, tag: int, length: int, checksum: int) -> bool:
-        """Check the beginning of a frame with one long record.  Return whether to wait for all of it."""
+        """Check the beginning of a frame with one long record.  Return whether to buffer all of it.
+
+        With ``skips_long``, this also counts the record and starts to skip it.
+        """
         buffer, key_at = self._buffer, _FRAME.size + _RECORD.size
         if len(buffer) < _MAX_CHUNK_BYTES:
             return False

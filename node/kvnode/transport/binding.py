@@ -58,7 +58,7 @@ def _addresses(url: str) -> list[tuple[int, Any]]:
     parts = urlsplit(url)
     if parts.scheme in ("unix", "unixs"):
         return [(socket.AF_UNIX, parts.netloc + parts.path)]
-    # As bytes: for text, Python imports the codec for international names, which takes 4 ms.
+    # Pass bytes: for a str, Python imports the IDNA codec, which takes 4 ms.
     host = parts.hostname.encode("ascii") if parts.hostname else None
     found: list[Any] = socket.getaddrinfo(host, parts.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     return [(info[0], info[4]) for info in dict.fromkeys(found)]

@@ -30,13 +30,13 @@ WRITE_HIGH_BYTES = 64 * 2**20
 #: come back, this member then connects again at once; TCP's retransmission back-off would take minutes.
 USER_TIMEOUT_MS = 5_000
 
-#: Linux then repeats a lost packet every 0.2 s while few are unacknowledged, instead of doubling the pause
-#: each time.  With half of all peer packets lost for 1 s, writes stopped for 0.65 s instead of 1.15 s
+#: With this socket option, Linux retransmits every 0.2 s while few packets are in flight, instead of backing
+#: off exponentially.  With half of all peer packets lost for 1 s, writes stopped for 0.65 s instead of 1.15 s
 #: (medians of 20).  The chaos run's fault "short loss" measures it again.
 _TCP_THIN_LINEAR_TIMEOUTS = 16
-#: From Linux 6.15 on, these bound the wait before a lost packet is repeated: 50 ms to 1 s instead of 0.2 s to
-#: 2 min.  The minimum is above the 40 ms by which a receiver may delay its acknowledgement.  With 10 % packet
-#: loss, they double the writes per second (``make bench-loss``).
+#: Socket options of Linux 6.15 and later that bound the retransmission timeout.  We set 50 ms to 1 s instead
+#: of 0.2 s to 2 min.  The minimum is above the 40 ms of a delayed ACK.  With 10 % packet loss, they double
+#: the writes per second (``make bench-loss``).
 _TCP_RTO_MAX_MS = 44
 _TCP_RTO_MIN_US = 45
 

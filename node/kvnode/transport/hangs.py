@@ -1,6 +1,8 @@
 """Tells a hanging main connection from a slow one.  Pure: the caller passes in both sides' counts of bytes.
 
-A proxy or a firewall may stop passing on one connection, while others work.  If it still acknowledges the
+The main connection to a peer carries log entries; the counts travel on a separate control connection.
+
+A proxy or a firewall may stop forwarding one connection while others work.  If it still acknowledges the
 packets, TCP never notices.  Pings can't tell either, because on a slow network they wait behind entries.
 """
 
@@ -34,7 +36,7 @@ class Direction:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether bytes were under way at the last comparison."""
+        """Whether bytes were in flight at the last comparison."""
         return self._received_bytes < self._sent_bytes
 
     @property

@@ -141,7 +141,8 @@ class PeerLink:
         self._stats = stats
         self._local_host = local_host
         self.urls = tuple(urls)
-        #: Further URLs to try until one attempt succeeds.
+        #: URLs that an unreachable leader has announced for itself.  They are tried too, until a connection
+        #: succeeds.
         self.claimed_urls: tuple[str, ...] = ()
         #: The URL of the connection; without one, the URL that was tried last.
         self.url = self.urls[0]
@@ -175,7 +176,7 @@ class PeerLink:
 
     @property
     def feature_level(self) -> int | None:
-        """The highest level that the peer understands; None without a connection."""
+        """The highest feature level that the peer understands; None without a connection."""
         connection = self._connection
         return None if connection is None or connection.is_closed else connection.feature_level
 
@@ -374,8 +375,8 @@ class PeerLink:
             is_waiting = outbound.is_waiting or inbound.is_waiting
             # A pause that may count towards a hang must have its whole length.
             await asyncio.sleep(hangs.CHECK_S if is_waiting else on_beat(hangs.CHECK_S))
-            # Between followers both are idle, apart from the main connection's pings.  Those cause a
-            # comparison too, which notices if a firewall has dropped the control connection silently.
+            # Between followers, both connections are idle apart from the main one's pings.  Those trigger a
+            # comparison too, which notices if a firewall has silently dropped the control connection.
             if main.sent_bytes + control.sent_bytes == compared_bytes and not is_waiting:
                 continue
             answer = await self._call(control, PING, b"", CONTROL_TIMEOUT_S)

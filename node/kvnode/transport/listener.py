@@ -230,7 +230,7 @@ class PeerListener:
             connection.abort()
             return
         if inbound.is_busy:
-            connection.abort()  # it must wait for the answer to its HELLO
+            connection.abort()  # the caller must wait for the answer to its HELLO
             return
         try:
             hello = Hello.decode(body)
@@ -369,6 +369,7 @@ class PeerListener:
         self._spawn(inbound, self._answer(connection, inbound, call_id, name, payload))
 
     def _ping_answer(self, hello: Hello) -> bytes:
+        """Return this process's signature; on a control connection, the main connection's byte counts."""
         if hello.purpose is not Purpose.CONTROL:
             return b"" if self._twins is None else self._twins.signature
         main = replace(hello, purpose=Purpose.RAFT)

@@ -44,7 +44,8 @@ SNAPSHOT_DONE_TIMEOUT_S = 60.0
 SNAPSHOT_BYTES_PER_S = 10 << 20
 #: A sender reads no further chunk while this many bytes wait for the network.
 SNAPSHOT_BUFFER_BYTES = 4 << 20
-#: It gives up after waiting this long, because a frozen receiver would hold up other readers.
+#: A sender gives up after stalling this long, because a frozen receiver would delay the snapshots for other
+#: read replicas.
 SNAPSHOT_STALL_S = 120.0
 
 #: How long to wait for a removed member's answers to earlier calls.  If it leads and was asked for its own
@@ -86,7 +87,8 @@ class Peers:
         self._process_id = 1 + secrets.randbits(63)
         self._twins = Twins(self._hello(0).signature, self._link_to, self._context, local_host)
         self._listener = PeerListener(handler, tls, self._on_caller, self._twins, self._on_heartbeat)
-        #: The addresses of callers without a link, and the IDs of those with one; the oldest first.
+        #: Callers not in the membership yet, oldest first: the URLs of those without a ``PeerLink``, and the
+        #: IDs of those with one.
         self._callers: dict[int, tuple[str, ...]] = {}
         self._linked_callers: dict[int, None] = {}
         self._too_old_since_s: dict[int, float | None] = {}
@@ -143,7 +145,10 @@ class Peers:
         return None if link is None else link.feature_level
 
     def _is_too_old(self, link: PeerLink) -> bool:
-        """Whether the peer must get no entries.  At level 0, it would skip commands that it doesn't know."""
+        """Whether the peer's feature level is below the cluster's, so that it must get no messages.
+
+        A peer at level 0 would skip commands that it doesn't know.
+        """
         needed = self._handler.cluster_level
         level = link.feature_level if needed else None
         if level is None or level >= needed:

@@ -133,7 +133,7 @@ class Twins:
         return process_id != listener.process_id
 
     def _has_better_rival(self, caller: _Caller, listener: _Listener) -> bool:
-        """Whether another open connection is more likely to come from the listener, which has no ID."""
+        """Whether another open connection is more likely the real member's.  For peers of version 0.1.0."""
         link = self._link_to(caller.hello.from_id)
         if link is None or link.connected_since_s is None or caller.hello.purpose is not Purpose.RAFT:
             return False
@@ -152,7 +152,7 @@ class Twins:
         )
 
     def _drop_twins(self, member_id: int, listener: _Listener | None) -> None:
-        """Close the connections of twins that got in while the member was away.  They call again."""
+        """Disconnect twins that got in while the real member was down.  They are refused on reconnecting."""
         for caller in self._callers_as(member_id):
             if listener is not None and self._is_twin(caller, listener):
                 caller.connection.abort()

@@ -46,7 +46,7 @@ Progress = Callable[[int, int], None] | None
 
 _DIGEST_DIGITS: Final = 32
 _REASON: Final = "reason.txt"
-#: `has_changed` covers at least this many segments: more than a day, for 25 requests.
+#: `has_changed` checks at least this many segments.  That covers more than a day, and costs 25 requests.
 _CHECKED_SEGMENTS: Final = 25_000
 
 
@@ -56,7 +56,7 @@ class Manifest(NamedTuple):
     file: str
     size_bytes: int
     sha256: str
-    #: The cluster's hash at the snapshot's revision, unless a compaction came first.
+    #: The cluster's hash at the snapshot's revision, or None if that was already compacted.
     hash: Hash | None
     #: CRC-32 of the events of that revision, or 0 if they are unknown.
     fingerprint: int = 0
@@ -93,14 +93,14 @@ class Archive:
         for index, history in enumerate(listing.histories):
             catalog = history.catalog
             if any(window.lacks_files for window in islice(catalog.windows(), 1)):
-                # Of the files that are added while a folder is listed, any may be left out.  The second
-                # listing has all up to the first one's end.
+                # A listing may miss files that are added while it runs.  A second listing is complete up to
+                # the last segment of the first.
                 again = Catalog(self.generation(catalog.generation).store.scan(), catalog.generation)
                 listing.histories[index] = replace(history, catalog=again.until(catalog.last_number))
         return listing
 
     def catalogs(self, cluster_id: int | None = None) -> list[Catalog]:
-        """List all generations, oldest first.  A writer gives its ``cluster_id``, which must be theirs."""
+        """List all generations, oldest first.  With ``cluster_id``, raise if any is another cluster's."""
         catalogs = [history.catalog for history in reversed(self.listing().histories)]
         for catalog in catalogs:
             if cluster_id is not None and catalog.cluster_id not in (None, cluster_id):
@@ -116,7 +116,7 @@ class Archive:
         return found.get(generation or list(found)[-1]) or Catalog((), generation)
 
     def catalog_for(self, point: Point) -> Catalog:
-        """List the generation that a point means.  Raises BackupError if there is none, or several."""
+        """List the generation for a restore point.  Raises BackupError if there is none, or several."""
         return choose_history(Request(point), self.listing()).catalog
 
     def has_changed(self, catalog: Catalog) -> bool:
@@ -127,7 +127,7 @@ class Archive:
         store = self.generation(catalog.generation).store
         try:
             tail = Catalog(store.scan_after(folder, f"{folder}/changes/{first:012}"))
-        except StoreError:  # not every store can begin in the middle
+        except StoreError:  # not every store can list from a given name on
             return True
         expected = {number for number, *_ in catalog.segments.spans() if number >= first}
         expected.update(range(last + 1, tail.last_number))
@@ -148,7 +148,7 @@ class Archive:
     # Writing.
 
     def begin_generation(self, catalogs: list[Catalog], reason: str) -> Catalog:
-        """Create the generation after these, and shut out the programs that know only the first."""
+        """Create the next generation, and lock out older versions, which know only the first one."""
         number = 1 + max(max(catalog.generation, catalog.outlived) for catalog in catalogs)
         self._put_empty(GENERATIONS_MARKER)
         self.generation(number).store.put(_REASON, f"{reason}\n".encode())
@@ -190,7 +190,7 @@ class Archive:
         return snapshot._replace(name=name)
 
     def pack_segment(self, cluster_id: int, segment: Segment, changes: Iterable[bytes]) -> tuple[str, bytes]:
-        """Return name and content of a segment's file.  An upload that is repeated must use the same."""
+        """Return name and content of a segment's file.  A retried upload must reuse both."""
         data = b"".join(pack([b"".join(changes)], self._key))
         return f"{segment.stem(cluster_id)}-{_digest(data)}{suffix(self._key)}", data
 
@@ -203,9 +203,11 @@ class Archive:
         catalog = catalog or self.catalog()
         names = list[str]()
         later = list[Snapshot]()
+        # A doubt marks files that may belong to a new history.  The last window (a snapshot and its segments)
+        # before each recent doubt is kept, in case it is the end of the old history.
         to_spare = SPARED_DOUBTS
         earlier = self.catalogs()[::-1] if catalog.generation > 1 else []
-        # A generation that went on beside this one has a writer, and so a retention, of its own.
+        # Skip generations that were written concurrently with this one: their own writers prune them.
         earlier = [old for old in earlier if max(old.generation, old.outlived) < catalog.generation]
         for old in (catalog, *earlier):
             files = self.generation(old.generation)
@@ -217,7 +219,7 @@ class Archive:
                 try:
                     names += files._delete(files_before(old, kept, spared), kept)
                 except DamagedFileError:
-                    if old is catalog:  # no new snapshot can mend the others, so their files just stay
+                    if old is catalog:  # a new snapshot can't repair older generations, so skip them
                         raise
         return names
 
@@ -241,7 +243,7 @@ class Archive:
             pass
         return names
 
-    # Reading.  Each raises DamagedFileError.
+    # Reading.  Each method may raise DamagedFileError.
 
     def manifest(self, snapshot: Snapshot) -> Manifest:
         fields = json.loads(self._read(snapshot.name))

@@ -32,12 +32,13 @@ __all__ = ["Archiver", "Settings", "Status"]
 
 logger = logging.getLogger(__name__)
 
-#: A failed snapshot costs the cluster much, so it is repeated less often than the other jobs.
+#: Snapshots are expensive for the cluster, so a failed one is retried less often than the other jobs.
 _MAX_SNAPSHOT_RETRY_S: Final = 300.0
-#: The wall clock can jump, for example after a suspend, so a schedule is checked at least this often.
-#: So is the newest snapshot.
+#: The schedule is checked at least this often, because the wall clock can jump, for example after a suspend.
+#: Each check also verifies that the newest snapshot still exists.
 _CHECK_INTERVAL_S: Final = 30.0
-#: Time between the searches for files that a lifecycle rule has deleted, or that a clone has added.
+#: How often to look for files that a bucket's lifecycle rule has deleted, or a clone of the cluster has
+#: added.
 _AUDIT_INTERVAL_S: Final = 120.0
 _CATCH_UP_POLL_S: Final = 0.05
 _BARRIER_POLL_S: Final = 1.0
@@ -68,7 +69,7 @@ class Archiver:
 
     @property
     def restorable_revision(self) -> int:
-        """The revision up to which the archive is complete, or 0 if it lacks something that was read."""
+        """The revision up to which the archive is complete, or 0 while received changes await upload."""
         return 0 if self._recorder.has_unstored_changes else self._stored_revision
 
     @property
@@ -79,7 +80,7 @@ class Archiver:
         return max(self.status.revision, self.status.snapshot.revision)
 
     async def run_once(self, on_progress: Progress = None) -> Snapshot:
-        """Take one snapshot, prove it if the settings say so, and apply the retention."""
+        """Take one snapshot, test-restore it if the settings say so, and apply the retention."""
         snapshot = await self._snapshot(on_progress)
         await self._barriers.update()
         await self._upkeep.run_once()
@@ -96,7 +97,7 @@ class Archiver:
         """Wait until the cluster's present revision can be restored, if this process archives the changes.
 
         Args:
-            revision: That revision.  Without it, this waits only while changes are being recorded.
+            revision: The one to wait for.  Without it, this waits only while changes are being recorded.
 
         Raises:
             KvClientError: The cluster doesn't tell its revision.
@@ -143,7 +144,7 @@ class Archiver:
             self._needs_snapshot.set()
 
     async def _join_generation(self, client: Client) -> Catalog:
-        """Return the catalog of the generation, or part of the archive, that has this cluster's history."""
+        """Return the catalog of the archive's generation that holds this cluster's history."""
         catalog = await join(client, self._archive, self._settings.scratch, self._recorder.witness)
         is_encrypted = any(file.name.endswith(".age") for file in catalog.snapshot_data)
         if is_encrypted and not (self._archive.has_key or self._has_warned_of_key):
@@ -164,6 +165,7 @@ class Archiver:
         if catalog is None or not catalog.snapshots:
             return
         if await in_thread(partial(self._archive.has_changed, catalog)):
+            # The witness is the recorder's connection.  While it stays open, the history is unchanged.
             if witness := self._recorder.witness:  # a new snapshot may be a clone's
                 with suppress(ClientClosedError):  # the recorder then joins on its next connection
                     catalog = await self._join_generation(witness.client)
@@ -173,7 +175,7 @@ class Archiver:
                 self._needs_snapshot.set()
 
     async def _watch_barriers(self) -> None:
-        """Keep recording whether the cluster takes no writes, as a standby or after a switch to one."""
+        """Keep recording whether the cluster refuses writes: as a standby, or after a switch to one."""
 
         async def update() -> None:
             with suppress(KvClientError):  # the other jobs report a cluster that doesn't answer
@@ -199,7 +201,10 @@ class Archiver:
             self._upkeep.has_new_snapshot.set()
 
     async def _check_snapshot(self, *, tries_key: bool) -> None:
-        """Ask for a snapshot if the newest is gone or has another key.  Changes are of no use without one."""
+        """Request a snapshot if the newest is gone or is encrypted for another key.
+
+        Archived changes can't be restored without a usable snapshot.
+        """
         status = self.status
 
         async def find_problem() -> str:
@@ -221,7 +226,10 @@ class Archiver:
                 self._needs_snapshot.set()
 
     async def _snapshot_when_ready(self) -> Snapshot:
-        """Take a snapshot once the recorder runs.  Its connection may be the only proof of the history."""
+        """Take a snapshot once the recorder runs.
+
+        The recorder's open connection may be the only evidence that the cluster still has the same history.
+        """
         if self._settings.is_continuous:
             await self._recorder.is_recording.wait()
         return await self._snapshot()
@@ -230,6 +238,7 @@ class Archiver:
         self._lacks_base |= self._needs_snapshot.is_set()
         self._needs_snapshot.clear()
         self._running_requests, self._queued_requests = [*self._running_requests, *self._queued_requests], []
+        # Prefer a follower, to keep the load off the leader.
         await spare_leader(self._client)
         await self.status.clock.adjust(self._client)
         async with pinned(self._client) as client:

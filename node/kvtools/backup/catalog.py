@@ -1,8 +1,9 @@
 """Lists one generation of an archive, and works out from the file names what can be restored.
 
-A generation has one history of a cluster: snapshots, numbered segments of changes, and `notes` with metadata,
-such as a writer's `Claim` or a `Doubt` about continuity.  A `Window` is a snapshot with the segments after
-it.
+A generation holds one history of a cluster: snapshots, numbered segments of changes, and `notes` with
+metadata.  A `Claim` notes that a writer has taken over the uploads.  A `Doubt` notes that later files are not
+proven to continue the earlier ones.  A `Hole` is a period in which the times of writes are unknown.  A
+`Window` is a snapshot with the segments after it.
 """
 
 import re
@@ -116,7 +117,7 @@ class Catalog:
 
     @property
     def end(self) -> Origin:
-        """What a cluster must have to continue the generation."""
+        """The history and the revisions that a cluster must have reached to continue this generation."""
         origins = self.notes(Origin)
         ids = self.last_history_ids
         last = max((origin for origin in origins if origin.history_id in ids), default=Origin(0, 0, 0, 0))
@@ -128,7 +129,7 @@ class Catalog:
 
     @property
     def outlived(self) -> int:
-        """The newest generation during which this one was still written, or 0."""
+        """The number of the newest generation that already existed when this one was resumed, or 0."""
         return max((note.generation for note in self.notes(Resumed)), default=0)
 
     @property
@@ -168,6 +169,7 @@ class Catalog:
     @property
     def without_data(self) -> list[str]:
         """The manifests whose snapshot's file is gone."""
+        # [:4] is every field but the name, which differs between a manifest and its data file.
         present = {file[:4] for file in self.snapshot_data}
         return [file.name for file in self.snapshots if file[:4] not in present]
 
@@ -182,8 +184,8 @@ class Catalog:
     def since(self, kept: Snapshot) -> "Catalog":
         """Return the files that this snapshot and the later ones need.
 
-        That includes the segment before theirs.  Its number tells a gap from a missing file, and if it is the
-        last one, the next segment continues it.
+        That includes the segment just before the first needed one.  Its number distinguishes a gap in
+        revisions from a missing file.  And if it is the newest segment, the next upload continues from it.
         """
         rest = copy(self)
         rest.snapshots = [file for file in self.snapshots if file[:2] >= kept[:2]]
@@ -206,9 +208,10 @@ class Catalog:
             segment      1        2        3        4
             revisions    11-20    21-30    31-40    61-70
 
-        The snapshot of 60 reaches 70 with segment 4.  That of 25 begins inside segment 2, and ends at 40: the
-        numbers go on but the revisions don't, so a compaction came first.  That of 10 takes segment 1, and
-        then shares the rest with that of 25.  Without segment 2 it would end at 20, and lack files.
+        Snapshot 60 reaches revision 70 with segment 4.  Snapshot 25 begins inside segment 2 and ends at 40:
+        the segment numbers are consecutive but the revisions are not, so 41-60 were compacted before they
+        were archived.  Snapshot 10 uses segment 1, and then the same segments as snapshot 25.  Without
+        segment 2, it would end at 20 with ``lacks_files`` set.
         """
         later: _Run | None = None
         for snapshot, start in zip(reversed(self.snapshots), reversed(self._starts()), strict=True):
@@ -270,7 +273,8 @@ class Catalog:
         for index, (number, after, last, time_ms) in enumerate(self.segments[start:].spans(), start):
             problem = ""
             lacks_files = True
-            # A segment without a revision may have had users.  Numbers from version 0.2.0 are less exact.
+            # A missing segment matters even if no revision is missing, because it may have held changes to
+            # users.  Segment numbers from version 0.2.0 are less exact.
             is_needed = after > revision or index > start or (after == revision and number > self.unclaimed)
             if doubt and number > doubt.segment:
                 problem = f"the cluster was not proven to continue revision {revision}"
@@ -328,7 +332,7 @@ class Catalog:
 
 
 def _strays(segments: Segments, claims: list[Claim]) -> list[int]:
-    """Return the indexes of the segments whose number a claim gives to another file that exists."""
+    """Return the indexes of segments that lost a takeover: a claim names another file with their number."""
     candidates: dict[int, dict[int, int]] = {claim.segment: {} for claim in claims}
     for index, (number, _, _, _) in enumerate(segments.spans()):
         if number in candidates:

@@ -27,7 +27,7 @@ def check_own_urls(domain: str, urls: Sequence[str]) -> None:
 
 
 def check_members(domain: str, opened: OpenData) -> None:
-    """Refuse data whose members are all in other domains.  A member without peers connects to nobody.
+    """Refuse data whose members are all in other domains, unless it lists no peer to connect to.
 
     Raises:
         StartError: The data has several members, and none of them is in ``domain``.
@@ -45,7 +45,7 @@ def _urls(membership: Membership) -> list[str]:
 
 
 def _any_in(domain: str, urls: Iterable[str]) -> bool:
-    """Whether a host is in ``domain``.  More may follow it, as ``cluster.local`` does in Kubernetes."""
+    """Whether any URL's host is in ``domain``.  A further suffix, like ``cluster.local``, is allowed."""
     return any(f".{domain.lower().strip('.')}." in f".{urlsplit(url).hostname}." for url in urls)
 
 

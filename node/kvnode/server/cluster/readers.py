@@ -21,7 +21,7 @@ CHECK_S = 0.5
 #: otherwise take all readers out of service at once.
 MAX_LAG_S = 5.0
 #: A reader is ready once a read takes at most QUICK_S.  After it has lagged, it needs QUICK_COUNT such reads
-#: in a row, so that a reader at the limit of its speed doesn't come and go.
+#: in a row, so that a reader at the limit of its speed doesn't flap between ready and not ready.
 QUICK_S = 1.0
 QUICK_COUNT = 4
 
@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 
 
 class Readers:
-    """What one member knows about the lag of readers: its own, or as the leader that of all."""
+    """Tracks the lag of readers.  A reader knows its own lag, and the leader that of every reader."""
 
     def __init__(self, consensus: Consensus, state: State) -> None:
         self._consensus = consensus
@@ -42,7 +42,7 @@ class Readers:
 
     @property
     def lag_s(self) -> float:
-        """This reader has everything that was committed this long ago."""
+        """An upper bound on the lag: this reader has everything that was committed this many seconds ago."""
         return self._now_s() - self._confirmed_s
 
     @property

@@ -58,7 +58,7 @@ HEALTHY_AFTER_S = 5.0
 #: A learner may become a voter once its log has reached this share of the leader's (etcd's rule).
 PROMOTE_SHARE = 0.9
 
-#: It may also lag by this many entries at most, or by ``--snapshot-catchup-entries`` if that is more.
+#: To be promoted, it must also lag by at most this many entries, or ``--snapshot-catchup-entries`` if higher.
 PROMOTE_LAG = 1_000
 
 #: Pause between attempts while an earlier change is not applied yet, or leadership is being transferred.
@@ -66,7 +66,7 @@ RETRY_S = 0.02
 
 
 class Reconfiguration:
-    """Makes the membership changes that clients request.  A follower passes the requests to its leader."""
+    """Makes the membership changes that clients request.  A follower forwards the requests to its leader."""
 
     def __init__(
         self,
@@ -105,14 +105,16 @@ class Reconfiguration:
         return _record(answer["member"])
 
     async def add_reader(self, peer_urls: Sequence[str], *, skip_delay: bool = False) -> MemberRecord:
-        """Add a reader and return its record.  The first one raises the cluster's feature level.
+        """Add a reader (a learner that serves clients and is never promoted), and return its record.
+
+        The first reader raises the cluster's feature level, which rules out a rollback to older versions.
 
         Raises:
             KvError: The URLs are taken, the level can't rise yet, unhealthy cluster, timeout.
         """
         if self._state.applier.features.level < READER_LEVEL:
             await self._consensus.confirm_linearizable()
-            # A request that is refused anyway must not prevent a rollback to an older version.
+            # Check first, so that the level is not raised for a request that will be refused anyway.
             change = MemberChange(0, ConfChangeKind.ADD_LEARNER, NO_MEMBER, tuple(peer_urls), is_reader=True)
             if refused := self._refusal(change):
                 raise refused
@@ -145,7 +147,7 @@ class Reconfiguration:
             KvError: Not found, the URLs are taken, timeout.
         """
         attributes = MemberAttributes(MemberId(member_id), peer_urls=tuple(peer_urls))
-        # It may have been added through another member a moment ago.
+        # The member may have been added through another member a moment ago.
         await self._consensus.confirm_linearizable()
         membership = self._state.applier.membership
         if refused := membership.check_attributes(attributes) or self._url_clash(member_id, peer_urls):
@@ -162,6 +164,7 @@ class Reconfiguration:
         return json.dumps({**result, "applied": self._consensus.replica.applied_index}).encode()
 
     async def _on_leader(self, method: str, request: dict[str, object]) -> dict[str, Any]:
+        """Have the leader make a change, then wait until this member has applied it too."""
         try:
             body = await self._calls.ask_leader(
                 method, json.dumps(request).encode(), may_ask_again=_was_refused_by_follower
@@ -235,7 +238,7 @@ class Reconfiguration:
     def _url_clash(self, member_id: int, peer_urls: Sequence[str]) -> ApplyError | None:
         """Refuse a new URL that another member has in another spelling.
 
-        Applying a change compares only the texts, because older members must come to the same result.
+        Applying a change compares URLs only as strings, because older versions must reach the same result.
         """
         members = self._state.applier.membership.sorted()
         own = normalized(url for member in members if member.id == member_id for url in member.peer_urls)
@@ -307,7 +310,7 @@ class Reconfiguration:
         voters = self._state.applier.membership.voters
         member_id = change.member_id
         if change.kind is ConfChangeKind.ADD_LEARNER:
-            # It has no vote, so it is enough that the voters can agree now.
+            # A learner has no vote, so it is enough that a quorum of voters is active now.
             if self._count_active(voters, 0.0) < majority(len(voters)):
                 raise UnhealthyClusterError
         elif change.kind is ConfChangeKind.ADD_VOTER:
@@ -316,7 +319,7 @@ class Reconfiguration:
             needed = majority(len(voters) + 1)
             if _count_started(voters) + change.is_promotion < needed:
                 raise NotEnoughStartedMembersError
-            # A promoted learner runs, so the quorum is as safe with it as without it.
+            # A learner that is being promoted is already running, so it can't weaken the quorum.
             if not change.is_promotion and self._count_active(voters, HEALTHY_AFTER_S) < needed:
                 raise UnhealthyClusterError
         elif any(voter.id == member_id for voter in voters):

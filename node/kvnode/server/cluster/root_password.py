@@ -23,8 +23,8 @@ log = logging.getLogger(__name__)
 async def require_root_password(config: NodeConfig, consensus: Consensus, state: State) -> None:
     """Turn authentication on in a new cluster.  If it was on already, root keeps the password that it has.
 
-    Several members may do this at once.  They ask as an anonymous client would, so the log refuses whatever
-    comes after the first of them has finished.
+    Several members may do this at once.  They propose the commands as an anonymous client, so once one member
+    has turned authentication on, the remaining commands of the others are refused.
 
     Raises:
         KvError: A step failed; all of them can be repeated.

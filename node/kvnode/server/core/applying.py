@@ -1,7 +1,8 @@
 """Applies committed entries, and tells everyone who waits for them.
 
-Usually all of that happens at once.  A long command takes several turns of the event loop, and no other
-entries are applied before it is done.  Nothing is applied while the state's disk is behind.
+Usually both happen in one turn of the event loop.  A long command, such as a large deletion, runs in steps
+over several turns, and later entries wait for it.  Applying also pauses while the state's database is behind
+with its background work.
 """
 
 import asyncio
@@ -40,8 +41,8 @@ class Applying:
     """Applies the committed entries of one member, one ``Apply`` after another.
 
     Args:
-        config: Says which entries take too long.
-        replica: Has the state machine.
+        config: Sets the duration above which an apply is logged as slow.
+        replica: Holds the state machine.
         requests: The requests that wait for the entries.
         state: Gets what was applied.
         disk_thread: Does the parts of long commands that wait for the disk.
@@ -75,10 +76,11 @@ class Applying:
         #: Set while entries are being applied that take several steps.
         self._work: Work | None = None
         self._work_ended = asyncio.Event()
-        #: Set whenever more reads may have begun to wait for that work.
+        #: Wakes ``EarlyReads``.  Set whenever more reads may have begun to wait for ``_work``.
         self.delays_reads = asyncio.Event()
-        #: The end of the log when the membership last changed, and ``_access_state`` before the open batch.
+        #: The log's last index when the membership last changed.
         self._reconfigured_index = 0
+        #: ``_access_state()`` before the batch that is being applied.
         self._access_state_before: object = None
         #: Entries to apply at the start of the next turn.
         self._postponed: Apply | None = None
@@ -103,14 +105,17 @@ class Applying:
 
     @property
     def visible_index(self) -> int:
-        """The last entry whose effect clients may have seen, here or on a member that this one removed."""
+        """The last entry whose effect clients may have seen, here or on a removed member.
+
+        ``early_reads`` explains why removed members count.
+        """
         return max(self._replica.applied_index, self._reconfigured_index)
 
     @property
     def has_same_access_state(self) -> bool:
-        """Whether the open batch has changed no permissions or alarms, and the cluster follows no source.
+        """Whether the open batch has left auth and alarms unchanged, and this cluster is not a standby.
 
-        Unlike changes of keys, these are visible before the batch ends.
+        Unlike changes to keys, changes to auth and alarms are visible before the batch ends.
         """
         return self._access_state() == self._access_state_before and not self._replica.applier.following.is_on
 
@@ -124,7 +129,7 @@ class Applying:
         )
 
     async def idle(self) -> None:
-        """Wait until ``is_busy`` is false.  That lasts until the caller next waits."""
+        """Wait until ``is_busy`` is false.  It stays false until the caller's next ``await``."""
         while self.is_busy:
             await self._work_ended.wait()
 
@@ -137,7 +142,7 @@ class Applying:
         return self._postponed is not None
 
     def apply_postponed(self, *, at_once: bool = False) -> None:
-        """Apply what was postponed, if anything.  With ``at_once``, do it without steps."""
+        """Apply what was postponed, if anything.  With ``at_once``, finish within this call."""
         postponed, self._postponed = self._postponed, None
         if postponed is not None:
             self.apply(postponed, at_once=at_once)
@@ -168,7 +173,7 @@ class Applying:
             self._work.cancel()
 
     def _ended(self, effect: Apply, begun_s: float, result: object) -> None:
-        """Take the result of entries that took several steps."""
+        """Handle the result of an apply that took several steps."""
         if isinstance(result, BaseException):
             self._failure.report_unexpected(result)
             return

@@ -92,8 +92,8 @@ class Consensus:
         self._leader_callbacks: list[Callable[[], None]] = []
         #: Set while clients should ask another member, because this one's disk has stalled.
         self.refuses_clients = False
-        #: Set while the cluster follows a source.  Gets the arguments of ``propose``, and returns whether it
-        #: has taken the command over.
+        #: Set while this cluster replicates another one, to forward writes there (``follow.forwarding``).
+        #: Gets the arguments of ``propose``, and returns whether it will handle the command.
         self.divert: Callable[[CommandKind, bytes, Callable[[Any], None], Caller | None], bool] | None = None
         #: Set when this member begins to stop: it refuses linearizable reads then, and soon also writes.
         self.is_stopping = False
@@ -199,7 +199,7 @@ class Consensus:
         self._reactions.raise_level(COMMAND_LEVELS[kind], on_level_raised)
 
     def propose_as_leader(self, kind: CommandKind, payload: bytes, done: Callable[[Any], None]) -> None:
-        """Propose a command that only the leader of this term may decide on; it fails when the term ends."""
+        """Propose a command that is valid only in this leader's term.  It is never retried in a later one."""
         term = self.node.term
 
         def on_level_raised(error: KvError | None) -> None:
@@ -215,9 +215,9 @@ class Consensus:
             self._reactions.raise_level(COMMAND_LEVELS[kind], on_level_raised)
 
     def linearizable(self, done: Callable[[KvError | None], None], *, is_urgent: bool = False) -> None:
-        """Call ``done(None)`` once this member has applied all that any member had applied before.
+        """Call ``done(None)`` once this member has applied every entry that any member has applied by now.
 
-        If it ``is_urgent``, it works even while clients' reads are refused.
+        With ``is_urgent``, the read is accepted even while clients' reads are refused.
         """
         if self.is_stopping:
             done(RequestTimeoutError())
@@ -243,7 +243,7 @@ class Consensus:
     async def confirm_linearizable(self, *, needs_state: bool = True, may_be_early: bool = False) -> None:
         """``linearizable`` as a coroutine, for rare calls.  These work even while clients' reads are refused.
 
-        Unless it ``may_be_early``, it also waits for committed entries that no member has applied yet.
+        With ``may_be_early``, it need not wait for entries that no member has applied (``early_reads``).
         Without ``needs_state``, it waits only until a quorum has confirmed the leader and its commit index.
 
         Raises:
@@ -333,6 +333,7 @@ class Consensus:
         self._requests.begin(self._loop.time())
         is_leader = node.is_leader
         if not is_leader:
+            # With watches open here, ask the leader to send every commit without delay.
             node.await_commits(on=len(self._state.hub) > 0)
         elif self._paces_messages:
             node.pacer.begin_turn(time.monotonic())  # the loop's clock counts whole milliseconds

@@ -1,17 +1,18 @@
 """Answers linearizable reads from the state before a long command, such as a large deletion.
 
 A committed command takes effect for clients only once some member has applied it.  So while this member is
-busy, it asks *all* others, including learners and readers, how far they are.  If none is ahead, the reads
-that arrived before the question can't miss anything that a client has seen.  In every other case they go on
-waiting, also if they read other keys: clients rely on the revision in the answer's header.
+busy, it asks *all* others, including learners and read replicas, how far they have applied the log.  If none
+is ahead, the reads that arrived before the question can't miss anything that a client has seen.  Otherwise
+the reads keep waiting, even those of unrelated keys: clients rely on the revision in the response header.
 
 Three kinds of members could have exposed more to clients than these answers say:
 
-- One that has restarted, and lost the end of its state.  It refuses to answer until it has caught up.
-- One that was added later.  It gets entries only from a leader that has applied its addition, and is ahead.
+- One that lost its latest applied entries in a restart.  It refuses to answer until it has caught up.
+- One that was added later.  Its entries come from a leader that has applied the addition, and so is ahead.
 - One that was removed.  All members must agree on term, leader and membership, and the unapplied entries must
-  be of that term.  Then it can have learned of their commit only from this leader, before that applied the
-  removal.  So a member counts its whole log at the last change of membership as visible to clients.
+  be of that term.  Then only this leader can have told the removed member that they are committed, and only
+  before applying the removal.  So each member reports as visible every entry that was in its log at the last
+  membership change.
 """
 
 import asyncio
@@ -29,7 +30,7 @@ __all__ = ["EarlyReads"]
 #: The request is the sender's ``_cluster_view``.  The answer is the highest index that clients may have seen.
 _METHOD: Final = "shown_index"
 _INDEX: Final = struct.Struct(">Q")
-#: How long to wait for the other members.  The reads don't depend on it.
+#: How long to wait for the other members.  After a timeout, the reads just wait for the long command.
 TIMEOUT_S: Final = 1.0
 
 
@@ -53,7 +54,7 @@ class EarlyReads:
         calls.serve(_METHOD, self._answer, needs_leader=False)
 
     async def run(self) -> None:
-        """Ask once for all reads that wait.  After a failure, ask again only when more is applied."""
+        """Poll the members once for all waiting reads.  After a failure, retry only when more is applied."""
         failed_index = -1
         while True:
             await self._applying.delays_reads.wait()

@@ -1,7 +1,8 @@
 """Finds the entries that delete many keys, so that each of them can begin a batch.
 
-Members divide the log into batches differently.  One that held earlier writes in the deletion's batch would
-be behind the others until its end, and could answer no reads (see ``early_reads``).
+Each member divides the log into batches in its own way.  If a member put earlier writes into the deletion's
+batch, they would stay invisible until the deletion ends.  That member would be behind the others, and could
+answer no linearizable reads meanwhile (see ``early_reads``).
 """
 
 from typing import Final
@@ -22,7 +23,7 @@ from kvnode.read.ranges import stop_of
 
 __all__ = ["before_long_deletion", "is_long_deletion"]
 
-#: Deleting this many keys takes some milliseconds.  Not ``Final``, so that tests can have few.
+#: Deleting this many keys takes some milliseconds.  Not ``Final``, so that tests can lower it.
 MANY_KEYS = 1000
 
 _HEADER_BYTES: Final[int] = COMMAND_HEADER.size
@@ -35,6 +36,7 @@ _DELETING: Final = frozenset(
 
 def before_long_deletion(entries: tuple[Entry, ...], applier: Applier) -> tuple[Entry, ...]:
     """Cut ``entries`` before the first long deletion that follows an unapplied entry."""
+    # + 2: start at the second unapplied entry, because the first one begins a batch anyway.
     for at in range(applier.applied_index + 2 - entries[0].index, len(entries)):
         if at > 0 and is_long_deletion(entries[at], applier):
             return entries[:at]
@@ -42,7 +44,10 @@ def before_long_deletion(entries: tuple[Entry, ...], applier: Applier) -> tuple[
 
 
 def is_long_deletion(entry: Entry, applier: Applier) -> bool:
-    """Unlike ``decode_commands``, this copies only the payloads of deletions."""
+    """Return whether a command in the entry deletes at least ``MANY_KEYS`` keys.
+
+    This avoids ``decode_commands``, which would copy every payload and not only those of deletions.
+    """
     at = 0
     data = entry.data if entry.kind is EntryKind.NORMAL else b""
     while at + _HEADER_BYTES < len(data):

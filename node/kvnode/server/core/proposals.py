@@ -26,9 +26,9 @@ from kvnode.status import KvError
 
 __all__ = ["ALONE_BYTES", "Done", "Proposals"]
 
-#: A write of this size gets an entry of its own: joining it with others would copy it, which costs more.
+#: A write of at least this size gets its own log entry, which costs less than copying it into a shared one.
 ALONE_BYTES: Final = 32 << 10
-#: Enough for a lock, a lease or a small object.
+#: Writes up to this size may use part of the reserve.  Enough for a lock, a lease or a small object.
 SMALL_BYTES: Final = 4 << 10
 
 
@@ -54,8 +54,8 @@ class _Waiting:
 class Proposals:
     """The writes that this member has accepted and not answered yet."""
 
-    #: Maximum number of writes and bytes to hold; more are refused.  Clients wait in the admission, so
-    #: this is reached only while nothing is applied for seconds.
+    #: Maximum number of writes and bytes to hold; more are refused.  Admission control makes clients wait
+    #: earlier, so these limits are reached only if nothing is applied for seconds.
     LIMIT_COUNT: Final = 10_000
     LIMIT_BYTES: Final = 128 * 2**20
     #: Extra room for the member's own commands: expired leases, lease checkpoints, alarms.
@@ -82,9 +82,9 @@ class Proposals:
         self._taken: list[int] = []
         self._bytes = 0
         self._is_stopped = False
-        #: The request whose result ``resolve`` is passing on.
+        #: The request whose result ``resolve`` is delivering.
         self.answered_id = 0
-        #: When the leader was lost, or None; decides the text of a timeout.
+        #: When the leader was lost, or None; selects the error message for a timeout.
         self.leader_lost_s: float | None = None
 
     def __len__(self) -> int:
@@ -152,7 +152,7 @@ class Proposals:
     def expect(self, done: Done, term: int, now_s: float) -> int:
         """Wait for a membership change that the caller proposes in ``term``.  Return its request ID.
 
-        It is never proposed again: it fails when later terms begin without it.
+        The change is never proposed again: it fails if an entry of a later term is applied first.
         """
         request_id = self.next_id()
         write = _Waiting(b"", now_s + self._timeout_s, done, term)
@@ -190,7 +190,7 @@ class Proposals:
                 entry_data.append(b"".join(batch))
                 batch, size = [], 0
             batch.append(command)
-            # Join nothing to a large one.
+            # After a large write, treat the entry as full.
             size = batch_bytes if is_large else size + len(command)
         if batch:
             entry_data.append(b"".join(batch))
@@ -210,7 +210,7 @@ class Proposals:
                 tell(write.done, result, self._on_error)
 
     def term_passed(self, term: int) -> bool:
-        """Queue the writes again that earlier terms lost, because an entry of ``term`` was applied.
+        """Call when an entry of ``term`` was applied: requeue the writes of earlier terms, which are lost.
 
         Returns:
             Whether anything was queued.

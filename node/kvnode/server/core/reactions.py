@@ -16,7 +16,8 @@ class StagedState(NamedTuple):
 
     generation: str
     engine: Engine
-    #: Passes the ``Applier`` or an error to its argument.  Call it once the log refers to this state.
+    #: Loads the state, then calls its argument with the ``Applier`` or an error.  Call it only after the log
+    #: refers to this state.
     load: Callable[[Callable[[object], None]], None]
 
 
@@ -35,7 +36,7 @@ class ConsensusCallbacks(NamedTuple):
     compacted: Callable[[], None]
     #: A command needs a higher feature level; gets the level, and a callback for the error or None.
     raise_level: Callable[[int, Callable[[KvError | None], None]], None]
-    #: A peer needs the state.
+    #: A peer needs a snapshot.
     send_snapshot: Callable[[InstallSnapshot], None]
     #: The state that ``Consensus.offer`` got is in use now.
     snapshot_installed: Callable[[StagedState], None]

@@ -2,7 +2,8 @@
 
 This is ReadIndex, Raft thesis section 6.4.  Reads that arrive during a round share the next.  Each
 round has a context that is never used again, so a late confirmation counts only for the reads that
-arrived before its round.  It must count, or no read would succeed while rounds take over ``RETRY_S``.
+arrived before its round.  Late confirmations can't just be ignored: no read would succeed while rounds take
+longer than ``RETRY_S``.
 """
 
 from collections import deque
@@ -25,8 +26,8 @@ _Batch = list[tuple[float, ReadDone]]
 
 #: Repeat a round that is not answered in this time, because a message or the leader was lost.
 RETRY_S = 0.5
-#: If a round takes longer than this, later reads get their own, up to ``MAX_ROUNDS`` at once.  Otherwise
-#: reads across a distance would wait for one and a half rounds.
+#: If a round takes longer than this, later reads start another one, up to ``MAX_ROUNDS`` at once.  Otherwise
+#: a read on a high-latency network would wait for one and a half rounds on average.
 OVERLAP_S = 0.005
 MAX_ROUNDS = 16
 
@@ -36,7 +37,7 @@ class Reads:
 
     #: Maximum number of reads to hold; more are refused at once.
     LIMIT_COUNT = 20_000
-    #: Extra room for the few that must work: for leases, health checks and administration.
+    #: Extra room for urgent reads: those for leases, health checks and administration.
     RESERVE_COUNT = 5_000
     #: Maximum number of reads to answer in one turn of the event loop, so that peers wait some tens of ms at
     #: most.
@@ -59,7 +60,8 @@ class Reads:
         self._timeout_s = timeout_s
         self._arrived: _Batch = []
         self._asked: _Batch = []
-        #: By the context of each unanswered round: it confirms this many of the first reads in ``_asked``.
+        #: Maps the context of each unanswered round to the number of reads it covers, from the start of
+        #: ``_asked``.
         self._rounds: dict[bytes, int] = {}
         self._asked_s = 0.0
         #: Confirmed reads whose index is not applied yet, ordered by index.
@@ -68,7 +70,7 @@ class Reads:
         self.ready: deque[ReadDone] = deque()
         #: Waiting reads that are answered before others, and whether ``answer_early`` may answer each.
         self._urgent: dict[ReadDone, bool] = {}
-        #: Those of them that wait only for their round.
+        #: Urgent reads that need only the quorum's confirmation, and don't wait for entries to be applied.
         self._stateless: set[ReadDone] = set()
         self.leader_lost_s: float | None = None
         self.failed = 0
@@ -89,7 +91,8 @@ class Reads:
     ) -> None:
         """Queue one read; ``done`` is called at once if too many are waiting.
 
-        Reads must not share a ``done`` callback.  A read that is not urgent may always be answered early.
+        Reads must not share a ``done`` callback.  ``may_be_early`` matters only for urgent reads: all others
+        may always be answered early (see ``early_reads``).
         """
         excess = len(self._arrived) + len(self._asked) + len(self.ready) - self.LIMIT_COUNT
         if excess >= 0 and not (is_urgent and excess < self.RESERVE_COUNT):
@@ -201,7 +204,7 @@ class Reads:
         ends_s = self._clock() + TURN_S
         for _ in range(min(len(ready), self.TURN_COUNT)):
             tell(ready.popleft(), None, self._on_error)
-            # A small request may take milliseconds, such as one that looks for a few among 1000 keys.
+            # A small request may take milliseconds, such as one that filters 1000 keys.
             if self._clock() >= ends_s:
                 return
 

@@ -25,13 +25,14 @@ __all__ = ["Renewal", "Replica", "Requests"]
 
 #: An entry of this size takes no more writes, so that a burst is sent and written in pipelined pieces.
 BATCH_BYTES = 1 << 20
-#: The state is written once it has grown by this much.  Small entries can copy large values, so a member that
-#: catches up would otherwise hold gigabytes in one batch.
+#: A batch is written to the state's database once it reaches this size.  Small entries can copy large values,
+#: so a member that catches up would otherwise hold gigabytes in one batch.
 STATE_BATCH_BYTES = 4 << 20
 #: Answer this many writes between two readings of the clock.  An answer with a large value takes
 #: milliseconds.
 FEW_RESULTS = 8
-#: Added to each lease when a standby takes over from its source, because its renewals had to wait.
+#: Added to each lease when a standby cluster takes over from its source, because renewals wait during the
+#: switch.
 SWITCH_EXTEND_S = 1.0
 
 
@@ -51,7 +52,8 @@ class Replica:
         #: Called on the leader before it appends commands.  It may raise ``ProposalDroppedError``.
         self.before_proposal: Callable[[], None] = lambda: None
         self._deferred: list[Message] = []
-        #: Set while this member leads and has not started the leases' clocks; see ``Lessor.promote``.
+        #: The ``extend_s`` for ``Lessor.promote``, while this member leads but has not started the leases'
+        #: clocks.
         self._clocks_extend_s: float | None = None
 
     def step(self, message: Message) -> None:
@@ -142,8 +144,9 @@ class Replica:
         """Start the leases' clocks on a new leader that has applied all entries of former leaders.
 
         Call this after each ``apply``.  If the clocks started earlier, the leader might know only an outdated
-        remaining time of a lease that was renewed since.  It would end the lease too early, log that time
-        after the renewal, or promise another renewal without deleting the logged time.
+        remaining time of a lease that was renewed since.  It could then expire the lease too early,
+        checkpoint the outdated time after the renewal, or acknowledge another renewal without deleting the
+        old checkpoint.
         """
         applier = self.applier
         extend_s = self._clocks_extend_s
@@ -152,7 +155,7 @@ class Replica:
             self._clocks_extend_s = None
 
     def stop_lease_clocks(self) -> None:
-        """Leave the expiry of leases to the source.  At the switch, each starts with its whole TTL."""
+        """On a standby, leave lease expiry to the source.  Leases get their full TTL at the switch."""
         if self.applier.lessor.is_primary:
             self.applier.lessor.demote()
             self._clocks_extend_s = SWITCH_EXTEND_S
@@ -192,7 +195,7 @@ class Renewal:
         self._term = replica.node.term
         self._renew(now_s)
         lessor = replica.applier.lessor
-        #: Log a checkpoint of 0 for these, in this term, before ``finish``.
+        #: The caller must commit a checkpoint of 0 for these leases, in this term, before ``finish``.
         self.checkpointed = [lease_id for lease_id in lease_ids if lessor.has_checkpoint(lease_id)]
 
     def finish(self, now_s: float) -> list[int]:
@@ -255,11 +258,11 @@ class Requests:
     def apply(self, effect: Apply, on_applied: Callable[[AppliedBatch], Iterable[Step]]) -> Steps[bool]:
         """Apply entries, then answer their writes and the reads that waited for them.
 
-        If that takes several steps, don't pass the core's next committed entries before the last one.
+        If this takes several steps, the caller must not pass more committed entries until it has finished.
 
         Args:
             effect: What to apply.
-            on_applied: Gets the result, and uses it in steps before any client does.
+            on_applied: Gets each applied batch.  Its steps run before any client is answered.
 
         Returns:
             Whether ``begin`` has more to do.

@@ -61,6 +61,8 @@ class Stamper:
         former_ms = max(self._boot_ms + monotonic_ms, 1)
         is_new_term = self._term != node.term
         was_set = not is_new_term and abs(now_ms - former_ms) > SKEW_MS
+        # A new or restored cluster has no history ID until a stamp assigns one.  A standby that is still
+        # copying its source's snapshot has to wait.
         may_begin = not (applier.history.is_open or applier.following.is_filling)
         if (
             is_new_term

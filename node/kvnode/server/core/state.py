@@ -32,14 +32,13 @@ __all__ = ["State"]
 #: Size of the state without any keys: the membership and similar records.
 OWN_RECORDS_BYTES: Final = 1024
 
-#: Pause between two searches for space to free, because each one syncs, and a running compaction keeps
-#: deleting.
+#: Pause between two passes of ``free_space``.  Each pass syncs, and a running compaction keeps creating work.
 FREE_PAUSE_S = 0.1
 
 #: How long a measured size of the state database is reused.
 SIZE_AGE_S: Final = 1.0
 
-#: With this much free quota beyond its own size, a request passes without its exact cost being computed.
+#: If a request leaves more than this much of the quota free, its exact cost is not computed.
 QUOTA_MARGIN_BYTES: Final = 1 << 20
 
 log = logging.getLogger(__name__)
@@ -71,7 +70,8 @@ class State:
         memory.state.applier = lambda: replica.applier
         #: These are set after each change, for jobs that sleep until then.
         self.wakeups: list[asyncio.Event] = []
-        #: A learner refuses most requests.  A reader serves them all, so it doesn't count as a learner here.
+        #: A learner refuses most requests.  A reader (read replica) serves them all, so ``is_learner`` is
+        #: false for it.
         self.is_learner = self.is_reader = False
         self._read_membership()
         #: Called when FOLLOW commands, which copy another cluster's changes, may have been applied.
@@ -95,7 +95,11 @@ class State:
             await self.until(lambda: not self.applier.store.is_open)
 
     async def sealed(self) -> None:
-        """Wait until a snapshot may be taken.  This holds until the caller's next ``await``."""
+        """Wait until a snapshot may be taken.  This holds until the caller's next ``await``.
+
+        A large deletion writes tombstones ahead of its batch's commit record (``storage.seal``).  A snapshot
+        must not include them without that record.
+        """
         while self.applier.store.has_unsealed:
             await self.until(lambda: not self.applier.store.has_unsealed)
 
@@ -136,6 +140,7 @@ class State:
             log.error("%s; the state was read again", batch.fault, exc_info=batch.fault)
             self._switch_store()
         elif applier.has_applied_follow and applier.following.has_filled:
+            # A standby has written records of its source's snapshot, which produce no watch events.
             self._switch_store()
         else:
             yield from self.hub.notify_batch(batch.changes)
@@ -158,7 +163,7 @@ class State:
         self._size_s = -SIZE_AGE_S
 
     def limit_answers(self) -> None:
-        """Fit the answers of the next batch into the memory that is free now."""
+        """Limit the responses of the next batch to the memory that is free now."""
         self.applier.store.answer_limit_bytes = self._memory.batch_bytes()
 
     def _switch_store(self) -> None:
@@ -169,7 +174,8 @@ class State:
         revision = self.hub.revision
         self.hub.reset(self.applier.store)
         if self.applier.following.is_filling:
-            # Revisions are missing from a snapshot.  Watches go on once its compaction mark is there.
+            # The source's snapshot has gaps in its revisions.  Watches resume once its compact revision is
+            # set.
             self.hub.revision = revision
         self._after_follow_commands()
 
@@ -191,7 +197,8 @@ class State:
     def db_size_bytes(self) -> int:
         """Bytes of the state on disk, which count against the quota.
 
-        The files were measured within the last second, so records that were written since then count too.
+        The size of the files may be a second old, so the size of the retained records serves as a lower
+        bound.
         """
         now_s = self._loop.time()
         if now_s - self._size_s >= SIZE_AGE_S:
@@ -229,7 +236,7 @@ class State:
     # Maintenance.
 
     async def warm_cache(self) -> None:
-        """Fill the free memory with the state's files.  A volume that was just mounted has nothing cached."""
+        """Read the state's files into the page cache, which is cold for a newly mounted volume."""
         steps = self.applier.engine.warm_cache(self._memory.free_bytes())
         await this_scheduler().run(steps, Priority.CLIENT)
 
@@ -251,12 +258,12 @@ class State:
     async def free_space(self, *, values_only: bool = False) -> None:
         """Give the space of deleted records back to the disk; requests are served meanwhile.
 
-        Without ``values_only``, this goes on for as long as any compaction runs.  With it, this leaves
-        the files of later writes alone, or a busy member would never finish.
+        Without ``values_only``, this continues for as long as any compaction runs.  With it, only large
+        values are freed, and files created after the call are skipped, or a busy member would never finish.
         """
         last_revision = self.applier.store.current_revision if values_only else 0
         while True:  # more may be deleted meanwhile
-            # The database does not have the references of an open batch yet, so their space would be freed.
+            # The database doesn't refer to an open batch's large values yet, so they would look like garbage.
             await self.written()
             steps = self._free_space_steps(values_only, last_revision)
             first = list(islice(steps, 1))

@@ -1,1 +1,1 @@
-"""What a member does while its cluster follows a source: it passes calls on, and knows its lag."""
+"""Serves clients while this cluster replicates a source cluster: forwards calls, and tracks the lag."""

@@ -6,7 +6,7 @@ The *source* is the cluster that this one replicates, and the *switch* is the cu
 A write goes to the source, and is answered once this member has its revision.  A linearizable read waits for
 the revision that the source has after the read began.  So clients of both clusters see one store.
 
-During a switch the replicator hands writes back.  They wait here, and then this cluster carries them out.
+During a switch the replicator returns writes unexecuted.  They wait here, and then run in this cluster.
 """
 
 import asyncio
@@ -36,8 +36,8 @@ from kvnode.status import KvError, StatusCode
 
 __all__ = ["Forwarder"]
 
-#: Unless a switch is under way, a call waits this long for one, or for the replicator.  etcdctl and kvctl
-#: give up after 5 s, and would not show the reason.
+#: How long a call waits for the replicator to connect or for a switch to begin. etcdctl and kvctl give up
+#: after 5 s, and would not show the reason.  During a switch, the request timeout applies instead.
 WAIT_S: Final = 4.0
 RETRY_S: Final = 0.05
 MAX_CALLS: Final = 10_000
@@ -71,7 +71,7 @@ class _NotForwardedError(KvError):
 
 
 class Forwarder:
-    """One member's calls to the source.  A call that waits at the switch goes on in this cluster."""
+    """Forwards one member's calls to the source.  Calls still waiting at the switch run in this cluster."""
 
     def __init__(
         self, config: NodeConfig, consensus: Consensus, state: State, leases: Leases, memory: MemoryBudget
@@ -85,7 +85,7 @@ class Forwarder:
         self._memory = memory
         self._held_bytes = 0
         self._tasks: set[asyncio.Task[None]] = set()
-        #: Is set and replaced whenever FOLLOW commands were applied.
+        #: Set and replaced whenever FOLLOW commands, which carry the source's changes, were applied.
         self._followed = asyncio.Event()
         #: The reads for the next round, and how many wait in all rounds.
         self._reads: list[Callable[[KvError | None], None]] = []
@@ -97,6 +97,7 @@ class Forwarder:
 
     @property
     def is_unfilled(self) -> bool:
+        """Whether the copy of the source's snapshot is incomplete, or is expected and has not begun."""
         following = self._state.applier.following
         return following.is_filling or (self._config.wait_for_fill and following.has_no_source_yet)
 
@@ -119,7 +120,7 @@ class Forwarder:
 
     @property
     def _is_forwarding(self) -> bool:
-        """Whether calls go to the source.  Not with auth, as the source would see the replicator's user."""
+        """Whether calls are forwarded.  Never with auth on: the source would see the replicator's user."""
         applier = self._state.applier
         return applier.following.state.passes_on and not applier.auth.is_enabled
 
@@ -128,7 +129,7 @@ class Forwarder:
     def _divert(
         self, kind: CommandKind, payload: bytes, done: Callable[[Any], None], caller: Caller | None
     ) -> bool:
-        """Take a command over from ``Consensus.propose``, or return False."""
+        """Handle a command in place of ``Consensus.propose``.  Return False if it should be proposed here."""
         applier = self._state.applier
         if kind not in _WRITES or not (applier.following.is_on or self.is_unfilled):
             return False
@@ -178,7 +179,7 @@ class Forwarder:
         self._start(renewing, done)
 
     async def time_to_live(self, lease_id: int, keys: bool) -> pb.LeaseTimeToLiveResponse:
-        """Like ``Leases.time_to_live``.  If the source isn't asked, a lease has its whole TTL left."""
+        """Like ``Leases.time_to_live``.  A standby that doesn't forward calls reports the full TTL."""
         if self._is_forwarding:
             request = pb.LeaseTimeToLiveRequest(ID=lease_id, keys=keys).SerializeToString()
             if (answer := await self._ask_about_leases(RelayCall.LEASE_TIME_TO_LIVE, request)) is not None:
@@ -195,7 +196,7 @@ class Forwarder:
         return pb.LeaseTimeToLiveResponse(ID=lease_id, TTL=lease.ttl_s, grantedTTL=lease.ttl_s, keys=listed)
 
     async def leases(self) -> pb.LeaseLeasesResponse | None:
-        """Return the source's leases, or None if this member's own list counts."""
+        """Return the source's leases, or None if the caller should list this member's own."""
         answer = await self._ask_about_leases(RelayCall.LEASE_LEASES, b"") if self._is_forwarding else None
         if answer is None:
             return None
@@ -204,7 +205,11 @@ class Forwarder:
         return response
 
     async def _ask_about_leases(self, method: RelayCall.Method.ValueType, request: bytes) -> bytes | None:
-        """Like ``_call``.  A stopped etcd still renews leases, but that counts only before the switch."""
+        """Like ``_call``, but discard the answer if the cluster has switched meanwhile.
+
+        An etcd source still renews leases while its writes are blocked.  After the switch, such a renewal is
+        void.
+        """
         answer = await self._call(method, request)
         if answer is not None:
             await self._consensus.confirm_linearizable()
@@ -230,7 +235,11 @@ class Forwarder:
         self._consensus.linearizable(confirmed)
 
     def _begin_round(self) -> None:
-        """The next round begins when the source has answered, while this one waits for its revision."""
+        """Ask the source for its revision, once for all waiting reads.
+
+        The next round may begin as soon as the source answers, while this one still waits for that revision
+        to be replicated.
+        """
         if self._is_asking or not self._reads:
             return
         reads, self._reads, self._is_asking = self._reads, [], True

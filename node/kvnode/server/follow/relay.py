@@ -3,7 +3,7 @@
 The replicator is ``kvctl migrate``, a client of both clusters.  The protocol and messages call it follower.
 
 A member has neither the source's address nor its credentials.  It couldn't use them without the replicator
-anyway: it answers a write only once that has come back in the stream of changes.
+anyway: it answers a write only once the write has come back in the stream of changes.
 """
 
 import asyncio
@@ -30,9 +30,13 @@ class Link:
     """One stream from a replicator."""
 
     def __init__(self) -> None:
+        #: The replicator's random ID; 0 until its first report.
         self.follower = 0
         self.heard_s = -math.inf
         self.problem = ""
+        #: Reported by the replicator.  ``is_leaving``: it wants no more calls.  ``spares_probes``: the
+        #: source's writes can be blocked without an alarm, so its health probes keep passing.  ``has_rival``:
+        #: another cluster's switch has already blocked the source's writes.
         self.is_leaving = self.spares_probes = self.has_rival = False
         self.unsent: deque[RelayCall] = deque()
         self.has_unsent = asyncio.Event()
@@ -79,7 +83,7 @@ class Relay:
             self._resolve(link, call_id, None)
 
     def take(self, link: Link, message: RelayRequest) -> None:
-        """Take a report or answers."""
+        """Handle a message from a replicator: a status report, or answers to calls."""
         link.heard_s = self._loop.time()
         for answer in message.answers:
             if answer.has_more:
@@ -135,7 +139,7 @@ class Relay:
 
     @property
     def problem(self) -> str:
-        """Why the cluster doesn't follow at the moment, or an empty text."""
+        """Why replication is not working at the moment, or an empty string."""
         if problem := self._state.applier.following.state.problem:
             return f"the follower has given up: {problem}"
         if (link := self.link) is not None:
@@ -144,7 +148,7 @@ class Relay:
 
     @property
     def reported_problem(self) -> str:
-        """A problem that any replicator reports.  A new one attaches only when it has reached the source."""
+        """A problem from any replicator, including a new one that can't reach the source to attach."""
         return next((link.problem for link in self._live_links() if link.problem), "")
 
     @property
@@ -155,7 +159,7 @@ class Relay:
 
     @property
     def lag_s(self) -> float:
-        """This member has all that the source had this long ago.  If that is unknown, it is the uptime."""
+        """Seconds since this member last had all of the source's data; at least the uptime if unknown."""
         self._use_reports()
         lag_s = self._loop.time() - self._caught_up_s
         stored_ms = self._state.applier.following.state.synced_ms

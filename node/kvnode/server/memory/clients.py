@@ -39,11 +39,12 @@ __all__ = ["Account", "MemoryBudget", "MemoryBudgetError"]
 _MIB: Final = 2**20
 #: The process is measured again after this many bytes were charged.  A measurement takes 30 us.
 _MEASURE_BYTES: Final = 4 * _MIB
-#: More for events would gain nothing, because they are on disk too.
+#: The cap on buffered watch events.  More would gain nothing, because events can be read from disk.
 _EVENTS_BYTES: Final = 128 * _MIB
 #: A write, an answer or an event exists about this many times on its way through a member.
 _COPIES: Final = 4
-#: One connection may use this part of an account.  With the rest, others get in without ending its calls.
+#: One connection may use this fraction of an account.  The rest lets other connections in without cancelling
+#: the first one's calls.
 _CONNECTION_SHARE: Final = 3 / 4
 
 
@@ -57,7 +58,7 @@ class Account:
         self.is_long_lived = is_long_lived
         self.limit_bytes = self.reserve_bytes = self.held_bytes = 0
         self.ledger = Ledger()
-        #: How often it had no room.
+        #: How often the account had no room.
         self.refusals = 0
         #: How many answers have found no room, and wait for it.
         self.waiters = 0
@@ -116,7 +117,7 @@ class Account:
             raise self.shortage(size_bytes, advice)
 
     def take_for(self, owner: Owner, size_bytes: int, advice: str = "try again later") -> None:
-        """Like ``take``.  Clients that hold little may overdraw the account, together by one reserve."""
+        """Like ``take``.  Clients that hold little may overdraw the account, by ``reserve_bytes`` in all."""
         if self.ledger.is_light(owner[:1], size_bytes, self.reserve_bytes - self.excess_bytes):
             self.add(size_bytes)
         else:
@@ -126,7 +127,7 @@ class Account:
     def shortage(self, size_bytes: int, advice: str, own_bytes: int = 0) -> MemoryBudgetError:
         """Return the error for a request that needs ``size_bytes``, and holds ``own_bytes`` of them.
 
-        It asks for a retry if the request will fit once the other requests and answers are gone.
+        The error tells the client to retry if the request will fit once other requests and answers are done.
         """
         if (
             size_bytes <= self.eventual_room_bytes
@@ -153,7 +154,7 @@ class MemoryBudget:
 
     def __init__(self, limit_bytes: int = 0) -> None:
         self._configured_bytes = limit_bytes
-        #: See ``plan_for``.
+        #: The size of the keys in a store that was already too full when it opened; see ``plan_for``.
         self.inherited_bytes = 0
         self.total_bytes = self.held_bytes = self._unmeasured_bytes = 0
         #: Open connections and calls, even idle ones.
@@ -189,8 +190,8 @@ class MemoryBudget:
     def _divide(self) -> None:
         #: For clients and caches.
         self.plan = plan_for(self._configured_bytes or self.container_bytes, self.inherited_bytes)
-        #: For the data.  A lower ``--memory-limit-bytes`` doesn't get the process killed, so it must not
-        #: refuse data.
+        #: The plan for the data.  It ignores a ``--memory-limit-bytes`` below the container's limit:
+        #: exceeding the flag doesn't get the process killed, so it is no reason to refuse writes.
         self.data_plan = plan_for(max(self._configured_bytes, self.container_bytes), self.inherited_bytes)
         self.state.plan = self.data_plan
         ceilings = self.ceilings = ceilings_for(self.plan.limit)
@@ -224,7 +225,7 @@ class MemoryBudget:
 
     @property
     def cache_bytes(self) -> int:
-        """The part of the spare share that the data doesn't use."""
+        """Memory for the record cache: the part of ``Plan.spare`` that the data doesn't use."""
         return max(0, min(self.plan.spare, self.data_plan.capacity - self.state.needed_bytes))
 
     @property
@@ -233,7 +234,7 @@ class MemoryBudget:
 
     @property
     def window_bytes(self) -> int:
-        """How much may be on its way through the log."""
+        """How many bytes of writes may be in flight through the Raft log."""
         return self.writes_bytes // _COPIES
 
     @property
@@ -242,7 +243,7 @@ class MemoryBudget:
 
     @property
     def answer_bytes(self) -> int:
-        """How much of all answers may be built in memory."""
+        """The total size of the answers that may be built in memory at once."""
         return min(self.answers.limit_bytes, self.total_bytes) // _COPIES
 
     @property
@@ -259,7 +260,7 @@ class MemoryBudget:
         return max(0, min(self.plan.soft_limit - used_bytes(), available_bytes() // 2))
 
     def batch_bytes(self) -> int:
-        """Return what the writes of a batch may read while it is applied.  The rest is read afterwards."""
+        """Return how many bytes a batch may read for answers while it is applied.  The rest is deferred."""
         return max(0, min(self.ceilings.writes, self.answer_bytes - self.answers.held_bytes))
 
     def check_answer_fits(self, size_bytes: int, advice: str) -> None:

@@ -1,9 +1,10 @@
 """Keeps the data within the memory of the smallest member.
 
-No member can refuse what is in the log, so the member that gets a write decides.  It refuses nothing until
-the data's share of the memory (``plan``) is full.  From then on, growth comes out of the spare share, and is
-charged to an *owner*: one client's new keys under one prefix, its old versions there, or its leases of about
-one TTL.  Only owners that hold little may grow.  A charge lasts until the memory is freed, whoever frees it.
+No member can refuse a write that is already in the log, so the member that receives the request decides.  It
+refuses nothing until the data's share of the memory (``Plan.data``) is full.  From then on, growth comes out
+of a reserve (``Plan.spare``), and is charged to an *owner*.  An owner is one client's new keys under one
+prefix, its old versions under one prefix, or its leases with similar TTLs.  Only owners that hold little may
+grow.  A charge lasts until the memory is freed, whoever frees it.
 """
 
 import re
@@ -22,15 +23,17 @@ from kvnode.status import ReasonCode
 
 __all__ = ["StateBudget"]
 
-#: Near the warning, the state is measured again after requests of this size.
+#: Near the warning threshold, the state is measured again whenever requests total this many bytes.
 _MEASURE_BYTES: Final = 32 * 1024
-#: Far below it, less often: no request adds more than this for each of its bytes.
+#: The most memory that one byte of a request can add.  Far below the threshold, this bound spaces out the
+#: measurements.
 _GROWTH_PER_BYTE: Final = 64
-#: The memory of a charge besides its key, and of an owner in the ledger.  The owner pays for both.
+#: Bookkeeping memory for one charge (without its key), and also for one owner in the ledger.  Both are
+#: charged to the owner.
 _CHARGE_BYTES: Final = 250
 #: ``heaviest`` remembers this many clients.
 _MAX_CLIENTS: Final = 1000
-#: Stands for the prefix of a key without folders, such as ``session:17``.
+#: Serves as the prefix of a key without slashes, such as ``session:17``.
 _FIRST_WORD: Final = re.compile(rb"/?[A-Za-z]{0,32}")
 
 _ADVICE: Final = {
@@ -57,7 +60,7 @@ class _Charge:
 
 
 class StateBudget:
-    """Admits writes by the data's memory.  ``upkeep.memory_monitor`` keeps it up to date."""
+    """Admits writes while the data fits in memory.  ``upkeep.memory_monitor`` keeps it up to date."""
 
     def __init__(self, plan: Plan) -> None:
         #: Returns the member's state, once it has one.
@@ -113,7 +116,7 @@ class StateBudget:
         return self._added.most_common()
 
     def must_check(self, request_bytes: int) -> bool:
-        """Count a write.  Return whether it has to ask ``admits``."""
+        """Count a write's bytes, and measure the state if that is due.  Return whether to call ``admits``."""
         self._due_in_bytes -= request_bytes
         if self._due_in_bytes < 0:
             self.measure()

@@ -1,7 +1,7 @@
 """Corrects a member's memory plan by what it has measured.  This module is pure.
 
 A store that opens with more than its capacity *inherits* extra room; see ``plan_for``.  That is decided once
-for each store and limit.  From then on the amount only falls, so a flood gains nothing by a restart.
+for each store and limit.  From then on the amount only falls, so a restart gives a write flood no more room.
 
 A process that is larger than planned, as when its memory is fragmented, gets less room for data.  It often
 keeps its size when data is freed, and uses that memory again.  So only a process that *grows* loses room.
@@ -20,7 +20,8 @@ class Measurements(NamedTuple):
     """What a member knows of its memory, in bytes."""
 
     limit: int
-    #: What the data needs, and its keys alone.  The second is None while a snapshot replaces the store.
+    #: The memory that all data needs, and the part of it for keys.  ``keys`` is None while a snapshot
+    #: replaces the store.
     data: int
     keys: int | None
     #: The process without its caches, requests and answers.

@@ -1,9 +1,9 @@
-"""Counts who holds memory, and has the two rules for a shortage.
+"""Tracks who holds memory, and decides who gets it in a shortage.
 
-An owner is a path from the general to the particular, such as a client and one of its connections.
+An owner is a path in a hierarchy, such as (client, connection).  There are two rules:
 
-1. The last of the room goes only to owners that hold little of it: ``is_light``.
-2. If there is none, the heaviest owner gives way: ``heaviest``.
+1. When little memory is left, only owners that hold little get more: ``is_light``.
+2. When none is left, the owner that holds the most must release some: ``heaviest``.
 """
 
 from typing import Any, Final, TypeAlias
@@ -12,10 +12,9 @@ __all__ = ["LIGHT_PARTS", "Ledger", "Owner"]
 
 Owner: TypeAlias = tuple[Any, ...]
 
-#: A light owner holds at most one of this many parts of the room that is left.
+#: An owner is *light* if it holds at most the remaining room divided by this.
 LIGHT_PARTS: Final = 8
-#: The owner that asks for memory counts this many times, or two heavy owners would take it from each other
-#: forever.
+#: The requester's memory is multiplied by this.  Otherwise two heavy owners would evict each other forever.
 _REQUESTER_WEIGHT: Final = 2
 
 
@@ -53,7 +52,10 @@ class Ledger:
         ) <= room_bytes
 
     def heaviest(self, asker: Owner = (), size_bytes: int = 0) -> Owner:
-        """Return the heaviest part of the heaviest client.  It may be ``asker``, with ``size_bytes`` more."""
+        """Return the owner found by descending to the largest child at each level.
+
+        The result may be ``asker``, which is counted as if it already held ``size_bytes`` more.
+        """
         owner: Owner = ()
         while sizes := self._children.get(owner):
             name = max(sizes, key=sizes.__getitem__)

@@ -25,7 +25,8 @@ __all__ = [
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 #: The limits of cgroup v1 and v2.  Above ``memory.high``, the kernel all but stops a process without swap.
 _LIMIT_FILES = ("memory.limit_in_bytes", "memory.max", "memory.high")
-#: Returning freed memory to the kernel takes milliseconds, so it waits this long, or for this much growth.
+#: Returning freed memory to the kernel takes milliseconds, so repeat it only after this time or this much
+#: growth.
 _TRIM_S: Final = 1.0
 _TRIM_BYTES: Final = 4 * 2**20
 
@@ -52,7 +53,7 @@ class ProcessSize:
         self._trimmed_s = -_TRIM_S
 
     def measure(self, expected_bytes: int) -> int:
-        """Return what the process uses.  If that is more than expected, first return freed memory."""
+        """Return the process's memory use.  If it exceeds ``expected_bytes``, try ``malloc_trim`` first."""
         size_bytes = used_bytes()
         has_grown = size_bytes > self._trimmed_bytes + _TRIM_BYTES
         if size_bytes <= expected_bytes or not (has_grown or time.monotonic() - self._trimmed_s >= _TRIM_S):
@@ -66,7 +67,7 @@ class ProcessSize:
 def memory_limit_bytes(known_bytes: int = 0, root: Path = Path("/")) -> int:
     """Return the lowest limit of this process's control group and its ancestors, or the machine's memory.
 
-    If a file can't be read, as when all descriptors are in use, ``known_bytes`` stands for it.
+    If a file can't be read, as when all descriptors are in use, ``known_bytes`` is used in its place.
     """
     limits = [os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES]
     for path in _limit_files(root):

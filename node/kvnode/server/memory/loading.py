@@ -30,7 +30,7 @@ def load_within(load: Callable[..., Applier], limit_bytes: int) -> Applier | Non
 
 
 def load_or_explain(load: Callable[..., Applier], engine: Engine) -> Applier:
-    """Return the state, or raise ``StartError``.  Only the kernel's limit counts, not the flag's."""
+    """Return the state, or raise ``StartError``.  This ignores ``--memory-limit-bytes``."""
     limit_bytes = memory_limit_bytes()
     applier = load_within(load, largest_process(limit_bytes))
     if applier is None:

@@ -13,7 +13,7 @@ _MIB: Final = 2**20
 _PARTS: Final = 64
 #: The smallest limit that we advise.
 _SMALL_LIMIT_BYTES: Final = 128 * _MIB
-#: The kernel needs one page to map this many.
+#: One page of a page table maps this many pages.
 _PAGES_PER_TABLE: Final = 512
 #: The interpreter with our code takes 34 MiB.  The rest is for the index's recent changes and the log's
 #: positions.
@@ -80,11 +80,11 @@ class Ceilings(NamedTuple):
     """The most bytes that clients may hold: in all, and for one purpose."""
 
     total: int
-    #: For streams, and again for watches.
+    #: Applies separately to streams and to watches.
     lasting: int
-    #: For requests, and again for events.
+    #: Applies separately to requests and to events.
     waiting: int
-    #: Writes that wait, those that are not applied yet, what one returns, and their audit records.
+    #: Applies separately to waiting writes, unapplied writes, one write's response, and audit records.
     writes: int
     #: The events of one revision that are encoded in memory.  The others stay on disk.
     revision: int
@@ -98,8 +98,8 @@ def plan_for(limit_bytes: int, inherited_bytes: int = 0) -> Plan:
     """Divide a memory limit.
 
     ``inherited_bytes`` is the size of the keys in a store that was already too full when it opened.  No
-    safety margins are set aside for that part of the limit, so that such a store can work on.  That is safe
-    because keys are packed, and don't grow in leaps as dictionaries do.
+    safety margins are set aside for that part of the limit, so that such a store keeps working.  That is safe
+    because keys are stored packed, so their memory doesn't jump as a dictionary's does when it resizes.
     """
     inherited_bytes = max(0, min(inherited_bytes, limit_bytes - _SMALL_LIMIT_BYTES))
     part = limit_bytes // _PARTS
@@ -113,7 +113,7 @@ def plan_for(limit_bytes: int, inherited_bytes: int = 0) -> Plan:
         located=caches - caches // 8,
         clients=5 * margin,
         spare=2 * margin,
-        data=8 * part,  # at least, even if the program's share then is too small
+        data=8 * part,  # the minimum, even if that leaves too little for the program
     )
     left_bytes = limit_bytes - shares.limit
     program_bytes = min(_PROGRAM_BYTES, left_bytes)
@@ -121,7 +121,7 @@ def plan_for(limit_bytes: int, inherited_bytes: int = 0) -> Plan:
 
 
 def largest_process(limit_bytes: int) -> int:
-    """Return the most that any plan allows.  A member whose data needs more exits before it is killed."""
+    """Return the largest process size that any plan allows.  Above it, a member exits before an OOM kill."""
     return plan_for(limit_bytes, limit_bytes).process
 
 
@@ -142,5 +142,6 @@ def limit_for_data(size_bytes: int, current_bytes: int) -> int:
     """Return a round limit, well above the current one, under which this much data causes no warning."""
     limit_bytes = _SMALL_LIMIT_BYTES
     while (plan := plan_for(limit_bytes)).warning < size_bytes or plan.soft_limit <= current_bytes:
+        # Eight steps per power of two: 128, 144, 160 MiB and so on.
         limit_bytes += 1 << (limit_bytes.bit_length() - 4)
     return limit_bytes

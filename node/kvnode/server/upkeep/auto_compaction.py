@@ -13,7 +13,7 @@ __all__ = ["CompactionPlan"]
 
 #: With a longer window, compact at least this often.
 MAX_PERIOD_S: Final = 3600.0
-#: With this many, between 1 and 1.1 windows of history are kept.
+#: With this many polls per period, between 1 and 1.1 windows of history are kept.
 POLLS_PER_PERIOD: Final = 10
 #: Pause between polls if the policy keeps a number of revisions.
 REVISION_POLL_INTERVAL_S: Final = 300.0
@@ -26,7 +26,8 @@ class CompactionPlan:
         self._policy = policy
         self._window_s = 0.0 if isinstance(policy, RevisionCompaction) else policy.window_s
         self._period_s = min(self._window_s, MAX_PERIOD_S)
-        #: (time, revision), oldest first.  Once the member has run that long, the first is a window old.
+        #: (time, revision), oldest first.  Once the member has run for a whole window, the first is a window
+        #: old.
         self._history: deque[tuple[float, int]] = deque([(now_s, revision)])
         self._last_s = now_s
         self._is_first = True

@@ -63,7 +63,7 @@ class Compaction:
             self._jobs.start("compaction", self._delete)
 
     async def _delete(self) -> None:
-        # The next one may be applied while the index is saved.
+        # The next compaction may be applied while the index is saved.
         while self._state.applier.store.is_compacting:
             await self._delete_compacted()
 
@@ -106,7 +106,8 @@ class Compaction:
         took_s = time.perf_counter() - begun_s
         self._stats.compaction_slice_ms.observe(took_s * 1000)
         if store.compacted_revision == store.compactor.intact_revision:
-            return 0, took_s  # it is done, or waits for readers
+            return 0, took_s  # the compaction is done, or waits for reads in progress
+        # Aim at SLICE_S, but at most double the slice.
         fitting = max(int(records * SLICE_S / max(took_s, SLICE_S / 2)), MIN_SLICE_RECORDS)
         self._slice_records = min(fitting, RECORDS_PER_STEP, self._config.compaction_batch_limit)
         return records, took_s
@@ -121,7 +122,7 @@ class Compaction:
         while True:
             await asyncio.sleep(plan.pause_s)
             target = plan.poll(now_s(), self._state.applier.store.current_revision)
-            # A cluster that follows is compacted with its source.
+            # A standby gets its compactions from its source cluster.
             if target is None or not self._consensus.node.is_leader or self._state.applier.following.is_on:
                 continue
             try:

@@ -79,8 +79,8 @@ def suspects(
         answers: By member; only those with the same compact revision as ``own_id`` are compared.
         own_id: This member, which is among them.
         voters: All voters of the cluster, whether or not they answered.
-        readers: If only these differ and there is no majority, a later check decides.  A reader must not stop
-            the cluster's writes.
+        readers: Read replicas.  If only they differ and there is no majority, a later check decides:
+            a reader must not stop the cluster's writes.
     """
     compact_revision = answers[own_id].compact_revision
     hashes = {member: a.hash for member, a in answers.items() if a.compact_revision == compact_revision}
@@ -177,7 +177,8 @@ class CorruptionChecks:
             compared = {
                 other for other, answer in answers.items() if answer.compact_revision == own.compact_revision
             }
-            # Not until all readers have: because of one that is down, the others would hash again and again.
+            # Don't require the readers' answers: while one is down, the other members would hash again and
+            # again.
             if compared.issuperset(self._others(asks_readers=False)):
                 self._compared = revision
 

@@ -33,8 +33,8 @@ __all__ = ["Disk", "free_and_reserve_bytes"]
 #: How often to measure free space, and to raise or clear the alarm.
 SPACE_CHECK_S = 1.0
 
-#: The alarm is cleared only below this part of the quota and above this multiple of the reserve, so that it
-#: does not come and go with every write.
+#: The alarm is cleared only when the state is below this fraction of the quota and free space is above this
+#: multiple of the reserve.  The margins keep the alarm from flapping.
 QUOTA_FREE_PART = 0.9
 RESERVE_FREE_TIMES = 1.5
 
@@ -79,7 +79,7 @@ class Disk:
         self._is_low = False
         #: This member is a reader, and has refused a write because of its quota.
         self._is_refusing = False
-        #: Writes that are refused once the NOSPACE alarm is raised.
+        #: Callbacks of over-quota writes, whose refusal waits until the NOSPACE alarm is raised.
         self._over_quota: list[Callable[[KvError], None]] = []
         stats.disk_free_bytes = min(free for free, _ in self._measure_room())
 
@@ -129,7 +129,10 @@ class Disk:
             self._check_room(rooms, has_second_state)
 
     def alarms_changed(self) -> None:
-        """Raise a disarmed alarm again at once.  Until the next check, writes could use up the reserve."""
+        """If NOSPACE was disarmed while the disk is still nearly full, raise it again at once.
+
+        Otherwise writes could use up the reserve before the next periodic check.
+        """
         if self._is_low and not self._has_alarm:
             self._alarm_due_s = 0.0
             with suppress(OSError):  # ``keep_room`` reports it
@@ -140,14 +143,14 @@ class Disk:
         """Return ``_has_second_state``, and the free and the reserved bytes of each volume."""
         rooms = self._measure_room()
         if all(free >= reserve for free, reserve in rooms):
-            return False, rooms  # listing the directory would cost an idle member more than the rest
+            return False, rooms  # skip the directory listing, the costliest part of this check
         return self._has_second_state(), self._measure_room()  # in this order, because a state may vanish
 
     def _has_second_state(self) -> bool:
-        """Return whether there is a received state beside the current one.
+        """Return whether a received snapshot is on disk beside the current state.
 
-        One of them will soon be deleted.  The alarm would stop all writes to the cluster, and this member
-        could not clear it while it is behind.
+        One of the two will soon be deleted, so low space raises no alarm then.  An alarm would stop all
+        writes to the cluster, and this member could not clear it while it is behind.
         """
         return len(self._paths.states()) > 1
 
@@ -178,7 +181,7 @@ class Disk:
 
     @property
     def _may_be_reader(self) -> bool:
-        """A new member learns its role only when it applies its own addition."""
+        """Whether this member is a reader, or can't tell because it hasn't applied its own addition."""
         own = self._state.applier.membership.get(self._own_id)
         return own is None or own.is_reader
 
@@ -206,7 +209,7 @@ class Disk:
             self._jobs.start("defragmentation", self._state.defragment)
 
     def over_quota(self, refuse: Callable[[KvError], None]) -> None:
-        """Raise the NOSPACE alarm, and then refuse a write: as with etcd, its client must find the alarm."""
+        """Raise the NOSPACE alarm, then refuse the write.  As in etcd, its client must see the alarm."""
         if self._state.applier.alarms.has_no_space:  # one member's alarm is enough
             refuse(NoSpaceError())
             return

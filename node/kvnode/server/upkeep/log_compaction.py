@@ -19,11 +19,11 @@ LOG_BYTES = 32 * 2**20
 #: For a slow member, the log may grow to the size of the state; beyond that, a snapshot is cheaper.  It never
 #: takes more than the free space divided by this.
 FREE_SPACE_DIVISOR = 4
-#: If the state is larger than this, the log also keeps up to this many bytes for a member that is away.
-#: Otherwise each restart in a busy cluster would cost a copy of the state.  A start reads the whole log,
-#: which takes longer the more it keeps.
+#: If the state is larger than this, the log also keeps up to this many bytes for an unreachable member.
+#: Otherwise each restart in a busy cluster would cost a snapshot transfer.  Keeping more would slow down
+#: startup, which reads the whole log.
 ABSENCE_BYTES = 512 * 2**20
-#: The log normally keeps at most this many entries.  Each takes some 200 bytes of memory, and slows a start.
+#: The log normally keeps at most this many entries.  Each takes some 200 bytes of memory, and slows startup.
 MAX_ENTRIES = 500_000
 #: A large state takes minutes to send.  So while a member catches up, that limit rises to the state's size
 #: divided by this.
@@ -128,8 +128,8 @@ class LogCompaction:
     def _needed_by_peers(self) -> Index:
         """Return the lowest index that an active peer has, in its log or in the state being sent to it.
 
-        Without it, a member that joins a busy cluster could be sent one state after another, because the log
-        would never reach back to the last one.
+        The log must keep the entries after that index.  Otherwise a member that joins a busy cluster could be
+        sent one snapshot after another, because the log would never reach back to the previous snapshot.
         """
         first = self._log.first_index()
         needed = self._state.applier.applied_index

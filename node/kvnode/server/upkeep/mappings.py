@@ -18,5 +18,5 @@ async def unmap_idle_files(state: State) -> None:
     while True:
         await asyncio.sleep(on_beat(PERIOD_S))
         steps = state.applier.engine.unmap_idle()
-        if list(islice(steps, 1)):  # usually there is none
+        if list(islice(steps, 1)):  # usually there is nothing to unmap
             await this_scheduler().run(steps, Priority.UPKEEP)

@@ -1,4 +1,4 @@
-"""Follows the memory limits of all members, measures the data, and warns when it nears its capacity.
+"""Polls the memory limits of all members, measures the data, and warns when it nears its capacity.
 
 The job sleeps while the data has enough memory, until writes may have changed that.
 
@@ -41,11 +41,13 @@ CHECK_S: Final = 0.2
 #: How often to read the limits and to refund freed memory to clients, and how often to repeat a warning.
 REFRESH_S: Final = 1.0
 WARN_S: Final = 300.0
-#: Until entries add up to this size, they wake the job only after ``QUIET_S``.  They add about 1 MiB at most.
+#: Applied entries wake the job at once if they total this many bytes, and otherwise after ``QUIET_S``.
+#: Entries of this size add at most about 1 MiB of memory.
 QUIET_BYTES: Final = 16 * 1024
 QUIET_S: Final = 3.0
 _METHOD: Final = "memory_limit"
-#: Asks for all arguments of ``_take_answer``.  0.4.0 ignores this, and understands only the first.
+#: This payload asks for the limit, the data's share and the inheritance.  Version 0.4.0 ignores it, and
+#: exchanges only the limit.
 _WITH_SHARES: Final = b"rows"
 
 log = logging.getLogger(__name__)
@@ -76,7 +78,8 @@ class MemoryMonitor:
         self._start_limit_bytes = memory.data_plan.limit
         self._saved_path = state_path()
         self._saved = read_inheritance(state_path())
-        #: The plans of the other members, also while they are down.  None for one that is too old to tell.
+        #: The last known plan of each other member, kept while it is down.  None if its version reports no
+        #: limit.
         self._plans: dict[int, Plan | None] = {}
         self._refreshed_s = self._warned_s = -math.inf
         self._warned = (False, False)
@@ -121,7 +124,7 @@ class MemoryMonitor:
                 await has_changed.wait()
 
     def _trim(self) -> None:
-        """Return freed memory to the kernel if it is short.  Long work may be unable to reuse it."""
+        """Return freed memory to the kernel if memory is short.  Long jobs may be unable to reuse it."""
         self._memory.process.measure(self._memory.data_plan.soft_limit)
 
     def _refresh(self) -> None:
@@ -210,7 +213,7 @@ class MemoryMonitor:
     def _take_answer(
         self, member_id: int, limit_bytes: int, data_bytes: int = 0, inherited_bytes: int = 0, *_: int
     ) -> None:
-        """Store another member's plan.  All members share an inheritance, also new ones."""
+        """Store another member's plan.  Adopt its inheritance if larger, so that new members get it too."""
         reported = plan_for(limit_bytes, inherited_bytes)
         if data_bytes:
             if inherited_bytes > self._memory.inherited_bytes:
@@ -222,6 +225,7 @@ class MemoryMonitor:
             self._plans[member_id] = with_data(reported, reported.data - extra_bytes)
 
     def _measure(self) -> None:
+        """Update the plan.  End the member with ``StartError`` if its data has outgrown the container."""
         budget, memory = self._budget, self._memory
         used_bytes = self._replan()
         container = plan_for(memory.container_bytes, memory.inherited_bytes)
@@ -261,7 +265,7 @@ class MemoryMonitor:
             )
             self._warned = level
             self._warned_s = self._now_s()
-        # With a margin, so that data right at the warning doesn't fill the log.
+        # With a margin, so that data hovering at the threshold doesn't flood the log.
         elif any(self._warned) and budget.needed_bytes < budget.plan.warning - budget.plan.spare:
             log.info("the data has enough memory again")
             self._warned = level

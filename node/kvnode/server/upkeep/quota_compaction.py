@@ -3,8 +3,9 @@
 Each member watches its own size, because the sizes of the files differ.  Space comes back some time after a
 compaction, so a write that doesn't fit waits for it.  It is refused only if there is nothing left to free.
 
-The newest ``--quota-compaction-min-revisions`` are protected.  They are compacted only for a write that would
-be refused, only if deleted keys among them make room for it, and no further than that needs.
+The newest ``--quota-compaction-min-revisions`` revisions are protected, with one exception.  If a write would
+be refused, and keys deleted in those revisions would free enough room for it, they are compacted as far as
+needed.
 """
 
 import asyncio
@@ -42,7 +43,8 @@ from kvnode.storage.leveldb.engine import MERGE_BYTES
 __all__ = ["QuotaCompaction", "Shortage"]
 
 POLL_INTERVAL_S: Final = 0.1
-#: Make room above this part of the quota or the capacity.  The rest is for writes that arrive meanwhile.
+#: Start making room above this fraction of the quota or of the memory for data.  The rest is for writes that
+#: arrive meanwhile.
 THRESHOLD_SHARE: Final = 0.7
 #: Rewrite the state if the files exceed the records by this part of the quota.
 GARBAGE_SHARE: Final = 0.15
@@ -101,7 +103,7 @@ class QuotaCompaction:
     def wait_for_room(
         self, shortage: Shortage, intent: Intent, arrived_s: float, done: Callable[[KvError | None], None]
     ) -> None:
-        """Take a write that doesn't fit.  ``done`` gets its error, or None if it should try again."""
+        """Queue a write that doesn't fit.  ``done`` gets its error, or None if it should try again."""
         loop = asyncio.get_running_loop()
         key = object()
         if shortage is Shortage.QUOTA and (not self._quota_bytes or self._state.applier.alarms.has_no_space):
@@ -113,12 +115,13 @@ class QuotaCompaction:
 
     def _time_out(self, shortage: Shortage, key: object) -> None:
         self._budget.measure()
-        # Behind a slow compaction, a timeout would hide the cause, and that nothing was written.
+        # If the write waited for a slow compaction, report the lack of memory.  A timeout error would tell
+        # the client neither the cause nor that nothing was written.
         is_refused = shortage is Shortage.MEMORY and self._is_worth_waiting
         self._waiting[shortage].pop(key).done(self._budget.refusal() if is_refused else RequestTimeoutError())
 
     async def keep_room(self) -> None:
-        """Make room whenever the quota or the capacity nears.  Sleep while nothing changes."""
+        """Make room whenever the data nears its quota or memory limit.  Sleep while nothing changes."""
         while True:
             self._has_work.clear()
             has_worked = await self._serve(Shortage.QUOTA, self._free_quota)
@@ -159,7 +162,7 @@ class QuotaCompaction:
             budget.measure()
             if not budget.is_full:
                 return True
-        # The data takes the same memory on all members, so the leader looks ahead for all.
+        # The data takes the same memory on all members, so the leader alone compacts in advance.
         elif (
             not self._consensus.node.is_leader or budget.needed_bytes < budget.plan.capacity * THRESHOLD_SHARE
         ):
@@ -171,7 +174,7 @@ class QuotaCompaction:
 
     @property
     def _is_worth_waiting(self) -> bool:
-        """Whether writes still need a compaction's memory.  Its first part may be enough."""
+        """Whether writes wait for a running compaction to free memory.  They may fit before it ends."""
         is_needed = bool(self._waiting[Shortage.MEMORY]) and self._budget.is_full
         return is_needed and self._state.applier.store.is_compacting
 
@@ -184,7 +187,7 @@ class QuotaCompaction:
         target = self._middle_revision()
         history_bytes = budget.footprint.old_versions + budget.footprint.deleted_keys
         freed_bytes = history_bytes * (target - oldest) // max(store.current_revision - oldest, 1)
-        # In a full memory, little history is enough to get even a client refused that adds little.
+        # When memory is full, even a little history can get a light writer refused, so small gains count.
         room_bytes = max(budget.plan.data - budget.needed_bytes, budget.room_bytes // LIGHT_PARTS**2)
         return target if freed_bytes * LIGHT_PARTS > room_bytes else 0
 
@@ -210,7 +213,8 @@ class QuotaCompaction:
         if waiting or state.db_size_bytes >= (usual_bytes if is_urgent else threshold_bytes):
             has_worked = await self._make_room(is_urgent=is_urgent)
             threshold_bytes = math.inf
-        # If the current values take most of the quota, don't try again after each few writes.
+        # If live data takes most of the quota, don't retry every few writes: wait until a quarter of the
+        # remaining room is used.
         self._threshold_bytes = min(threshold_bytes, (3 * state.db_size_bytes + quota_bytes) / 4)
         return has_worked
 
@@ -259,7 +263,7 @@ class QuotaCompaction:
     ) -> int:
         """Return how far to compact so that deleted keys make room for writes, or 0 if they can't.
 
-        A full store makes no revisions, so its deletions would stay among the protected ones forever.
+        A full store creates no new revisions, so its deletions would never age out of the protected range.
         """
         if fingerprint == self._searched.get(shortage) or not self._may_compact:
             return 0
@@ -311,7 +315,7 @@ class QuotaCompaction:
 
 
 def _freed_by_deletions(store: Store, shortage: Shortage, wanted_bytes: float) -> Steps[tuple[int, int]]:
-    """Add up the versions of deleted keys until they are enough.  Return the last revision, and the sum."""
+    """Sum what compacting deleted keys would free, up to ``wanted_bytes``.  Return (revision, sum)."""
     start, stop = (revision_key(bound + 1, 0) for bound in (store.compact_revision, store.current_revision))
     revision = freed_bytes = 0
     for seen, (db_key, outline, _) in enumerate(store.engine.outlines(start, stop), 1):

@@ -1,4 +1,4 @@
-"""Follows ``--quota-file``, so that the quota can change without a restart."""
+"""Polls ``--quota-file``, so that the quota can change without a restart."""
 
 import asyncio
 import logging

@@ -18,14 +18,14 @@ from kvnode.server.core.state import State
 __all__ = ["Quotas"]
 
 POLL_INTERVAL_S: Final = 1.0
-#: One command counts this many keys, for which other writes wait a few milliseconds.
+#: One QUOTA_COUNT command counts this many keys, which delays other writes by a few milliseconds.
 SLICE_KEYS = 500
 _MAX_SLICE_KEYS: Final = 20_000
-#: Metrics name this many prefixes.
+#: Metrics report this many of the fullest prefixes.
 REPORTED_PREFIXES: Final = 20
-#: Finding them looks at this many prefixes a second on average.
+#: The search for the fullest prefixes is throttled to this many prefixes a second on average.
 _PREFIXES_PER_S: Final = 2000
-#: Older writes don't count against a rate: this member is only catching up with them.
+#: Writes older than this don't count against a rate limit: this member is only catching up on them.
 _RECENT_MS: Final = 5000
 _WARN_EVERY_S: Final = 60.0
 
@@ -53,7 +53,7 @@ class Quotas:
             await self._state.sleep(pause_s, self._has_quotas)
             puts = operations.puts
             while self._has_to_count():
-                # More than clients have added meanwhile, or the count might never reach the last key.
+                # Count more keys than clients have added meanwhile, or the count might never finish.
                 limit = min(SLICE_KEYS + operations.puts - puts, _MAX_SLICE_KEYS)
                 puts = operations.puts
                 await self._consensus.propose_and_wait(CommandKind.QUOTA_COUNT, b"%d" % limit, MEMBER)

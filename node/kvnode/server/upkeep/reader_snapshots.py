@@ -22,7 +22,7 @@ class ReaderSnapshots:
 
     def __init__(self) -> None:
         self._turns = asyncio.Semaphore(MAX_SENDING)
-        #: By reader whose last snapshot has failed: the pause before its next one.
+        #: For each reader whose last snapshot failed: the pause before the next attempt.
         self._pauses_s: dict[int, float] = {}
 
     async def in_turn(self, reader_id: int, send: Callable[[], Awaitable[bool]]) -> bool:

@@ -37,7 +37,7 @@ class SavedIndex:
         self._lock = asyncio.Lock()
 
     async def keep_recent(self) -> None:
-        """Save the index whenever a start would read much: after many writes, a snapshot or a restore."""
+        """Save the index whenever a restart would be slow: after many writes, a snapshot or a restore."""
         while True:
             await self._state.sleep(CHECK_S, lambda: self._state.applier.store.is_index_due)
             await self._save()
@@ -59,7 +59,7 @@ class SavedIndex:
                 finally:
                     writer.discard()
             except OSError as error:
-                # Compact anyway: that frees space if the disk is full.
+                # Don't raise: a waiting compaction must proceed, because it frees space if the disk is full.
                 store.saved_revision = None
                 log.warning("could not save the index, so the next start will take longer: %s", error)
 

@@ -104,7 +104,7 @@ class Snapshots:
         self._installed: asyncio.Future[None] | None = None
         #: The current database and its generation.
         self._current: tuple[Engine, str] = (state.applier.engine, generation)
-        #: Those that an installed snapshot has replaced.
+        #: The databases that an installed snapshot has replaced.
         self._replaced: list[tuple[Engine, str]] = []
         #: Number of open snapshots.  No replaced database is closed while there are any.
         self._open_count = 0
@@ -152,7 +152,7 @@ class Snapshots:
     async def stream(self, as_etcd: bool = False) -> AsyncGenerator[tuple[bytes, int], None]:
         """Yield the current state for a backup in chunks, each with an estimate of the bytes that follow."""
         await self._state.sealed()
-        if not self._state.applier.following.is_whole:  # A refill may have begun since the call was accepted.
+        if not self._state.applier.following.is_whole:  # a standby may have begun to recopy its source
             raise FillingError
         if self._open_count >= MAX_OPEN:
             raise TooManyRequestsError
@@ -211,7 +211,7 @@ class Snapshots:
         self._consensus.wake()
 
     async def _try_if_needed(self, message: InstallSnapshot) -> bool:
-        """While a reader waited for its turn, it may have been removed, or the term may have ended."""
+        """Like ``_try``, unless the reader was removed or the term ended while it waited for its turn."""
         status = self._consensus.node.status()
         progress = status.progress.get(message.to_id)
         if status.term != message.term or progress is None or progress.state is not ProgressState.SNAPSHOT:
@@ -343,7 +343,8 @@ class Snapshots:
                 member_id=self._identity.member_id,
                 operations=self._stats.operations,
             )
-            # Beside the current state, but only while both together would cause no warning.
+            # Load the new state beside the current one only if both fit below the memory warning threshold.
+            # Otherwise ``replace`` loads it after unloading the current one.
             plan = self._memory.data_plan
             applier = await self._thread.run(partial(load_within, load, plan.overhead + plan.warning))
             self._stats.state_save_s.observe(self._loop.time() - staging_s)

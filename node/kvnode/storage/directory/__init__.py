@@ -1,1 +1,1 @@
-"""The data directory: its layout, its identity, and the checks at a start."""
+"""The data directory: its layout, its identity, and the checks at startup."""

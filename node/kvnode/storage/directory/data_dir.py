@@ -15,7 +15,7 @@ The data, where ``layout`` places them::
     new-cluster          the cluster was founded or restored with version 0.4.0 or later
     run-count            see ``etcd_scripts.run_count``
     log/                 a write-ahead log: the Raft log, and the name of its state generation
-    state-<generation>/  LevelDB: the state; ``values`` in it has links to the log's files with large values
+    state-<generation>/  LevelDB: the state; its ``values`` has hard links to log segments with large values
 
 The checks decide whether this process may be this member.  A member whose votes are counted can lose
 acknowledged writes if it starts with an empty or foreign disk (Raft thesis 11.2 on lost disks).  So every
@@ -222,7 +222,7 @@ class DataDirectory:
 
         Raises:
             DataDirectoryDamagedError: The file is there but can't be read.
-            DataDirectoryForeignError: The folder ``member`` has the data of etcd, or has come without ours.
+            DataDirectoryForeignError: The folder ``member`` is etcd's, or was copied without our data.
         """
         identity = read_identity(self.paths)
         if identity is None:
@@ -231,7 +231,7 @@ class DataDirectory:
         return identity
 
     def other_files(self) -> list[Path]:
-        """Return what a directory without an identity holds besides a member's files; nobody touches it."""
+        """Return the unrelated files in a directory that has no identity.  They are never touched."""
         return [
             path
             for path in sorted(self.path.iterdir())
@@ -270,12 +270,13 @@ class DataDirectory:
 
     def mark_removed(self) -> None:
         """Mark the directory as that of a removed member, so that no process uses it again."""
-        # `kubeadm reset` empties it while the member still runs, and the next `kubeadm join` needs it empty.
+        # `kubeadm reset` empties the directory while the member still runs, and the next `kubeadm join` needs
+        # it to stay empty.
         if self.paths.entry(IDENTITY).exists():
             self._write(REMOVED, b"removed from the cluster\n")
 
     def begin_restore(self) -> None:
-        """Keep members out until ``end_restore``.  They'd take half a restore for a failed first start."""
+        """Keep members out until ``end_restore``: a partial restore looks like a failed first start."""
         write_file(self.path / _RESTORING, b"a restore has begun, and not ended\n")
 
     def end_restore(self) -> None:
@@ -382,7 +383,7 @@ class DataDirectory:
         return self.paths.entry(f"{STATE_PREFIX}{generation}")
 
     def last_founded_s(self) -> int:
-        """Return when this member was created, or last asked to continue alone; 0 for data of 0.1.0."""
+        """Return the Unix time of this member's creation or last forced new cluster; 0 for data of 0.1.0."""
         file = self.paths.entry(FOUNDED)
         return int(file.read_text()) if file.exists() else 0
 
@@ -471,7 +472,8 @@ class DataDirectory:
             raise DataDirectoryLostError(str(self.state_path(log.state_generation)), "the state is missing")
         if expected is not None:
             return expected
-        # Without the log, because with it the state would replace its files of values by the log's.
+        # Open the state without the log.  Otherwise it would replace its value files with those of a log that
+        # is not verified yet.
         with closing(self._engines.state(path, create=False)) as state:
             if mismatch := mismatch_of(log, state, identity.cluster_id):
                 raise self._foreign_log(identity, mismatch)
@@ -514,7 +516,7 @@ class DataDirectory:
         sync_directory(inside)
 
     def _refuse_used_databases(self) -> None:
-        """Refuse whatever is more than the leftovers of an interrupted first start."""
+        """Refuse an existing log or state, unless it is only the leftover of an interrupted first start."""
         if self._log_path.exists() and not is_directory(self._log_path):
             raise DataDirectoryError(str(self._log_path), "is a file, but the Raft log needs this name")
         missing = str(self.paths.entry(IDENTITY))

@@ -14,7 +14,7 @@ __all__ = ["LEVELED_VERSION", "Identity", "encode_identity", "raise_format_versi
 
 #: Version 4 added values that stay in the log.  Version 3 is read, and becomes version 4.
 _FORMAT_VERSION: Final = 4
-#: Version 5 is version 4 in a cluster with a feature level above 0.  The state has the level itself.
+#: Version 5 is version 4 in a cluster with a feature level above 0.  The state stores the level.
 LEVELED_VERSION: Final = 5
 _READABLE_VERSIONS: Final = (3, 4, 5)
 
@@ -50,7 +50,7 @@ def read_identity(directory: Path | DataPaths) -> Identity | None:
 
 
 def raise_format_version(paths: DataPaths, version: int = _FORMAT_VERSION) -> None:
-    """Keep earlier programs out of a directory, because they would misread what this one writes."""
+    """Keep older versions out of a directory, because they would misread what this one writes."""
     file = paths.entry(IDENTITY)
     identity = read_identity(paths)
     if identity is not None and json.loads(file.read_bytes())["format_version"] < version:

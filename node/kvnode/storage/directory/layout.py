@@ -1,13 +1,13 @@
 """Finds a member's data in its data directory.
 
-There are two layouts.  A nested directory has its data in ``HOME``, because scripts for etcd copy, move or
-delete the folder ``member``.  Its top has a link to each entry; see ``old_releases``.  A flat directory has
-its data at the top.  It never becomes nested by itself, because the manual of 0.4.0 says to delete ``member``
-after an import from etcd.
+There are two layouts.  A *nested* directory has its data in ``HOME``, inside the folder ``member``, because
+scripts for etcd copy, move or delete that folder.  Its top level has a symlink to each entry of ``HOME``; see
+``old_releases``.  A *flat* directory has its data at the top level.  It is never converted automatically,
+because the manual of 0.4.0 says to delete ``member`` after an import from etcd.
 
-A nested directory may have real entries at its top too: they have not been moved yet, or an earlier version
-has written them.  But archivers also turn links into copies, empty folders, short files or other links.  None
-of those may hide the data in ``HOME``.
+A nested directory may have real entries at its top level too: they have not been moved yet, or an earlier
+version has written them.  But archiving tools also turn symlinks into copies, empty folders, short files or
+other symlinks.  None of those may hide the data in ``HOME``.
 """
 
 import filecmp
@@ -38,7 +38,7 @@ __all__ = [
     "is_own_link",
 ]
 
-#: It is in ``snap`` because some scripts name etcd's two folders one by one.
+#: Inside ``snap``, because some scripts handle ``member/snap`` and ``member/wal`` rather than ``member``.
 HOME: Final = "member/snap/kvnode"
 FOUNDED: Final = "founded"
 IDENTITY: Final = "identity.json"
@@ -48,7 +48,7 @@ REMOVED: Final = "removed"
 RUN_COUNT: Final = "run-count"
 STATE_PREFIX: Final = "state-"
 _STATE: Final = re.compile(r"state-[1-9][0-9]*")
-#: SMB stores a link as a file of 1,067 bytes.
+#: SMB stores a symlink as a file of 1,067 bytes.
 _MAX_LINK_BYTES: Final = 4096
 
 
@@ -112,7 +112,7 @@ def is_own_link(path: Path) -> bool:
 
 
 def is_link_text(path: Path) -> bool:
-    """Whether an archiver has stored one of our links as a file, which is empty or names the target."""
+    """Whether a tool has turned one of our symlinks into a file that is empty or holds the target path."""
     if not path.is_file() or path.stat().st_size > _MAX_LINK_BYTES:
         return False
     text = path.read_bytes().replace(b"\0", b"")  # It may be UTF-16.
@@ -120,7 +120,7 @@ def is_link_text(path: Path) -> bool:
 
 
 def entries_in(folder: Path) -> list[Path]:
-    """Return everything that has the name of a member's data, except our links."""
+    """Return the entries whose names pass ``is_data``, except our symlinks."""
     return [path for path in sorted(folder.iterdir()) if is_data(path.name) and not is_own_link(path)]
 
 
@@ -137,7 +137,7 @@ def _head_file(folder: Path) -> Path | None:
 
 
 def _is_rewritten_link(path: Path) -> bool:
-    """Whether one of our links has got a prefix.  It may now lead to the original of a copy."""
+    """Whether a tool has prefixed the target of our symlink.  In a copy, it may point to the original."""
     return path.is_symlink() and path.readlink().match(f"{HOME}/{path.name}")
 
 

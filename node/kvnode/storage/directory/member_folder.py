@@ -14,7 +14,7 @@ __all__ = ["DATABASE", "FIRST_WAL", "has_content", "has_etcd_data", "has_etcd_lo
 
 DATABASE: Final = "member/snap/db"
 FIRST_WAL: Final = f"member/wal/{0:016x}-{0:016x}.wal"
-#: Any database, log or snapshot is longer.
+#: Any real database, log or snapshot is longer.
 _MAX_PLACEHOLDER_BYTES: Final = 87
 
 
@@ -39,7 +39,7 @@ def has_etcd_data(paths: DataPaths) -> bool:
 
 
 def has_content(file: Path) -> bool:
-    """Whether a file is more than a placeholder.  Version 0.5.0 also used links into ``/sys`` as such."""
+    """Whether a file is more than a placeholder.  Version 0.5.0 also used symlinks into ``/sys``."""
     try:
         is_long = file.is_file() and file.stat().st_size > _MAX_PLACEHOLDER_BYTES
     except OSError:

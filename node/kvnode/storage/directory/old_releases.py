@@ -57,7 +57,7 @@ def update_links(paths: DataPaths) -> None:
 
 
 def follow_moved_link(paths: DataPaths, moved: Path) -> None:
-    """Move a folder to where the user has moved its link, as happens when ``--wal-dir`` is added."""
+    """If the user has moved a folder's symlink, as when adding ``--wal-dir``, move the folder there too."""
     source = paths.root / HOME / moved.name
     if not is_own_link(moved) or moved.exists() or not source.exists():
         return
@@ -77,7 +77,7 @@ def follow_moved_link(paths: DataPaths, moved: Path) -> None:
 
 
 def _clear(top: Path, root: Path) -> None:
-    """Make room for a link that an archiver has turned into something else."""
+    """Remove or set aside whatever an archiving tool has put in the place of one of our symlinks."""
     if top.name == LOG and top.is_dir() and not has_data(top):
         top.rmdir()  # Only if it is empty: people also use this name for `--log-outputs`.
     elif top.is_symlink() or is_link_text(top):

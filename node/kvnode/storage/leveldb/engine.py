@@ -9,11 +9,15 @@ Where plyvel or LevelDB differ from the engine protocol, and what this module do
   leaves.  See ``leveldb.sync`` and ``leveldb.recovery``.
 - Closing a database while another thread is inside it (plyvel releases the GIL there) frees memory in use.
   So ``close`` waits for such calls, and long ones are made in parts.
-- LevelDB merges a table as soon as some hundred ``get`` calls have searched it in vain.  A table with new
+- LevelDB merges a table as soon as a few hundred ``get`` calls have missed in it.  A table with new
   records and deletions of old ones spans all records between them, which are then rewritten too.  So
   ``outlines_at`` seeks with an iterator, which LevelDB doesn't count.
 - With ``create_if_missing``, LevelDB creates a new database over the files of one whose CURRENT is missing.
   So creating and opening are separate here.
+
+Large values stay in the Raft log's files, and their records hold a *reference* (``values.files``).  An
+*outline* is a record without its large value.  A *pin* keeps the values that a reader may need from being
+freed.
 """
 
 import os
@@ -104,7 +108,7 @@ STATE_OPTIONS: Final = LevelDbOptions(
 _FIELD_BYTES: Final = 3
 #: Scanning this many bytes of a table takes less time than a ``get``.
 _SCANNED_BYTES: Final = 1000
-#: One write moves the values of one prefetch into LevelDB, or fewer that have this size.
+#: When values move into LevelDB, a write ends at this many bytes, or after ``PREFETCH_RECORDS`` values.
 _MOVED_BYTES: Final = 256 << 10
 
 #: LevelDB delays writes once this many files wait for compaction (kL0_SlowdownWritesTrigger).
@@ -217,7 +221,8 @@ class LevelDbEngine(LevelDbView):
         try:
             values = ValueFiles(Path(path), log)
             self._syncer = LogSyncer(Path(path))
-            if not create:  # a new one counts only after its first sync, and the event loop may create it
+            # The event loop may create a database, so leave a new one's first sync to the caller.
+            if not create:
                 self._syncer.sync()
             self._info_log = InfoLog(Path(path))
         except BaseException as error:
@@ -234,7 +239,7 @@ class LevelDbEngine(LevelDbView):
         self.on_write: Callable[[float], None] | None = None
         #: The size of deleted records that LevelDB may still have, by bucket; see ``garbage``.
         self._garbage_bytes: Counter[int] = Counter()
-        #: The number of the last deletion, or 0 if ``free_space`` has looked for garbage since.
+        #: The last result of ``record_deletions``, or 0 if ``free_space`` has looked for garbage since.
         self._deleted_at = 0
         self.moved_revision = 0
         if not create:
@@ -325,7 +330,7 @@ class LevelDbEngine(LevelDbView):
             raw = self._raw_iterator(verify_checksums=True, fill_cache=False)
             try:
                 for key in keys:
-                    raw.seek(key)  # without a record, this passes all deletions that follow
+                    raw.seek(key)  # slow for a missing key: it skips all deletion markers that follow
                     record: bytes = raw.value() if raw.valid() and raw.key() == key else b""
                     found.append(_outline_of(key, record))
             except plyvel.Error as error:
@@ -342,7 +347,7 @@ class LevelDbEngine(LevelDbView):
             pass
 
     def _locate(self, keys: list[bytes]) -> None:
-        # Without the last record, each seek could pass all deletions of a compaction that follow it.
+        # If the last record is gone, each seek might have to skip all the deletion markers of a compaction.
         if not keys or self._stored(keys[-1]) is None:
             return
         # Revisions don't tell how far apart records are, because those between them may be compacted.
@@ -408,6 +413,7 @@ class LevelDbEngine(LevelDbView):
             freed += part.buckets
 
     def _check_values(self, is_thorough: bool, last_revision: int) -> Steps[bool]:
+        """Free the space of deleted values in the value files.  Return whether any file was due."""
         files = files_to_check(self._values, is_thorough, last_revision)
         if not files:
             return False
@@ -429,7 +435,7 @@ class LevelDbEngine(LevelDbView):
         return True
 
     def _move_values(self, is_thorough: bool, last_revision: int) -> Steps[bool]:
-        """Write the values of some files into LevelDB.  The next check frees their space."""
+        """Write the values of some files into LevelDB.  The next ``_check_values`` frees their space."""
         with self._guard:
             table_bytes = self._db.approximate_size(b"", _AFTER_ALL_KEYS)
         files = files_to_move(self._values, table_bytes, is_thorough, last_revision)
@@ -493,7 +499,7 @@ class LevelDbEngine(LevelDbView):
             self._compact(part_start, part_stop)
 
     def _check_rewrite_room(self) -> None:
-        """If LevelDB ran out of space, it would refuse all further writes, and the member would end."""
+        """Raise if a merge may not fit: on a full disk, LevelDB refuses all writes, and the member ends."""
         needed_bytes = min(self.approximate_size_bytes() - self._values.used_bytes, MERGE_BYTES) + _MIB
         free_bytes = shutil.disk_usage(self.path).free
         if free_bytes < needed_bytes:

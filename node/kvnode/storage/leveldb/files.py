@@ -128,7 +128,7 @@ def _masked(crc: int) -> int:
 
 
 def _ends_earlier(checked: bytes, checksum: int) -> bool:
-    """Whether a record that seems to reach beyond the end of its file only has a wrong length."""
+    """Whether a prefix of a seemingly truncated record matches its CRC, so only its length is damaged."""
     crc = 0
     for at in range(len(checked)):
         crc = google_crc32c.extend(crc, checked[at : at + 1])
@@ -151,7 +151,7 @@ _TAG_COMPACT_POINTER: Final = 5
 _TAG_DELETED_FILE: Final = 6
 _TAG_NEW_FILE: Final = 7
 _TAG_PREVIOUS_LOG_NUMBER: Final = 9
-#: The fields after each tag: n is a number, s is a length and that many bytes, k is such a key.
+#: The fields after each tag: n is a number, s is a length and that many bytes, k is an s that holds a key.
 _FIELDS: Final = {
     _TAG_COMPARATOR: "s",
     _TAG_LOG_NUMBER: "n",

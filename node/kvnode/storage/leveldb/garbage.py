@@ -19,7 +19,7 @@ __all__ = ["BUCKET_REVISIONS", "Part", "parts_to_rewrite"]
 BUCKET_REVISIONS: Final = 4096
 #: Rewrite about this much at a time.  Meanwhile the state's thread does nothing else.
 PART_BYTES = 64 << 20
-#: Rewrite a part once this share of it is garbage.  So freeing a byte costs at most three written ones.
+#: Rewrite a part once this share of it is garbage.  So freeing a byte rewrites at most three.
 GARBAGE_SHARE: Final = 0.25
 
 

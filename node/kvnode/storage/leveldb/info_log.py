@@ -26,8 +26,8 @@ class InfoLog:
             if status.st_blocks * 512 > _MAX_ALLOCATED_BYTES:
                 self._file = self._file or FileIO(self._path, "r+")
                 self._file.truncate(0)
-                # LevelDB keeps writing at its old offset, after a hole that a copy of the directory would
-                # fill.
+                # LevelDB keeps writing at its old offset, so the file becomes sparse.  Unlink it once it is
+                # large, because a copy of the directory would fill the hole.
                 if status.st_size > _MAX_SIZE_BYTES:
                     self._path.unlink()
 

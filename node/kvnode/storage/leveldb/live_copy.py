@@ -94,7 +94,7 @@ def _copy_once(source: Path, target: Path) -> bool:
             continue
         if int(file.stem) not in wanted:
             # Our manifest doesn't name this table, so LevelDB would reuse its number for a new table
-            # of the copy.  Through the link, it would overwrite the original.
+            # of the copy.  Through the hard link, it would overwrite the original.
             file.unlink()
         wanted.discard(int(file.stem))
     _forget_newest_values(source, target)
@@ -109,7 +109,7 @@ def _link_values(source: Path, target: Path) -> None:
 
 
 def _forget_newest_values(source: Path, target: Path) -> None:
-    """Delete the copy of the newest file unless it is a link: the member may have added values since."""
+    """Delete the newest value file's copy unless it is a hard link: the original may have grown since."""
     names = os.listdir(target / VALUES) if (target / VALUES).exists() else []
     if names:
         newest = max(names, key=lambda name: name.partition("-")[2])  # by revision

@@ -1,14 +1,16 @@
-"""Cuts the torn writes of a power failure off LevelDB's logs and manifest, and refuses damaged files.
+"""Truncates torn writes in LevelDB's logs and manifest after a power failure, and refuses damaged files.
 
-Left alone, LevelDB refuses a log whose unsynced end is zeros.  Yet it silently passes over a missing log, a
-gap between two logs, and a record with a damaged length.
+On its own, LevelDB refuses a log whose unsynced tail is zeros.  Yet it silently ignores a missing log, a gap
+between two logs, and a record with a damaged length.
 
 The sync marker of ``leveldb.sync`` says which bytes were synced.  These must be unchanged.  If anything is
-wrong with the others, all of them are dropped, and the member applies their entries again from the Raft log.
+wrong with the unsynced bytes, all of them are dropped, and the member applies their entries again from the
+Raft log.
 
-Versions up to 0.4.0 wrote no marker.  Their logs are cut at the first flaw, if that consists of missing bytes
-or zeros.  The start then proves that nothing is lost: ``log_owner.check_position`` asks for the entries, and
-without a saved index, it looks for the file of each value.  Since it may fail, the cut bytes are kept.
+Versions up to 0.4.0 wrote no marker.  Their logs are truncated at the first flaw, if that consists of missing
+bytes or zeros.  Startup then verifies that nothing is lost: ``log_owner.check_position`` checks that the Raft
+log has the entries, and deleting the saved index forces a check that each value's file exists.  These checks
+may fail, so the truncated bytes are kept in a file.
 
 Nothing is changed before all checks here have passed, and a recovery can be interrupted at any point.
 """
@@ -87,7 +89,7 @@ def _check_needed_files(manifest: Manifest, logs: list[Path]) -> None:
 def _ends_of_logs(
     logs: list[Path], table_sequence: int, marker: dict[str, SyncedPart] | None
 ) -> dict[Path, int]:
-    """Return where to cut which logs, oldest first; nothing if their batches follow each other."""
+    """Return the offset at which to truncate each log, oldest first; empty if all logs are intact."""
     expected = 0
     for at, file in enumerate(logs):
         records = RecordFile(file)

@@ -3,7 +3,7 @@
 LevelDB syncs no log when it begins the next one, and can't tell a damaged log from one whose end a power
 failure has spoiled.  With the marker, ``leveldb.recovery`` can.
 
-The marker is one sector, which is overwritten in place.  So it changes as a whole, and needs no free space.
+The marker is one sector, which is overwritten in place.  So it changes atomically, and needs no free space.
 It has a CRC-32C and a JSON object.  Versions up to 0.4.0 ignore it.  After such a version has run, the marker
 is void: it names the manifest, and LevelDB begins a new one whenever it opens a database.
 """
@@ -32,7 +32,7 @@ _READ_BYTES: Final = 1 << 20
 
 
 class SyncedPart(NamedTuple):
-    """The beginning of a file.  It may end within a record that another thread was writing."""
+    """The synced prefix of a file.  It may end within a record that another thread was writing."""
 
     size_bytes: int = 0
     crc: int = 0

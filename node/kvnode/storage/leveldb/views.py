@@ -39,9 +39,9 @@ __all__ = ["CallGuard", "LevelDbSnapshot", "LevelDbView"]
 _CHUNK_RECORDS: Final = 256
 _FIRST_CHUNK_RECORDS: Final = 4
 _CHUNK_BYTES: Final = 256 << 10
-#: A scan skips at most this many records to reach the next one that it wants.  A ``get`` takes as long.
+#: A scan skips at most this many records to reach the next wanted one.  That costs as much as one ``get``.
 _SKIPPED_RECORDS: Final = 6
-#: A scan is worth its start if it finds this many records.
+#: Starting a scan pays off only if it finds at least this many wanted records.
 _RUN_RECORDS: Final = 4
 #: The values of later revisions follow in the same file, so a scan prefetches this much more.
 _SCAN_AHEAD_BYTES: Final = 1 << 20
@@ -53,7 +53,8 @@ class CallGuard:
     """Counts the calls that are inside LevelDB, so that closing can wait for them.
 
     The engine's own ``get`` is not counted, because it must be fast.  So nobody may call it while another
-    thread closes the engine.  That of a snapshot is counted: a long answer still reads a replaced engine.
+    thread closes the engine.  A snapshot's ``get`` is counted, because a long response may still be reading
+    an engine that has been replaced.
     """
 
     __slots__ = ("_calls", "_idle", "_lock", "_path", "is_closed", "on_damage")
@@ -183,7 +184,7 @@ class LevelDbView:
                 key, record = keys[at], records[at]
                 if not record:
                     record = self._stored(key) or b""
-                    if is_current:  # the list will read it next
+                    if is_current:  # the range request will read it next
                         self._values.located.keep(key, record)
                 sizes.append(whole_size(record) if is_reference(key, record) else len(record))
         return sizes
@@ -321,7 +322,7 @@ class LevelDbView:
                     if records:
                         last = records[-1][0]
                     if is_done and self._has_more(start, last, stop):
-                        # A record was written meanwhile, or an error that has passed ended the scan.
+                        # A record was written meanwhile, or a transient error ended the scan.
                         if last is None:
                             scan.close()
                             scan, is_done = None, False
@@ -406,8 +407,8 @@ class LevelDbSnapshot(LevelDbView):
             return
         self._pin = None
         self._reader.close()
-        # Nothing may refer to plyvel's snapshot any more, and nothing here to itself: the garbage collector
-        # would take the snapshot apart before it is freed, which crashes the process.
+        # Drop every reference to plyvel's snapshot, and create no reference cycle.  Otherwise the garbage
+        # collector would clear the snapshot's fields before it is freed, which crashes the process.
         self._get = self._iterator = self._raw_iterator = partial(_refuse, self.path)
         try:
             with self._guard:

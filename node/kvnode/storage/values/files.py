@@ -12,7 +12,7 @@ file are all between its revision and that of the next file.
 into LevelDB there.
 
 A power failure may lose links that were made since the last ``sync``.  The log still has these segments,
-because it deletes only what a synced state contains, and syncs a segment before it deletes its name.  So
+because it deletes only what a synced state contains, and syncs a segment before it unlinks it.  So
 ``restore_link`` links them again.
 
 The values of a snapshot were never in this member's log.  ``load`` writes them to files that are treated like
@@ -54,10 +54,11 @@ LARGE_BYTES: Final = 400
 VALUES: Final = "values"
 
 _NAME: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})")
-#: To find a value in its entry, search for its first bytes.  Give up after this many wrong places.
+#: To find a value in its entry, search for its first bytes.  Give up after this many false matches.
 _PROBE_BYTES: Final = 32
 _MAX_TRIES: Final = 8
-#: Most values begin this close to the one before.  Python prepares a longer search for a microsecond.
+#: Most values begin within this many bytes of the previous one.  That range is searched first, because Python
+#: spends a microsecond setting up a longer search.
 _NEAR_BYTES: Final = 1000
 #: The files with a snapshot's values are numbered from here on.  No segment gets such a number.
 _FIRST_LOADED: Final = 1 << 60
@@ -114,14 +115,15 @@ class ValueFile:
         self.number = number
         #: The main revision of the first reference.
         self.revision = revision
-        #: Size of the file and its space on disk at the last check; 0 until this process has checked it.
+        #: The file's size and its allocated space at the last ``space.check_files``; 0 before the first one.
         self.size_bytes = self.space_bytes = 0
-        #: The ``counted_bytes`` of its live values, and of those deleted since that check.  Values from
-        #: before the start count only once it is checked.
+        #: The ``counted_bytes`` of its live values, and of those deleted since the last check.  Values
+        #: written before this process started count only after a check.
         self.used_bytes = self.released_bytes = 0
         #: Whether its space is being freed.
         self.is_busy = False
-        #: Number of the last deletion of a reference.  Pins with lower numbers may still need the value.
+        #: Sequence number of the last deletion of a reference.  A ``ValuePin`` with a lower number may still
+        #: need the value.
         self.deleted_at = 0
 
 
@@ -151,7 +153,7 @@ class ValueFiles:
         self._last_deletion = 0
         #: The numbers of all pins, which begin and end in any thread.
         self._pins: set[int] = set()
-        # The entry that is being applied: its key in the log, its data, and how far these were searched.
+        # The entry that is being applied: its index, its data, and how far the data was searched.
         self._entry = 0
         self._data = b""
         self._searched = 0
@@ -179,10 +181,10 @@ class ValueFiles:
         return file
 
     def _link_again(self, path: str, number: int) -> None:
-        """Make ``path`` a link to the log's segment again, if the log still has it.
+        """Make ``path`` a hard link to the log's segment again, if the log still has it.
 
-        Copying a data directory can turn the two names of a file into two files.  The log writes only to its
-        own.
+        Copying a data directory can turn two hard links into separate files.  The log would then append only
+        to its own copy.
         """
         if self._log is None:
             return
@@ -239,7 +241,7 @@ class ValueFiles:
         return ValuePin(next(self._numbers), self._pins)
 
     def is_current(self, pin: ValuePin | None) -> bool:
-        """Return whether a snapshot with this pin has no deleted records.  None is the engine itself."""
+        """Return whether nothing was deleted since this pin was taken.  None means the engine itself."""
         return pin is None or pin.number > self._last_deletion
 
     def has_pin_before(self, deletion: int) -> bool:
@@ -323,7 +325,7 @@ class ValueFiles:
         return os.path.join(self._directory, f"{number:016x}-{revision:016x}")
 
     def _find(self, value: bytes) -> int:
-        """Return the place of a value in the current entry, or -1 if it is not there."""
+        """Return the offset of a value in the current entry, or -1 if it is not there."""
         data = self._data
         if self.expected_at >= self._searched and data.startswith(value, self.expected_at):
             return self.expected_at
@@ -362,7 +364,7 @@ class ValueFiles:
             sync_directory(Path(self._directory))
             sync_directory(Path(self._directory).parent)
 
-    # After a start.
+    # Recovery at startup.
 
     def forget_after(self, revision: int, index: int) -> None:
         """Delete the links to segments that only later revisions refer to.
@@ -407,7 +409,7 @@ class ValueFiles:
         return self._first_keys[at], self._first_keys[at + 1] if at + 1 < len(self.files) else _AFTER_ALL_KEYS
 
     def sync_log_names(self) -> None:
-        """Call this before punching holes, or a power failure could bring back the log's name of the file."""
+        """Sync the log's directory before punching holes, or a power failure could undelete the segment."""
         if self._log is not None:
             sync_directory(os.path.dirname(self._log.segment_path(0)))
 
@@ -421,7 +423,8 @@ class ValueFiles:
 def counted_bytes(value_bytes: int) -> int:
     """Return what a value adds to the state's size besides its reference.
 
-    So it takes as much of the quota as in LevelDB.  Dead bytes in the files take none, like the log.
+    This way a value uses as much quota as it would inside LevelDB.  Dead bytes in the files use no quota, and
+    neither does the log.
     """
     return value_bytes - _REFERENCE_BYTES
 

@@ -13,15 +13,16 @@ __all__ = ["LocatedRecords"]
 
 #: The memory of an entry besides its record's bytes: two objects, and a place in the dictionary.
 _ENTRY_BYTES: Final = 190
-#: Longer references, which have long keys, are not kept.  Kubernetes' are usually below the second size.
+#: Longer references, which have long keys, are not cached.
 _MAX_RECORD_BYTES: Final = 300
+#: The references of Kubernetes' keys are usually shorter than this.
 _USUAL_RECORD_BYTES: Final = 140
 #: Evict up to this many records at once, because finding a dictionary's first item is slow after deletions.
 _DROPPED_RECORDS: Final = 500
 
 
 class LocatedRecords:
-    """References by their keys in the database, oldest first.  A deletion there also removes them here."""
+    """References by database key, oldest first.  Deleting a record from the database also evicts it."""
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}

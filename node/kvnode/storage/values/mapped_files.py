@@ -1,11 +1,12 @@
 """Copies many scattered values out of the kernel's cache with one system call.
 
-``preadv`` reads from only one place in a file.  So a file from which lists read many single values is mapped
-into memory, and ``process_vm_writev`` copies a whole batch from the mappings, outside the interpreter's lock.
+``preadv`` reads from only one offset in a file.  So a file from which lists (range requests) read many single
+values is mapped into memory, and ``process_vm_writev`` copies a whole batch from the mappings without holding
+the GIL.
 
 Only the kernel ever touches a mapping.  So a read error or a truncated file fails that call, and causes no
 SIGBUS.  Only pages that ``mincore`` has just reported as cached are copied, so the call waits for the disk
-only if the kernel has dropped one since.  Whatever fails here is left to ordinary reads, which tell why.
+only if the kernel has dropped one since.  After any failure, ordinary reads take over and report the error.
 
 Python's ``mmap`` is no use: it hides the address of a read-only mapping, and takes a descriptor for each.
 """
@@ -99,7 +100,7 @@ class MappedFiles:
         return None
 
     def count_single_reads(self, numbers: list[int], descriptors: dict[int, int]) -> None:
-        """Count a batch's cached values that took a system call each.  Prepare one file for later batches."""
+        """Count reads that took a system call each.  Map or recheck the most-read file if it is due."""
         self._single_reads.update(numbers)
         number = max(descriptors, key=self._single_reads.__getitem__)
         if self._is_supported and self._single_reads[number] >= SINGLE_READS:

@@ -1,6 +1,6 @@
 """Reads files into the kernel's cache, in a thread, so that the event loop finds its values there.
 
-All of this is advice.  A file may be gone or damaged, and only the read that needs its bytes reports that.
+All of this is best effort.  Errors are ignored here, and reported by the read that really needs the bytes.
 """
 
 import os

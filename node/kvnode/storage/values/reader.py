@@ -1,4 +1,4 @@
-"""Reads large values from their files, one at a time or for a whole batch of a list."""
+"""Reads large values from their files, one at a time or for a whole batch of a range request."""
 
 import errno
 import os
@@ -17,7 +17,8 @@ __all__ = ["ValueReader"]
 
 #: One system call reads neighbouring values up to about this size, which fits into the processor's cache.
 _RUN_BYTES: Final = 64 << 10
-#: No file is mapped for reads of this size or more.  Mapping their pages takes as long as a system call.
+#: Reads of this size or more never cause a file to be mapped: mapping their pages costs as much as a system
+#: call.
 _LONG_READ_BYTES: Final = 16 << 10
 #: Read only from the kernel's cache, where the system can.
 _NO_WAIT: Final = int(getattr(os, "RWF_NOWAIT", 0))
@@ -108,7 +109,7 @@ class ValueReader:
                 at += record.value_bytes
 
     def _read_runs(self, records: list[SplitRecord]) -> None:
-        """Read values that are sorted by their place.  Neighbours share a system call."""
+        """Read values that are sorted by file and offset.  Neighbours share a system call."""
         singles: list[int] = []
         descriptors: dict[int, int] = {}
         end = 0

@@ -19,9 +19,9 @@ __all__ = [
     "without_value",
 ]
 
-#: A zero, with which no other record of a revision begins; the segment's number; the value's offset in the
-#: segment, its size and its CRC-32C; the value's offset in the record.  Then comes the record without the
-#: value.
+#: The fields: a zero byte, which no other revision record begins with; the segment's number; the value's
+#: offset in the segment, its size and its CRC-32C; the value's offset in the record.  The record follows,
+#: without its value.
 REFERENCE: Final = struct.Struct(">BQQIII")
 _REFERENCE_BYTES: Final = REFERENCE.size
 #: Where its fields begin.  Compiled, ``_uint32`` reads them in a fraction of the time of ``struct``.
@@ -38,7 +38,7 @@ _pack: Final = REFERENCE.pack
 
 @final
 class SplitRecord:
-    """A record as the parts before and after its value, so that only the whole answer has to be joined."""
+    """A record in three parts: head, value and tail.  They are joined only once, in the final response."""
 
     __slots__ = ("_crc", "head", "number", "offset", "tail", "value", "value_bytes")
 
@@ -66,7 +66,7 @@ class SplitRecord:
         return True
 
 
-#: A whole record, as a list reads it.
+#: A whole record, as a range request reads it.
 Record: TypeAlias = bytes | SplitRecord
 
 

@@ -1,8 +1,8 @@
 """Frees the space of deleted values in the value files, which are hard links to the log's segments.
 
-Once the log has deleted its own name of a segment, the blocks without live values become holes.  That leaves
+Once the log has unlinked a segment, a *check* punches holes in the blocks without live values.  That leaves
 two kinds of dead bytes: the holes, which tar and rsync fill again, and *waste* in blocks that also have a
-live value.  To get rid of both, a file's values move into LevelDB, and the file is deleted.
+live value.  To get rid of both, a file's values *move* into LevelDB, and the file is deleted.
 
 Moves cost writes, and most values die soon anyway.  So the limits apply to all files together, and only the
 emptiest ones move.
@@ -34,14 +34,17 @@ Extent: TypeAlias = tuple[bytes, int, int]
 
 #: This many dead bytes are always allowed, unless the disk is short of space.  Not ``Final``, for tests.
 SPARE_BYTES = 32 << 20
-#: Waste may take the size of the state divided by the first number, and the free space divided by the second.
+#: Waste is limited to the state's size divided by the first number, and to the free space divided by the
+#: second.
 _WASTE_DIVISOR: Final = 2
 _WASTED_FREE_DIVISOR: Final = 4
 #: Moving a file frees too little unless its waste is at least its space divided by this.
 _WORTHWHILE_DIVISOR: Final = 4
-#: A file always moves once its values take less than its size divided by this.  That bounds their number.
+#: A file always moves once its live values take less than its size divided by this.  That bounds the number
+#: of files.
 _SPARSE_DIVISOR: Final = 16
-#: A check reads all references to a file.  So the next one waits until this part of its values is deleted.
+#: A check reads all references to a file, so it is repeated only once the newly deleted bytes exceed the live
+#: bytes divided by this.
 _DELETED_DIVISOR: Final = 16
 _FILES_AT_ONCE: Final = 64
 #: One round moves at most this much, and the free space divided by the second number.  Until the next round,
@@ -53,7 +56,8 @@ _MOVED_FREE_DIVISOR: Final = 8
 class References:
     """Finds the references to one file after another, in the files' order.
 
-    A scan goes on from file to file.  A new one for each would pass all later deletions every time.
+    One scan continues from file to file.  A new scan per file would skip over all later deletion markers
+    every time.
 
     Args:
         scan: Yields the pairs of a snapshot from a key on.
@@ -81,7 +85,7 @@ class References:
 def files_to_check(values: ValueFiles, is_thorough: bool, last_revision: int) -> list[ValueFile]:
     """Return some files that may have space to free, in order.
 
-    Leave out files whose deleted values are still being read, and files with a second name: the log still has
+    Skip files whose deleted values are still being read, and files with another hard link: the log still has
     them, or somebody is copying them.
     """
     found: list[ValueFile] = []

@@ -1,4 +1,4 @@
-"""Types for reading large values.  This module must not be compiled."""
+"""Types for reading large values.  This module must not be compiled; ``ValuePin`` says why."""
 
 from collections.abc import Callable
 from typing import Final, TypeAlias

@@ -4,12 +4,12 @@ Raft entries are written once, read rarely and deleted soon.  LevelDB's tables w
 and write them two or three more times.  Here, a batch is one record at the end of the newest segment, written
 and synced by one system call.  The position of each key's value is kept in memory (some 200 bytes per key).
 
-``wal.segments`` describes the files, and ``wal.recovery`` reads them at a start.
+``wal.segments`` describes the files, and ``wal.recovery`` reads them at startup.
 
-Segments are deleted oldest first, once almost nothing in them is valid.  The valid rest is first copied to
-the newest segment.  When a segment is full and its successor is on disk, a last record in it says so.  Thus a
-missing segment is noticed, even if it is the last one.  The state may have a second name for a segment,
-because large values stay in it (``values``).
+Segments are deleted oldest first, once they hold almost no live data.  The remaining live data is first
+copied to the newest segment.  When a segment is full and its successor is on disk, a final record in it says
+so.  Thus a missing segment is noticed, even if it is the last one.  The state may keep a hard link to a
+segment, because large values stay in it (``values``).
 
 No write is accepted after a failed one, because it is unknown how much of that is on disk.
 
@@ -66,19 +66,21 @@ _MAX_SEGMENT_BYTES: Final = 16 * _MIB
 _MIN_SEGMENT_BYTES: Final = _MIB
 #: On a small disk, a segment takes at most the disk's size divided by this.
 _SEGMENT_DIVISOR: Final = 128
-#: Delete the oldest segments when their valid data together are at most the segment size divided by this.
+#: Delete the oldest segments when their live data totals at most the segment size divided by this.
 _CARRIED_DIVISOR: Final = 32
 _LENGTH: Final = struct.Struct(">H")
-#: Values of this size in all are written without joining them, if one call can write so many parts.
+#: If a batch's values total at least this many bytes, its parts are written without being joined first,
+#: unless there are more than ``_MAX_PARTS``.
 _LONG_BYTES: Final = 16 << 10
 _MAX_PARTS: Final = 512
-#: The first write to a block of reserved space also changes the file's metadata.  On ext4, that doubles the
-#: time of a short sync.  So a synced record that enters unwritten space is followed by zeros, which the next
-#: records overwrite.  Larger records get no zeros, because writing everything twice would cost them more.
+#: The first write to a preallocated block also changes the file's metadata.  On ext4, that doubles the time
+#: of a short sync.  So a synced record that reaches unwritten space is followed by padding, which the next
+#: records overwrite.  Records above this size get no padding, because writing everything twice would cost
+#: more than it saves.
 _MAX_PADDED_BYTES: Final = 32 << 10
 _PADDING_BYTES: Final = 256 << 10
-#: Large values are written only here, so zeros would nearly double their bytes on the disk.  While they come
-#: in, there are no zeros if the last records had this average size (``make bench-kubernetes``).
+#: Large values are written only to this log, so padding would nearly double their disk writes.  While large
+#: values arrive, padding is off if recent records average at least this size (``make bench-kubernetes``).
 _UNPADDED_AVERAGE_BYTES: Final = 8 << 10
 _AVERAGED_RECORDS: Final = 64
 #: Writes check at most this often that the log is still at its path.  Not ``Final``, for tests.
@@ -186,8 +188,8 @@ class WalEngine:
             opens an existing one.
         segment_bytes: Size of new segments.  0 means a size that suits the disk.
         is_read_only: Only read a log that another process may be writing to.
-        long_bytes: Values of this size in all are written without joining them.
-        padding_bytes: How many zeros follow a short record that enters unwritten space.
+        long_bytes: If a batch's values total at least this many bytes, they are written without being joined.
+        padding_bytes: Size of the padding after a short record that reaches unwritten space.
 
     Raises:
         StorageCorruptError: Files are missing or damaged.
@@ -233,8 +235,9 @@ class WalEngine:
         self.path = str(path)
         self._long_bytes = long_bytes
         self._zeros = bytes(padding_bytes)
-        #: How many records were written, their recent size, and their number at the last ``locate``.
+        #: The number of records written, and the moving average of their size.
         self._records = self._average_bytes = 0
+        #: ``_records`` at the last call of ``locate``.
         self._located_at = -_AVERAGED_RECORDS
         #: Gets errors about damaged data, in the thread that has read them.
         self.on_damage: Callable[[StorageCorruptError], None] | None = None
@@ -293,7 +296,11 @@ class WalEngine:
             self._end_read()
 
     def locate(self, key: bytes) -> Location | None:
-        """Return where the value of ``key`` is, or None.  A call tells the log that large values come in."""
+        """Return where the value of ``key`` is, or None.
+
+        A call also signals that large values are arriving, which may turn padding off; see
+        ``_UNPADDED_AVERAGE_BYTES``.
+        """
         self._located_at = self._records
         with self._lock:
             position = self._positions.get(key)
@@ -408,7 +415,7 @@ class WalEngine:
             return
         try:
             is_replaced = not os.path.samestat(os.stat(segment.path), os.fstat(segment.descriptor))
-        except FileNotFoundError:  # `kubeadm reset` deletes all while the member leaves its cluster.
+        except FileNotFoundError:  # `kubeadm reset` deletes the files while the member is leaving.
             is_replaced = bool(segment_files(Path(self.path)))
         if is_replaced:
             raise StorageError(
@@ -488,7 +495,7 @@ class WalEngine:
         syncs = flags & SYNCED != 0
         written = 0
         if syncs and self._has_unsynced:
-            self._sync()  # A start takes this record as proof that all before it are on disk.
+            self._sync()  # Recovery takes this record as proof that all earlier ones are on disk.
         if syncs and self._supports_dsync:
             try:
                 written = os.pwritev(segment.descriptor, parts, at, _WRITE_SYNCED)
@@ -527,7 +534,7 @@ class WalEngine:
         return following
 
     def _retire_segments(self) -> None:
-        """Delete the oldest segments in which almost nothing is valid."""
+        """Delete the oldest segments if little in them is live.  Copy that to the newest segment first."""
         segments = self._segments
         obsolete: list[Segment] = []
         valid_bytes = 0
@@ -545,7 +552,7 @@ class WalEngine:
             data = b""
             for key, position in self._positions.items():
                 if position.record.segment in obsolete:
-                    if position.record is not record:  # one can have thousands of them
+                    if position.record is not record:  # a record can hold thousands of values
                         record = position.record
                         data = self._read(record)
                     carried.put(key, data[position.at : position.at + position.size])
@@ -558,7 +565,8 @@ class WalEngine:
             self._sync()
         for segment in obsolete:
             if os.fstat(segment.descriptor).st_nlink > 1:
-                # The state may need a moved entry, and its own name for this file may not be on disk yet.
+                # The state may refer to a copied entry's old location, and its hard link to this file may not
+                # be on disk yet.
                 os.fsync(segment.descriptor)
             os.unlink(segment.path)
         with self._lock:

@@ -1,13 +1,14 @@
-"""Reads the Raft log at a start.
+"""Reads the Raft log at startup.
 
 The leftovers of a power failure must be distinguished from damage.  A broken record is damage if the sync
 marker (``sync_marker``) or a later record shows that it was synced.  Otherwise it counts as never
 acknowledged, and is dropped.  A log without a marker gives less evidence, so there the record must also have
-a sector of zeros, as reserved space usually does.
+a sector of zeros, as preallocated space usually does.
 
-One kind of damage can't be told from an interrupted write: it reaches the very last record, and a power
-failure has undone the marker's last update.  Only a second sync before each acknowledgement would show it.
-``log_owner`` finds it if the state has these records, and a leader sends them again if it has them.
+One kind of damage looks like a torn write: damage that extends to the very last record, when a power failure
+has also undone the marker's last update.  Only a second sync before each acknowledgement would reveal it.
+``log_owner`` detects the loss if the state has applied these records, and a leader sends them again if it has
+them.
 """
 
 import logging
@@ -104,7 +105,7 @@ def load_segment(
 
 
 def keep_dropped(segment: Segment) -> None:
-    """Report the bytes after a segment's last record, and copy them, because it may soon be deleted."""
+    """Warn about the bytes after the last record, and save a copy: the segment may soon be deleted."""
     copy = Path(segment.path).with_name(f"cut-at-{segment.end}-{segment.number}")
     with replacing(copy) as file:
         file.write(read_bytes(segment, segment.end, segment.size - segment.end).rstrip(b"\0"))
@@ -142,7 +143,7 @@ def _looks_interrupted(
 
 
 def _precedes_synced(segment: Segment, data: bytes, at: int) -> bool:
-    """Return whether a synced record begins after ``at``.  It was begun when all before it were on disk."""
+    """Return whether a synced record begins after ``at``, which proves that earlier ones were on disk."""
     while (at := data.find(MARK, at + 1)) >= 0:
         header = header_at(segment, data, at)
         if header is not None and header[0] & SYNCED:

@@ -2,7 +2,7 @@
 
 Segments are files named ``<number>.wal``.  Their size is fixed, and their space reserved, when they are
 created.  So a write needs no new space and does not change the file's size, which keeps its sync short.  For
-the same reason, zeros are usually written ahead of short records.  A record::
+the same reason, short records are usually followed by padding, which later ones overwrite.  A record::
 
     header   mark, flags, number of operations, bytes of keys, bytes of values, CRC of what follows the
              header, CRC of the header, mark
@@ -12,7 +12,7 @@ the same reason, zeros are usually written ahead of short records.  A record::
     values   likewise
     mark     one byte
 
-The header's CRC also covers the segment's number and the record's place.  CRCs are CRC-32C.  A value is read
+The header's CRC also covers the segment's number and the record's offset.  CRCs are CRC-32C.  A value is read
 with its whole record, so that the CRC can be checked.
 """
 
@@ -63,9 +63,10 @@ SEGMENT_HEAD_BYTES: Final = _SEGMENT_HEAD.size + _CRC.size
 MARK: Final = 0xA7
 _END: Final = 0x5A
 END_MARK: Final = bytes([_END])
+#: A record's flags: it was written with a sync; it ends its segment, and the next segment exists.
 SYNCED: Final = 1
 CONTINUED: Final = 2
-#: Mark, flags, operations, bytes of keys and of values, CRC of the rest; CRC of these and the place; mark.
+#: Mark, flags, operations, bytes of keys and of values, CRC of the rest; CRC of these and the offset; mark.
 _HEADER: Final = struct.Struct(">BBIIIIIB")
 HEADER_BYTES: Final = _HEADER.size
 _CHECKED: Final = struct.Struct(">QQBIIII")
@@ -104,9 +105,9 @@ class Segment:
         self.descriptor = descriptor
         #: Where the records of this segment end so far.
         self.end = SEGMENT_HEAD_BYTES
-        #: Where the synced ones end, and ``SyncedEnd.head_crc``.
+        #: Where the synced records end, and ``SyncedEnd.head_crc``.
         self.synced_end = self.head_crc = 0
-        #: End offset of this process's writes, including the zeros.
+        #: End offset of this process's writes, including the padding.
         self.written_end = 0
         #: Bytes of the keys whose newest value is in this segment, and of these values.
         self.valid_bytes = 0
@@ -118,13 +119,13 @@ class Segment:
 
 
 class Record:
-    """The place of a record."""
+    """The location of a record."""
 
     __slots__ = ("crc", "offset", "segment", "size")
 
     def __init__(self, segment: Segment, offset: int, size: int, crc: int) -> None:
         self.segment = segment
-        #: Place and size of the data that the CRC covers.
+        #: Offset and size of the data that the CRC covers.
         self.offset = offset
         self.size = size
         self.crc = crc

@@ -1,6 +1,6 @@
 """The sync marker: a small file that records how far the Raft log is synced.
 
-A start needs it to tell damage from a torn write at the end of the log.
+Recovery needs it to tell damage from a torn write at the end of the log.
 
 The marker is written after a sync, so it never claims unsynced bytes.  Syncing it each time would double the
 time of a write.  So it is synced once the log is idle, and until then a power failure can set it back.  While
@@ -25,7 +25,7 @@ from kvnode.system import sync_data
 __all__ = ["HEAD_BYTES", "MARKER_FILE", "MarkerWriter", "SyncedEnd", "read_marker"]
 
 MARKER_FILE: Final = "synced"
-#: This much of a segment's start distinguishes it from another log's, which may have left its marker behind.
+#: The marker has a CRC of this many leading bytes of its segment, to detect a marker left by another log.
 HEAD_BYTES: Final = 512
 _FIELDS: Final = struct.Struct(">QQI")
 #: The marker is synced after this time without a write.
@@ -57,7 +57,7 @@ def read_marker(directory: str) -> SyncedEnd | None:
 
 
 class MarkerWriter:
-    """Writes the marker, and ignores errors: a member must start on a full disk, and an old one is valid."""
+    """Writes the marker.  Ignores errors: a member must start on a full disk, and a stale marker is safe."""
 
     def __init__(self, directory: str) -> None:
         self._lock = threading.Lock()
