@@ -1,8 +1,8 @@
 """Builds kvcluster-client so that it shares no file with kvcluster.
 
-Both have the packages ``kvclient`` and ``kvnode``, and pip deletes a shared file with the first one that
-goes.  So the client's packages go into the folder ``kvcluster_client``.  The modules ``kvclient.py`` and
-``kvnode.py`` load them from there, and Python ignores these modules if kvcluster's packages are beside them.
+Both distributions have the packages ``kvclient``, ``kvnode`` and ``kvtools``, and uninstalling either would
+delete the shared files.  So the client's packages go into the folder ``kvcluster_client``.  Loader modules
+such as ``kvclient.py`` import them from there.  Python ignores a loader if kvcluster's package is beside it.
 """
 
 import shutil

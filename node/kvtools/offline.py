@@ -1,7 +1,7 @@
 """Works with snapshot files and data directories without a running cluster.
 
 This module and `dumps` import `kvnode.storage` and modules that use it only inside their functions.  So both
-can be imported where only kvcluster-client is installed, which has released them.
+can be imported where only kvcluster-client is installed.  They are part of its released API.
 """
 
 import logging
@@ -33,7 +33,7 @@ __all__ = [
     "snapshot_file_status",
 ]
 
-#: Gets what the user should know about a file, such as that it is etcd's bare database.
+#: Called with each warning about a file, for example that it is etcd's bare database.
 Warn = Callable[[str], None]
 
 logger = logging.getLogger(__name__)
@@ -54,6 +54,7 @@ def snapshot_file_status(
     try:
         with open_snapshot(file) as snapshot:
             if isinstance(snapshot, EtcdSnapshot):
+                # Read every record, only to find damage.
                 for _ in snapshot.records():
                     pass
                 short_hash, count = snapshot.checksum()
@@ -93,7 +94,7 @@ def has_history(file: Path) -> bool:
 def convert_snapshot(
     source: Path, target: Path, *, file_format: "SnapshotFormat | None" = None, warn: Warn = logger.warning
 ) -> "SnapshotFormat":
-    """Write a snapshot in ``file_format``, by default in the other one.  Return the format.
+    """Write a snapshot in ``file_format``, by default the one that ``source`` isn't in.  Return the format.
 
     An existing ``target`` is replaced only at the end.
 
@@ -131,7 +132,7 @@ def _private_files() -> Iterator[None]:
 
 
 @_private_files()
-@also_named(file="snapshot")  # its name in the first release
+@also_named(file="snapshot")  # the first release named this parameter `file`
 def restore_snapshot(
     snapshot: "Path | SnapshotSource",
     data_dir: Path,
@@ -151,8 +152,8 @@ def restore_snapshot(
     """Create the data directory of member ``name`` in a new cluster, with the data of a snapshot.
 
     With ``checks_hash=False``, the SHA-256 at the end of etcd's snapshot may be wrong.
-    From such a snapshot, or with ``like_etcdutl``, the directory also gets ``member/snap/db``.  Without
-    ``in_member_folder``, the directory has the layout of version 0.4.0.
+    If the snapshot is in etcd's format, or with ``like_etcdutl``, the directory also gets ``member/snap/db``.
+    Without ``in_member_folder``, the directory has the layout of version 0.4.0.
 
     Raises:
         ValueError: The arguments contradict each other.

@@ -1,9 +1,9 @@
 """The tools' rules for archives and settings of old releases.
 
 Most concern the archiver of 0.2.0.  After an outage it went on without checking that the cluster was the
-same, gave the missed writes the time of its return, and left no record of that.  So its outages are inferred
-from the pauses between its polls of the cluster, and between its segments (files of changes).
-`kvtools.backup.unproven` reports the revisions that this leaves in doubt.
+same, stamped the writes that it had missed with the time of the reconnection, and left no record of that.  So
+its outages are inferred from the pauses between its polls of the cluster, and between its segments (files of
+changes). `kvtools.backup.unproven` reports the revisions that this leaves in doubt.
 """
 
 from collections.abc import Iterable
@@ -22,8 +22,8 @@ __all__ = [
 
 #: 0.2.0 took the address of the metadata service from obstore's variable, which botocore doesn't read.
 AWS_METADATA_VARIABLE: Final = "AWS_METADATA_ENDPOINT"
-#: 0.2.0 sees only an archive's first generation, and would restore its end as the latest state.  It takes
-#: this file for one of a later format, and refuses the archive.
+#: 0.2.0 sees only an archive's first generation (one history of the cluster), and would restore its end as
+#: the latest state.  This file looks like a newer format to 0.2.0, which then refuses the archive.
 GENERATIONS_MARKER: Final = "v2-0000000000000000/snapshots/see-the-later-generations"
 #: The default time between two polls of 0.2.0.
 DEFAULT_POLL_MS: Final = 4000
@@ -32,7 +32,7 @@ _IDLE_MS: Final = 60_000
 
 
 def max_segment_pause_ms(pauses_ms: Iterable[int]) -> float:
-    """Given all pauses between an archive's segments, return the limit above which one was an outage."""
+    """Given all pauses between an archive's segments, return the limit above which a pause was an outage."""
     return 1.2 * max(median_low(pauses_ms), _IDLE_MS)
 
 
@@ -48,7 +48,7 @@ class _Poll(NamedTuple):
 
 
 class Interruptions:
-    """Finds in an archiver's records where it was restarted, frozen or without its cluster."""
+    """Infers from an archiver's records when it was restarted, frozen or disconnected from its cluster."""
 
     def __init__(self, revision: int, time_ms: int) -> None:
         self._end = _Poll(revision, time_ms)
@@ -56,7 +56,10 @@ class Interruptions:
         self._has_restarted = False
 
     def add(self, revision: int, time_ms: int, *, is_start: bool, ends_poll: bool) -> None:
-        """Add the next record.  ``is_start`` marks the list of all leases, which follows each start."""
+        """Add the next record.
+
+        ``is_start`` marks the list of all leases, which the archiver writes whenever it starts.
+        """
         self._has_restarted |= is_start and len(self._polls) > 1
         self._end = _Poll(revision, time_ms, self._has_restarted)
         if ends_poll:

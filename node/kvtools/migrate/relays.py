@@ -1,6 +1,7 @@
 """Keeps a stream open from `kvctl migrate` to each member of a standby cluster.
 
-Members send the client requests that must go to the source.  They get the answers, and status reports.
+A standby copies another cluster, its source.  Its members use these streams to forward client requests to the
+source.  `kvctl migrate` (the follower) sends back the source's answers, and its own status reports.
 """
 
 import asyncio
@@ -24,7 +25,7 @@ from kvtools.migrate.steps import PART_BYTES
 __all__ = ["Relays"]
 
 _PATH: Final = "/kvcluster.Follow/Relay"
-#: A member takes only small messages, so a larger answer goes in parts.
+#: Members limit the size of a message, so a larger answer is sent in parts.
 _PIECE_BYTES: Final = PART_BYTES // 2
 _RETRY_S: Final = 0.2
 _MEMBER_LIST_INTERVAL_S: Final = 2.0
@@ -100,7 +101,7 @@ class Relays:
             stream.is_due.set()
 
     async def leave(self) -> None:
-        """Answer the calls that are under way, and take no more."""
+        """Tell the members to send no more calls, and wait until the pending ones are answered."""
         self._is_leaving = True
         self.report()
         with suppress(TimeoutError):
@@ -114,7 +115,9 @@ class Relays:
             source_revision=source_revision,
             problem=self._forwarder.problem,
             is_leaving=self._is_leaving,
+            # Whether the source's writes can be blocked without an alarm, which fails its health probes.
             spares_probes=self._forwarder.spares_probes,
+            # Whether another standby has blocked the source's writes in order to take over.
             has_rival=self.has_rival,
             clock_ms=round(asyncio.get_running_loop().time() * 1000),
         )
@@ -171,7 +174,7 @@ class Relays:
 
 
 async def _send(call: _Call, stream: _Outbox) -> None:
-    with suppress(aio.AioRpcError, asyncio.InvalidStateError):  # reading gets the reason
+    with suppress(aio.AioRpcError, asyncio.InvalidStateError):  # `_serve` gets the error when it reads
         while True:
             await stream.is_due.wait()
             await call.write(stream.take())

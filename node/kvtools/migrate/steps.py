@@ -9,12 +9,12 @@ from kvnode.pb.follow_pb2 import FollowRequest, FollowResponse, FollowState
 
 __all__ = ["PART_BYTES", "Steps"]
 
-#: Every member takes a request of this size, whatever its --max-request-bytes.
+#: Every member accepts a request of this size, whatever its --max-request-bytes.
 PART_BYTES: Final = 384 << 10
 
 
 class Steps:
-    """Sends each step with the ID of one attempt to follow.  The cluster refuses those of older attempts.
+    """Sends the steps of one attempt to follow a source.  The standby refuses steps of older attempts.
 
     After any error the attempt is over, because the step may or may not have been applied.
     """
@@ -27,7 +27,7 @@ class Steps:
         """Apply a request of any size.  Only one large request may be under way.
 
         Raises:
-            SwitchedError: The cluster has switched, by this step or before it.
+            SwitchedError: The standby was promoted, by this step or before it.
         """
         if request.ByteSize() <= PART_BYTES:
             return await self._send(request)

@@ -1,7 +1,8 @@
-"""Looks for clients that still use a source that a migration has stopped with an alarm.
+"""Looks for stragglers: clients that still use the source cluster after a migration.
 
-An alarm stops neither renewals of leases nor changes of users, and no call of etcd's API does.  So the holder
-of a lock there doesn't notice that the new cluster lets its lease expire.
+The migration has blocked the source's writes with an alarm.  But clients can still renew leases and change
+users, and etcd's API has no way to prevent that.  So a client that holds a lock at the source doesn't notice
+that its lease expires in the new cluster.
 """
 
 import asyncio
@@ -19,9 +20,9 @@ __all__ = ["find_stragglers", "renewal_period_s"]
 
 #: The default of etcd's sessions, on which locks and elections are built.
 _SESSION_TTL_S: Final = 60
-#: A server tells remaining times in whole seconds.
+#: A server reports a lease's remaining TTL in whole seconds.
 _ROUNDING_S: Final = 1.0
-#: A renewal that the follower has passed on may still be under way.
+#: A renewal that `kvctl migrate` has forwarded to the source may still be in flight.
 _SETTLE_S: Final = 1.0
 _PARALLEL_CALLS: Final = 64
 _MAX_LISTED: Final = 10
@@ -38,6 +39,7 @@ class _Expiry(NamedTuple):
 async def renewal_period_s(source: Client) -> float:
     """Return how long it takes until each session has renewed its lease, or 0 if there is none."""
     expiries = (await _expiries(source)).values()
+    # Clients renew a lease after a third of its TTL.
     periods_s = (
         expiry.granted_s / 3 + 2 * _ROUNDING_S for expiry in expiries if expiry.granted_s <= _SESSION_TTL_S
     )
@@ -45,10 +47,10 @@ async def renewal_period_s(source: Client) -> float:
 
 
 async def find_stragglers(source: Client, duration_s: float) -> str:
-    """Watch the source for this long.  Say what its clients have done, if anything.
+    """Observe the source for ``duration_s``.  Return a message about its clients' activity, or "".
 
     Raises:
-        FollowError: An election has made that impossible.
+        FollowError: The source has elected a leader meanwhile, which renews all leases.
     """
     term = (await current(source)).raft_term
     auth_revision = await auth_revision_of(source)
@@ -78,13 +80,14 @@ async def find_stragglers(source: Client, duration_s: float) -> str:
 async def _expiries(source: Client) -> dict[int, _Expiry]:
     loop = asyncio.get_running_loop()
     expiries = {}
+    # A claim is a lease that the migration itself grants, to record who has raised the alarm.
     ids = [lease.ID for lease in (await source.lease.list()).leases if not is_claim(lease.ID)]
     for start in range(0, len(ids), _PARALLEL_CALLS):
         asked_s = loop.time()
         for lease in await asyncio.gather(
             *map(source.lease.time_to_live, ids[start : start + _PARALLEL_CALLS])
         ):
-            if lease.TTL > 0:  # the alarm keeps expired leases
+            if lease.TTL > 0:  # expired leases aren't revoked during the alarm
                 expiries[lease.ID] = _Expiry(
                     asked_s + lease.TTL, loop.time() + lease.TTL + _ROUNDING_S, lease.grantedTTL
                 )

@@ -1,8 +1,8 @@
-"""The switch: stops the source's writes, drains the stream, compares both sides, and promotes the standby.
+"""The switch: blocks the source's writes, copies its last changes, compares data, and promotes the standby.
 
-A `Fence` stops the writes.  The standby records the fence before it is put up, and a refusal of the switch
-before it is lifted.  So the two clusters never take writes at the same time.  If this process is killed, the
-next one finishes or undoes its work.
+A `Fence` blocks the writes.  The standby records the fence before it is put up.  If the switch fails, the
+standby records that refusal before the fence is lifted.  So the two clusters never accept writes at the same
+time.  If this process is killed, the next one finishes or undoes its work.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ from kvtools.migrate.steps import Steps
 
 __all__ = ["Switch", "compare", "lift_fence"]
 
-#: A hash reads all data.  If comparing takes longer than this, it isn't repeated while writes are stopped.
+#: A hash reads all data.  If comparing takes longer than this, it isn't repeated while writes are blocked.
 QUICK_HASH_S: Final = 0.3
 _TRIES: Final = 3
 
@@ -38,7 +38,11 @@ class _Hash(NamedTuple):
 
 
 class Switch:
-    """Carries out one request to switch.  For ``raised``, see `Fence`."""
+    """Carries out one request to switch.
+
+    ``raised`` has the IDs of the switches that are known to have raised an alarm at a source that doesn't
+    store an alarm's owner.  See `Fence`.
+    """
 
     def __init__(
         self,
@@ -57,7 +61,10 @@ class Switch:
         self._alarm_owners = set() if raised is None else raised
 
     async def run(self, state: FollowState) -> None:
-        """Return if the switch was refused; `lift_fence` comes next.  Otherwise raise `SwitchedError`."""
+        """Try to switch.  Success raises `SwitchedError`.
+
+        A normal return means that the switch was refused.  The caller must then call `lift_fence`.
+        """
         log.info("switching")
         try:
             await self._switch(state)
@@ -65,7 +72,8 @@ class Switch:
             reason = str(error)
         except TimeoutError:
             reason = f"writes would have had to wait for more than {self._max_pause_s:g} s (--max-pause)"
-        # If the promotion was applied after all, this step says so.  Otherwise it can't be applied later.
+        # If the promotion was applied despite the error, this step raises SwitchedError.  Otherwise it keeps
+        # a delayed promotion from being applied.
         request = FollowRequest(step=FollowRequest.REFUSE_SWITCH, switch_id=state.switch_id, text=reason)
         await self._steps.send(request)
         log.error("the switch was refused: %s", reason)
@@ -86,20 +94,23 @@ class Switch:
             await fence.check_in_charge()  # comparing can take minutes
         self._forwarder.is_fencing = True
         await steps.send(FollowRequest(step=FollowRequest.FENCE, switch_id=state.switch_id))
-        # Only a whole poll shows a new password on etcd 3.4.
+        # etcd 3.4 reports no auth revision, so only a full poll of its users finds a changed password.
         await feed.sync(is_whole=not await auth_revision_of(source))
         with self._forwarder.paused():
             paused_s = loop.time()
             async with asyncio.timeout_at(paused_s + self._max_pause_s):
                 await self._forwarder.drain()
-            # Never cancelled: the alarm could otherwise arrive after the refusal has looked for it, and stay.
+            # No timeout here: a cancelled request could still raise the alarm after `lift_fence` has looked
+            # for it, and the alarm would stay.
             await fence.put_up(",".join(steps.target.endpoints))
+            # Record in the standby that this switch has raised the alarm.  That needs feature level 2.
             if state.switch_id in self._alarm_owners and (await control.status(steps.target)).has_level_2:
                 await steps.send(FollowRequest(step=FollowRequest.NOTE, switch_id=state.switch_id))
             async with asyncio.timeout_at(paused_s + self._max_pause_s):
                 revision = (await current(source)).revision
                 auth_revision = await auth_revision_of(source)
-                # In this order, because a poll keeps the leases that revisions after its start have used.
+                # Reach the revision before polling the leases.  A poll doesn't drop a lease that is used by a
+                # revision that arrives during the poll.
                 await feed.reach(revision)
                 await feed.sync()
                 feed.check_quotas()
@@ -122,7 +133,7 @@ class Switch:
 
 
 async def compare(source: Client, target: Client, feed: Feed) -> float | None:
-    """Compare HashKV, and return how many seconds that took.  None means that compactions came between.
+    """Compare both sides' HashKV.  Return the seconds that took, or None if compactions prevented it.
 
     Raises:
         FollowError: The hashes differ.
@@ -134,7 +145,7 @@ async def compare(source: Client, target: Client, feed: Feed) -> float | None:
         results = await asyncio.gather(*(_hash(client, revision) for client in (source, target)))
         theirs, ours = results
         if theirs and ours and theirs.compact_revision < ours.compact_revision == revision:
-            # At its compaction mark, etcd answers with the hash that it made before that compaction.
+            # At its compact revision, etcd answers with the hash that it made before that compaction.
             theirs = await _hash(source, revision, only_if_current=True)
         if theirs and ours and theirs.compact_revision == ours.compact_revision:
             # Without any key, etcd's hash covers compacted versions too.
@@ -152,8 +163,9 @@ async def compare(source: Client, target: Client, feed: Feed) -> float | None:
 
 
 async def _hash(client: Client, revision: int, *, only_if_current: bool = False) -> _Hash | None:
-    """Return the compaction mark and the hash at a revision, or None if the member can't compute that."""
-    # Older versions of etcd hash a revision that is the compaction mark only as the current one.
+    """Return the compact revision and the hash at a revision, or None if the member can't compute that."""
+    # Older versions of etcd refuse to hash at the compact revision, unless it is the current revision and is
+    # requested as 0.
     for asked in (0,) if only_if_current else (revision, 0):
         try:
             found = await client.maintenance.hash_kv(revision=asked, timeout_s=HASH_TIMEOUT_S)

@@ -1,7 +1,7 @@
 """Keeps `kvctl migrate` connected to a voting member.
 
-All writes of a standby wait for that process, so it must not depend on a reader, which never votes and may
-lag.
+All writes of a standby wait for `kvctl migrate`.  So it must not depend on a reader, a member that never
+votes and may lag.
 """
 
 from kvclient._services.client import Client
@@ -10,7 +10,7 @@ __all__ = ["prefer_voter"]
 
 
 async def prefer_voter(client: Client) -> None:
-    """Move the client to its next endpoint while a reader answers.  Try each endpoint at most once."""
+    """Advance the client to the next endpoint that is not a reader.  Try each endpoint at most once."""
     for _turn in client.endpoints[1:]:
         async with client.open_channel() as (_, endpoint):
             if not (await client.maintenance.status(endpoint)).isReader:

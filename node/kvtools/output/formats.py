@@ -8,7 +8,7 @@ FORMATS = ("simple", "json", "fields", "table", "protobuf")
 
 
 def printer_for(format_name: str, *, is_hex: bool = False) -> Printer:
-    """Return the printer of a format.  Only its module is imported, because rich loads slowly.
+    """Return the printer of a format.  Only its module is imported, because `rich` loads slowly.
 
     With ``is_hex``, keys, values and IDs are printed in hexadecimal if the format supports it.
     """

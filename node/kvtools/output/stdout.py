@@ -36,7 +36,7 @@ def visible(text: str) -> str:
 
 
 def for_stderr(text: str) -> str:
-    """Return a message that contains a server's text, as standard error may get it."""
+    """Escape a message that contains a server's text, if standard error is a terminal."""
     return visible(text) if sys.stderr.isatty() else text
 
 

@@ -46,7 +46,7 @@ class TablePrinter(Printer):
     """Prints results as tables."""
 
     def __init__(self, *, fits_window: bool = False) -> None:
-        """With ``fits_window``, columns are left out rather than cut into pieces."""
+        """With ``fits_window``, a table that is too wide drops columns instead of wrapping."""
         self._fits_window = fits_window
         stdout.flush()
         self._is_terminal = stdout.is_terminal()
@@ -146,7 +146,8 @@ class TablePrinter(Printer):
         ]
         rows = [status_row(report) for report in reports]
         if self._fits_window and any(report.response.isReader for report in reports):
-            # etcdctl's two columns would call a reader a learner.  Only programs need them.
+            # etcdctl's two columns would show a reader (a member that never votes) as a learner.  Only
+            # scripts depend on them, so show the role instead.
             both = slice(columns.index("IS LEADER"), columns.index("IS LEARNER") + 1)
             columns[both] = ["ROLE"]
             for row, report in zip(rows, reports, strict=True):
@@ -269,6 +270,7 @@ class TablePrinter(Printer):
         rows = [[stdout.visible(cell) for cell in row] for row in rows]
         console = self._console
         shown = list(range(len(columns)))
+        # Each column also takes two spaces of padding and one border.
         widths = [3 + max(len(row[at]) for row in [columns, *rows]) for at in shown]
         if self._fits_window:
             empty = [name for at, name in enumerate(columns) if not any(row[at] for row in rows)]

@@ -1,4 +1,7 @@
-"""Fixtures with real clusters.  pytest loads this in every run, so the fixtures import what they need."""
+"""Fixtures with real clusters.
+
+pytest loads this plugin in every run, so imports are deferred until a fixture is used.
+"""
 
 from __future__ import annotations
 

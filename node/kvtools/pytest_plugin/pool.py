@@ -17,7 +17,7 @@ _CALLED: Final = re.compile(
 #: Services and methods that change only keys and leases.  After any other call, the cluster is replaced.
 _HARMLESS: Final = {"KV", "Watch", "Lease", "Lock", "Election", "Health", "History", "MemberList", "Status"}
 _ALL_KEYS: Final = {"key": "AA==", "range_end": "AA=="}
-#: Revoking more leases than this takes longer than a start.
+#: Revoking more leases than this takes longer than starting a new cluster.
 _MAX_LEASES: Final = 300
 
 
@@ -48,6 +48,7 @@ def new_cluster(size: int) -> LocalCluster:
 
 
 def _setup_of(cluster: LocalCluster) -> object:
+    """Return a value that changes if a test kills, restarts, freezes or reconfigures a member."""
     return [(member.process, member.is_running, member.is_paused, dict(member.flags)) for member in cluster]
 
 
@@ -57,7 +58,7 @@ def _try_to_empty(cluster: LocalCluster) -> bool:
     try:
         if not all(map(_got_only_harmless_calls, cluster)):
             return False
-        # The write comes first, so that this member has applied all earlier grants.
+        # The write comes first, so that this member has applied all earlier lease grants.
         revision = first.post("/v3/kv/deleterange", _ALL_KEYS)["header"]["revision"]
         leases = first.post("/v3/lease/leases", {}).get("leases", ())
         if len(leases) > _MAX_LEASES:

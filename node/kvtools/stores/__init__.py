@@ -57,7 +57,7 @@ def open_store(url: str, options: StoreOptions | None = None) -> Store:
 
 
 def _check_folder(path: str, options: StoreOptions) -> None:
-    """Tell the user if a path probably means another place."""
+    """Raise an error or warn if the user probably didn't mean this local folder."""
     if path.startswith("~/") and not Path(path).exists():
         raise StoreError(f"the shell has not expanded the ~ in {path!r}; write $HOME{path[1:]}")
     if options.endpoint or options.region:

@@ -1,4 +1,4 @@
-"""Finds AWS settings and credentials as `aws` does: in variables, ~/.aws, single sign-on, and roles."""
+"""Finds AWS settings and credentials as `aws` does: in the environment, ~/.aws, single sign-on, and roles."""
 
 import logging
 import os
@@ -24,7 +24,8 @@ class Profile:
         self._keys = _keys_in_variables()
         self._settings: dict[str, Any] = {}
         self._s3_settings: dict[str, Any] = {}
-        # botocore is slow to import, and a pod with a Secret does without it.
+        # botocore is slow to import.  Skip it if the keys are in the environment and there are no AWS files,
+        # as in a pod with a Secret.
         if not self._keys or any(os.path.isfile(_path_of(name)) for name in _FILES):
             try:
                 self._read_files()
@@ -65,7 +66,7 @@ class Profile:
         from botocore.exceptions import BotoCoreError
 
         for name in _FILES:
-            # botocore would skip the file, and go on to the machine's role.
+            # botocore would skip the file, and fall back to the machine's role.
             if (os.environ.get(name) or os.path.exists(_path_of(name))) and not os.access(
                 _path_of(name), os.R_OK
             ):

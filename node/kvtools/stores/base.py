@@ -20,7 +20,7 @@ class StoreOptions:
     addressing_style: str = "auto"
     """For S3: auto, path or virtual."""
     ca_file: Path | None = None
-    """More authorities to trust. Default: the PEM text in $KV_STORE_CA, or the file $AWS_CA_BUNDLE."""
+    """More CAs to trust. Default: the PEM text in $KV_STORE_CA, or the file $AWS_CA_BUNDLE."""
     retries: int = 5
 
 
@@ -59,7 +59,10 @@ class Store(ABC):
 
     @abstractmethod
     def scan(self, folder: str = "") -> Iterator[Entry]:
-        """All files in and below ``folder``, in any order and in little memory. Names start at the root."""
+        """Stream the entries in and below ``folder``, in any order.
+
+        Names are relative to the store's root.
+        """
 
     def scan_after(self, folder: str, name: str) -> Iterator[Entry]:
         """Like `scan`, for the files whose names sort after ``name``."""

@@ -23,7 +23,8 @@ _T = TypeVar("_T")
 _FAILURES: Final = (BaseError, OSError, ValueError)
 _PART_BYTES: Final = 8 << 20
 _PLANNED_PARTS: Final = 5000
-"""S3 allows twice as many, so the estimate may be too low. R2 demands that all parts have one size."""
+"""The part size is chosen for this many parts. S3 allows twice as many, which leaves room for a ``size_hint``
+that is too low. Later parts can't be made larger, because Cloudflare R2 requires equal sizes."""
 _PARALLEL_PARTS: Final = 3
 
 
@@ -35,7 +36,8 @@ class Bucket(Store):
         self._url = f"{scheme}://{bucket}/{prefix}" if prefix else f"{scheme}://{bucket}"
         if {".", ".."} & set(prefix.split("/")):
             raise StoreError(f"{self} can't be used: a folder in a bucket can't be named '.' or '..'")
-        # obstore refuses these characters in a key, and S3 doesn't. So they become part of the endpoint.
+        # obstore refuses these characters in a key, and S3 doesn't. So such a prefix becomes part of the
+        # endpoint's URL.
         is_odd = scheme == "s3" and re.search(r"//|/$|[\x00-\x1f\x7f]", prefix)
         self._root = prefix if is_odd else ""
         self._prefix = f"{prefix}/" if prefix and not is_odd else ""
@@ -64,6 +66,7 @@ class Bucket(Store):
         # In a thread of its own, so that `data` may come from a bucket: obstore's calls can't be nested.
         with closing(written_by(copy)) as source:
             body = _Body(source, (_PARALLEL_PARTS + 2) * part)
+            # Read ahead, to find out whether the data needs a multipart upload.
             is_large = any(body.size > part for _ in body)
             try:
                 self._call(name, "written", send, lambda: body.is_repeatable)
@@ -91,7 +94,7 @@ class Bucket(Store):
                     raise _explain(self.url(name), "read", error) from error
                 time.sleep(0.1 * 2**failures)
                 if position < size:
-                    # The tag makes sure that the rest belongs to the same file.
+                    # The ETag makes sure that the rest belongs to the same file.
                     options.update({"range": (position, size)}, **({"if_match": tag} if tag else {}))
                     continue
             return
@@ -122,7 +125,8 @@ class Bucket(Store):
         found = self._call(folder, "listed", begin)
         try:
             for meta in found:
-                if (path := meta["path"]) != top:  # what a cloud's console makes for an empty folder
+                # Skip the placeholder that web consoles create for a folder.
+                if (path := meta["path"]) != top:
                     yield Entry(
                         path.removeprefix(self._prefix), meta["size"], meta["last_modified"].timestamp()
                     )
@@ -144,7 +148,7 @@ class Bucket(Store):
         call: Callable[[Client], _T],
         can_repeat: Callable[[], bool] = lambda: True,
     ) -> _T:
-        repeats = 2  # for the region, and for checksums
+        repeats = 2  # one retry to correct the region, and one to turn on checksums
         while True:
             client = self._client
             try:
@@ -155,7 +159,7 @@ class Bucket(Store):
                 repeats -= 1
 
     def _adapt(self, refusal: str) -> bool:
-        """Learn from a refusal what this bucket needs. Returns whether another try makes sense."""
+        """Reconnect with checksums or another region if the error calls for that. Return whether to retry."""
         if self._scheme != "s3":
             return False
         if not self._has_checksums and re.search(r"content-?md5|x-amz-(sdk-)?checksum", refusal, re.I):
@@ -172,7 +176,7 @@ class Bucket(Store):
 
 
 class _Body:
-    """The pieces of an upload. It can start again until it has read more than ``limit`` bytes."""
+    """The pieces of an upload. They are buffered for a retry until more than ``limit`` bytes were read."""
 
     def __init__(self, source: Iterator[bytes], limit: int) -> None:
         self.size = 0
@@ -217,7 +221,7 @@ def _explain(url: str, verb: str, error: Exception) -> StoreError:
     is_about_file = verb in ("read", "deleted") and not re.search("NoSuchBucket|ContainerNotFound", cause)
     if isinstance(error, FileNotFoundError) and is_about_file:
         return MissingError(f"{url} does not exist")
-    # obstore gives a refused listing no type.
+    # obstore has no specific exception for a denied listing.
     is_denied = isinstance(error, PermissionDeniedError | UnauthenticatedError) or "status: 403," in details
     kind = DeniedError if is_denied else StoreError
     return kind(f"{url} can't be {verb}: {cause}")

@@ -25,7 +25,8 @@ Client = S3Store | GCSStore | AzureStore
 def connect(scheme: str, bucket: str, options: StoreOptions, *, root: str, has_checksums: bool) -> Client:
     """Return the client for a bucket.
 
-    ``root`` and ``has_checksums`` are only for S3: the start of all keys, and SHA-256 for each upload.
+    ``root`` and ``has_checksums`` are only for S3. ``root`` is a prefix for all keys, and ``has_checksums``
+    sends a SHA-256 with each upload.
     """
     profile = Profile(options.region) if scheme == "s3" else None
     client: Any = {"allow_http": True, "connect_timeout": "10s", "read_timeout": "120s", "timeout": "1h"}
@@ -53,7 +54,7 @@ def connect(scheme: str, bucket: str, options: StoreOptions, *, root: str, has_c
 
 
 def region_of(bucket: str, options: StoreOptions) -> str | None:
-    """The region of an S3 bucket, if it isn't the assumed one. S3 tells it to anybody."""
+    """The region of an S3 bucket, if it isn't the configured one. The request needs no credentials."""
     profile = Profile(options.region)
     url = urlsplit(_s3_url(bucket, options, profile))
     try:

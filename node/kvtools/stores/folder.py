@@ -32,7 +32,7 @@ class Folder(Store):
     def put(self, name: str, data: bytes | Iterable[bytes], *, size_hint: int = 0) -> int:
         path = self._path(name)
         size = 0
-        # Not with `tempfile`: only this user could read the file then.
+        # `tempfile` would make the file readable only by its owner.
         part = path.with_name(f"{path.name}.{secrets.token_hex(4)}.part")
         with _as_store_error(path, "written"):
             if not path.parent.exists():
@@ -93,6 +93,7 @@ class Folder(Store):
         return self._root / name
 
     def _sweep(self, folder: Path) -> None:
+        """Delete the unfinished files of killed writers, once for each folder."""
         if folder not in self._swept:
             self._swept.add(folder)
             for path in folder.glob("*.part"):

@@ -15,7 +15,7 @@ __all__ = ["Key"]
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """Files are encrypted for all keys in ``text``, and any secret one among them decrypts."""
+    """Files are encrypted for all keys in ``text``, and any of its secret keys can decrypt them."""
 
     text: str = field(repr=False)
     identities: "tuple[Identity, ...]" = field(repr=False, compare=False)

@@ -18,7 +18,7 @@ _ZSTD: Final = b"\x28\xb5\x2f\xfd"
 
 
 def suffix(key: Key | None = None, compress: bool = True) -> str:
-    """The usual end of the name of such a file."""
+    """The file extension for what `pack` writes with these arguments."""
     return (".zst" if compress else "") + (".age" if key else "")
 
 
@@ -61,8 +61,8 @@ def _compressed(pieces: Iterable[bytes]) -> Iterator[bytes]:
 def _decompressed(pieces: Iterable[bytes], name: str) -> Iterator[bytes]:
     import zstandard
 
-    # Only this reader limits its output, but it doesn't notice a missing end. So a frame of our own follows
-    # the file, and its content comes out only if the file's last frame was whole.
+    # Only `stream_reader` limits the size of its output, but it doesn't notice a truncated file. So append a
+    # frame with a random marker. The marker is decoded only if the file's last frame was complete.
     mark = secrets.token_bytes(16) * 16
     source = Source(chain(pieces, [zstandard.compress(mark)]))
     file = io.BufferedReader(source)

@@ -1,4 +1,4 @@
-"""Joins iterators of bytes to libraries that read and write files."""
+"""Adapts iterators of bytes to libraries that read and write files."""
 
 import io
 import queue
@@ -14,7 +14,8 @@ __all__ = ["Source", "written_by"]
 class Source(io.RawIOBase):
     """A file that reads from an iterator.
 
-    Libraries wrap or lose the iterator's exception. So the file just ends there, and `check` raises it.
+    Libraries would wrap or swallow an exception from the iterator.  So the file reports EOF instead, and
+    `check` raises the exception.
     """
 
     def __init__(self, pieces: Iterable[bytes]) -> None:

@@ -1,1 +1,4 @@
-"""The snapshot agent. It runs in Jobs and init containers and doesn't use the Kubernetes API."""
+"""The backup and restore agent.
+
+It runs in Jobs, init containers and the archiver's pod, and doesn't use the Kubernetes API.
+"""

@@ -24,7 +24,7 @@ _BCRYPT_COST: Final = 10
 
 @contextmanager
 def _users_in(data_dir: Path) -> Iterator[tuple[AuthStore, WriteBatch]]:
-    """Edit the users.  No member may have run on the directory, because the change bypasses the log."""
+    """Edit the users.  No member may have run on the directory, because the change bypasses the Raft log."""
     with DataDirectory(data_dir, DiskEngines()) as directory, closing(directory.open()) as opened:
         engine = opened.state_engine
         batch = engine.batch()
@@ -39,7 +39,11 @@ def replace_users(data_dir: Path, wanted: AuthStore) -> None:
 
 
 def admit_operator(data_dir: Path, access: Access, login: Credentials | None) -> None:
-    """Give root its managed password. Otherwise raise AgentError if the data would lock the operator out."""
+    """Make sure that the operator can log in to the restored data.
+
+    With managed authentication, set root's password and turn authentication on. Otherwise change nothing, and
+    raise AgentError if the data would lock the operator out.
+    """
     with _users_in(data_dir) as (users, batch):
         if access is Access.MANAGED:
             if login is None or not login.password:

@@ -1,6 +1,7 @@
 """`kvoperator agent archive`: run the archiver of `kvctl backup`, and serve a report for the operator.
 
-The port only reports. Requests come in a file from the pod's annotation, so they need Kubernetes' permission.
+The HTTP port is read-only. A request for a snapshot arrives as a pod annotation that is mounted as a file, so
+Kubernetes' RBAC decides who may make one.
 """
 
 import asyncio
@@ -41,15 +42,16 @@ _RETRY_S: Final = 2.0
 _REPORT_ERRORS_AFTER_S: Final = 10.0
 """An election or a member's restart makes a job fail for a shorter time, which isn't worth a report."""
 _CATCH_UP_S: Final = 15.0
-"""With the preStop hook and the last upload, this fits into the pod's grace period of 30 s."""
+"""How long to archive the last writes at shutdown. With the preStop hook and the last upload, this fits into
+the pod's grace period of 30 s."""
 _MAX_ERROR: Final = 1024
 
 
 @contextmanager
 def client_tls(directory: Path | None, more_authorities: str) -> Iterator[TlsConfig | None]:
-    """The settings for a mounted Secret, with further authorities to trust."""
+    """The TLS settings for a mounted Secret. ``more_authorities`` has further CAs to trust, as PEM."""
     if directory is None or not more_authorities:
-        # Not a copy, which would miss the Secret's next authority.
+        # Use the mounted ca.crt itself, because a copy would miss a rotation of the CA.
         yield None if directory is None else client_config(directory)
         return
     with tempfile.NamedTemporaryFile("w", suffix=".crt") as authorities:
@@ -60,7 +62,8 @@ def client_tls(directory: Path | None, more_authorities: str) -> Iterator[TlsCon
 class ArchiverService:
     """Backs up one cluster into the folder ``target``.
 
-    Version 0.2.0 had no generations, and went on in ``target-2``, ``target-3``. The last one is continued.
+    Each history of the cluster is a generation within that folder. Version 0.2.0 used the folders
+    ``target-2``, ``target-3`` and so on instead. If they exist, backups continue in the last one.
     """
 
     def __init__(
@@ -149,6 +152,7 @@ class ArchiverService:
         return self._target if number == 1 else f"{self._target}-{number}"
 
     async def _follow_requests(self, archiver: Archiver) -> None:
+        """Poll the request file, and take a snapshot for each new value."""
         while True:
             await asyncio.sleep(_POLL_S)
             with suppress(OSError):
@@ -231,7 +235,7 @@ def _window(catalog: Catalog, is_continuous: bool) -> ArchiverReport:
         if is_continuous and gap[1] <= newest.last_time_ms
     ]
     if len(windows) > 1 and not (newest.segments or windows[-2].problem) and windows[-2].segments:
-        # The segment that leads to the newest snapshot is on its way.
+        # The segment that leads to the newest snapshot is still to be uploaded, so this is no real gap.
         gaps = [gap for gap in gaps if gap[0] != windows[-2].last_time_ms]
     return ArchiverReport(
         snapshots=len(windows),

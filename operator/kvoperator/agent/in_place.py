@@ -37,9 +37,10 @@ def _cluster_in(data_dir: Path) -> int | None:
 def beside_data(
     arguments: RestoreArguments, restore: Callable[[RestoreArguments], dict[str, object]]
 ) -> dict[str, object]:
-    """Let ``restore`` make the directory that `swap` takes, once for each token.
+    """Run ``restore`` to make the directory for `swap`, only once for each initial cluster token.
 
-    A node's restart repeats the command, perhaps after the operator has decided on the first result.
+    Later calls return the saved result. A node's restart repeats the command, perhaps after the operator has
+    acted on the first result.
     """
     path = _prepared(arguments.data_dir)
     token = arguments.initial_cluster_token
@@ -59,7 +60,10 @@ def require_empty(data_dir: Path, member: str) -> None:
 
 
 def prepare(store: Store, request: Request, arguments: RestoreArguments) -> dict[str, object]:
-    """Prepare the requested point. It gets the present users, unless it allows earlier ones."""
+    """Restore the requested point beside the data, and save the current state in the archive.
+
+    The restored data gets the current users, unless the request allows the backup's users.
+    """
     cluster_id = request.cluster_id or 0
     point = request.point
     data_dir = arguments.data_dir
@@ -89,7 +93,10 @@ def prepare(store: Store, request: Request, arguments: RestoreArguments) -> dict
 
 
 def _require_writable(state: FinalState) -> None:
-    """A switch to a standby may have come after the operator's own check."""
+    """Refuse a standby, or a cluster whose writes are blocked (fenced).
+
+    The operator checks this too, but a standby may have taken over since then.
+    """
     if state.is_fenced:
         raise AgentError(
             "the cluster has a fence or a CORRUPT alarm. If a standby has taken over, both would take "
@@ -103,7 +110,7 @@ def swap(data_dir: Path, cluster_id: int) -> dict[str, object]:
     """Make the prepared directory the data. This runs again whenever the pod's node restarts."""
     prepared = _prepared(data_dir)
     if _cluster_in(prepared) != cluster_id:
-        # If the volume was lost later, the member itself must say so.
+        # If the volume was lost after the swap, succeed, so that the member starts and reports the loss.
         if _cluster_in(data_dir) not in (None, cluster_id):
             raise AgentError(f"the restored data of cluster {cluster_id:x} is not on this volume")
         return {"skipped": "the data was swapped before"}

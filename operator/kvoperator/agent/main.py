@@ -37,7 +37,8 @@ _T = TypeVar("_T")
 _Commands: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
 
 _QUIET_S = 35.0
-"""The archiver of an idle cluster adds a file at least every 28 s."""
+"""An archive that doesn't grow for this long has no running cluster. Even the archiver of an idle cluster
+adds a file at least every 28 s."""
 _MAX_TEXT = 1000
 """Maximum length of an error's text. The operator reads 1024 characters of a termination message."""
 
@@ -262,7 +263,10 @@ def _request(args: argparse.Namespace, purpose: "Purpose") -> "Request":
 
 
 def _plan(args: argparse.Namespace) -> int:
-    """This runs beside the archiver, so it must not write the container's termination message."""
+    """Print a preview of a restore.
+
+    This runs in the archiver's container, so it must not write the termination message.
+    """
     from kvtools.backup.plan import Purpose
 
     from kvoperator.agent.preview import preview
@@ -339,7 +343,7 @@ def _detach(args: argparse.Namespace) -> dict[str, Any]:
     from kvnode.storage.errors import StorageError, StorageFullError, error_for
 
     if args.name != args.member:
-        # Fail, so that the pod's member doesn't start: its data still leads to the original.
+        # Fail, so that the pod's member doesn't start: its data still has the original cluster's peer URLs.
         raise AgentError(f"only {args.member} may start")
     os.umask(0o077)  # LevelDB's files would be readable by all users
     url = args.initial_advertise_peer_urls

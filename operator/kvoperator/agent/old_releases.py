@@ -23,7 +23,10 @@ def former_place_of(location: str, options: StoreOptions) -> Place | None:
 
 
 def check_former_place(place: Place, former: Place, sha256: str | None) -> None:
-    """Many snapshots had the same former place, so only the checksum tells whether this one is there."""
+    """Raise AgentError if ``former`` may hold another snapshot.
+
+    Version 0.1.0 wrote many snapshots to the same place, so only the checksum tells them apart.
+    """
     problem = f"{place} does not exist. Version 0.1.0 wrote all snapshots with such a name to {former}"
     if sha256 is None:
         raise AgentError(f"{problem}. To restore the last of them, name that file as the source")

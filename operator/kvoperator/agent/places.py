@@ -42,7 +42,8 @@ class Place:
                 yield piece
 
         if isinstance(self._store, Folder):
-            # If its pod was deleted, another agent may still write. Without its file, it fails.
+            # An earlier agent may still be writing, although its pod was deleted. Deleting its temporary file
+            # makes it fail.
             for former in glob.glob(f"{glob.escape(str(self))}*.part"):
                 with suppress(OSError):
                     Path(former).unlink()

@@ -1,4 +1,4 @@
-"""`kvoperator agent plan`: say what a restore would give. The plugin runs it in the archiver's pod."""
+"""`kvoperator agent plan`: preview a restore. `kubectl kv` runs it in the archiver's pod."""
 
 import time
 from typing import Final
@@ -11,12 +11,15 @@ from kvtools.stores import Store
 __all__ = ["preview"]
 
 _MAX_WAIT_S: Final = 35.0
-"""A continuous archive has reached the present after this time."""
+"""A continuous archive catches up with its cluster within this time."""
 _POLL_S: Final = 2.0
 
 
 def preview(store: Store, request: Request) -> dict[str, object]:
-    """Return the name of the history that has the point, or the refusal."""
+    """Return the name of the archive that has the requested point, or why a restore would be refused.
+
+    If the point is past the end of an archive that is still growing, wait for the archiver to reach it.
+    """
     point = request.point
     deadline_s = time.monotonic() + _MAX_WAIT_S
     while True:

@@ -2,7 +2,7 @@
 
 An init container runs this whenever the first member's pod starts. If the data directory already has content,
 it stays unchanged. A new directory appears under its final name only when it is complete. A snapshot in our
-format is read twice where it is stored. Only for one of etcd does the volume need room for a copy.
+format is streamed twice from its store. Only a snapshot in etcd's format needs room for a copy on the volume.
 """
 
 import hashlib
@@ -55,7 +55,7 @@ class RestoreArguments:
     sha256: str | None = None
     key: Key | None = None
     bump_revision: int = 0
-    """Raise the revision by so much, and mark the new one as compacted."""
+    """Raise the revision by this amount, and mark the new revision as compacted."""
     access: Access | None = None
     login: Credentials | None = None
     max_revision: int = (1 << 63) - 1
@@ -163,7 +163,11 @@ def restore_newest(
     quiet_s: float,
     had_data: bool,
 ) -> dict[str, object]:
-    """Like `restore_snapshot`, for the newest history in a store. If that is empty, this creates nothing."""
+    """Like `restore_snapshot`, for the newest history in a store.
+
+    Fails if the backed-up cluster still runs, or if a standby has taken over from it. If the store has no
+    backup, this creates nothing, or fails with ``had_data``.
+    """
 
     def restore(staging: Path) -> dict[str, object]:
         archives = Archives(store, arguments.key)
@@ -179,7 +183,7 @@ def restore_newest(
         cluster_ids = {former, *archives.listing.predecessors(former)}
         standbys.require_none(cluster_ids)
         result = restore_plan(plan, archives, staging, arguments)
-        # A large restore takes long enough for a silent cluster to come back, or for a promotion.
+        # Check again: during a long restore, the old cluster may come back, or a standby may be promoted.
         archives.require_unchanged(request.ignored)
         standbys.require_none(cluster_ids)
         return result
@@ -214,7 +218,11 @@ def restore_plan(
 def create_directory(
     arguments: RestoreArguments, restore: Callable[[Path], dict[str, object]]
 ) -> dict[str, object]:
-    """Let ``restore`` make the data directory under another name, unless there is one with content."""
+    """Run ``restore`` in a staging directory, and rename that to the data directory.
+
+    Before the rename, check the revision and make sure that the operator can log in. A data directory that
+    already has content is left alone.
+    """
     from kvtools.offline import SnapshotFileError
 
     data_dir = arguments.data_dir

@@ -1,7 +1,7 @@
 """`kvoperator agent snapshot`: stream a snapshot from the members to a volume or a bucket.
 
-The snapshot isn't stored on the way. The agent checks every byte with the checksums of the snapshot format,
-so a snapshot that it reports as taken can be restored.
+The snapshot isn't buffered on a local disk. The agent checks every byte with the checksums of the snapshot
+format, so a snapshot that it reports as taken can be restored.
 """
 
 import asyncio
@@ -63,7 +63,7 @@ async def take_snapshot(
         cluster_id: ID that the cluster must have. None accepts any cluster.
     Raises:
         AgentError: the members failed, or another cluster answered.
-        StoreError: the place failed.
+        StoreError: the snapshot can't be written to ``place``.
     """
     # Reads the members' snapshot format. Imported here because only this command needs it.
     from kvnode.storage.errors import SnapshotError
@@ -99,7 +99,7 @@ async def take_snapshot(
 async def _write(
     chunks: AsyncGenerator[SnapshotChunk], place: Place, key: Key | None, compress: bool
 ) -> tuple[int, str]:
-    """Hand the chunks to a thread that writes them. If cancelled, wait until it has deleted its work."""
+    """Hand the chunks to a thread that writes them. If cancelled, wait until the thread has cleaned up."""
     loop = asyncio.get_running_loop()
     room = asyncio.Semaphore(_MAX_QUEUED_CHUNKS)
     waiting: queue.SimpleQueue[SnapshotChunk | Exception | None] = queue.SimpleQueue()

@@ -29,9 +29,10 @@ __all__ = ["Survey"]
 
 _MIN_PAUSE_S: Final = 30.0
 _MAX_PAUSE_S: Final = 3600.0
-"""A scan of the other archives of the cluster's name costs one request for 1,000 files."""
+"""The pause between scans grows to this limit, because a scan costs one request per 1,000 files."""
 _SILENCE_S: Final = 33.0
-"""An idle archive grows every 28 s, and a restore takes one for lost after 35 s."""
+"""After a pause in the uploads this long, a restore may have begun elsewhere. An idle archive grows every 28
+s, and an automatic restore considers the cluster lost after 35 s."""
 _POLL_S: Final = 0.2
 _MAX_REPORTED: Final = 10
 
@@ -63,7 +64,8 @@ class Survey:
                     backoff.reset()
                     due_s = 0.0
                 stored_ms, stored_s = status.stored_ms, time.time()
-            # A generation can be compared with the others once it has a snapshot.
+            # A generation (one history in the archive) can be compared with the others once it has a
+            # snapshot.
             generation = status.generation if status.snapshot else 0
             if self.report and self.report.generation != generation:
                 backoff.reset()
@@ -73,7 +75,7 @@ class Survey:
                 await retry(
                     status, "listing of other archives", partial(self._scan, generation), _MIN_PAUSE_S
                 )
-                stored_s += time.time() - begun_s  # a slow listing is no silence
+                stored_s += time.time() - begun_s  # the scan's duration is not a pause in the uploads
                 due_s = time.monotonic() + backoff.take_s()
             await asyncio.sleep(_POLL_S)
 
@@ -127,7 +129,10 @@ class Survey:
         )
 
     def _mark_parent(self, archives: Archives, lineage: Lineage) -> None:
-        """Mark the archive from whose end the cluster was restored, before a recovery changes its lineage."""
+        """If the cluster was restored from the end of another archive, mark that archive as replaced.
+
+        The evidence is the cluster's lineage (its parent history), which a later recovery would change.
+        """
         for history in archives.listing.unreplaced(self._ignored, self._folder):
             catalog = history.catalog
             is_parent = catalog.cluster_id != self._cluster_id and lineage.parent_id in catalog.history_ids

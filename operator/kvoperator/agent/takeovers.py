@@ -1,6 +1,6 @@
 """Records in a backup target which standbys have taken over, because their KVClusters may be lost too.
 
-A standby doesn't know its source's folder. So its archiver writes the empty file
+A standby doesn't know its source's folder. So its archiver writes a mark, the empty file
 ``_takeovers/SOURCEID/NAMESPACE/NAME`` beside the namespaces' folders.
 """
 
@@ -37,20 +37,20 @@ _IDLE_S: Final = 60.0
 
 class TakeoverMarks:
     def __init__(self, location: str, options: StoreOptions) -> None:
-        """Unless ``location`` ends with a cluster's NAMESPACE/NAME, there is no place for marks."""
+        """Marks are neither written nor read unless ``location`` ends with a cluster's NAMESPACE/NAME."""
         found = re.fullmatch(r"(\w+://.+)/([^/]+/[^/]+)/?", location)
         root, self._own = found.groups() if found else ("", "")
         self._open = partial(open_store, root, options)
 
     def add(self, source_id: int) -> None:
         name = f"{_FOLDER}/{source_id:x}/{self._own}"
-        if self._own and not (store := self._open()).exists(name):  # a locked bucket may refuse a file twice
+        if self._own and not (store := self._open()).exists(name):  # a locked bucket may refuse overwrites
             store.put(name, b"")
 
     def standbys_of(self, cluster_ids: Collection[int]) -> list[str]:
         """Return NAMESPACE/NAME of the standbys that have replaced these clusters.
 
-        One with this cluster's own name is left out: its archive is in the cluster's folder.
+        A standby with this cluster's own name is left out: its archive is in the cluster's folder.
         """
         try:
             marks = [_MARK.fullmatch(file.name) for file in self._open().scan(_FOLDER)] if self._own else []

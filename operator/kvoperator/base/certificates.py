@@ -1,4 +1,4 @@
-"""Makes authorities and certificates, as PEM. Times are seconds since the epoch."""
+"""Makes CAs (authorities) and certificates, as PEM. Times are seconds since the epoch."""
 
 import ipaddress
 from collections.abc import Sequence
@@ -84,6 +84,7 @@ def is_foreign_authority(certificate: bytes) -> bool:
 
 
 def _unit(key: ec.EllipticCurvePublicKey) -> "x509.NameAttribute[str]":
+    """An OU derived from the key. It makes a CA's subject unique, and shows that the operator made it."""
     digest = x509.SubjectKeyIdentifier.from_public_key(key).digest
     return x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, digest.hex()[:16])
 
@@ -167,7 +168,7 @@ def _load(pair: KeyPair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
 
 
 def _subject(common_name: str) -> x509.Name:
-    """Without a common name, a certificate logs nobody in."""
+    """The subject of a certificate. One without a common name can't be used to log in as a user."""
     if not common_name:
         return x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "kvcluster")])
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])

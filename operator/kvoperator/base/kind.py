@@ -1,4 +1,7 @@
-"""What the runtime needs to know about a kind of resource, and what it gives to the kind's passes."""
+"""What the runtime needs to know about a kind of resource, and what it gives to the kind's passes.
+
+A pass is one reconciliation of one object.
+"""
 
 import time
 from collections.abc import Callable, Mapping
@@ -21,13 +24,13 @@ __all__ = ["Guard", "Kind", "Reconciler", "Tools"]
 
 
 class Guard(Protocol):
-    """Tells whether this process may still act."""
+    """Tells whether this process still holds the leader election's Lease, and so may act."""
 
     @property
     def is_held(self) -> bool: ...
 
     async def confirm(self, *, is_harmless: bool = False) -> None:
-        """Raise LeadershipLostError if it may not. Before a harmless action, this sends no request."""
+        """Raise LeadershipLostError if the Lease is lost. With ``is_harmless``, send no request to check."""
         ...
 
 
@@ -50,7 +53,8 @@ class Tools:
     clock: Callable[[], float] = time.time
     ask_archiver: AskArchiver = ask_archiver
     lane_wait_s: float | None = None
-    """How long a pass waits for the lanes' proposals; None for no limit."""
+    """How long a pass waits for the plans of its lanes (areas of work, such as backups); None for no
+    limit."""
     known_roles: dict[tuple[str, str], tuple[AuthStatus, Mapping[str, Permissions]]] = field(
         default_factory=dict
     )

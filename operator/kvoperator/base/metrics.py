@@ -103,7 +103,7 @@ class Metrics:
 
     def show_expiries(self, namespace: str, name: str, expiries_s: Mapping[str, float]) -> None:
         if self._shown_expiries.get((namespace, name)) == expiries_s:
-            return  # a removal visits the series of all clusters
+            return  # `remove_by_labels` is slow: it scans the series of all clusters
         self._shown_expiries[namespace, name] = dict(expiries_s)
         self._expiry.remove_by_labels({"namespace": namespace, "name": name})
         for secret, expiry_s in expiries_s.items():

@@ -1,7 +1,7 @@
 """Finds the grants and KVUsers of a cluster's tenants: the other namespaces in its `spec.grants`.
 
 A namespace that the operator may not read has neither labels nor KVUsers. With `watchNamespaces`, that is how
-a deleted namespace looks, because the operator's Role went with it.
+a deleted namespace looks, because the operator's Role was deleted with it.
 """
 
 import logging

@@ -1,4 +1,4 @@
-"""Which cluster has a KVUser's account. The KVUser's passes and the clusters' lanes must agree on that."""
+"""Finds the cluster that has a KVUser's account. The KVUser and KVCluster reconcilers must agree on that."""
 
 from kvoperator.base.tenants import grant_of
 from kvoperator.clients.kube import CLUSTERS, KubeReader, Manifest
@@ -14,7 +14,10 @@ __all__ = ["home_of", "visible_cluster"]
 async def visible_cluster(
     kube: KubeReader, user: Manifest, name: str
 ) -> tuple[Manifest | None, Grant | None]:
-    """The cluster, and a tenant's grant. To a tenant without one, the cluster doesn't exist."""
+    """The cluster, and its grant for the KVUser's namespace if that is another one (a tenant).
+
+    To a tenant without a grant, the cluster doesn't exist.
+    """
     cluster = await kube.get(CLUSTERS, cluster_namespace(user), name)
     tenant = tenant_of(user)
     if cluster is None or not tenant:
@@ -27,7 +30,11 @@ async def visible_cluster(
 
 
 async def home_of(kube: KubeReader, user: Manifest, named: str) -> str:
-    """The cluster with the account. That is ``named``, or the former one until ``named`` can have users."""
+    """The name of the cluster that has the account.
+
+    That is normally ``named``, the cluster in the KVUser's spec. After an edit of the spec, the account stays
+    in the former cluster until ``named`` can have users.
+    """
     former: str = (user.get("status") or {}).get("cluster", named)
     if former == named or (await visible_cluster(kube, user, former))[0] is None:
         return named

@@ -20,7 +20,8 @@ __all__ = ["AccountsApi", "accounts_of"]
 
 _FULLEST_PREFIXES: Final = 500
 _FULL_RATIO: Final = 0.95
-"""A limit of bytes refuses the value that would cross it, so it is seldom reached exactly."""
+"""A quota counts as full from this ratio. Members refuse the write that would exceed a byte limit, so usage
+seldom reaches the limit exactly."""
 _ACCESS: Final[dict[int, auth.Access]] = {
     auth_pb2.Permission.READ: "read",
     auth_pb2.Permission.WRITE: "write",

@@ -16,7 +16,7 @@ __all__ = ["AskArchiver", "ask_archiver"]
 AskArchiver = Callable[[str], Awaitable[ArchiverReport]]
 
 _TIMEOUT_S: Final = 2.0
-"""The other lanes of the pass wait this long if a NetworkPolicy drops the connection."""
+"""If a NetworkPolicy drops the connection, other work on the cluster waits this long."""
 
 
 async def ask_archiver(address: str, port: int = ARCHIVER_PORT) -> ArchiverReport:

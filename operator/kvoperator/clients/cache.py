@@ -1,4 +1,4 @@
-"""Copies of the objects that passes read, kept up to date by watches.
+"""Copies of the objects that reconcile passes read, kept up to date by watches.
 
 So an idle cluster costs the API server only the watches. A copy may be a moment old, but never older than
 what this operator has written itself. Before an action that could do harm, the operator asks the API server
@@ -50,7 +50,7 @@ _WATCHED: Final[Mapping[ResourceType, Labels]] = {
     USERS: {},
     # All claims, even without the operator's labels: a pod uses the one with the right name.
     CLAIMS: {},
-    # All policies: those of other programs decide whether a cluster may have one.
+    # All policies: those of other programs decide whether a cluster may have its own NetworkPolicy.
     NETWORK_POLICIES: {},
     LIMIT_RANGES: {},
     **dict.fromkeys(
@@ -194,7 +194,7 @@ class Cache:
         return objects
 
     def forget_secrets(self, namespace: str) -> None:
-        """Forget the namespace's Secrets, because a member rejected the cached credentials."""
+        """Drop the namespace's cached Secrets, as after a write or after a member has rejected a login."""
         for key in [key for key in self._answers if key[:2] == (SECRETS, namespace)]:
             del self._answers[key]
 

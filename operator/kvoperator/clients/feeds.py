@@ -36,10 +36,11 @@ logger = logging.getLogger(__name__)
 
 _PAUSE_S: Final = 0.2
 _MAX_PAUSE_S: Final = 30.0
-"""Pause after a watch that ended normally. It doubles with each error, up to the second value."""
+"""The pause between watches is `_PAUSE_S` after a normal end. It doubles with each error, up to this
+limit."""
 
 _REMEMBERED_DELETIONS: Final = 1000
-"""Far more than the operator deletes of one type while a watch lags."""
+"""How many deleted uids a feed remembers: far more than the operator deletes while a watch lags."""
 
 _IDENTITY: Final = ("namespace", "name", "uid", "resourceVersion")
 
@@ -263,7 +264,7 @@ class WatchedFeed(Feed):
 
 
 class HandledFeed(Feed):
-    """A feed whose events come from a handler of kopf, in order for each uid only."""
+    """A feed whose events come from a kopf handler. Only events for the same uid arrive in order."""
 
     _handled = 0
     """The highest version that the handler has seen."""
@@ -273,16 +274,17 @@ class HandledFeed(Feed):
 
     @property
     def has_missed_events(self) -> bool:
-        """Whether the watch lacks what the last list had, or waits at a version from before a restore."""
+        """Whether kopf's watch lags the last list, or is stuck at a version from before a restore."""
         return self._was_rewound or self._handled < self._awaited
 
     def begin_watch(self) -> None:
         self._handled, self._was_rewound = 0, False
 
     def learn(self, obj: Manifest) -> None:
-        """Also report the object, unless only its status is new, because its event will look like old news.
+        """Store the object and call ``on_change``, unless only its status has changed.
 
-        It may be a KVSnapshot that a cluster's pass has created, or somebody may have just edited it.
+        Its watch event will be ignored as already known, but the object may need a pass. It may be a
+        KVSnapshot that a cluster's pass has created, or somebody may have just edited it.
         """
         before = self._objects.get(key_of(obj))
         super().learn(obj)

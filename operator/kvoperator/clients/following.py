@@ -18,9 +18,10 @@ from kvoperator.model.follow import FollowReport, Stage
 __all__ = ["FollowingApi", "following_of"]
 
 _OPERATOR: Final = 0x6B766F70
-"""The upper half of the ID of each switch that an operator asks for. It withdraws only those."""
+"""ASCII "kvop": the upper 32 bits of the ID of each switch that the operator requests. The operator withdraws
+only such switches."""
 _TIMEOUT_S: Final = 8.0
-"""The other lanes of the pass wait for so long at most."""
+"""Other work on the cluster waits for these calls at most this long."""
 
 
 class FollowingApi(Protocol):
@@ -29,7 +30,7 @@ class FollowingApi(Protocol):
     async def report(self) -> FollowReport: ...
 
     async def ask_switch(self, *, skips_hash: bool) -> None:
-        """Return at once. The follower does the work."""
+        """Request a switch and return. The follower, the pod that copies the source, carries it out."""
         ...
 
     async def withdraw_switch(self, switch_id: int, why: str) -> None: ...
@@ -68,8 +69,11 @@ class _Following:
             lag_s=status.lag_s,
             is_lag_known=control.is_lag_known(status),
             synced_ms=state.synced_ms,
+            # The source's writes can be blocked without failing its health probes.
             spares_probes=status.spares_probes,
+            # Another standby has blocked the source's writes in order to take over.
             has_rival=status.has_rival,
+            # The follower has found that the source's history doesn't continue the standby's data.
             has_verdict=control.has_verdict(state),
             staged_steps=state.staged_steps,
             fence_id=state.fence_id,

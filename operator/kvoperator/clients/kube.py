@@ -82,7 +82,7 @@ _BY_KIND: Final[dict[str, "ResourceType"]] = {}
 
 @dataclass(frozen=True, slots=True)
 class ResourceType:
-    """A type of objects. Kinds and lanes may define further ones, which `resource_of` then knows too."""
+    """A type of objects. Other modules may define further ones, which `resource_of` then knows too."""
 
     api_version: str
     plural: str
@@ -220,7 +220,7 @@ class KubeClient:
 
     def __init__(self, configuration: Configuration) -> None:
         self._client = _connected(configuration, _CONNECTIONS)
-        # Each watch keeps a connection.
+        # Each watch holds a connection, so this pool has no limit (0).
         self._watching_client = _connected(configuration, 0)
 
     async def close(self) -> None:
@@ -392,7 +392,7 @@ class KubeClient:
         content_type: str = "application/json",
         timeout: aiohttp.ClientTimeout,
     ) -> aiohttp.ClientResponse:
-        """Return the response when its headers have arrived. Raise an error if its status is one."""
+        """Return the response when its headers have arrived. Raise KubeError for an HTTP error status."""
         try:
             request = await client.param_serialize(
                 method,

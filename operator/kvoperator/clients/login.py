@@ -47,7 +47,7 @@ async def log_in() -> Configuration:
         LoginError: none of them exists, or the first one found can't be used.
     """
     configuration = Configuration()
-    # Some Kubernetes distributions create authorities without extensions that Python 3.13 requires.
+    # Some Kubernetes distributions create CAs without extensions that Python 3.13 requires.
     configuration.disable_strict_ssl_verification = True
     default = os.path.expanduser("~/.kube/config")
     source = os.environ.get("KUBECONFIG", "")

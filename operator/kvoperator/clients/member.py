@@ -68,7 +68,7 @@ class MemberReport:
     """Why the members refuse to answer, if they give a reason."""
     lacks_secret: bool = False
     unresolved: frozenset[int] = frozenset()
-    """The silent members for whose names DNS gives no address. That is normal in a pod's first seconds."""
+    """The members that didn't answer and whose DNS names don't resolve, as in a pod's first seconds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -151,7 +151,7 @@ class MemberApi(Protocol):
         ...
 
     async def add_reader(self, endpoints: Sequence[str], peer_url: str) -> MemberId:
-        """Raises MemberTooOldError if the members have no readers, and other MemberErrors."""
+        """Raises MemberTooOldError if the version doesn't support readers, and other MemberErrors."""
         ...
 
     async def promote(self, endpoints: Sequence[str], member_id: MemberId) -> None:
@@ -266,7 +266,7 @@ class MemberClient:
     async def _status_by_certificate(self, endpoint: str) -> MemberStatus | None:
         """Ask over gRPC with the certificate alone.
 
-        A password needs a quorum, and HTTP ignores its user name.
+        A login with a password needs a quorum, and the HTTP API ignores the certificate's user name.
         """
         if self._tls is None or self._credentials is None:
             return None

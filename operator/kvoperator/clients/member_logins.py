@@ -1,4 +1,4 @@
-"""Keeps the members' tokens from one pass to the next.
+"""Keeps the operator's auth tokens from one reconcile pass to the next.
 
 A login costs a member a bcrypt hash, which on a busy node takes longer than a pass waits. So a token is used
 until a member refuses it, and a slow login goes on in the background for a later pass.
@@ -80,7 +80,7 @@ class MemberLogins:
 
 
 async def _log_in(make: _MakeClient, user: Credentials) -> str | KvClientError:
-    """Returns the error, because asyncio would log one that no pass comes back for."""
+    """Return the token or the error. If it raised, asyncio would log each error that no pass retrieves."""
     try:
         async with make(_LOGIN_TIMEOUT_S) as client:
             return await client.auth.authenticate(user.user, user.password)

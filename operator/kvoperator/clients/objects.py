@@ -82,7 +82,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         awaited_role=_variable(pod["spec"], AWAITED_ROLE_VARIABLE),
         spec_hash=annotations.get(names.ANNOTATION_SPEC_HASH),
         restarted_at=annotations.get(names.ANNOTATION_KUBECTL_RESTART),
-        # A policy may add a volume of this name to every pod, but hardly one with a claim.
+        # An admission policy may add a volume of this name to every pod, but is unlikely to give it a claim.
         holds_backup=names.ANNOTATION_BORROWS_IDENTITY in annotations
         or any(
             volume.get("name") == names.BACKUP_VOLUME and "persistentVolumeClaim" in volume
@@ -132,7 +132,7 @@ def _init_failure(state: PodState) -> str:
 
 
 def _restore_inputs(pod_spec: Mapping[str, Any]) -> Mapping[str, Any] | None:
-    """The settings of the restoring init container, except its image, which a policy may rewrite."""
+    """The settings of the restoring init container, except its image, which a webhook may rewrite."""
     for container in pod_spec.get("initContainers") or ():
         if container["name"] == restore.RESTORE_CONTAINER:
             mounted = {mount["name"] for mount in container.get("volumeMounts") or ()}
@@ -219,6 +219,7 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
 
 
 def _unlimited_request_bytes(spec: Mapping[str, Any]) -> int:
+    """The member container's memory request if it has no memory limit; otherwise 0."""
     for container in spec.get("containers") or ():
         resources = container.get("resources") or {}
         if container.get("name") == names.CONTAINER and "memory" not in (resources.get("limits") or {}):

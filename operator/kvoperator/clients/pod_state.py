@@ -33,19 +33,19 @@ class ContainerState:
 
     @property
     def cannot_start(self) -> bool:
-        """Whether it waits for something else than its next attempt after a crash or a timeout."""
+        """Whether the container is stuck, and not just waiting for a retry after a crash or a timeout."""
         is_retried = self.waiting_reason == "CrashLoopBackOff" or is_about_timeout(self.waiting_text)
         return self.is_stuck and not is_retried
 
     @property
     def short_waiting_text(self) -> str:
-        """Without the kubelet's message, which changes with each attempt."""
+        """`waiting_text` without the kubelet's message, which changes with each attempt."""
         reason = self.waiting_reason or ""
         return f"{reason}: {self._image}" if "Image" in reason and self._image else reason
 
 
 class PodState:
-    """The state of a pod whose work is done by the container ``main``. Sidecars may come before that."""
+    """The state of a pod whose work is done by the container ``main``. It may not be listed first."""
 
     def __init__(self, pod: Mapping[str, Any] | None, main: str) -> None:
         pod = pod or {}
@@ -103,7 +103,7 @@ class PodState:
             return cause, f"not scheduled: {self.why_unscheduled}"[:256]
         for init in self.init:
             if init.failure:
-                # The error of a restore ends with the nearest point that can be restored.
+                # Allow a longer message here: a restore's error ends with the nearest restorable point.
                 error = error_in(init.failure.message) or init.failure.code
                 return Reason.INIT_FAILED, f"init container {init.name} failed: {error}"[:900]
             if init.waiting_reason and init.waiting_reason != "PodInitializing":
@@ -128,7 +128,7 @@ class PodState:
         reason, failure = self.main.waiting_reason, self.main.failure
         if reason and (cause := pod_cause_in(reason)):
             return cause
-        # With one of its own exit codes, a member asks to be replaced.
+        # A member that exits with an `ExitCode` hasn't crashed: it asks to be replaced.
         if failure is None or failure.code in tuple(ExitCode):
             return None
         return Reason.OUT_OF_MEMORY if failure.is_out_of_memory else Reason.CRASH_LOOP

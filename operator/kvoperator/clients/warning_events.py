@@ -59,7 +59,7 @@ class WarningReader:
 
 
 def _is_unfinished(claim: ObservedClaim, spec: ClusterSpec) -> bool:
-    """Whether the volume is missing, or still has to grow."""
+    """Whether the claim is unbound, or its volume still needs a resize. Capacity 0 means no volume."""
     return claim.phase == "Pending" or 0 < claim.capacity_bytes < spec.storage_bytes
 
 
@@ -87,7 +87,7 @@ async def latest_warnings(kube: KubeReader, namespace: str, since_s: float = 0.0
         for event in events
         if event.get("type") == "Warning"
         # A pod's status has a more current FailedScheduling. Kyverno's PolicyViolation stops nothing.
-        # ExternalExpanding only says that a driver takes over a volume's growth.
+        # ExternalExpanding only says that a driver will resize the volume.
         and event.get("reason") not in ("FailedScheduling", "PolicyViolation", "ExternalExpanding")
         # Most Events have their time in whole seconds, so compare with whole seconds.
         and _time_s(event) >= int(since_s)

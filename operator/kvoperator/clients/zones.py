@@ -15,7 +15,7 @@ _CACHE_TTL_S: Final = 600.0
 """A node never moves, but it may get its label late."""
 _RETRY_S: Final = 15.0
 _TIMEOUT_S: Final = 2.0
-"""A repair waits this long at most."""
+"""Reading a node delays the cluster's reconciliation, including repairs, at most this long."""
 
 
 class Zones:
@@ -42,7 +42,7 @@ class Zones:
             async with asyncio.timeout(_TIMEOUT_S):
                 live = await kube.get(_NODES, "", node)
         except KubeRefusedError:
-            live = None  # an operator for some namespaces has no right to nodes
+            live = None  # an operator that is limited to some namespaces may not read nodes
         except (KubeError, TimeoutError):
             self._known[node] = self._zone_of(node), now_s + _RETRY_S
             return

@@ -152,6 +152,7 @@ async def act(action: KubeAction, target: Observed, kube: KubeApi) -> Sequence[E
 
 
 async def _patch_pod(action: PatchPod, target: Observed, kube: KubeApi) -> None:
+    """Patch labels and annotations. ``action.is_held`` also adds or removes the KVCluster as an owner."""
     metadata: Manifest = {"labels": dict(action.labels), "annotations": dict(action.annotations)}
     version = None
     if action.is_held is not None and (pod := await kube.get(PODS, target.namespace, action.name)):
@@ -184,7 +185,7 @@ async def _change_membership(action: MembershipChange, context: Context, tools: 
                 message=f"promoted {action.pod_name} ({action.member_id:x}) to voter",
             )
         case RemoveMember():
-            # Not through that member, which sends its clients away.
+            # Ask the other members, because the removed member disconnects its clients.
             await members.remove(healthy_endpoints(context, besides=action.member_id), action.member_id)
             return Event(
                 reason="MemberRemoved",

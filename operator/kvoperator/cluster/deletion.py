@@ -23,7 +23,7 @@ __all__ = ["continue_deletion"]
 logger = logging.getLogger(__name__)
 
 _DELETE_LIMIT_S: Final = 300.0
-"""Seconds after which the operator stops deleting the cluster's objects. An Event names the next one."""
+"""Seconds after which the operator stops deleting the cluster's objects. An Event names the next step."""
 
 _ORPHAN_FINALIZER: Final = "orphan"
 """Set by `kubectl delete --cascade=orphan`, until Kubernetes has removed the owner from all dependents."""

@@ -1,4 +1,4 @@
-"""Carries out one change of any lane, and remembers what became of it."""
+"""Carries out one change of a lane (one area of work on a cluster), and records the outcome."""
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
@@ -102,12 +102,16 @@ class Executor:
         return REQUEUE_ACTED_S
 
     async def warn_once(self, reason: str, message: str) -> None:
-        """Post each refusal once only: after every restart, members refuse changes for some seconds."""
+        """Post a warning Event unless it repeats the lane's last one.
+
+        After every restart, members refuse changes for some seconds.
+        """
         if self.memory.reported.get(self.lane) != message:
             self.memory.reported[self.lane] = message
             await self.tools.events.post(self.cluster, Event(reason=reason, message=message, is_warning=True))
 
     def _note_refusal(self, change: Change[Any], error: KubeError, context: Context) -> float:
+        """Record that the API server has refused the change. Return the seconds until the lane can go on."""
         memory = self.memory
         action = change.action
         now_s = self.tools.clock()

@@ -15,7 +15,8 @@ KIND: Final = Kind(
     make_reconciler=ClusterReconciler,
     label=LABEL_CLUSTER,
     watched={resource: labels for lane in all_lanes().values() for resource, labels in lane.watched.items()},
-    # A cluster's own policy may have to go, because it would override a new one. So may a KVUser's account.
+    # A new NetworkPolicy may require deleting the cluster's own, which would override it. A change to a
+    # KVUser may require deleting its account.
     shared=(NETWORK_POLICIES, USERS),
     spread_s=0.5,
 )

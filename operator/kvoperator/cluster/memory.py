@@ -18,7 +18,7 @@ from kvoperator.model.spec import ClusterSpec
 __all__ = ["PassHistory", "Refusal"]
 
 _RESIZE_RETRY_S: Final = 600.0
-"""Seconds until the refusal of a growth is forgotten. The storage class may allow it by then."""
+"""Seconds until a refused volume resize is forgotten. The storage class may allow it by then."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,13 +35,13 @@ class PassHistory:
     warnings: WarningReader
     proposals: Proposals = field(default_factory=Proposals)
     silent_since_s: dict[str, float] = field(default_factory=dict)
-    """For each lane that fails or is late: since when it has made no proposal."""
+    """For each lane (area of work) that fails or is late: since when it has made no plan."""
     attempts: defaultdict[str, Attempts] = field(default_factory=lambda: defaultdict(Attempts))
     """By the name of the lane."""
     refusals: dict[str, Refusal] = field(default_factory=dict)
     """The last refusal in each lane."""
     refused_growth: dict[str, tuple[str, str, float]] = field(default_factory=dict)
-    """The spec's size, the reason and the time of each volume's last refusal, by uid of the claim."""
+    """The spec's size, the reason and the time of each volume's last refused resize, by uid of the claim."""
     reported: dict[str, str] = field(default_factory=dict)
     """The last warning that each lane has posted since its last success."""
     written_s: float = 0.0
@@ -49,9 +49,9 @@ class PassHistory:
     deleting_since_s: float | None = None
     """When the operator began to delete the cluster's objects."""
     annotated_s: float = -inf
-    """When the KVCluster last got missing annotations."""
+    """When the operator last added missing annotations to the KVCluster."""
     checked_consent: ConsentPolicy | None = None
-    """The policy that the cluster's Certificates were last compared with."""
+    """The policy of allowed issuers that the cluster's Certificates were last compared with."""
 
     def with_refused_growth(self, observed: Observed, spec: ClusterSpec, now_s: float) -> Observed:
         claims = []

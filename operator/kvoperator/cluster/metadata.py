@@ -77,7 +77,9 @@ def _missing_annotations(
     """
     wanted: dict[str, str | None] = {}
     if is_known_only_by_pods(observed):
-        wanted[names.ANNOTATION_HOME] = ELSEWHERE  # so that they can stop even if no volume can be marked
+        # Only the pods show that this is a copy of another cluster. Record that here, so that they can be
+        # deleted even if no claim can be annotated.
+        wanted[names.ANNOTATION_HOME] = ELSEWHERE
     elif observed.status.cluster_id is not None and not is_copy(observed):
         wanted[names.ANNOTATION_HOME] = None
         wanted[names.ANNOTATION_IDENTITY] = f"{observed.namespace}/{hex_id(observed.status.cluster_id)}"

@@ -187,7 +187,7 @@ async def _ask_members(connect: ConnectMembers, spec: ClusterSpec, observed: Obs
 
 
 async def _shares_authority(kube: KubeReader, namespace: str, tls: TlsSpec) -> bool | None:
-    """Whether the members trust the same authority for clients and for peers; None if nobody can tell."""
+    """Whether the members trust the same CA for clients and for peers; None if nobody can tell."""
     if tls.peer_host_name is not None:
         return False
     try:
@@ -202,7 +202,7 @@ async def _shares_authority(kube: KubeReader, namespace: str, tls: TlsSpec) -> b
 
 
 async def _snapshot_source(kube: KubeReader, spec: ClusterSpec, observed: Observed) -> SnapshotSource | None:
-    """The KVSnapshot from which the cluster starts; None once the cluster has been founded."""
+    """The KVSnapshot from which the cluster starts; None once the cluster has been bootstrapped."""
     if spec.restore is None or spec.restore.snapshot_name is None or observed.status.cluster_id is not None:
         return None
     wanted = spec.restore.snapshot_name

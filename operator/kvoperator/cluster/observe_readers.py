@@ -1,4 +1,7 @@
-"""Reads the readers' StatefulSet and pods. A cluster without readers costs no request to the API server."""
+"""Reads the StatefulSet and pods of the readers, the members that never vote.
+
+A cluster without readers costs no request to the API server.
+"""
 
 from dataclasses import replace
 from typing import Any
@@ -38,7 +41,7 @@ async def observe_readers(kube: KubeReader, observed: Observed, wanted: int, now
     foreign_pod = ""
     for ordinal in range(min(max(wanted, workload["spec"]["replicas"] if workload else 0), MAX_READERS)):
         pod_name = reader_name(name, ordinal)
-        # A StatefulSet lets go of a pod that has lost its labels, and can't create another of that name.
+        # A StatefulSet orphans a pod that has lost its labels, and can't create another of that name.
         pod = None if pod_name in by_name else await kube.get(PODS, namespace, pod_name)
         # A voter of the cluster `NAME-reader` has a reader's name, but another headless Service.
         if pod is not None and pod["spec"].get("subdomain") == names.headless_name(name):

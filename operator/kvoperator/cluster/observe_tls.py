@@ -1,4 +1,4 @@
-"""Reads the authorities in the Secrets that a cluster's members use or are to use."""
+"""Reads the CA certificates in the Secrets that a cluster's members use or are to use."""
 
 import base64
 from functools import lru_cache

@@ -1,4 +1,4 @@
-"""Decodes certificates, and finds the chain from one to a trusted authority, by the rules of the members."""
+"""Decodes certificates, and builds their chains to a trusted CA by the same rules as the members."""
 
 from collections.abc import Iterator
 from functools import lru_cache
@@ -14,7 +14,7 @@ __all__ = ["Chain", "chain_to", "decode", "end_s", "has_key_of", "start_s"]
 Chain = tuple[x509.Certificate, ...]
 
 _MAX_CERTIFICATES: Final = 11
-"""Members accept ten intermediate authorities."""
+"""Members accept a leaf certificate and ten intermediate CAs."""
 
 
 def start_s(certificate: x509.Certificate) -> float:
@@ -51,9 +51,10 @@ def has_key_of(content: bytes, certificate: x509.Certificate) -> bool | None:
 
 
 def chain_to(trusted: Chain, presented: Chain, now_s: float) -> Chain:
-    """The chain from the first presented certificate to a trusted one that lasts longest; empty if none.
+    """The best chain from the first presented certificate to a trusted one; empty if there is none.
 
-    So an old authority that remains in the file does no harm.
+    It prefers a chain that is valid now, and then the one that expires last. So an old CA that remains in the
+    file does no harm.
     """
 
     def rank(chain: Chain) -> tuple[bool, float]:
@@ -73,7 +74,7 @@ def _all_chains(trusted: Chain, presented: Chain) -> tuple[Chain, ...]:
             yield chain
             return
         yield from ((*chain, issuer) for issuer in trusted if _has_issued(issuer, chain[-1]))
-        # Each is tried once, so that authorities that sign each other can't keep the operator busy.
+        # Try each intermediate only once, so that CAs that sign each other can't keep the operator busy.
         issuers = [candidate for candidate in unused if _has_issued(candidate, chain[-1])]
         unused[:] = [candidate for candidate in unused if candidate not in issuers]
         for intermediate in issuers:

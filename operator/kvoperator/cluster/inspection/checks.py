@@ -25,7 +25,8 @@ _USAGES: Final = {
 }
 _WARNING_S: Final = 30 * 86400.0
 _WARNING_SHARE: Final = 1 / 6
-"""Or this share of a certificate's life, if that is less. Issuers usually renew when a third is left."""
+"""Warn `_WARNING_S` before a certificate expires, or when this share of its lifetime is left if that is
+later. Issuers usually renew when a third is left."""
 _SKEW_S: Final = 60.0
 """The issuer's clock may be ahead by this much."""
 
@@ -47,7 +48,7 @@ class CertificateUse:
 
 
 def check(uses: Sequence[CertificateUse], secrets: Mapping[str, Files], now_s: float) -> Inspection:
-    """Check all that can be checked with ``secrets``, which may lack some."""
+    """Check each use of a certificate. Checks that need a Secret that isn't in ``secrets`` are skipped."""
     findings: list[Finding] = []
     expiries_s: dict[str, float] = {}
     unreadable: list[str] = []

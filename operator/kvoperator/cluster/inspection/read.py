@@ -21,9 +21,12 @@ __all__ = ["inspect_certificates"]
 async def inspect_certificates(
     cache: Cache, spec: ClusterSpec, observed: Observed, now_s: float, *, is_recheck: bool
 ) -> Inspection | None:
-    """None if neither clients nor peers use TLS."""
+    """Check the cluster's certificates. Return None if neither clients nor peers use TLS.
+
+    ``is_recheck`` bypasses the cached Secrets.
+    """
     uses = _uses(spec, observed)
-    # During a change of TLS, restarted members still show the former certificate for a step or two.
+    # During a change of TLS, restarted members still present the former certificate for a step or two.
     step = next_transport(replace(spec, has_new_defaults=observed.has_new_defaults), observed, now_s)
     if (presented := step.peer.secret) is not None and all(use.secret != presented for use in uses):
         uses.append(CertificateUse(secret=presented, trusted_by=presented, usages=()))
@@ -34,7 +37,7 @@ async def inspect_certificates(
         inspection = await _inspect(cache, uses, observed.namespace, now_s, is_managed=is_managed)
         if not inspection.findings:
             return inspection
-    # The cache keeps Secrets for minutes. They may have been renewed since then, or spoiled.
+    # The cache keeps Secrets for minutes. They may have been renewed or broken since then.
     cache.forget_secrets(observed.namespace)
     return await _inspect(cache, uses, observed.namespace, now_s, is_managed=is_managed)
 
@@ -43,6 +46,7 @@ def _uses(spec: ClusterSpec, observed: Observed) -> list[CertificateUse]:
     tls = spec.tls
     cluster = observed.name
     namespace = observed.namespace
+    # Clusters created by version 0.2.0 or later use TLS between peers even without `spec.tls`.
     if tls is None and not observed.has_new_defaults:
         return []
     domain = f"{names.headless_name(cluster)}.{namespace}.svc"

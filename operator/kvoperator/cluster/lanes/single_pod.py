@@ -35,7 +35,10 @@ class Delete:
 
 
 def is_own(obj: Manifest, cluster_uid: str, wanted: Mapping[str, str]) -> bool:
-    """Whether the cluster owns the object. The ``wanted`` labels count too, because a backup drops owners."""
+    """Whether the cluster owns the object.
+
+    The ``wanted`` labels count too, because a restore from a backup drops ownerReferences.
+    """
     spec = obj.get("spec") or {}
     selector = spec.get("selector") or spec.get("podSelector") or {}
     labels = obj["metadata"].get("labels") or {}
@@ -62,10 +65,10 @@ def deletion(obj: Manifest, why: str) -> Iterator[Change[Delete]]:
 
 
 def eviction(pod: Manifest, now_s: float, *, is_silent: bool) -> Change[Delete] | None:
-    """The deletion by force of a pod on a lost node. ``is_silent``: neither it nor its node is heard from.
+    """The forced deletion of a pod on a lost node. ``is_silent``: neither the pod nor its node responds.
 
-    The pod may still run. That does no harm, because an archive takes changes only from the archiver that
-    came last, and members only from the last follower.
+    The pod may still run. That does no harm, because an archive accepts changes only from the newest
+    archiver, and members only from the newest follower.
     """
     metadata, name = pod["metadata"], pod["metadata"]["name"]
     is_overdue = now_s - (from_timestamp(metadata.get("deletionTimestamp")) or now_s) > _OVERDUE_S
@@ -85,14 +88,14 @@ def replacement(pod: Manifest, workload: Manifest, *, is_own_pod: bool) -> Chang
     if is_own_pod:
         why = "its settings have changed" if has != wanted else ""
     else:
-        # A StatefulSet lets go of a pod that has lost its labels, and can't create another of that name.
+        # A StatefulSet orphans a pod that has lost its labels, and can't create another of that name.
         why = "it has lost its labels" if has and not metadata.get("ownerReferences") else ""
     name = metadata["name"]
     return change(Delete("Pod", name, metadata["uid"]), name, f"replacing pod {name}: {why}") if why else None
 
 
 def change(action: _A, subject: str, description: str, *, is_routine: bool = True) -> Change[_A]:
-    # Each request names the version or uid that was read, so none needs a recheck.
+    # Each request is conditional on the resourceVersion or uid that was read, so a stale plan does no harm.
     is_update = isinstance(action, Apply) and action.version is not None
     return Change(
         action=action,

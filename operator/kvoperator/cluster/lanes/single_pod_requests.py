@@ -26,7 +26,10 @@ async def carry_out(action: Apply | Delete, context: Context, tools: Tools) -> N
 
 
 async def latest_warning(obj: Manifest, context: Context, tools: Tools) -> str:
-    """Only Events say why a pod can't be created, or can't mount a volume. Empty if there is none."""
+    """The latest warning Event about the object, or "".
+
+    Only Events say why a pod can't be created, or can't mount a volume.
+    """
     return (await recent_warnings(context, tools)).get(obj["metadata"]["uid"], "")
 
 

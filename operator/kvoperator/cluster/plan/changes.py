@@ -1,8 +1,8 @@
 """The changes that a lane (one area of work on a cluster) proposes, and the backoff for repeating them.
 
 A change can stay without effect. The API server may store a user's affinity or toleration in a different
-form, which then looks like drift, and a policy may remove or refuse labels. Repeating such a change would
-keep its lane from all other work, so planners skip it for a while.
+form, which then looks like drift, and an admission policy may remove or refuse labels. Repeating such a
+change would keep its lane from all other work, so planners skip it for a while.
 """
 
 from collections.abc import Mapping
@@ -64,13 +64,13 @@ class Change(Generic[_A_co]):
 
 @dataclass(frozen=True, kw_only=True)
 class Proposal(Generic[_A_co]):
-    """The plan of a lane beside the serial one."""
+    """The plan of any lane except the serial one, which changes the voters, their pods and their volumes."""
 
     changes: tuple[Change[_A_co], ...] = ()
     """Changes that don't depend on each other, the most urgent first. A pass makes one of them."""
     conditions: tuple[Condition, ...] = ()
     sections: Mapping[str, Mapping[str, Any] | None] = field(default_factory=dict)
-    """The lane's own objects in the status. None removes one; one that isn't named stays as it is."""
+    """The lane's sections of the status. None removes a section; one that isn't named stays as it is."""
     requeue_after_s: float = inf
     """When to look again, if the lane waits for something that no watch reports."""
     waits_for: str = ""
@@ -115,7 +115,8 @@ def change_of(action: _Action, observed: Observed, message: str = "") -> Change[
         return change
     change = replace(change, is_brief=True, is_optional=_works_without(action, observed))
     if isinstance(action, PatchPod | PatchClaim):
-        # Several rules mark one claim. With one subject, the lane would remember only the last of them.
+        # Several rules annotate the same claim. With one subject, the lane would remember only the last of
+        # them.
         marks = sorted(action.annotations) if isinstance(action, PatchClaim) else []
         return replace(change, subject=" ".join([action.name, *marks]), repeat_after_s=PATCH_RETRY_S)
     # An update names the object's version, so the same update can never have another effect.
@@ -133,7 +134,7 @@ def _works_without(action: BriefAction, observed: Observed) -> bool:
     if isinstance(action, PatchClaim):
         return not action.adopted_from
     if isinstance(action, PatchPod):
-        # Without these annotations, the first member could found a second cluster.
+        # Without these annotations, the first member could bootstrap a second cluster.
         return not action.annotations
     if action.kind is not ChildKind.STATEFUL_SET:
         return True

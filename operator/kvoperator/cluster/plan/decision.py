@@ -74,9 +74,9 @@ class Context:
     """The StatefulSet as it should be, with its current number of pods."""
     initial_state: str
     attempts: Attempts
-    """What the serial lane has tried."""
+    """The recent attempts of the serial lane, the planner for the voters, their pods and their volumes."""
     upgrade: Upgrade | None = None
-    """Unless it is rolling out, ``spec`` has the old image."""
+    """The current upgrade. Except during its rollout, ``spec`` has the old image."""
 
     def is_backing_off(self, action: Action) -> bool:
         """Whether the action was just refused, or had no effect. A rule that can do without it skips it."""
@@ -99,7 +99,7 @@ class Context:
         return self.now_s - from_timestamp(last.last_transition)
 
     def start_timeout_s(self, warning: str) -> float:
-        """How long a pod may take to start, if Kubernetes says this about it."""
+        """How long a pod may take to start, given Kubernetes' latest warning about it."""
         return self.spec.progress_deadline_s if is_transient(warning) else START_S
 
     def condition(
@@ -163,7 +163,8 @@ class Decision:
     remedies: tuple[Remedy, ...] = ()
     advice: Advice | None = None
     admits_lanes: bool = False
-    """The other lanes may act, even if this decision comes from a rule that otherwise stops them all."""
+    """The other lanes (certificates, Services and so on) may act, even if this decision comes from a rule
+    that otherwise stops them all."""
 
     @property
     def verdict(self) -> Verdict:

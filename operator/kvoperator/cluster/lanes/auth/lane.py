@@ -47,7 +47,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.AuthAction]:
 
 
 def _endpoints(context: Context) -> list[str]:
-    """Ready pods, and those that have just answered as voters. Others may let a request wait."""
+    """Client URLs of the voters that have just answered, or else of ready pods. Others may hang."""
     observed = context.observed
     voters = [ordinal for ordinal, status in observed.statuses.items() if status.is_linearizable]
     ordinals = voters or [pod.ordinal for pod in observed.pods if pod.is_ready and not pod.is_terminating]
@@ -66,6 +66,7 @@ async def _accounts(
 
 
 async def _find_logins(context: Context, tools: Tools, secrets: plan.RootSecrets) -> plan.Logins | None:
+    """Find out how the operator can act as root. None if no member answers, or another cluster does."""
     observed = context.observed
     has_answered = observed.membership is not None
     is_foreign = context.view.foreign_cluster_id is not None
@@ -89,7 +90,10 @@ async def _find_logins(context: Context, tools: Tools, secrets: plan.RootSecrets
 
 
 async def _snapshot_passwords(context: Context, tools: Tools) -> list[str]:
-    """An agent before version 0.3.0 leaves restored data with the password of the snapshot's cluster."""
+    """Root's passwords in the cluster whose snapshot is being restored.
+
+    An agent before version 0.3.0 leaves restored data with the password of the snapshot's cluster.
+    """
     restore, namespace = context.spec.restore, context.observed.namespace
     if restore is None or restore.snapshot_name is None or context.observed.membership is not None:
         return []

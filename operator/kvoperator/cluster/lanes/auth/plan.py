@@ -1,4 +1,4 @@
-"""Managed authentication. Two Secrets hold root's password: as it should be, and as the cluster has it."""
+"""Plans managed authentication. One Secret holds root's desired password, and another its current one."""
 
 from dataclasses import dataclass, field
 from typing import Final
@@ -81,7 +81,10 @@ AuthAction = WriteSecret | SetUpRoot
 
 
 def root_secret(context: Context, password: str, live: Manifest | None) -> Manifest:
-    """The Secret with root's password. It is kept with the volumes, whose data is useless without it."""
+    """The Secret with root's password.
+
+    It is retained whenever the volumes are, because their data is useless without it.
+    """
     is_owned = context.spec.when_deleted is Retention.DELETE
     metadata = _metadata(context, context.spec.root_secret or "", is_owned=is_owned)
     content = {**content_of(live), "username": ROOT.encode(), "password": password.encode()}
@@ -182,7 +185,10 @@ def plan_members(context: Context, secrets: RootSecrets, logins: Logins | None) 
 def plan_following(
     context: Context, secrets: RootSecrets, logins: Logins, source_password: str
 ) -> Proposal[AuthAction]:
-    """Until the promotion, root has the source's password. Only the Secrets are changed, to match it."""
+    """Plan for a standby, whose root has the source cluster's password until the promotion.
+
+    Only the Secrets are changed, to match that password.
+    """
     password = logins.password if logins.is_enabled else source_password
     if password is None:
         message = (
@@ -224,7 +230,8 @@ def _problem(context: Context, reason: Reason, message: str) -> Proposal[AuthAct
 def _step(
     context: Context, action: AuthAction, description: str, condition: Condition | None = None
 ) -> Proposal[AuthAction]:
-    # No recheck: the lane reads the Secrets from the API server, and each write names their version.
+    # No need to plan again from live objects: the Secrets were read from the API server, and each write is
+    # conditional on their resourceVersion.
     change = Change(
         action=action, subject=type(action).__name__, description=description, needs_recheck=False
     )

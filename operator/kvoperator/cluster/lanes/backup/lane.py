@@ -38,7 +38,7 @@ from kvoperator.model.names import ANNOTATION_BACKUP_NOW
 __all__ = ["LANE"]
 
 _POLL_INTERVAL_S: Final = 2.0
-"""While the archiver starts or takes a requested snapshot. No watch reports its progress."""
+"""Used while the archiver starts or takes a requested snapshot. No watch reports its progress."""
 
 
 async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
@@ -119,7 +119,7 @@ async def _observe(context: Context, tools: Tools) -> ObservedArchiver:
 
 
 async def _secrets_hash(archiver: Archiver, tools: Tools) -> str:
-    """Changes with each password, key and certificate that the pod reads at its start.
+    """A hash of the passwords, keys and certificates that the pod reads at startup.
 
     The Secret's uid goes in too, so that nobody who only reads pods can use the hash to guess a password.
     """

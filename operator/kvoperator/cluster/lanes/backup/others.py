@@ -19,7 +19,7 @@ __all__ = ["archive_conditions", "rival_conditions"]
 
 
 def archive_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
-    """ArchiveContinued. Its warning stays until an archiver says otherwise, or a restore begins."""
+    """The condition ArchiveContinued. It stays False until an archiver clears it, or a restore begins."""
     observed = context.observed
     if report is None or not report.location:
         before = () if observed.active_restore else observed.status.conditions
@@ -43,7 +43,7 @@ def _ignoring(context: Context, purpose: str, archives: Iterable[str]) -> Remedy
 
 
 def rival_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
-    """SoleWriter. It only warns, because a person must choose which cluster's writes count."""
+    """The condition SoleWriter. It only warns, because a person must choose which cluster's writes count."""
     observed = context.observed
     kind = ConditionType.SOLE_WRITER
     has_alarm = any(status.has_corrupt_alarm for status in observed.statuses.values())
@@ -52,7 +52,7 @@ def rival_conditions(context: Context, report: ArchiverReport | None) -> tuple[C
     report = report or ArchiverReport()
     before = tuple(condition for condition in observed.status.conditions if condition.type == kind)
     if rival := _rival(context, report):
-        if not observed.statuses:  # only the members know whether they are fenced
+        if not observed.statuses:  # only the members know whether their writes are blocked
             return before
         return (context.condition(kind, False, *rival),)
     is_unknown = context.spec.backup is not None and not report.location

@@ -77,14 +77,17 @@ def archiver_of(context: Context) -> Archiver | None:
         cluster_id=cluster_id,
         spec=context.spec,
         backup=backup,
-        # The agent from the time when the cluster was created may have no archiver.
+        # Use the current agent image. The one that the cluster was created with may lack the archiver.
         image=observed.default_images.agent,
         limited_resources=observed.limited_resources,
     )
 
 
 def is_suspended(context: Context) -> bool:
-    """Whether the archiver must stop. It notices only at its start if a recovery took revisions back."""
+    """Whether the archiver must stop.
+
+    It checks only at startup whether a recovery has rolled revisions back.
+    """
     # Members take writes until they have stopped, so the archiver stops after them.
     if (restore := context.observed.active_restore) and restore.phase is Phase.GATHERING:
         return False
@@ -98,7 +101,7 @@ def is_own(context: Context, obj: Manifest) -> bool:
 
 
 def status_location(archiver: Archiver, location: str = "") -> str:
-    """A location that the archiver knows, by default its first one, in the form of the status."""
+    """Convert a location as the archiver sees it (by default its target) to the URI for the status."""
     folder = archiver.folder
     location = location or storage_of(folder, is_read_only=False).location
     return uri_of(location, folder.claim_name if isinstance(folder, VolumeFile) else None)
@@ -142,7 +145,7 @@ def changes(context: Context, live: ObservedArchiver) -> Iterator[Change[Action]
         yield evicting
     elif "deletionTimestamp" not in live.pod["metadata"]:
         yield from _pod_changes(context, live.pod, live.workload, before.get("lastRequest", ""))
-    # Only Istio's sidecars need the Service, and a quota may have no room for it.
+    # Only Istio's sidecars need the Service, and a ResourceQuota may have no room for it.
     if "sidecar.istio.io/status" in (live.pod["metadata"].get("annotations") or {}):
         yield from correction(archiver.service(), live.service)
 

@@ -45,7 +45,8 @@ _CRASH_WINDOW_S: Final = 600.0
 """Longer than the kubelet's longest pause between restarts, so a crash loop never looks healthy."""
 _REFRESH_S: Final = 60.0
 _VOLATILE_FIELDS: Final = frozenset({"latestTime", "latestRevision", "lagSeconds", "atRiskSeconds"})
-"""These fields change all the time. Each write of the status wakes everybody who watches KVClusters."""
+"""These fields change all the time, so their updates are throttled. Each write of the status wakes everybody
+who watches KVClusters."""
 _MAX_LISTED_GAPS: Final = 10
 
 
@@ -99,7 +100,7 @@ def report(context: Context, backup: BackupSpec, live: ObservedArchiver) -> Back
 
 
 def _estimated_lag_s(before: Mapping[str, Any], now_s: float) -> int:
-    """The age of the archive's last known end. It grows in steps, to spare writes of the status."""
+    """The age of the archive's last known end. It grows in steps, so the status is written less often."""
     age_s = now_s - from_timestamp(before["latestTime"])
     reported_s = before["lagSeconds"]
     return int(age_s if age_s >= reported_s + min(reported_s, _REFRESH_S) else reported_s)
@@ -255,10 +256,11 @@ def _fault(context: Context, live: ObservedArchiver) -> str:
 
 
 def _waited_s(context: Context, live: ObservedArchiver, old: Condition | None) -> float:
+    """For how many seconds the operator has been waiting for the archiver's report."""
     created = [obj["metadata"].get("creationTimestamp") for obj in (live.workload, live.pod) if obj]
     times_s = [from_timestamp(timestamp) for timestamp in created]
     times_s.append(PodState(live.pod, ARCHIVER_CONTAINER).main.started_s)
-    # The condition has been Unknown since the founding began, but the archiver is only made after it.
+    # The condition has been Unknown since bootstrap began, but the archiver is created only afterwards.
     if old is None or old.status == ConditionStatus.TRUE or live.workload is None:
         times_s.append(context.now_s)
     elif old.status == ConditionStatus.UNKNOWN:
@@ -267,7 +269,10 @@ def _waited_s(context: Context, live: ObservedArchiver, old: Condition | None) -
 
 
 def _without_report(context: Context, live: ObservedArchiver, old: Condition | None) -> _Verdict:
-    """Give a starting pod time. An earlier failure stays until the archiver itself says otherwise."""
+    """The verdict while the archiver has no complete report.
+
+    A starting pod gets some time. An earlier failure stays until the archiver itself clears it.
+    """
     name = f"{archiver_name(context.observed.name)}-0"
     namespace = context.observed.namespace
     pod = PodState(live.pod, ARCHIVER_CONTAINER)

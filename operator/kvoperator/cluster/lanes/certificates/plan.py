@@ -1,4 +1,4 @@
-"""Decides what to issue. The plan never contains a key.
+"""Decides which certificates and CAs (authorities) to issue. The plan never contains a private key.
 
 An authority is replaced in three steps: trust the next one, issue with it, and stop trusting the old one.
 Between the steps, the kubelets and the clients get time to load the changed Secrets.
@@ -42,7 +42,7 @@ class Leaf:
     secret: str
     common_name: str = ""
     names: tuple[str, ...] = ()
-    """Without names, it is valid only for a client."""
+    """Subject alternative names. Without any, it is only a client certificate."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,6 +61,7 @@ class SecretState:
     """What an existing Secret holds."""
 
     version: str
+    # The operator has made it, for this KVCluster or an earlier one of the same name.
     is_ours: bool
     is_owned: bool
     """This KVCluster owns it, and not an earlier one of the same name."""
@@ -74,13 +75,15 @@ class SecretState:
     has_current_issuer: bool = False
     """The group's present authority has issued the certificate."""
     is_untrusted: bool = False
-    """Its own ca.crt trusts it, but the group's doesn't, as after an old Secret was restored."""
+    """The Secret's own ca.crt trusts the certificate, but the group's CA bundle doesn't. That happens if an
+    old Secret is restored."""
     is_user_supplied: bool = False
     """A person has put their own authority into the operator's Secret. It may be the key's last copy."""
     generation: int = 0
     has_next: bool = False
     is_replaced_early: bool = False
     """The authority is replaced on request or after a loss, and not because of its age."""
+    # When the former CAs that are still in the bundle expire.
     former_expiries_s: tuple[float, ...] = ()
 
 
@@ -115,6 +118,7 @@ def groups_of(context: Context) -> list[CertificateGroup]:
         secret=tls.peer_ca_secret(name),
         leaves=(Leaf(secret=tls.peer_secret(name), names=(*peer_names(observed), tls.peer_host_name(name))),),
         settings=settings,
+        # Clusters created by version 0.2.0 or later use TLS between peers even without `spec.tls`.
         is_wanted=managed is not None or (spec.tls is None and spec.has_new_defaults),
     )
     server = Leaf(secret=tls.server_secret(name), names=server_names(spec, observed))
@@ -249,7 +253,7 @@ def _leaf_step(
         is_due = (
             (facts.common_name, facts.names) != (leaf.common_name, frozenset(leaf.names))
             or facts.lifetime_s > group.settings.lifetime_s + 1
-            # No certificate outlives its authority, so renewing the last one would gain nothing.
+            # No certificate outlives its authority, so renewal gains nothing if both already expire together.
             or (now_s >= facts.renewal_s and facts.expires_s < authority.facts.expires_s)
         )
     else:
@@ -286,5 +290,6 @@ def _authority_step(
         )
         if now_s >= max(former) or (authority.is_replaced_early and is_unused):
             return Step.RETIRE
-    # Early, so that clients with a copy of ca.crt have a sixth of the lifetime to fetch the next one.
+    # Make the next CA at half of the lifetime. It issues from two thirds on, so clients with a copy of ca.crt
+    # have a sixth of the lifetime to fetch it.
     return Step.PREPARE if now_s >= facts.issued_s + facts.lifetime_s / 2 else None

@@ -124,7 +124,7 @@ def _change_authority(
     pair = certificates.make_authority(
         group.secret, now_s=now_s, lifetime_s=group.settings.authority_lifetime_s
     )
-    # If the authority was lost, the members' Secrets tell whom they still trust.
+    # If the authority was lost, the members' Secrets tell which CAs they still trust.
     known = _expiries_s(b"\n".join(_data(secret, "ca.crt") for secret in secrets.values()))
     kept = b"".join(pem for pem, at_s in known.items() if at_s > now_s)
     stem = "tls" if write.step is Step.CREATE else "next"

@@ -1,1 +1,1 @@
-"""The lane of the objects around the members: ServiceAccount, Services, budget and NetworkPolicy."""
+"""The lane for the members' ServiceAccount, Services, PodDisruptionBudget and NetworkPolicy."""

@@ -29,6 +29,7 @@ def plan_children(context: Context) -> Proposal[ChildAction]:
     # The deletion comes first: the policy must not keep overriding the namespace's policies.
     changes = list(_delete_network_policy(context))
     observed = context.observed
+    # Keep clients out until the accounts of deleted KVUsers are removed; see `facts.access`.
     must_close = awaits_users(context.observed)
     for kind, manifest in _wanted(context):
         wanted = with_common(manifest, context.spec.common_metadata)
@@ -96,7 +97,7 @@ def _waits_for_authentication(context: Context) -> bool:
 
 
 def _is_founded_for_good(observed: Observed) -> bool:
-    """Whether no present or future pod can found a second cluster, which clients could then write to."""
+    """Whether no present or future pod can bootstrap a second cluster that clients could write to."""
     return (
         observed.status.cluster_id is not None
         and observed.workload is not None

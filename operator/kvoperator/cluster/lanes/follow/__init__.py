@@ -1,1 +1,1 @@
-"""The lane that runs the follower of a cluster with `spec.follow`, and promotes the cluster."""
+"""The lane for a standby (`spec.follow`): it runs the pod that copies the source, and does the promotion."""

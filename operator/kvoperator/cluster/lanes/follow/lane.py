@@ -1,7 +1,7 @@
 """Observes a standby, and applies the changes from `plan`.
 
-The follower is the pod that copies the source's data to the standby. It is no Raft follower. A cluster that
-can't have been a standby causes no request.
+The follower is the pod that copies the source's data to the standby. It is not a Raft follower. A cluster
+that can't have been a standby causes no request.
 """
 
 from collections.abc import Sequence
@@ -46,7 +46,7 @@ _POLL_INTERVAL_S: Final[dict[str, float]] = {
     Reason.FOLLOWER_FAILED: 15.0,
     Reason.OTHER_HISTORY: 15.0,
 }
-"""No watch reports the progress, or the loss of the source."""
+"""By the reason of the condition Following. No watch reports the progress, or the loss of the source."""
 
 
 async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
@@ -69,7 +69,8 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
 
 async def _has_lost_status(context: Context, tools: Tools) -> bool:
     """Whether the members follow or were promoted, but the status that said so is lost."""
-    # A standby of 0.2.0 has no mark. Adopted volumes are older than their StatefulSet.
+    # Version 0.2.0 didn't annotate a standby's claims. So any adopted claim, which is older than its
+    # StatefulSet, may be a standby's too.
     began_s = context.observed.workload.created_s if context.observed.workload else 0
     may_follow = any(claim.has_followed or claim.created_s < began_s for claim in context.own_claims)
     if plan.previous_status(context) or not may_follow:
@@ -136,7 +137,10 @@ async def _with_pod(live: plan.ObservedFollower, context: Context, tools: Tools)
 async def _with_secrets(
     live: plan.ObservedFollower, follow: FollowSpec, context: Context, tools: Tools
 ) -> plan.ObservedFollower:
-    """Check the source's Secrets. Unreadable ones count as valid; the pod's state then shows any error."""
+    """Check the Secrets for connecting to the source, and hash the login so that a change restarts the pod.
+
+    Unreadable Secrets count as valid; the pod's state then shows any error.
+    """
     namespace = context.observed.namespace
     problems = list[str]()
     keys = tuple(TLS_OPTIONS)

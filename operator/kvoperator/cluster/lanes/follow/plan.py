@@ -1,7 +1,7 @@
 """Plans the work on a standby: its follower, and its promotion.
 
 The follower is the pod that copies the source's data, beginning with a snapshot (the fill). A switch promotes
-the standby after stopping the source's writes. A forced switch does without the source.
+the standby after blocking the source's writes. A forced switch doesn't involve the source.
 """
 
 from collections.abc import Iterator
@@ -88,7 +88,7 @@ def is_promoted(context: Context, report: FollowReport | None) -> bool:
 def is_too_early(follow: FollowSpec, live: ObservedFollower) -> bool:
     """Whether a new cluster was made from the manifest of one that has taken over already.
 
-    It would copy a source that is out of date, or stop one that is in use again.
+    It would copy a source that is out of date, or block the writes of one that is in use again.
     """
     is_new = live.report is not None and live.report.stage is Stage.NONE and live.workload is None
     return is_new and follow.promote is not None
@@ -97,7 +97,7 @@ def is_too_early(follow: FollowSpec, live: ObservedFollower) -> bool:
 def is_refused(context: Context, report: FollowReport) -> bool:
     """Whether the switch was refused, and the spec hasn't changed since.
 
-    Each try reads all data on both sides and may hold writes, so the operator repeats none by itself.
+    Each attempt reads all data on both sides and may pause writes, so the operator never retries by itself.
     """
     before = previous_status(context)
     generation = context.observed.generation
@@ -107,7 +107,10 @@ def is_refused(context: Context, report: FollowReport) -> bool:
 
 
 def is_force_refused(context: Context, report: FollowReport) -> bool:
-    """Whether another standby was seen taking over since the spec last changed. It outlives the source."""
+    """Whether a forced switch is refused because another standby (a rival) was seen taking over.
+
+    The status keeps the refusal until the spec changes, even if the source no longer answers.
+    """
     follow, generation = context.spec.follow, context.observed.generation
     if follow is None or follow.promote is not Promotion.FORCE:
         return False
@@ -130,7 +133,10 @@ def changes(context: Context, live: ObservedFollower) -> Iterator[Change[Action]
 
 
 def _why_no_follower(context: Context, report: FollowReport | None) -> str:
-    """Why to delete the follower. It stays if `spec.follow` is removed too early: writes pass through it."""
+    """Why to delete the follower; empty if it stays.
+
+    It stays if `spec.follow` is removed before the promotion, because it forwards writes to the source.
+    """
     if is_promoted(context, report):
         return "the cluster was promoted"
     if report is None:
@@ -143,7 +149,8 @@ def _why_no_follower(context: Context, report: FollowReport | None) -> str:
 def _may_start(context: Context, follow: FollowSpec, live: ObservedFollower) -> bool:
     if live.report is None or is_too_early(follow, live):
         return False
-    # Members join an empty cluster at once. During the fill, each would need a copy of the data.
+    # Wait for all voters first. Joining an empty cluster is quick, but during the fill each new member would
+    # need a copy of the data.
     return live.report.stage is not Stage.NONE or len(context.view.voter_ids) >= context.spec.replicas
 
 
@@ -181,7 +188,7 @@ def _follower_changes(
     report = live.report
     must_stop = "follow" in MODES[context.mode].stops
     if live.secret_problem and not (must_stop and live.workload is not None):
-        return  # a follower that runs has what it needs
+        return  # a running follower has already read its Secrets
     follower = Follower(
         cluster=observed.name,
         namespace=observed.namespace,

@@ -41,7 +41,7 @@ from kvoperator.model.status import from_timestamp, to_timestamp
 __all__ = ["FollowSummary", "summarize"]
 
 _CONNECT_S: Final = 15.0
-"""A follower that runs normally reaches both sides within this time."""
+"""A running follower normally connects to both clusters within this time."""
 _CRASH_WINDOW_S: Final = 600.0
 """Longer than the kubelet's longest pause between restarts."""
 _NO_LAG_S: Final = 5.0
@@ -53,7 +53,8 @@ _REFRESH_S: Final = {
     "syncTime": 15.0,
     "lagSeconds": 60.0,
 }
-"""How often these fields change at most. Each write of the status wakes everybody who watches KVClusters."""
+"""The minimum time between updates of each field. Each write of the status wakes everybody who watches
+KVClusters."""
 _PROBE_WARNING: Final = (
     ". A switch will fail the source's health probes, so first turn off its liveness probe, hooks that "
     "remove members, and automatic restores"
@@ -110,7 +111,7 @@ def summarize(context: Context, live: ObservedFollower) -> FollowSummary:
     else:
         status["checkTime"] = to_timestamp(context.now_s)
     if follow is None and verdict.phase is Phase.PROMOTED and live.workload is None:
-        return FollowSummary(status)  # without the condition, later passes look for nothing
+        return FollowSummary(status)  # without the condition, later passes skip this work
     kind = ConditionType.FOLLOWING
     is_healthy = verdict.reason is Reason.FOLLOWING
     # The message may be that of an earlier pass.
@@ -123,7 +124,7 @@ def summarize(context: Context, live: ObservedFollower) -> FollowSummary:
 def _is_earlier_move(
     context: Context, live: ObservedFollower, report: FollowReport, old: Condition | None
 ) -> bool:
-    """Whether a new KVCluster has adopted the data of one that had taken over."""
+    """Whether a new KVCluster has adopted the volumes of a standby that was already promoted."""
     follow = context.spec.follow
     if follow is None or report.stage is not Stage.SWITCHED:
         return False
@@ -160,7 +161,8 @@ def _progress_fields(context: Context, report: FollowReport) -> dict[str, Any]:
     if report.stage is Stage.FOLLOWING:
         figures |= {**_lag(context, report), "sourceClusterID": f"{report.source_id:x}"}
     if follow is not None and follow.promote is Promotion.SWITCH:
-        # A request clears the last refusal. So the next one answers this generation of the spec.
+        # A request to switch clears the last refusal. So the next refusal belongs to this generation of the
+        # spec.
         generation = before.get("switchGeneration") if report.refusal else context.observed.generation
         figures |= {"switchGeneration": generation} if generation else {}
     elif is_force_refused(context, report):
@@ -171,11 +173,11 @@ def _progress_fields(context: Context, report: FollowReport) -> dict[str, Any]:
 def _lag(context: Context, report: FollowReport) -> dict[str, Any]:
     synced_s = context.now_s - report.lag_s
     before_s = _synced_before(context)
-    if not report.is_lag_known:  # the member has restarted since
+    if not report.is_lag_known:  # the member has restarted, so the true lag may be longer
         return _lag_since(min(synced_s, before_s), context)
     if report.lag_s < _NO_LAG_S and not report.problem:
         return {"lagSeconds": 0 if report.revision >= report.source_revision else round(report.lag_s)}
-    # The time of the call would make the same moment differ from pass to pass.
+    # `synced_s` jitters with the call's latency. Keep the previous value if it is close.
     return _lag_since(before_s if abs(synced_s - before_s) < _NO_LAG_S / 2 else synced_s, context)
 
 
@@ -254,6 +256,7 @@ def _judge(context: Context, live: ObservedFollower, report: FollowReport) -> _V
                 Phase.STOPPED, Reason.SWITCH_INTERRUPTED, f"{stopped}: {interruption.message}"
             )
         is_asked = is_filled and follow.promote is not None and interruption.reason is not Reason.PENDING
+        # A rival is another standby that has blocked the source's writes in order to take over.
         may_force = is_asked and not report.has_rival
         return interruption.advising(_force(context)) if may_force else interruption
     return _healthy(context, follow, report)
@@ -317,6 +320,7 @@ def _healthy(context: Context, follow: FollowSpec, report: FollowReport) -> _Ver
     if follow.promote is not None or report.switch_id:
         return _Verdict(Phase.SWITCHING, Reason.SWITCHING, "comparing both sides, and stopping the source")
     writes = "go to the source" if follow.passes_on and not report.is_auth_enabled else "need the promotion"
+    # `spares_probes`: the source's writes can be blocked without an alarm, which fails its health probes.
     probes = "" if report.spares_probes else _PROBE_WARNING
     return _Verdict(Phase.FOLLOWING, Reason.FOLLOWING, f"following {source}; writes {writes}{probes}")
 
@@ -326,6 +330,7 @@ def _interruption(context: Context, live: ObservedFollower, report: FollowReport
     failed = _Verdict(Phase.STOPPED, Reason.FOLLOWER_FAILED, "")
     if live.secret_problem:
         return failed._replace(message=live.secret_problem)
+    # The follower has found that the source's history doesn't continue the standby's data.
     if report.has_verdict:
         return _Verdict(Phase.STOPPED, Reason.OTHER_HISTORY, report.problem)
     if report.has_follower and not report.problem:

@@ -1,6 +1,7 @@
 """Ends the renewal of certificates whose issuer has lost its consent.
 
-This runs outside the lane, because a paused or invalid spec stops all lanes.
+Consent is the administrator's permission for a namespace to use an issuer (see `model.consent`). This check
+is separate from `issuer.lane`, which doesn't run while the spec is paused or invalid.
 """
 
 import logging
@@ -20,7 +21,10 @@ logger = logging.getLogger(__name__)
 
 
 async def end_renewals(tools: Tools, cluster: Manifest) -> bool:
-    """Return whether the cluster's Certificates were checked. Their Secrets stay, so members still serve."""
+    """Delete the Certificates whose issuer has lost its consent. Return whether the check was made.
+
+    Their Secrets stay, so the members still serve.
+    """
     conditions = (cluster.get("status") or {}).get("conditions") or ()
     if not tools.consent.is_enforced or all(
         condition.get("type") != ConditionType.ISSUER_READY for condition in conditions

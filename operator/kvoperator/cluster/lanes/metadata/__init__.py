@@ -1,1 +1,1 @@
-"""Brings `spec.commonMetadata` to the pods and volume claims that exist, without a restart."""
+"""Applies `spec.commonMetadata` to the pods and volume claims that exist, without a restart."""

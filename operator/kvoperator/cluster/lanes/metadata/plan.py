@@ -1,4 +1,7 @@
-"""Plans patches that give `spec.commonMetadata` to existing pods and claims, which no template reaches."""
+"""Plans patches that add `spec.commonMetadata` to existing pods and claims.
+
+Templates affect only new ones.
+"""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -22,7 +25,7 @@ class Relabel:
 def plan_metadata(
     common: CommonMetadata, objects: Iterable[tuple[Manifest, Mapping[str, Any]]]
 ) -> Proposal[Relabel]:
-    """Each object comes with the labels and annotations of its own `podTemplate`, which win."""
+    """``objects`` pairs each object with the metadata of its `podTemplate`, which overrides ``common``."""
     changes = []
     for obj, own in objects:
         metadata = obj["metadata"]

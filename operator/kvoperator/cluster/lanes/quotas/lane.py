@@ -1,4 +1,7 @@
-"""Reads the members' quota rules and the KVUsers, and sets or deletes the rules that `plan` asks for."""
+"""Reads the members' quota rules and the KVUsers, and sets or deletes the rules that `plan` asks for.
+
+A tenant is another namespace. Its grant in `spec.grants` gives it a prefix, and may set a quota for it.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -23,7 +26,7 @@ __all__ = ["LANE"]
 
 _POLL_INTERVAL_S: Final = 30.0
 _IDLE_POLL_INTERVAL_S: Final = 3600.0
-"""For a cluster that neither has nor wants a rule of the operator."""
+"""For a cluster that has no quota rules managed by the operator, and needs none."""
 
 
 async def _propose(context: Context, tools: Tools) -> Proposal[plan.ChangeQuotas]:

@@ -1,4 +1,4 @@
-"""Compares the members' rules with those of the KVCluster and its KVUsers.
+"""Compares the members' quota rules with those of the KVCluster and its KVUsers.
 
 Each rule names its owner, so the comparison also holds for data that was restored or copied.
 """
@@ -17,7 +17,7 @@ from kvoperator.model.quotas import CLUSTER_OWNER, QuotaCheck, QuotaRule, UserQu
 __all__ = ["ChangeQuotas", "plan_quotas", "plan_unchecked"]
 
 _RULES_PER_PASS: Final = 50
-"""Each is a write, and the cluster's other lanes wait meanwhile."""
+"""Each rule costs a write, and other work on the cluster waits meanwhile."""
 _MAX_LISTED_RULES: Final = 3
 
 _Verdict = tuple[Reason, str]
@@ -36,7 +36,8 @@ def plan_quotas(
     stored = check.stored.rules
     own = (*context.spec.quotas, *granted)
     wanted = EffectiveQuotas(stored, own, users)
-    # In this order, a child that has a rule of its own never falls under a wildcard for a moment.
+    # Add specific rules before wildcards, and delete them after wildcards (`depth` counts the `*`). So a
+    # prefix with its own rule never falls under a wildcard, even briefly.
     new = sorted(
         set(wanted.rules.values()) - set(stored.values()), key=lambda rule: (rule.depth, rule.prefix)
     )
@@ -52,7 +53,7 @@ def plan_quotas(
         return _status_proposal(context, None)
 
     def verdict(owner: str, granted_prefix: str = "") -> _Verdict:
-        # The KVCluster also answers for the rules of grants and of deleted KVUsers.
+        # The KVCluster also reports on the rules of grants and of deleted KVUsers.
         due = [rule for rule in new if owner == (CLUSTER_OWNER if rule.tenant else rule.owner)]
         due += (rule for rule in new if rule.tenant and rule.prefix == granted_prefix)
         due += (rule for rule in old if owner in (rule.owner, CLUSTER_OWNER))
@@ -98,7 +99,8 @@ def _verdict(
     if full := [
         rule for rule in rules if rule.owner == owner or (rule.tenant and rule.prefix == granted_prefix)
     ]:
-        # Not the child's name: that is data, which a reader of the status may have no right to see.
+        # Name the rule, not the full prefix that its wildcard matches. That prefix is stored data, which
+        # somebody who reads the status may have no right to see.
         advice = "Delete keys, or ask the cluster's owner" if granted_prefix else "See kubectl kv quota usage"
         return (
             Reason.PREFIX_FULL,

@@ -1,6 +1,9 @@
 """Decides which quota rule a prefix gets if several owners ask for one.
 
 A rule that was set by hand wins. Then come the KVCluster, the grants to other namespaces, and the KVUsers.
+
+A rule with wildcards, such as ``/apps/*/``, is the parent of the rule for a prefix that it matches, such as
+``/apps/a/``. For that prefix, the members apply only the child's rule.
 """
 
 from collections.abc import Mapping, Sequence
@@ -12,11 +15,12 @@ from kvoperator.model.quotas import CLUSTER_OWNER, QuotaRule, UserQuotas
 __all__ = ["EffectiveQuotas"]
 
 _MAX_RULES: Final = 3000
-"""Members take 4,096. KVUsers must leave room for the administrator's."""
+"""Members accept 4,096 rules. KVUsers must leave room for the administrator's rules."""
 _LIMITS: Final = ("max_keys", "max_bytes", "max_bytes_per_second")
 
 
 def _lowest(limit: str, rules: Sequence[QuotaRule]) -> int:
+    """The lowest value of this limit among the rules. 0 means unlimited."""
     return min(filter(None, (int(getattr(rule, limit)) for rule in rules)), default=0)
 
 
@@ -37,7 +41,7 @@ class EffectiveQuotas:
         asked = [rule for user in users for rule in self._permitted(user, stored)]
         asked = [rule for rule in asked if not self._lower_grant(rule)]
         held = {(rule.prefix, rule.owner) for rule in stored.values()}
-        # Of two KVUsers, the one that has the rule keeps it.
+        # If two KVUsers ask for the same prefix, the one that already owns its rule keeps it.
         asked.sort(key=lambda rule: ((rule.prefix, rule.owner) not in held, rule.owner))
         added = [rule for rule in asked if self._has_room(rule) and self._add(rule)]
         parents = [rule for rule in self.rules.values() if rule.depth and not rule.report_only]
@@ -47,7 +51,7 @@ class EffectiveQuotas:
                     self._keep_within(rule, parent)
 
     def _inherit_limits(self) -> None:
-        """A grant's rule replaces a wildcard's, so it takes from there the limits that it leaves out."""
+        """Fill in the limits that a grant's rule leaves unset from the wildcard rules that it replaces."""
         wildcards = [rule for rule in self.rules.values() if rule.depth and not rule.report_only]
         for rule in [rule for rule in self.rules.values() if rule.tenant]:
             parents = list(filter(rule.replaces, wildcards))
@@ -55,7 +59,7 @@ class EffectiveQuotas:
             self.rules[rule.prefix] = replace(rule, **limits)
 
     def _lower_grant(self, asked: QuotaRule) -> bool:
-        """Merge a KVUser's rule into a grant's for the same prefix. Return whether there is one."""
+        """Merge a KVUser's rule into a grant's rule for the same prefix. Return whether it was merged."""
         granted = self.rules.get(asked.prefix)
         if granted is None or not granted.tenant or asked.report_only:
             return False
@@ -70,7 +74,7 @@ class EffectiveQuotas:
 
     def _permitted(self, user: UserQuotas, stored: Mapping[str, QuotaRule]) -> list[QuotaRule]:
         rules = user.rules
-        if user.error:  # a typing error lifts no limit
+        if user.error:  # keep the stored rules, so that a typo removes no limit
             self.problems[user.owner] = user.error
             rules = tuple(rule for rule in stored.values() if rule.owner == user.owner)
         for rule in rules:

@@ -95,7 +95,7 @@ async def _subjects(readers: Readers, ordinal: int, tools: Tools) -> list[str]:
     claim = await tools.cache.get(CLAIMS, context.observed.namespace, f"{pod.name}-data")
     if claim is None:
         return [pod.uid]
-    # A pod that follows another often has an old warning about its predecessor's claim.
+    # A recreated pod often has a stale warning about the previous pod's claim.
     return [claim["metadata"]["uid"], *([] if pod.message else [pod.uid])]
 
 
@@ -122,6 +122,7 @@ async def _add(action: AddReader, context: Context, tools: Tools) -> Sequence[Ev
     before = observed.readers.refusals.get(action.pod_name, "")
     annotations = {ANNOTATION_REFUSAL: refusal or None} if refusal != before else {}
     (pod,) = (reader for reader in observed.readers.pods.values() if reader.name == action.pod_name)
+    # If the pod had to wait to be added, its deadline for catching up counts from now.
     if not refusal and context.now_s - pod.created_s >= START_S:
         annotations[ANNOTATION_ADDED_AT] = to_timestamp(context.now_s)
     if annotations:

@@ -1,7 +1,8 @@
-"""Plans the changes to the readers. No reader's data or vote counts, so they may all change at once.
+"""Plans the changes to the readers: members that never vote, and so can all change without risk to quorum.
 
-A reader's volume ends with its pod, so each pod gets a member of its own. The operator adds that member only
-after the pod's container has started. Therefore a member whose pod has never run belongs to an earlier pod.
+A reader's volume is deleted with its pod, so each pod gets a member of its own. The operator adds that member
+only after the pod's container has started. Therefore a member whose pod has never run belongs to an earlier
+pod.
 """
 
 from collections.abc import Iterator
@@ -34,7 +35,7 @@ __all__ = ["Action", "AddReader", "Blocker", "Readers"]
 _ADD_RETRY_S: Final = 5.0
 """Seconds until the operator asks again after the members have refused a reader."""
 _MIN_POD_AGE_S: Final = 10.0
-"""A pod whose data is unusable is replaced no earlier, in case each new pod fails in the same way."""
+"""A pod whose data is unusable is replaced only at this age, in case each new pod fails in the same way."""
 _JOIN_TIMEOUT_S: Final = 900.0
 """A new member waits at most 10 minutes to be added. One that runs for longer has another member's data."""
 
@@ -87,7 +88,8 @@ class Readers:
         if not is_own:
             message = f"StatefulSet {workload_name(name)} exists, and this KVCluster doesn't own it"
             return Blocker(Reason.READERS_NAME_TAKEN, message)
-        # The cluster `NAME-reader` has no StatefulSet for a moment when its volumes grow, and needs it back.
+        # A KVCluster named `NAME-reader` uses the same StatefulSet name. Its StatefulSet is briefly absent
+        # during a volume resize, so don't take the name while its pods exist.
         if self.workload is None and (pod := context.observed.readers.foreign_pod):
             return Blocker(Reason.READERS_NAME_TAKEN, f"pod {pod} exists, and this KVCluster doesn't own it")
         if is_version_0_1(self._image):
@@ -211,7 +213,7 @@ class Readers:
     def _may_return(self, pod: ObservedPod) -> bool:
         """Whether an unready reader gets time to catch up.
 
-        All lag in an election, and a new copy is costly.
+        All readers lag during an election, and a new pod would have to copy all data again.
         """
         since_s = pod.unready_since_s
         return pod.is_running and since_s is not None and self.context.now_s - since_s < START_S
@@ -248,7 +250,7 @@ class Readers:
         return f"{'https' if has_tls else 'http'}://{host}:{names.PEER_PORT}"
 
     def _new_urls(self) -> Iterator[Change[Action]]:
-        """Follow a change of TLS, and undo changes by hand."""
+        """Update the readers' peer URLs after a change of TLS, and undo manual edits of them."""
         has_tls = transport_of(self.context.spec, self.context.observed.name).has_peer_tls
         for ordinal, pod in self.pods.items():
             member = self._member(ordinal)
@@ -264,7 +266,7 @@ class Readers:
 
     def _additions(self) -> Iterator[Change[Action]]:
         context, upgrade = self.context, self.context.upgrade
-        # The first reader raises the feature level, after which an upgrade could not go back.
+        # The first reader raises the feature level, after which an upgrade can't be rolled back.
         if upgrade is not None and not upgrade.has_failed and not self.members:
             return
         for ordinal, pod in self.pods.items():
@@ -287,7 +289,10 @@ def _has_run(pod: ObservedPod) -> bool:
 
 
 def _own_members(context: Context) -> list[tuple[int, MemberView]]:
-    """The readers with the address of a pod, and then those with only its name. Others are left alone."""
+    """The reader members that belong to this cluster's pods, with their ordinals.
+
+    Those that match by peer URL come first, then those that match only by name. Others are left alone.
+    """
     observed, membership = context.observed, context.view.membership
     stem = workload_name(observed.name)
     by_address = []
@@ -303,6 +308,6 @@ def _own_members(context: Context) -> list[tuple[int, MemberView]]:
 
 
 def _volume_size(context: Context) -> str:
-    """The size of the voters' volumes. So readers grow after the voters, and not if their growth fails."""
+    """The size of the smallest voter volume. So readers grow only after the voters' resize has succeeded."""
     sizes = (min(claim.capacity_bytes, claim.requested_bytes) for claim in context.used_claims)
     return quantity_text(min(filter(None, sizes), default=context.spec.storage_bytes))

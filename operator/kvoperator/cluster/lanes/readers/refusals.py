@@ -1,4 +1,8 @@
-"""Why the members refuse to add a reader. An annotation of its pod keeps that as "reason: message"."""
+"""Why the members refuse to add a reader. An annotation of its pod keeps that as "reason: message".
+
+A reader is a member that never votes. The first one raises the cluster's feature level, which rules out a
+rollback to 0.1.0. So the members refuse it until all voters have run for a while: the delay.
+"""
 
 from typing import Final
 
@@ -18,7 +22,7 @@ _TOLERANCE_S: Final = 20
 
 
 def delay_in(error: MemberRefusedError) -> tuple[float, int] | None:
-    """If the members refuse only for their feature level's delay: its seconds, and how many are left."""
+    """If the delay is the only reason for the refusal, return its total and its remaining seconds."""
     numbers = find_reason(ReasonCode.LEVEL_DELAY, str(error))
     return (numbers["delay_s"], int(numbers["left_s"])) if numbers else None
 

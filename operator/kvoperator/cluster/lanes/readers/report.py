@@ -1,4 +1,4 @@
-"""The condition ReadersReady and `status.readers`."""
+"""Computes the condition ReadersReady and `status.readers`. Readers are members that never vote."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -97,7 +97,7 @@ def _state(readers: Readers, ordinal: int, warnings: Mapping[int, str]) -> tuple
         return changing if age_s < start_timeout_s else unhealthy, obstacle or "starting"
     if not is_member:
         return changing, "waiting to be added"
-    # Policies that were written for the voters may not know the readers' labels.
+    # NetworkPolicies that were written for the voters may not know the readers' labels.
     hint = "" if age_s < START_S else network_hint(context.spec, context.observed)
     if readers.is_starting(ordinal):
         return changing, f"catching up{hint}"

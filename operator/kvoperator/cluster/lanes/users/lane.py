@@ -31,7 +31,8 @@ from kvoperator.model.users import Identity, identity_of
 __all__ = ["LANE"]
 
 _TENANTS_POLL_S: Final = 10.0
-"""Changes in other namespaces start no pass, but a withdrawn label must take effect within 30 s."""
+"""Changes in other namespaces start no pass, but removing the label that a grant selects must end the access
+within 30 s."""
 
 
 async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
@@ -43,7 +44,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
     key = observed.namespace, observed.name
     has_kvusers = any(kvuser.cluster == observed.name for kvuser in kvusers)
     if not healthy_endpoints(context) or awaits_fill(spec.follow, observed.status):
-        # The members may come back with other data, in which the same revision has other roles.
+        # The members may come back with other data, in which the same auth revision has other roles.
         tools.known_roles.pop(key, None)
         return plan.plan_without_members(context, has_kvusers=has_kvusers)
     if not (has_kvusers or key in tools.known_roles or spec.auth_secret or spec.has_tls):
@@ -78,7 +79,7 @@ async def _kvusers(
     for user in await users_of(tools.cache, kube, context.observed.namespace, tenants):
         is_new = "clusterID" not in (user.get("status") or {})
         if not (is_new and skips_new):
-            with suppress(SpecError):  # its user name can't change, so it has never had an account
+            with suppress(SpecError):  # an invalid user name is immutable, so it never had an account
                 named = identity_of(user)
                 identities |= {named, replace(named, cluster=await home_of(kube, user, named.cluster))}
     return identities
@@ -126,7 +127,8 @@ async def _confine(
     if not exceeding:
         raise KubeConflictError("the tenants' permissions have just changed", code=409)
     kept = {account.role: grants[account.tenant].confine(roles[account.role]) for account in exceeding}
-    # Grant first, so that the remaining keys are never refused. A fenced cluster only accepts the revoking.
+    # Grant before revoking, so that access to the remaining keys is never interrupted. Ignore errors here:
+    # after a standby has taken over, the cluster is fenced and accepts only revocations.
     with suppress(MemberError):
         async with await cluster_accounts(context, tools) as accounts:
             for role, permissions in kept.items():

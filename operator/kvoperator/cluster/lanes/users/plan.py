@@ -2,6 +2,10 @@
 
 Only the accounts themselves record what the operator has made, so the comparison also holds for data that was
 hibernated, restored or copied from another cluster.
+
+A tenant is another namespace that `spec.grants` gives a prefix. A fenced cluster refuses writes, because a
+standby has taken over. After all members were stopped, they refuse the KVUsers' accounts until the operator
+has made this comparison and added the awaited role (see `facts.access`).
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -38,9 +42,9 @@ __all__ = [
 _ALL_MATCH: Final = "each user that the operator has made has its KVUser"
 _RETRY_S: Final = 2.0
 _OPEN_S: Final = 0.1
-"""The pass after the check opens the Service."""
+"""Requeue this soon after the comparison, because the next pass opens the client Service."""
 _MOVE_GRACE_S: Final = 300
-"""After a switch, clients use the old cluster until their pods see the new Secret."""
+"""After a standby has taken over, clients use the old cluster until their pods see the new Secret."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +62,10 @@ class AdmitUsers:
 
 @dataclass(frozen=True, slots=True)
 class ConfineRoles:
-    """Take from tenants what their grants don't cover. A tenant could block its KVUser's own passes."""
+    """Revoke the tenants' permissions that exceed their grants.
+
+    This isn't left to the KVUser's reconciler, because a tenant could block that.
+    """
 
     accounts: tuple[Identity, ...]
 
@@ -105,7 +112,10 @@ def plan_without_members(context: Context, *, has_kvusers: bool) -> Proposal[Act
 def plan_users(
     context: Context, roles: Roles, kvusers: Collection[Identity], grants: Mapping[str, Grant]
 ) -> Proposal[Action]:
-    """``kvusers`` are those of the namespace and of this cluster's tenants, for any cluster there."""
+    """Plan the next change to the accounts.
+
+    ``kvusers`` come from the cluster's namespace and its tenants, and may name any cluster in that namespace.
+    """
     observed = context.observed
     accounts = accounts_among(context, roles)
     orphans = tuple(account for account in accounts if account not in kvusers)
@@ -150,7 +160,10 @@ def _admit(
 
 
 def _time_to_move_s(context: Context) -> float:
-    """How much longer the users that have moved may log in. Only a fence keeps them from writing."""
+    """How much longer the users whose KVUsers now name another cluster may log in here.
+
+    They get this grace period only on a fenced cluster, where they can't write.
+    """
     observed = context.observed
     if awaits_users(observed) or not observed.is_fenced:
         return 0
@@ -180,9 +193,11 @@ def plan_unchecked(context: Context, error: str) -> Proposal[Action]:
 
 
 def plan_removal(role: str, users: Mapping[str, frozenset[str] | None]) -> list[auth.AuthChange]:
-    """``users`` has the roles of the account's user and stand-in. One with only other roles is a person's.
+    """The changes that delete an account.
 
-    The role goes last: it shows that the users are the operator's.
+    ``users`` has the roles of the account's user and of its stand-in, a second user for password changes. A
+    user that has only other roles was made by a person, and stays. The role is deleted last, because it shows
+    that the users are the operator's.
     """
     own = (name for name, roles in users.items() if roles is not None and (role in roles or not roles))
     return [*map(auth.DeleteUser, own), auth.DeleteRole(role)]

@@ -1,4 +1,7 @@
-"""`status.tenants`, from which the owner learns who uses the cluster without a right in their namespaces."""
+"""Computes `status.tenants`: the other namespaces that may use the cluster, and their users.
+
+The cluster's owner can read this without any rights in those namespaces.
+"""
 
 from collections.abc import Collection, Mapping
 from typing import Any, Final

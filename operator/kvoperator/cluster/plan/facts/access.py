@@ -1,9 +1,10 @@
-"""Keeps clients away from data that may have users whose KVUsers were deleted while no member ran.
+"""Keeps clients out after a full stop, until the accounts of KVUsers deleted meanwhile are removed.
 
-The lane `users` sets its condition, and the lane `children` closes the client Service accordingly.
+`lanes.users` sets the condition UsersMatch, and `lanes.children` closes the client Service accordingly.
 
-Pods have their own addresses too. So after each stop, the pod template names a new role, and members refuse
-the KVUsers' accounts until the lane `users` has added it. The role stays, for members that merely restart.
+Clients can also connect to pods directly. So after each full stop, the pod template names a new auth role,
+the awaited role. Members refuse the KVUsers' accounts until `lanes.users` has created that role. The role
+then stays, so a member that merely restarts doesn't wait.
 """
 
 from kvoperator.manifests.metadata import short_hash
@@ -44,7 +45,8 @@ def role_to_await(spec: ClusterSpec, observed: Observed) -> str:
     may_have_data = observed.claims or spec.restore or (spec.backup and spec.backup.has_auto_restore)
     if not (may_have_data and (spec.auth_secret or spec.has_tls)):
         return ""
-    # Hibernation changes the generation. Between other stops, the cluster has become available.
+    # Each stop needs a new role name. Hibernation changes the generation, and between any other two stops the
+    # condition Available has changed.
     since = [
         condition.last_transition
         for condition in status.conditions

@@ -1,7 +1,7 @@
-"""Whose a volume is, and what it holds. `classify` answers both from the marks on its claim.
+"""Tells who owns a volume and what it holds, from its marks: the labels and annotations on its claim.
 
 If the marks don't tell, the answer is "unknown". Such a volume may hold the last copy of some data. The
-operator founds no cluster on it, and deletes it only if a person asks for that.
+operator bootstraps no cluster on it, and deletes it only if a person asks for that.
 """
 
 from collections.abc import Iterable
@@ -30,16 +30,16 @@ __all__ = [
 ]
 
 ELSEWHERE: Final = "elsewhere"
-"""The home of a copied volume that had no mark, and of a copied KVCluster."""
+"""The home annotation (see `Home`) of a copied volume that had no mark, and of a copied KVCluster."""
 DETACHED: Final = "detached"
-"""The home of a volume with the data of the new cluster, until the KVCluster takes it over."""
+"""The home annotation of a copied volume that has got new IDs and URLs, until the KVCluster adopts it."""
 
 
 class Owner(StrEnum):
     OWN = "own"
     """This KVCluster has made or adopted the claim."""
     FORMER = "former"
-    """An earlier KVCluster has, or the original of a copy."""
+    """The claim belongs to an earlier KVCluster, or to the cluster that it was copied from."""
     UNKNOWN = "unknown"
 
 
@@ -49,17 +49,17 @@ class Content(StrEnum):
     BLANK = "blank"
     """The volume was made for this KVCluster, and no member has answered from it."""
     DATA = "data"
-    """A member has answered from it, or a recovery has given it up."""
+    """A member has answered from it, or a recovery from another member has abandoned it."""
     UNKNOWN = "unknown"
 
 
 class Home(StrEnum):
-    """Where the addresses in a volume's data lead."""
+    """Which cluster the peer URLs in a volume's data point to."""
 
     HERE = "here"
     ELSEWHERE = "elsewhere"
     DETACHED = "detached"
-    """They led elsewhere, until the data was given new ones."""
+    """The volume is a copy whose peer URLs have been rewritten for this cluster."""
     UNKNOWN = "unknown"
 
 
@@ -69,7 +69,7 @@ class Volume:
     content: Content
     home: Home
     evidence: str
-    """What shows the content, for people."""
+    """The evidence for ``content``, worded for messages."""
 
     @property
     def is_own(self) -> bool:
@@ -91,7 +91,10 @@ class Volume:
 
 
 def home_of(observed: Observed) -> str:
-    """The mark of this cluster's volumes. It is a hash, so replacing names in a copy can't change it."""
+    """The home annotation of this cluster's volumes.
+
+    It is a hash, so a tool that rewrites names while copying the claims can't change it.
+    """
     return _home(observed.namespace, observed.name)
 
 
@@ -128,7 +131,7 @@ def own_claims(observed: Observed) -> tuple[ObservedClaim, ...]:
 
 
 def used_claims(spec: ClusterSpec, observed: Observed) -> list[ObservedClaim]:
-    """The own claims of the members that the spec asks for: not a spare's, or those left by a scale-down."""
+    """This cluster's claims below `spec.replicas`: not a spare member's, or those left by a scale-down."""
     return [claim for claim in own_claims(observed) if claim.ordinal < spec.replicas]
 
 

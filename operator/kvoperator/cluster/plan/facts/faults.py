@@ -52,7 +52,7 @@ def fault_of(pod: ObservedPod | None) -> Fault | None:
 
 
 def is_damaged(pod: ObservedPod | None) -> bool:
-    """Whether the member last ended because of its data. It may be running again, only to end once more."""
+    """Whether the member last exited because of damaged data. It may be running now, only to exit again."""
     return bool(pod and not pod.is_ready and pod.last_exit and pod.last_exit.code == ExitCode.DATA_DAMAGED)
 
 
@@ -63,14 +63,18 @@ def holds_deleted_volume(observed: Observed, view: ClusterView, pod: ObservedPod
     if claim is None or not claim.is_terminating:
         return False
     if view.membership is None:
-        # The status may be lost. The pods of a copy must stop in any case, as they may disturb the original.
+        # The status may be lost. The pods of a copied cluster must stop in any case, as they may disturb the
+        # original.
         has_existed = STATE_EXISTING in (pod.initial_state, initial_state(observed))
         return observed.status.cluster_id is not None or (has_existed and not is_copy(observed))
     return member is not None and member.has_started
 
 
 def pod_of_deleted_claim(observed: Observed, view: ClusterView) -> ObservedPod | None:
-    """A pod whose deleted claim would go with it. That may be the last copy, so only the user may stop it."""
+    """A pod whose claim is terminating, so that its volume is deleted when the pod stops.
+
+    The volume may hold the last copy of the data, so only the user may stop the pod.
+    """
     placed = (pod for pod in observed.pods if pod.node)
     return next((pod for pod in placed if holds_deleted_volume(observed, view, pod)), None)
 

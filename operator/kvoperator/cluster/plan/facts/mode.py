@@ -1,4 +1,4 @@
-"""The mode of a cluster. It is stored nowhere: each pass computes it once, from the spec and the marks.
+"""The mode of a cluster. It is stored nowhere: each pass computes it once, from the spec and observations.
 
 `modes.table` says what runs in each mode, and operator/README.md draws the transitions. A pause is not a
 mode: the cluster keeps its mode, and nothing acts.
@@ -19,7 +19,7 @@ __all__ = ["Mode", "mode_of", "pod_to_keep"]
 
 
 class Mode(StrEnum):
-    """If several apply, the upper one wins. For example, hibernation waits for a restore to end."""
+    """If several apply, the first one wins. For example, hibernation waits for a restore to end."""
 
     COPY = "Copy"
     RESTORING = "Restoring"
@@ -43,6 +43,9 @@ def mode_of(spec: ClusterSpec, observed: Observed, view: ClusterView) -> Mode:
 
 
 def pod_to_keep(observed: Observed, view: ClusterView) -> str:
-    """A member whose deleted volume would go with its pod. It must be replaced before the pods stop."""
+    """The name of a pod whose claim is terminating, or "".
+
+    Stopping the pod would delete the volume, so its member must be replaced before hibernation.
+    """
     staying = (pod for pod in observed.pods if not pod.is_terminating)
     return next((pod.name for pod in staying if holds_deleted_volume(observed, view, pod)), "")

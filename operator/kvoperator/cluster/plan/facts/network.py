@@ -35,7 +35,10 @@ _MAX_LISTED_POLICIES = 2
 
 
 def has_readers(spec: ClusterSpec, observed: Observed) -> bool:
-    """Whether the Services and the policy must select readers. Stopping readers still need that."""
+    """Whether the Services and the policy must select readers.
+
+    Readers are members that never vote. Terminating ones still count.
+    """
     return bool(spec.readers or observed.readers.pods)
 
 
@@ -45,14 +48,17 @@ def is_name_taken(observed: Observed) -> bool:
 
 
 def _keeps_open_policy(spec: ClusterSpec, observed: Observed) -> bool:
-    """Whether an old policy that is open to all stays, because clients may depend on it."""
+    """Whether to keep the allow-all policy from version 0.1.0, because clients may depend on it."""
     if not spec.closes_peer_port or spec.allow_list is not None or is_name_taken(observed):
         return False
     return has_open_policy(observed)
 
 
 def network_annotations(spec: ClusterSpec, observed: Observed) -> dict[str, str]:
-    """The annotations that the KVCluster must get no later than its identity."""
+    """The annotations that the KVCluster must get no later than its identity annotation.
+
+    An identity without them means that the cluster has the allow-all policy from version 0.1.0.
+    """
     return {} if _keeps_open_policy(spec, observed) else {ANNOTATION_RESPECT_POLICIES: "true"}
 
 
@@ -100,7 +106,7 @@ def network_hint(spec: ClusterSpec, observed: Observed) -> str:
 
 
 def network_remedies(spec: ClusterSpec, observed: Observed) -> tuple[Remedy, ...]:
-    """For members that run, if none answers and the namespace's policies may keep the operator out."""
+    """The remedy to suggest if no running member answers, and other policies may block the operator."""
     has_other_cause = observed.statuses or observed.unresolved or observed.member_problem
     is_limited = any(policy.limits_ingress for policy in observed.policies)
     if has_other_cause or not is_limited or is_name_taken(observed) or wanted_policy(spec, observed):

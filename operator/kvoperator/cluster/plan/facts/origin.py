@@ -1,8 +1,9 @@
 """Whether the volumes were copied from a cluster in another namespace, or with another name.
 
 A member takes the addresses of its peers from its data, so members on such volumes would connect to the
-original's members under their IDs. The operator marks each volume with its home, to recognize it after a
-restore. Older backups lack the marks, so other evidence counts too.
+original's members under their IDs. The operator marks each claim with its home (a hash of the cluster's
+namespace and name), to recognize a copy after a restore. Older backups lack the marks, so other evidence
+counts too.
 """
 
 from dataclasses import replace
@@ -46,7 +47,11 @@ def is_known_only_by_pods(observed: Observed) -> bool:
 
 
 def _is_unmarked_copy(observed: Observed) -> bool:
-    """Look for other evidence, such as the identity `live/1a2b` and foreign volumes in namespace `test`."""
+    """Whether anything but the claims' home marks shows a copy.
+
+    For example, a KVCluster in namespace `test` has the identity annotation `live/1a2b` (namespace and
+    cluster ID), and owns none of its claims.
+    """
     if any(pod.is_copied or _refuses_copy(pod) for pod in observed.pods):
         return True
     namespace, _, cluster_id = observed.annotations.get(names.ANNOTATION_IDENTITY, "").partition("/")

@@ -14,9 +14,9 @@ __all__ = ["former_id", "initial_replicas", "initial_state", "starts_together"]
 
 
 def initial_state(observed: Observed) -> str:
-    """Whether a member with an empty volume may found a cluster (``new``) or must join one (``existing``).
+    """Whether a member with an empty volume may bootstrap a cluster (``new``) or must join (``existing``).
 
-    It may found one only if nothing shows that the cluster existed before. If the status was lost, the
+    It may bootstrap only if nothing shows that the cluster existed before. If the status was lost, the
     volumes can still show that.
     """
     was_founded = (
@@ -29,7 +29,10 @@ def initial_state(observed: Observed) -> str:
 
 
 def _has_template_said_existing(observed: Observed) -> bool:
-    """Check later pods too, because `kubectl rollout undo` can bring back the template with ``new``."""
+    """Whether the pod template says ``existing``, or did so earlier.
+
+    `kubectl rollout undo` can bring back ``new``, so also check the pods that this StatefulSet has created.
+    """
     if (workload := observed.workload) is None:
         return False
     of_pods = (pod.initial_state for pod in observed.pods if pod.created_s > workload.created_s)
@@ -37,7 +40,10 @@ def _has_template_said_existing(observed: Observed) -> bool:
 
 
 def _may_have_lost_marks(claim: ObservedClaim, observed: Observed) -> bool:
-    """Whether a later member's volume looks blank for another reason than a founding that is under way."""
+    """Whether the claim may hold data although no annotation says so.
+
+    A claim that was created for the current bootstrap is known to be blank.
+    """
     workload = observed.workload
     if classify(claim, observed).content is Content.NOTHING:
         return False
@@ -52,7 +58,7 @@ def starts_together(spec: ClusterSpec, images: Images) -> bool:
 
 
 def initial_replicas(observed: Observed, view: ClusterView) -> int:
-    """Replicas for a new StatefulSet: one pod to found a cluster, otherwise one for every known member."""
+    """Replicas for a new StatefulSet: one pod to bootstrap, otherwise one for every known member."""
     if view.membership is not None:
         return max(view.by_ordinal, default=0) + 1
     if initial_state(observed) == STATE_NEW:

@@ -50,7 +50,8 @@ def _has_recovery_finished(observed: Observed, started_s: float) -> bool:
 def _marked_recovery(spec: ClusterSpec, observed: Observed, now_s: float) -> Operation | None:
     """The unfinished recovery that the StatefulSet shows or, if that was deleted, the volumes.
 
-    If the operator forgot it, the members that were given up would start, and could form a second cluster.
+    If the operator forgot it, the members that the recovery has abandoned would start, and could form a
+    second cluster.
     """
     workload = observed.workload
     chosen = ""

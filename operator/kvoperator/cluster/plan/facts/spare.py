@@ -17,7 +17,8 @@ from kvoperator.model.status import OperationType
 __all__ = ["has_spare_failed", "is_changing_nodes", "is_rolling_out", "may_have_spare", "place_of_spare"]
 
 _NODE_WAIT_S: Final = 180.0
-"""A spare that votes keeps its node this long while a member lacks one. An autoscaler may still add one."""
+"""If a member can't be scheduled for this long, a voting spare gives up its node. Until then, an autoscaler
+may still add a node."""
 
 
 def is_rolling_out(spec: ClusterSpec, observed: Observed) -> bool:
@@ -43,7 +44,10 @@ def is_changing_nodes(observed: Observed) -> bool:
 
 
 def may_have_spare(spec: ClusterSpec, observed: Observed, view: ClusterView, *, awaits_rollout: bool) -> bool:
-    """Until it votes, a spare gives way to repairs, to rollouts, and to members that need a node."""
+    """Whether a spare may run now.
+
+    Until it votes, a spare gives way to repairs, to rollouts, and to members that need a node.
+    """
     voters = view.voter_ordinals
     ordinals = range(spec.replicas)
     is_harmless = is_changing_nodes(observed) or all(_has_node(observed.pod(n)) for n in ordinals)
@@ -83,10 +87,11 @@ def _is_pod_blocked(spec: ClusterSpec, observed: Observed, workload: ObservedWor
 
 
 def place_of_spare(spec: ClusterSpec, observed: Observed, view: ClusterView) -> dict[str, str] | None:
-    """The spare's zone or node, if a member needs a place, and that one will be the emptiest.
+    """The spare's zone or node, if a member is being replaced and that place has the fewest other members.
 
-    With three zones and three members, the spare shares a zone with one of them. When that one is replaced,
-    the scheduler sees a pod in each zone, and picks any. Its new volume would tie it to a neighbour for good.
+    With three zones and three members, the spare shares a zone with one member. When that member is replaced,
+    the scheduler sees a pod in each zone, and picks any. The new volume could then pin the member to another
+    member's zone for good.
     """
     spare = observed.pod(spec.replicas) if spec.replicas in view.by_ordinal else None
     started = {ordinal for ordinal, member in view.by_ordinal.items() if member.has_started}

@@ -1,7 +1,9 @@
-"""What the volumes should become: the size of new ones, the quota, and the change for each.
+"""Computes the goal for storage: the size of new volumes, the backend quota, and each volume's change.
 
-Sizes come from the spec and from requests. A capacity only shows whether a size is covered, because local and
-static volumes report their whole disk.
+Sizes come from the spec and from the claims' requests. A claim's capacity only shows whether its volume is
+large enough, because local and static volumes report their whole disk.
+
+An edit is a change of `spec.storage`. A spare is an extra voter that runs while volumes are replaced.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -25,16 +27,17 @@ from kvoperator.model.storage import Method, StorageEdit, StorageRecord
 
 __all__ = ["StorageGoal", "storage_goal"]
 
-# Running members follow the quota, so never change these two numbers to make it smaller.
+# A new quota applies to running members, so never change these two constants in a way that lowers it.
 _VOLUME_PARTS: Final = 3
-"""The data, a snapshot from the leader, and the log together with LevelDB's rewriting."""
+"""The quota is a third of the volume. Another third is for a snapshot from the leader, and the last for the
+Raft log and LevelDB's compactions."""
 _MAX_QUOTA_BYTES: Final = 8 * 2**30
 """More data takes long to copy, and its keys take much memory."""
 _ROOM_FACTOR: Final = 5
-"""A smaller volume must have this many times the size of the data. The default quota is a third of it, and
-members give up history from 70 % of the quota."""
+"""Volumes shrink only if the new size is this many times the size of the data. The default quota is a third
+of the volume, and members start to compact history at 70 % of the quota."""
 _LOG_BYTES: Final = 64 * 2**20
-"""Besides, even an empty member needs room for its log."""
+"""Room for the Raft log, which even an empty member needs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,7 +67,8 @@ class StorageGoal:
 
     def accepts_template(self, workload: ObservedWorkload) -> bool:
         """Whether new volumes of this StatefulSet would have the right class and size."""
-        # A policy may change the class in each new StatefulSet, so look only at the one from before the edit.
+        # An admission policy may change the class in each new StatefulSet, so check the class only in the
+        # StatefulSet from before the edit.
         is_former = self.record.edit is not None and workload.uid == self.record.edit.workload_uid
         has_class = not is_former or workload.storage_class == self.record.storage_class
         return has_class and _bytes(workload.claim_size or "0") == _bytes(self.size)
@@ -94,12 +98,12 @@ def storage_goal(
 def _changes(
     spec: ClusterSpec, observed: Observed, edit: StorageEdit, new_bytes: int, quota_bytes: int
 ) -> Iterator[tuple[int, VolumeChange]]:
-    # In whole MiB, which undoes the rounding in the quota.
+    # The volume size that the quota needs. Rounding up to whole MiB undoes the quota's rounding down.
     for_quota = min(-(-quota_bytes * _VOLUME_PARTS // 2**20) * 2**20, new_bytes)
     for claim in own_claims(observed):
         holds_quota = claim.capacity_bytes // _VOLUME_PARTS >= quota_bytes
         sizes = Sizes(max(spec.storage_bytes, 0 if holds_quota else for_quota), new_bytes)
-        # A later volume is the best that the StatefulSet can make. Its successor would be the same.
+        # Don't replace a volume that the current StatefulSet has made: its replacement would be the same.
         is_later = observed.workload is not None and claim.created_s > observed.workload.created_s
         yield claim.ordinal, volume_change(claim, StorageEdit() if is_later else edit, sizes)
 
@@ -138,7 +142,7 @@ def _bytes(size: str) -> int:
 def _new_size(
     spec: ClusterSpec, observed: Observed, view: ClusterView, edit: StorageEdit
 ) -> tuple[int, bool]:
-    """The size of new volumes, and whether only the data keeps it above the spec's."""
+    """The size of new volumes, and whether it exceeds the spec's only because the data may not fit."""
     claims = [
         claim
         for claim in own_claims(observed)
@@ -152,12 +156,15 @@ def _new_size(
     if _has_room(spec, observed, view, claims):
         return spec.storage_bytes, False
     if min((claim.capacity_bytes for claim in claims), default=0) >= former_bytes:
-        largest = former_bytes  # the quota has followed it, even if no request has
+        largest = former_bytes  # the quota is based on this size, even if no claim has requested it
     return largest, largest > spec.storage_bytes
 
 
 def _largest_request(spec: ClusterSpec, observed: Observed, claims: Sequence[ObservedClaim]) -> int:
-    """The largest fulfilled request. A spare's counts only alone, since 0.5.0 may have made it too large."""
+    """The largest storage request that has been fulfilled.
+
+    The spare's claim counts only if there is no other, because version 0.5.0 may have made it too large.
+    """
     if of_members := [claim.granted_bytes for claim in claims if claim.ordinal < spec.replicas]:
         return max(of_members)
     of_spare = max((claim.granted_bytes for claim in claims), default=0)
@@ -190,7 +197,7 @@ def _quota_bytes(spec: ClusterSpec, observed: Observed, new_bytes: int) -> int |
         if claim.ordinal < min(count, spec.replicas)
     )
     covered = min(filter(None, usable), default=spec.storage_bytes) // _VOLUME_PARTS
-    # A pod that waits for its volume has a quota that no volume has covered yet.
+    # Skip pending pods: no volume is known to be large enough for their quota.
     quotas = (pod.quota or "" for pod in observed.pods if pod.phase != "Pending")
     present = max((int(quota) for quota in quotas if quota.isdecimal()), default=0)
     return min(max(covered, min(present, new_bytes // _VOLUME_PARTS)), _MAX_QUOTA_BYTES)

@@ -1,7 +1,8 @@
 """Finds out which fields of `spec.storage` were edited, by comparing them with `status.storage`.
 
 Only an edit replaces volumes. Otherwise they may differ from the spec for good reasons: they were adopted or
-grown from outside, a policy chooses their class, or an earlier operator has left them as they were.
+grown from outside, an admission policy chooses their class, or an earlier operator has left them as they
+were.
 """
 
 from collections.abc import Sequence
@@ -16,11 +17,14 @@ from kvoperator.model.storage import StorageEdit, StorageRecord
 __all__ = ["storage_record"]
 
 _MAX_OUTGROWN_SIZES: Final = 10
-"""Helm keeps as many revisions to roll back to."""
+"""Helm keeps ten revisions, so a rollback can return to that many former sizes."""
 
 
 def storage_record(spec: ClusterSpec, observed: Observed) -> StorageRecord:
-    """Without a status, the spec counts as unchanged, so that nothing is replaced."""
+    """The new `status.storage`.
+
+    Without a previous one, the spec counts as unchanged, so that nothing is replaced.
+    """
     section = observed.status.sections.get("storage")
     if section is None:
         return StorageRecord(size=spec.storage_size, storage_class=spec.storage_class)
@@ -42,7 +46,11 @@ def storage_record(spec: ClusterSpec, observed: Observed) -> StorageRecord:
 def _edited_size(
     spec: ClusterSpec, seen: StorageRecord, claims: Sequence[ObservedClaim]
 ) -> tuple[int | None, tuple[int, ...]]:
-    """The edit's former size, and the outgrown sizes."""
+    """Return the largest size before the edit, and the outgrown sizes.
+
+    A former size of the spec is outgrown if a volume was already larger. Going back to such a size shrinks
+    nothing, so the first result is then None.
+    """
     unfinished = seen.edit.former_bytes if seen.edit else None
     if seen.size_bytes == spec.storage_bytes:
         return unfinished, seen.outgrown_bytes
@@ -61,6 +69,6 @@ def _edited_class(spec: ClusterSpec, seen: StorageRecord, claims: Sequence[Obser
         return unfinished
     if spec.storage_class is not None or unfinished is None or not claims:
         return spec.storage_class
-    # Removing the name in the middle of a change takes that change back.
+    # Removing storageClassName during a change of class reverts to the class of the oldest volume.
     oldest = min(claims, key=lambda claim: (claim.is_terminating, claim.created_s))
     return oldest.storage_class or ""

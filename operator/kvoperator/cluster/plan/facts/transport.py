@@ -2,8 +2,8 @@
 
 Each step is a rollout, and the next begins when all pods have it:
 
-- on or off: serve both, change the members' peer URLs, serve only the new way;
-- other authorities: trust both, show the new certificate, trust only the new authorities.
+- on or off: serve both TLS and plaintext, change the members' peer URLs, serve only the new way;
+- other CAs: trust the old and the new ones, present the new certificate, trust only the new CAs.
 
 The pods tell how far the change has come, so the user can change their mind at any step.
 """
@@ -27,7 +27,7 @@ __all__ = ["next_transport", "present_transports"]
 
 
 def present_transports(observed: Observed) -> list[Transport]:
-    """The settings of running readers, of all other pods with the newest last, and of the template."""
+    """The TLS settings in use, in this order: running readers, other pods (oldest first), the template."""
     pods = [*observed.readers.running, *sorted(observed.pods, key=lambda pod: pod.created_s)]
     transports = [pod.transport for pod in pods if pod.transport is not None and not pod.is_copied]
     workload = observed.workload
@@ -119,7 +119,10 @@ def _needs_upgrade(spec: ClusterSpec, observed: Observed, *sides: PortTls) -> bo
 def _relevant(
     present: Sequence[Transport], wanted: Transport, port: Callable[[Transport], PortTls]
 ) -> list[PortTls]:
-    """If some pods serve only TLS and others only without it, leave out those that the spec doesn't want."""
+    """One port's settings in all pods.
+
+    If some pods serve only TLS and others only plaintext, leave out those that the spec doesn't want.
+    """
     sides = [port(transport) for transport in present]
     has_tls = port(wanted).serves_tls
     if any(not side.serves_both and side.serves_tls == has_tls for side in sides):
@@ -139,7 +142,10 @@ def _step(wanted: PortTls, present: Sequence[PortTls], tls: ObservedTls, *, keep
 
 
 def _step_of_trust(wanted: PortTls, secured: Sequence[PortTls], tls: ObservedTls) -> PortTls:
-    """From authority A to B: show A and trust both, then show B and trust both, then trust only B."""
+    """The next step from CA A to CA B.
+
+    Present A's certificate and trust both CAs, then present B's and trust both, then trust only B.
+    """
 
     def own(side: PortTls) -> frozenset[str]:
         return _certificates(tls.authorities.get(side.secret or "", ""))
@@ -162,7 +168,10 @@ def _certificates(bundle: str) -> frozenset[str]:
 
 
 def _shared_host_name(wanted: PortTls, present: Sequence[PortTls], observed: Observed) -> str | None:
-    """The names to accept while peers show old and new certificates. None if one of them may have none."""
+    """The host names to accept while peers present both old and new certificates.
+
+    None turns the check off, because one of the certificates may have no such name.
+    """
     sides = [wanted, *(side for side in present if side.serves_tls and side.secret != wanted.secret)]
     if not any(side.host_name for side in sides):
         return None

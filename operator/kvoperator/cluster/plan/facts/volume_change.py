@@ -1,4 +1,4 @@
-"""Decides for one volume: keep it, let it grow, or replace it."""
+"""Decides for one volume: keep it, expand it, or replace it."""
 
 from enum import StrEnum
 from typing import NamedTuple
@@ -19,25 +19,30 @@ class Treatment(StrEnum):
 
 class Sizes(NamedTuple):
     min_bytes: int
-    """Every volume needs this much, for the spec and for the quota."""
+    """The minimum size of every volume, to satisfy both the spec and the backend quota."""
     new_bytes: int
-    """New volumes get this much. Only a lowered size in the spec puts it below that of a volume in use."""
+    """The size of new volumes. It is smaller than a volume in use only if the spec's size was lowered."""
 
 
 class VolumeChange(NamedTuple):
     treatment: Treatment
     size_bytes: int
-    """What the claim or its successor should request."""
+    """What the claim or its replacement should request."""
     why: str = ""
 
 
 def volume_change(claim: ObservedClaim, edit: StorageEdit, sizes: Sizes) -> VolumeChange:
-    """A volume is replaced only for a field that was edited, and for a larger size only if it can't grow."""
+    """Decide what happens to the claim's volume.
+
+    It is replaced only if the class or size in `spec.storage` was edited. For a larger size, it is replaced
+    only if it can't be expanded.
+    """
     if why := _why_replaced(claim, edit, sizes):
         return VolumeChange(Treatment.REPLACE, sizes.new_bytes, why)
+    # A capacity of 0 means that the claim has no volume yet, so there is nothing to expand.
     if not 0 < claim.capacity_bytes < sizes.min_bytes:
         return VolumeChange(Treatment.KEEP, claim.requested_bytes)
-    # Correct the request of our own unfinished growth, but not a larger one that somebody else has made.
+    # Correct the request of the operator's own pending resize, but keep a larger request by somebody else.
     is_foreign = claim.requested_bytes > max(sizes.min_bytes, edit.former_bytes or 0)
     return VolumeChange(Treatment.GROW, claim.requested_bytes if is_foreign else sizes.min_bytes)
 
@@ -47,6 +52,8 @@ def _why_replaced(claim: ObservedClaim, edit: StorageEdit, sizes: Sizes) -> str:
         return f"its volume doesn't have the class {edit.storage_class or 'of the others'}"
     if edit.former_bytes is None:
         return ""
+    # `granted_bytes` is the smaller of request and capacity. The capacity alone would mislead, because local
+    # volumes report their whole disk. A volume above the spec's former size was expanded by somebody else.
     if sizes.new_bytes < claim.granted_bytes <= edit.former_bytes:
         return f"its volume is larger than {quantity_text(sizes.new_bytes)}"
     if 0 < claim.capacity_bytes < sizes.min_bytes and means_not_expandable(claim.resize_refusal):

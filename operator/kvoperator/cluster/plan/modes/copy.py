@@ -1,13 +1,15 @@
 """Keeps a copy away from its original, and makes it an independent cluster if the user asks for that.
 
-The operator stops the pods of a copy at once. When the user names a member in an annotation, the operator
+A copy is a KVCluster whose volumes come from a cluster with another namespace or name. Its members would
+connect to the original's, so the operator stops its pods at once. When the user names a member in an
+annotation, the operator
 
 1. starts that member alone, after an init container has given its data new IDs and addresses;
 2. deletes the other volumes while that member serves;
 3. marks its volume as detached, and stops all pods;
 4. removes the annotation, and takes over the volume. The cluster then grows to ``spec.replicas``.
 
-The annotation and the marks record the progress, so these steps need nothing from the status.
+The annotation and the claims' marks record the progress, so these steps need nothing from the status.
 """
 
 from dataclasses import replace
@@ -60,7 +62,7 @@ def _others(context: Context, kept: ObservedClaim) -> list[ObservedClaim]:
 
 
 def keep_copies_out(context: Context) -> Decision | None:
-    """In all other modes, reject single objects that a backup tool has restored from another cluster."""
+    """In a cluster that is not a copy, reject copied pods and claims, and requests to detach."""
     return (
         _refuse(context, _REQUEST, "this cluster is not a copy")
         or _delete_copied_pods(context)
@@ -89,7 +91,11 @@ def detach(context: Context) -> Decision:
 
 
 def _mark_or_stop(context: Context, stopping: Decision | None) -> Decision | None:
-    """Stop the pods before marking the claims, which a policy may refuse, unless only pods prove the copy."""
+    """Choose between ``stopping`` the pods and annotating the claims as copied.
+
+    Stopping comes first, because an admission policy may refuse the annotation. But if the pods are the only
+    evidence of the copy, the claims are annotated first.
+    """
     observed = context.observed
     is_needed = is_known_only_by_pods(context.observed)
     for claim in observed.claims:
@@ -178,6 +184,7 @@ def _stop_pods(context: Context, chosen: str) -> Decision | None:
             if (stopping := _STEPS.stop(context, [pod])) and stopping.action:
                 return stopping
         elif pod.initial_state != _INVALID_STATE:
+            # Keep the pod for the backup tool, but make sure that its member can't start.
             annotations = {names.ANNOTATION_INITIAL_STATE: _INVALID_STATE}
             patch = PatchPod(name=pod.name, uid=pod.uid, labels={}, annotations=annotations)
             return act(patch, f"stopping pod {pod.name}", reason=_REASON)
@@ -185,7 +192,10 @@ def _stop_pods(context: Context, chosen: str) -> Decision | None:
 
 
 def _may_be_restoring(context: Context, pod: ObservedPod) -> bool:
-    """Backup tools fill a volume in an init container, or wait until the pod's node is known."""
+    """Whether a backup tool may still need this pod to restore its volume.
+
+    Such tools fill a volume in an init container, or wait until the pod's node is known.
+    """
     claim = context.observed.claim(pod.ordinal)
     if claim is None or claim.is_terminating or pod.is_terminating or pod.detached_member:
         return False
@@ -206,7 +216,7 @@ def _start(context: Context, claim: ObservedClaim) -> Decision:
             return wait_for_pods(context, [pod], _REASON)
     if decision := ownership.refuse_foreign_objects(context):
         return decision
-    # The member needs the objects of the other lanes to start.
+    # The member can't start without the Services and certificates, which the other lanes create.
     return replace(apply_workload(context) or _continue_alone(context, claim), admits_lanes=True)
 
 

@@ -32,7 +32,7 @@ __all__ = [
 def last_known_members(context: Context) -> Mapping[int, int | None]:
     """The members in the last status, by ordinal, and those that answer, because the status may be outdated.
 
-    If the status was lost, the marks on the volumes name them.
+    If the status was lost, the annotations on the claims name them.
     """
     status, answers = context.observed.status, context.observed.statuses
     present = {n: answer.member_id for n, answer in answers.items() if answer.cluster_id == status.cluster_id}
@@ -118,7 +118,10 @@ def _volume_remedies(context: Context) -> Iterator[Remedy]:
 
 
 def discard_unused_claims(context: Context) -> Decision | None:
-    """Before a StatefulSet is made, delete claims that never got a volume. They have an earlier spec."""
+    """Before a StatefulSet is made, delete claims that never got a volume.
+
+    They were made from an earlier spec.
+    """
     observed = context.observed
     why = "it never got a volume, and is made again from the spec"
     unused = with_content(Content.NOTHING, observed.claims, observed)
@@ -132,10 +135,11 @@ def discard_unused_claims(context: Context) -> Decision | None:
 
 
 def follow_corrections(context: Context) -> Decision | None:
-    """Let an edited spec reach a first member that doesn't serve. No client has used it yet."""
+    """Apply edits of the spec to a founder that doesn't serve yet. No client has used it, so that is safe."""
     observed = context.observed
     pod = context.observed.pod(0)
-    # Without their StatefulSet, some volumes would look like those of a founded cluster.
+    # Replacing the template deletes the StatefulSet. Don't do that if the volumes would then look like those
+    # of a founded cluster.
     if context.view.membership is not None or initial_state(replace(observed, workload=None)) != STATE_NEW:
         return None
     if pod and is_founder_silent(context) and context.is_outdated(pod) and not pod.is_terminating:
@@ -147,9 +151,10 @@ def follow_corrections(context: Context) -> Decision | None:
 
 
 def _may_be_edited(context: Context) -> bool:
-    """Whether to blame an edit for an outdated template.
+    """Whether an edit of the spec is the likely reason that the claim template is outdated.
 
-    A policy may also change the class in each new StatefulSet, so its volume first gets time to appear.
+    An admission policy may also change the storage class in each new StatefulSet. So first give the volume
+    time to be provisioned.
     """
     observed, workload = context.observed, context.observed.workload
     if workload is None or observed.generation == 1:

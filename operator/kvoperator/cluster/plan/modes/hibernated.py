@@ -42,7 +42,10 @@ def hibernate(context: Context) -> Decision:
 
 
 def _awaits_archiver(context: Context) -> bool:
-    """Whether the archive lacks writes from before the request. A failing backup doesn't hold it up."""
+    """Whether to wait for the backup to store the writes from before the request to hibernate.
+
+    A failing backup doesn't delay hibernation.
+    """
     observed, backup = context.observed, context.spec.backup
     ready = observed.status.condition(ConditionType.BACKUP_READY)
     if backup is None or not backup.is_continuous or context.view.membership is None:

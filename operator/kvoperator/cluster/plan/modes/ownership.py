@@ -1,4 +1,7 @@
-"""Whether the objects and volumes with the cluster's names are its own. Until they are, no lane acts."""
+"""Checks that the cluster owns the objects and volumes with its names, and adopts former volumes.
+
+All other work on the cluster waits until it owns them.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -28,7 +31,8 @@ def _former_cluster(claim: ObservedClaim) -> str | None:
 def _is_of(claim: ObservedClaim, former: str) -> bool:
     """Whether the volume belongs to the former cluster that the user named.
 
-    An unmarked volume counts as belonging to it. If it holds other data, its member refuses to start.
+    A claim that names no cluster counts as belonging to it. If it holds other data, its member refuses to
+    start.
     """
     if claim.cluster_id is None and (claim.cluster_uid is None or parse_id(former) is not None):
         return True
@@ -36,7 +40,7 @@ def _is_of(claim: ObservedClaim, former: str) -> bool:
 
 
 def adopt_volumes(context: Context) -> Decision | None:
-    """Before a cluster is founded, take over the volumes of the former cluster that the user named."""
+    """Before a cluster is bootstrapped, adopt the volumes of the former cluster that the user named."""
     observed = context.observed
     former = observed.annotations.get(names.ANNOTATION_ADOPT_VOLUMES)
     if former is None:
@@ -59,7 +63,7 @@ def adopt_volumes(context: Context) -> Decision | None:
 
 
 def _adopt_restored_volumes(observed: Observed) -> Decision | None:
-    """Take over the volumes that were restored with this KVCluster from a backup. Some may appear late."""
+    """Adopt the volumes that were restored with this KVCluster from a backup. Some may appear late."""
     identity = former_id(observed)
     # Volumes that are being deleted belong to a cluster that was deleted with its data.
     if identity is None or any(claim.is_terminating for claim in observed.claims):
@@ -159,10 +163,12 @@ def _foreign_volumes(context: Context, foreign: Sequence[ObservedClaim]) -> Deci
     # An unbound claim may still get data, for example from a backup that is being restored.
     is_unbound = all(claim.phase == "Pending" and claim.cluster_id is None for claim in left)
     what = f"volume claims that are not bound to a volume: {claims}" if is_unbound else f"data in {claims}"
-    # Operators of version 0.1.0 didn't mark volumes with their home, so these may be copies.
+    # Operators of version 0.1.0 didn't record a claim's home (its namespace and cluster), so these may be
+    # copies.
     may_be_copied = not is_unbound and all(context.volume(claim).home is Home.UNKNOWN for claim in left)
     request = f"{names.ANNOTATION_DETACH_FROM}={names.pod_name(observed.name, left[0].ordinal)}"
-    # Before the commands: people run the first one that they see, and a long message is cut off.
+    # The warning goes before the commands: people run the first one that they see, and a long message is cut
+    # off.
     warning = (
         ". If the volumes were copied from another namespace, adopt-volumes could disturb the original, so "
         f"use the annotation {request} instead"

@@ -1,4 +1,7 @@
-"""Decides whether a cluster without a quorum may recover from one member, and which member to advise."""
+"""Decides whether a cluster without a quorum may recover from one member, and which member to advise.
+
+A recovery gives up all other members, and marks their claims with the chosen member's name (`forced_member`).
+"""
 
 from kvoperator.cluster.plan.decision import START_S, Context, Decision, wait
 from kvoperator.cluster.plan.facts.faults import (
@@ -92,7 +95,7 @@ def _risk_of_choice(context: Context, ordinal: int, *, was_given_up: bool) -> st
 
 
 def _fixed_choice(context: Context) -> int | None:
-    """The member of a recovery that can't be changed any more."""
+    """The ordinal that the current recovery has chosen, if it is too late to choose another."""
     operation = context.operation
     if operation and operation.type is OperationType.RECOVER and not _can_choose_again(context, operation):
         return operation.ordinal
@@ -173,7 +176,7 @@ def how_to_keep_volume(context: Context, ordinal: int) -> str:
 
 
 def _ready_quorum(context: Context) -> str:
-    """The names of the ready pods, if they can form a quorum. Perhaps only the operator can't reach it."""
+    """The names of the ready pods, if they form a quorum that perhaps only the operator can't reach."""
     known = context.observed.status.member_ids
     ready = [pod.name for pod in context.observed.pods if pod.ordinal in known and _is_ready(pod)]
     return (
@@ -207,6 +210,7 @@ def _can_choose_again(context: Context, begun: Operation) -> bool:
 
 
 def has_lost_volume(context: Context, begun: Operation) -> bool:
+    """Whether the chosen member's claim was deleted or recreated since the recovery began."""
     claim = context.observed.claim(begun.ordinal)
     return claim is None or claim.is_terminating or claim.created_s > begun.started_s
 

@@ -35,7 +35,8 @@ __all__ = [
 
 _REASON: Final = Reason.RECOVERING
 _STEPS: Final = SurvivorSteps(_REASON, "recovery from one member", forces_lost_pods=True)
-#: The scheduler tries a waiting pod again within 10 s. Only after that does it get a free node first.
+#: The scheduler tries a waiting pod again within 10 s. Only after that delay is the chosen member's pod first
+#: in line for a freed node.
 _SCHEDULER_BACKOFF_S: Final = 15.0
 
 
@@ -108,7 +109,8 @@ def recover(context: Context) -> Decision:
             return replace(ending, operation=None)
         if has_lost_volume(context, operation):
             return _keep_other_volumes(context, operation.ordinal)
-    # If somebody has put another step into the status, a later one could start members that were given up.
+    # If the status has an unexpected step, begin with the first. A later step could start members that were
+    # given up.
     step = operation.step if operation.step in _PHASES else Step.STOP_POD
     take_step, following, result = _PHASES[step]
     if decision := take_step(context, _at(context, step)):
@@ -146,7 +148,7 @@ def _stop_all(context: Context, operation: Operation) -> Decision | None:
 
 
 def _start(context: Context, ordinal: int) -> Decision | None:
-    """Start the pods up to ``ordinal``. The members of lower pods refuse to run, or wait to be added."""
+    """Start the pods up to ``ordinal``. Members with lower ordinals refuse to run, or wait to be added."""
     assert context.observed.workload is not None
     return _STEPS.scale(context, max(context.observed.workload.replicas, ordinal + 1))
 
@@ -182,7 +184,8 @@ def _continue_alone(context: Context, operation: Operation) -> Decision | None:
 def _free_node(context: Context, operation: Operation) -> Action | None:
     """Delete a pod without a member that may have taken the only node on which the chosen member can run.
 
-    A StatefulSet creates lower pods first. Their new, empty volumes would tie them to that node.
+    A StatefulSet creates the pods with lower ordinals first. Their new, empty volumes would tie them to that
+    node.
     """
     observed = context.observed
     chosen = observed.pod(operation.ordinal)
@@ -203,7 +206,10 @@ def _free_node(context: Context, operation: Operation) -> Action | None:
 
 
 def _eviction(context: Context, step: Step, pod: ObservedPod, why: str) -> Action | None:
-    """Delete only the pod until the other volumes are discarded. Later, delete its new volume first."""
+    """The next deletion that frees the pod's node.
+
+    Until the other volumes are discarded, delete only the pod. Afterwards, delete its new volume first.
+    """
     deletion = DeletePod(name=pod.name, uid=pod.uid, why=why)
     claim = context.observed.claim(pod.ordinal)
     if step is not Step.RESTART_POD:

@@ -1,6 +1,6 @@
 """Whether a restore in place begins: on request, or because all volumes are lost.
 
-Unlike other requests, this annotation is never removed, because GitOps might put it back.
+The request is an annotation. Unlike other requests, it is never removed, because GitOps might put it back.
 """
 
 from collections.abc import Sequence
@@ -29,7 +29,8 @@ __all__ = ["has_lost_volumes", "new_request", "refusal", "report_lost_volumes"]
 
 _MAX_VALIDITY_S: Final = 86400
 _NEEDED_REVISIONS: Final = 2_000_000_000
-"""A restore raises the revision by half of this, and uses at most half of what the members can serve."""
+"""The headroom that a restore needs below the members' highest revision. It raises the revision by
+1,000,000,000, and may use at most half of the headroom."""
 
 
 def new_request(observed: Observed) -> str:
@@ -96,7 +97,7 @@ def _why_impossible(context: Context, request: RestoreRequest) -> str:
 
 
 def has_lost_volumes(context: Context) -> bool:
-    """Whether `backup.autoRestore` applies to a founded cluster."""
+    """Whether `backup.autoRestore` applies to a cluster that was already bootstrapped."""
     spec, observed, last = context.spec, context.observed, context.observed.last_restore
     if spec.backup is None or not spec.backup.has_auto_restore:
         return False
@@ -108,7 +109,11 @@ def has_lost_volumes(context: Context) -> bool:
 
 
 def report_lost_volumes(context: Context) -> Decision | None:
-    """Advise a deletion only if the members report empty volumes: claims that lost their marks look new."""
+    """If all volumes seem to be lost, wait and tell the user what to do.
+
+    Advise a deletion only if the members report empty volumes, because a claim that has merely lost its
+    annotations looks new too.
+    """
     spec, observed = context.spec, context.observed
     used = [claim for claim in observed.claims if not _is_left_over(context, claim)]
     has_first = observed.claim(0) in used or _has_exited(observed.pod(0), ExitCode.DATA_DAMAGED)
@@ -150,7 +155,10 @@ def _advise_new_start(context: Context, used: Sequence[ObservedClaim]) -> Decisi
 
 
 def _by_restoring(context: Context, others: Sequence[ObservedClaim]) -> Remedy:
-    """`autoRestore` begins only once all volumes are the cluster's own, and empty."""
+    """The remedy that deletes the claims ``others`` and turns on `autoRestore`.
+
+    That begins only once all volumes are the cluster's own, and empty.
+    """
     spec, observed = context.spec, context.observed
     unset = {name: None for name, used in (("bootstrap", spec.restore), ("follow", spec.follow)) if used}
     patch = {"backup": {"autoRestore": True}, **unset}
@@ -189,7 +197,10 @@ def _has_exited(pod: ObservedPod | None, *codes: ExitCode) -> bool:
 
 
 def _is_empty(context: Context, claim: ObservedClaim) -> bool:
-    """Whether the member found no data. Local disks can come back blank, whatever their claims' marks say."""
+    """Whether the member found no data.
+
+    Local disks can come back blank, whatever their claims' annotations say.
+    """
     return has_reported_no_data(context.observed.pod(claim.ordinal), context.now_s - context.unavailable_s)
 
 
