@@ -21,7 +21,7 @@ __all__ = [
 #: A block starts a line, so one that is commented out doesn't count.
 _BLOCK = re.compile(r"^-----BEGIN ([A-Z0-9 ]+)-----([^-]*(?:-(?!----)[^-]*)*)-----END \1-----", re.M)
 CERTIFICATE_LABELS = ("CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE")
-#: DER starts with a sequence, here one that is longer than 127 bytes.
+#: DER starts with a SEQUENCE tag and, for more than 127 bytes of content, a long-form length.
 _DER_STARTS = (b"\x30\x81", b"\x30\x82", b"\x30\x83", b"\x30\x84")
 
 
@@ -58,7 +58,7 @@ def keys_in(content: bytes) -> list[bytes]:
 
 
 def plain_key(content: bytes) -> bytes:
-    """Return the first private key as PEM that every library reads, or nothing."""
+    """Return the first private key as PEM that every library reads, or ``b""``."""
     keys = keys_in(content)
     return _encode(_key_label(keys[0]), keys[0]) if keys else b""
 

@@ -6,7 +6,8 @@ it.  The index has a revision for every version of every key, so each is packed 
     main | sub: 25 bits | is a deletion: 1 bit
 
 Packed revisions sort like the pairs.  While main is below 2^34, each is a Python integer of 32 bytes.
-Main has 63 bits, so a packed revision may not fit into 64: keep many of them only in ``Versions``.
+Main has 63 bits, so a packed revision may not fit into 64 bits.  To store many, use ``Versions``, which
+handles both sizes.
 """
 
 from array import array
@@ -42,17 +43,18 @@ MAIN_SHIFT: Final = 26
 MAX_SUB: Final = (1 << (MAIN_SHIFT - 1)) - 1
 _SUB_MASK: Final = MAX_SUB
 
-#: How far a restore may raise the revision, and the highest that a restore or a standby takes over.  From one
-#: to the other, and from there to the end of 63 bits, are 50 years of 20,000 writes a second.
+#: The highest revision that a restore may bump to, and the highest that a restore or a standby accepts from
+#: its source.  The gap between the two, and the gap above the second up to 2^63, each last for 50 years at
+#: 20,000 writes a second.
 MAX_RAISED_REVISION: Final = (1 << 63) - (1 << 46)
 MAX_COPIED_REVISION: Final = (1 << 63) - (1 << 45)
 
 #: From this main revision on, packed revisions have more than 64 bits.
 WIDE_REVISION: Final = 1 << (64 - MAIN_SHIFT)
-#: An integer of up to 90 bits, and its place in a list.
+#: Memory for an integer of up to 90 bits, including its slot in a list.
 _WIDE_BYTES: Final = 56
 
-#: Packed revisions: an array while all of them fit into one, or else a list.
+#: A sequence of packed revisions: an array while they all fit into 64 bits, otherwise a list.
 Versions: TypeAlias = MutableSequence[int]
 
 #: Stands for "no such version"; no change ever has main revision 0.
@@ -61,7 +63,8 @@ NO_REVISION: Final = 0
 #: The first database key after all revisions.
 REVISIONS_END: Final = bytes((REVISION_PREFIX[0] + 1,))
 
-#: The last byte of a main revision, and what follows it in the keys of the first changes of a transaction.
+#: Precomputed parts of database keys: the last byte of a main revision, and the suffixes that encode small
+#: sub-revisions.
 _LAST_BYTES: Final = [bytes((number,)) for number in range(256)]
 _ENDINGS: Final = [revision_key(0, number >> 1, bool(number & 1))[9:] for number in range(256)]
 _TOMBSTONE_ENDINGS: Final = [revision_key(0, sub, True)[-2:] for sub in range(256)]
@@ -88,7 +91,7 @@ def key_of(packed: int) -> bytes:
 
 
 def keys_of(versions: list[int]) -> list[bytes]:
-    """``key_of`` for many.  Neighbours share the beginning of their keys, which saves most of the time."""
+    """Like ``key_of`` for a list, but much faster, because neighbouring keys reuse their common prefix."""
     keys: list[bytes] = []
     beginning, known = b"", -1
     for packed in versions:
@@ -140,7 +143,7 @@ def extended(versions: Versions, more: Sequence[int]) -> Versions:
 
 
 def versions_bytes(versions: Sequence[int]) -> int:
-    """Return the memory of ``Versions``."""
+    """Return the memory that a ``Versions`` takes, in bytes."""
     return len(versions) * (_WIDE_BYTES if isinstance(versions, list) else 8)
 
 

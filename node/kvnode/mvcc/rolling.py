@@ -1,8 +1,8 @@
 """A rolling hash over all changes, which is the same on all members that apply the same log.
 
-Updating it costs one CRC-32C over the written records, and comparing it costs one number, while ``hashing``
-has to read all data.  It finds changes that one member applied differently from the others.  If data is
-damaged on disk later, the storage notices it by its checksums when it reads the data.
+Updating it costs one CRC-32C over the written records, and members compare just one number, whereas the
+``hashing`` module has to read all data.  The hash detects changes that one member applied differently from
+the others.  Later damage on disk is detected by the storage's checksums when the data is read.
 """
 
 from collections import deque
@@ -18,7 +18,8 @@ __all__ = ["Checkpoint", "RollingHash"]
 #: CHECKPOINTS_KEPT of them are kept.
 CHECKPOINT_ENTRIES: Final = 64
 CHECKPOINTS_KEPT: Final = 1024
-#: Records of this mean size are hashed one by one, because the calls cost less than joining them.
+#: If records average at least this many bytes, they are hashed one by one: the extra calls cost less than
+#: concatenating the records.
 _LONG_BYTES: Final = 2048
 _extend: Final = google_crc32c.extend
 
@@ -50,7 +51,10 @@ class RollingHash:
         self._hashed_count = 0
 
     def add(self, committed: list[RevisionChanges]) -> None:
-        """Hash the changes that the open batch has committed since the last call, except stored ones."""
+        """Hash the changes that the open batch has committed since the last call.
+
+        Skips ``StoredChanges`` (revisions too large for memory), which are hashed with ``add_record``.
+        """
         if len(committed) > self._hashed_count:
             fresh = committed[self._hashed_count :] if self._hashed_count else committed
             records: list[bytes] = []
@@ -66,7 +70,7 @@ class RollingHash:
             self._hashed_count = len(committed)
 
     def add_record(self, record: bytes) -> None:
-        """Hash the next of some ``StoredChanges``."""
+        """Hash the next record of a revision that is too large to keep in memory."""
         self.value = google_crc32c.extend(self.value, record)
 
     def checkpoint(self, index: int, revision: int) -> None:

@@ -1,14 +1,17 @@
 """The multi-version store: keeps every revision of every key in an ordered storage engine.
 
-Records are append-only, ``revision -> KeyValue``.  The index of keys is in memory.  A start rebuilds it (see
-``loading``).  Only the applier writes: it opens a batch, makes changes, closes each transaction with
+Records are append-only, ``revision -> KeyValue``.  The index of keys is in memory, and is rebuilt at startup
+(see ``loading``).  Only the applier writes: it opens a batch, makes changes, closes each transaction with
 ``commit``, and ends the batch once the engine has written it.  Until then, reads get new records from memory,
 so a transaction sees its own writes.
 
 ``current_revision`` and ``compact_revision`` are those of the written state, and move only when a batch ends.
-The applier has its own pair, ``writer_revision`` and ``writer_compact_revision``.  So nobody else sees a
-batch that takes several steps, or one that has failed.  The index has all the versions for that: such reads
-are reads at an older revision.
+The applier uses ``writer_revision`` and ``writer_compact_revision`` instead.  So readers never see an
+unfinished or failed batch: they simply read at an older revision, whose versions are still in the index.
+
+A version of a key is identified by its *packed* revision: main and sub-revision in one integer.  A *seal* is
+the commit record that ends a batch.  A *reference* is a record with the location of a large value in place of
+the value.  A *prefetch* is a function that another thread runs to load such values into the page cache.
 """
 
 import sys
@@ -48,13 +51,14 @@ from kvnode.storage.values.references import Record, without_value
 
 __all__ = ["Store"]
 
-#: Once ``batch_bytes`` exceeds the first number, a transaction with more changes than the second writes its
-#: tombstones ahead of the batch; see ``storage.seal``.  Not ``Final``, so that tests can delete few keys.
+#: Once ``batch_bytes`` exceeds AHEAD_BYTES, a transaction with more than AHEAD_CHANGES changes writes its
+#: tombstones ahead of the batch, to save memory; see ``storage.seal``.  Not ``Final``, so that tests can
+#: lower them.
 AHEAD_BYTES = 2 * 2**20
 AHEAD_CHANGES = 16
 
 #: Save the index when the records since the last save are larger than both this limit and the saved index.
-#: A start reads this much in about a second.
+#: At startup, reading this many bytes takes about a second.
 UNSAVED_BYTES: Final = 256 * 2**20
 
 #: Size of a put's key in the engine.  A deletion's key has one byte more.
@@ -67,8 +71,8 @@ class Store:
     Args:
         engine: holds the records; the applier writes the batches.
         operations: the counters to update.
-        saved_index: what ``copy_index`` has returned for this engine before.  If it is damaged or too old,
-            all records are read.
+        saved_index: an earlier result of ``copy_index`` for this engine.  If it is damaged or too old, the
+            index is rebuilt from all records.
         check_memory: called while the index grows, with the bytes that it needs next.  It may raise.
     """
 
@@ -97,7 +101,8 @@ class Store:
         self.leases = loaded.leases
         self.cache = BusyKeys()
         self.compactor = Compactor(engine, self.index, self.cache.journal, self.operations)
-        #: What the running compaction has freed in the index.  A start from the saved index needs it again.
+        #: Index memory that the running compaction has freed.  A restart would need this memory again to load
+        #: the saved index.
         self.pruned_bytes = 0
         #: The store that has taken the place of this one, for example from a snapshot.
         self.replacement: Store | None = None
@@ -105,30 +110,32 @@ class Store:
         self.retained_bytes = loaded.retained_bytes
         #: The revision of the saved copy of the index.  None if there is none, or if saving has failed.
         self.saved_revision = loaded.saved_revision
-        #: What a start has to read: records since the index was saved, without values that are in the log.
+        #: Bytes that a restart would have to read: the records written since the index was saved, not
+        #: counting values that are stored in the log.
         self._unsaved_bytes = loaded.read_bytes
         #: The size of the last copy of the index that this process has made.
         self._copy_bytes = 0
 
-        #: What the ranges of a transaction that writes may return.  It affects only this member's answers.
+        #: Limit on the bytes returned by the ranges of a write transaction.  It affects only this member's
+        #: answers.
         self.answer_limit_bytes = sys.maxsize
         self.is_unloaded = False
         #: Size of the previous pairs that the answers of the open batch contain.
         self._previous_bytes = 0
 
-        #: The current revision and the compact revision with the open batch, but not its open transaction.
+        #: The current and the compact revision, including the open batch but not its open transaction.
         self.writer_revision = self.current_revision
         self.writer_compact_revision = self.compact_revision
         # The open transaction.
         self._main = self.current_revision + 1
         self._sub = 0
         self._changes: list[Change] = []
-        #: How many earlier changes of it are hashed, and no longer in memory.
+        #: How many of the transaction's changes were already hashed and dropped from memory.
         self._stored_count = 0
         #: The next tombstones to write ahead, and ``batch_bytes`` when the last ones were written.
         self._ahead: WriteBatch | None = None
         self._ahead_bytes = 0
-        #: Whether a batch is open.  Others see that only between its steps, or if it has failed.
+        #: Whether a batch is open.  Readers find it true only between a batch's steps, or after a failure.
         self.is_open = False
         self._unsaved_before_bytes = 0
         #: The open batch's methods, which are looked up only once.
@@ -147,7 +154,7 @@ class Store:
         return revision == (self._main if self._sub else self._main - 1)
 
     def record(self, packed: int, may_wait: bool = True) -> bytes:
-        """Return the record of a change.  Unless it ``may_wait``, return ``b""`` if it needs a ``prefetch``.
+        """Return the record of a change, or ``b""`` if it needs a ``prefetch`` and ``may_wait`` is false.
 
         Raises:
             StorageCorruptError: it is missing or damaged.
@@ -184,15 +191,15 @@ class Store:
         return packed >> MAIN_SHIFT <= self.engine.moved_revision
 
     def prefetch(self, versions: Iterable[int]) -> Prefetch:
-        """Return a call for a thread, after which the first of these records need not wait for the disk."""
+        """Return a function, to be run in a thread, that loads the leading records into the page cache."""
         return self.engine.plan_prefetch(map(key_of, versions))
 
     def previous_pair(self, packed: int, follows_stub: bool = False) -> KeyValue:
-        """Return a pair for the answer to a write.
+        """Return the previous key-value pair (``prev_kv``) for the answer to a write.
 
-        If the batch has returned many, or would have to wait for the disk, this is a stub without a key, with
-        the sub-revision as ``version``.  The sender of the answer replaces it with the record.  In a list of
-        pairs, only stubs follow a stub.
+        If the batch has already returned too many bytes of previous pairs, or would have to wait for the
+        disk, return a stub instead: it has no key, and its ``version`` holds the sub-revision.  The code that
+        sends the answer replaces the stub with the record.  In a list, all pairs after a stub are stubs too.
         """
         has_room = not follows_stub and self._previous_bytes <= self.answer_limit_bytes // 4
         record = self.scanned_record(packed, may_wait=False) if has_room else b""
@@ -202,7 +209,7 @@ class Store:
         return parse_record(record)
 
     def records(self, versions: list[int], room_bytes: int, blocking_reads: int) -> list[Record]:
-        """Return the first of these records without caching them; see ``RevisionsView.get_many``."""
+        """Return records for a prefix of ``versions``, without caching; see ``RevisionsView.get_many``."""
         known = self.cache.get_many(versions)
         if not any(known):
             found = self.engine.get_many(keys_of(versions), room_bytes, blocking_reads)
@@ -364,6 +371,7 @@ class Store:
         return versions
 
     def _forget_changes(self) -> None:
+        """Hash the open transaction's changes, and drop them from memory."""
         self.rolling.add(self._committed)
         for change in self._changes:
             self.rolling.add_record(change.record)
@@ -371,7 +379,10 @@ class Store:
         self._changes = []
 
     def write_ahead(self, *, is_last: bool) -> Step:
-        """Return the write of some tombstones if one is due.  The last one must precede the batch."""
+        """Return a function that writes the pending tombstones, or None if no write is due.
+
+        The final write (``is_last``) must happen before the batch itself is written.
+        """
         batch = self._ahead
         if batch is None or not (is_last or self.batch_bytes > self._ahead_bytes + AHEAD_BYTES):
             return None
@@ -381,7 +392,7 @@ class Store:
 
     @property
     def has_unsealed(self) -> bool:
-        """Whether the engine may have tombstones of the open batch, so that no snapshot may be taken."""
+        """Whether tombstones of the open batch may be in the engine.  If so, no snapshot may be taken."""
         return self._ahead_bytes > 0 or self._ahead is not None
 
     def move_to(self, main: int, sub: int) -> None:
@@ -470,7 +481,7 @@ class Store:
         self._put_record(COMPACT_KEY, encode_mark(revision))
 
     def record_stamp(self) -> None:
-        """Tell the compaction that the open batch may have a stamp after ``writer_revision``."""
+        """Tell the compaction that a timestamp record may follow ``writer_revision`` in the open batch."""
         self.cache.journal.add_trailer(STAMP)
 
     def checkpoint(self, index: int) -> None:
@@ -479,7 +490,7 @@ class Store:
         self.rolling.checkpoint(index, self.writer_revision)
 
     def complete(self, index: Index, term: Term) -> list[RevisionChanges]:
-        """Add the last record to the open batch, which the caller then writes.
+        """Add the seal to the open batch, which the caller then writes.
 
         Returns the batch's changes by revision.
 
@@ -514,7 +525,7 @@ class Store:
             self.cache.trim()
 
     def unload(self) -> None:
-        """Free the memory for the store that replaces this one.  Jobs wait as for an open batch."""
+        """Free this store's memory for its replacement.  Sets ``is_open``, so that background jobs wait."""
         self.is_unloaded = self.is_open = True
         self.index.unload()
         self.leases = {}
@@ -553,7 +564,7 @@ class Store:
 
     @property
     def is_index_due(self) -> bool:
-        """Whether so much was written since the index was saved that a start would take long."""
+        """Whether so much was written since the index was saved that a restart would be slow."""
         return self._unsaved_bytes > max(UNSAVED_BYTES, self._copy_bytes)
 
     @property
@@ -565,8 +576,8 @@ class Store:
         """Begin a copy of the index as it is now.  Return the current revision and the pieces of the copy.
 
         No batch may be open at this call, but the store may change between the pieces.  Once the copy is
-        complete, sync the engine while no batch is open, because the copy lacks facts about keys that have
-        changed meanwhile.  Then keep it in place of the last one, and set ``saved_revision``.
+        complete, sync the engine while no batch is open, because the copy lacks data about keys that have
+        changed meanwhile.  Then replace the previous copy with it, and set ``saved_revision``.
         """
         revision = self.current_revision
         self._unsaved_bytes = self._copy_bytes = 0
@@ -586,7 +597,7 @@ class Store:
 
 
 def _is_whole(cached: bytes) -> bool:
-    """Whether the cache holds a record with its value.  A reference begins with a zero."""
+    """Whether a cache entry is a record with its value.  A reference begins with a zero byte."""
     return len(cached) > 0 and cached[0] != 0
 
 

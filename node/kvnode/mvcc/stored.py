@@ -3,7 +3,8 @@
 Such a part has only the packed revisions of its records.  gRPC needs a message's size first, so ``measure``
 looks at all records before ``read`` returns them.
 
-To *locate* a record is to look up in which file its large value is, and to cache that for the read.
+To *locate* a record is to look up which file holds its large value, and to cache that for the read.  A
+*prefetch* is a function that another thread runs to load values into the page cache.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -26,14 +27,14 @@ __all__ = ["BatchReader", "Records", "StoredEvents", "StoredPairs", "is_scattere
 STEP_RECORDS: Final = 100
 #: Reading a record takes at least as long as copying this many bytes.
 _MIN_RECORD_BYTES: Final = 512
-#: A list looks at most this many records ahead.  Not ``Final``, so that tests can have few.
+#: A range read locates at most this many records in advance.  Not ``Final``, so that tests can lower it.
 LOCATED_RECORDS = 32_768
 #: A step of ``locate`` sorts or looks up this many records.
 _STEP_SORTED: Final = 4096
 _STEP_LOCATED: Final = 512
 #: ``locate`` does nothing if this share of the records is located already.
 _LOCATED_SHARE: Final = 0.75
-#: The field ``type`` of a deletion's event.
+#: Encoded size of the ``type`` field in a delete event.
 _TYPE_BYTES: Final = 2
 #: Records are scattered if their revisions are further apart than this on average.
 _NEAR_REVISIONS: Final = 6
@@ -45,15 +46,16 @@ def is_scattered(versions: Sequence[int]) -> bool:
 
 
 def records_ahead(engine: Engine) -> int:
-    """Return how many records a list should ``locate`` at a time.  More would push each other out."""
+    """Return how many records to ``locate`` at a time.  More would evict each other from the cache."""
     return min(max(engine.located.capacity, _STEP_LOCATED), LOCATED_RECORDS)
 
 
 def locate(engine: Engine, versions: Sequence[int]) -> Steps[None]:
-    """Find the large values that a list will need, in order of revision.
+    """Locate the large values that a range read will need, in order of revision.
 
-    The records of a few successive keys are far apart in the database.  Those of many thousands are dense
-    enough for a scan. After an earlier list, it is faster to look up only the few that have changed since.
+    The records of a few successive keys are far apart in the database, but those of many thousands of keys
+    are dense enough for a scan.  If an earlier read has located most of them, skip the scan: it is faster to
+    look up the few that have changed since.
     """
     sample = list(versions[:: len(versions) // STEP_RECORDS + 1])
     if engine.located.count(keys_of(sample)) >= _LOCATED_SHARE * len(sample):
@@ -69,7 +71,7 @@ def locate(engine: Engine, versions: Sequence[int]) -> Steps[None]:
 
 
 class Records:
-    """The records of a store as they are now.  No compaction takes them away until ``close``."""
+    """A snapshot of a store's records.  Later compactions don't affect it until ``close``."""
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
@@ -79,11 +81,11 @@ class Records:
         self._view.close()
 
     def get(self, packed: int, may_wait: bool = True) -> bytes | None:
-        """Like ``Store.record``; return None if it was gone before."""
+        """Like ``Store.record``, but return None if the record was compacted before the snapshot."""
         return self._view.get(key_of(packed)) if may_wait else self._view.get_cached(key_of(packed))
 
     def read(self, packed: int) -> bytes:
-        """Return a record; raise ``CompactedError`` if it was gone before."""
+        """Return a record; raise ``CompactedError`` if it was compacted before the snapshot."""
         record = self.get(packed)
         if record is None:
             raise CompactedError
@@ -93,20 +95,23 @@ class Records:
         return self._view.plan_prefetch(map(key_of, versions))
 
     def without_value(self, packed: int) -> bytes:
-        """Like ``read``.  It reads a large value only if a compaction has deleted the record since."""
+        """Like ``read``, but strip the value.
+
+        A large value is read only if a compaction has deleted the record since the snapshot.
+        """
         pair = parse_record(self.engine.outline(key_of(packed))[0] or self.read(packed))
         pair.ClearField("value")
         return pair.SerializeToString()
 
     def size(self, packed: int) -> int:
-        """Return the size of a record, without reading a large value; 0 if it was gone before."""
+        """Return the size of a record, without reading a large value; 0 if it is not in the snapshot."""
         return self.sizes([packed])[0]
 
     def sizes(self, versions: Sequence[int]) -> list[int]:
         return self._view.sizes(keys_of(list(versions)))
 
     def records(self, versions: list[int], room_bytes: int, blocking_reads: int) -> list[Record]:
-        """Like ``Store.records``; raise ``CompactedError`` if one was gone before."""
+        """Like ``Store.records``; raise ``CompactedError`` if a record is not in the snapshot."""
         records = self._view.get_many(keys_of(versions), room_bytes, blocking_reads)
         if not all(records):
             raise CompactedError
@@ -117,7 +122,7 @@ class BatchReader:
     """Reads many records in batches, without waiting for the disk to read large values."""
 
     def __init__(self) -> None:
-        #: A call that a thread should make before the next ``read``.
+        #: If set, the caller should run this prefetch in a thread before the next ``read``.
         self.prefetch: Step = None
         #: The mean size of the last records.  Looking up more records than fit would waste time.
         self._record_bytes = 8 * _MIN_RECORD_BYTES
@@ -138,7 +143,7 @@ class BatchReader:
 
 
 class StoredPairs:
-    """Pairs in the field with this tag.  After ``measure``, its length is the number of their bytes."""
+    """The pairs of the repeated field with ``tag``.  After ``measure``, ``len`` is their encoded size."""
 
     def __init__(self, tag: bytes, keys_only: bool = False) -> None:
         self._tag = tag
@@ -177,7 +182,7 @@ class StoredPairs:
             yield from locate(records.engine, self.versions[first : first + records_ahead(records.engine)])
 
     def read(self, records: Records, room_bytes: Callable[[], int]) -> Iterator[bytes | Prefetch]:
-        """Yield fields of about ``room_bytes()`` at a time, empty ones to pause, and prefetches."""
+        """Yield encoded fields in chunks of about ``room_bytes()``, prefetches, and ``b""`` for a pause."""
         if self._keys_only:
             yield from (
                 encode_repeated(self._tag, [records.without_value(packed)]) for packed in self.versions
@@ -200,10 +205,10 @@ class StoredPairs:
 
 
 class StoredEvents:
-    """The events of a WatchResponse.  After ``measure``, its length is the number of their bytes.
+    """The events of a WatchResponse.  After ``measure``, ``len`` is their encoded size.
 
     Args:
-        versions: see ``EventBatch.versions``.
+        versions: for each event, the packed revisions of its change and of its previous pair (0 for none).
     """
 
     def __init__(self, versions: EventList) -> None:

@@ -14,7 +14,7 @@ class StoreView(Hold):
     wait for the reader, so it must not wait for a client there.
 
     Args:
-        store: the store, of which the view shows all that the engine has written.
+        store: the store to read.  The view shows everything that its engine has written so far.
         is_writer: also show the open batch and transaction, up to their next change.
     """
 
@@ -24,7 +24,7 @@ class StoreView(Hold):
         self.revision = store.read_revision if is_writer else store.current_revision
         self.compact_revision = store.writer_compact_revision if is_writer else store.compact_revision
         self.oldest_revision = self.revision
-        #: If this is not 0, ``RangeRead`` sees only that number of changes in ``revision``.
+        #: If not 0, ``RangeRead`` sees only the first ``changes`` changes of ``revision``.
         self.changes = 0
 
     def __enter__(self) -> "StoreView":
@@ -42,7 +42,7 @@ class StoreView(Hold):
         self.store.compactor.held.discard(self)
 
     def choose(self, revision: int) -> int:
-        """Return the revision to read for a request, in which 0 or less means the view's own.
+        """Return the revision to read for a request.  0 or less selects the view's own revision.
 
         Raises:
             FutureRevisionError: it is above the view's revision.
@@ -58,7 +58,7 @@ class StoreView(Hold):
         return revision
 
     def check(self) -> Store:
-        """Return the store to read in this step.  After a snapshot, it is another one.
+        """Return the store to read in this step.  Installing a Raft snapshot replaces the store.
 
         Raises:
             CompactedError: records of a chosen revision may be gone.  If the view is held, only a snapshot

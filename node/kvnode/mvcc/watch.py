@@ -1,11 +1,13 @@
 """The watch hub: delivers each change to all its watchers, in order, exactly once.
 
-A watcher is *synced* when its sink has taken everything up to the hub's revision.  It then gets new revisions
-as they are applied (``notify_batch``).  Small ones that were applied together come in one batch of events.
-Otherwise it is *unsynced*, and ``catch_up`` reads the missing revisions from the records, in slices.  If a
-sink has no room for a batch, its watcher becomes unsynced.  The hub keeps the refused batch and offers it
-again first, so no record is read twice.  If the memory budget has no room for the batch, the hub reads it
-again once the sink has room.
+Each watcher has a *sink*, which takes its events.  A watcher is *synced* when its sink has taken everything
+up to the hub's revision.  It then gets new revisions as they are applied (``notify_batch``).  Small revisions
+that were applied together are merged into one batch of events.
+
+For *unsynced* watchers, ``catch_up`` reads the missing revisions from the records, one *slice* (a run of
+revisions) at a time.  If a sink has no room for a batch, its watcher becomes unsynced.  The hub keeps the
+refused batch and offers it again first, so no record is read twice.  If the memory budget has no room for the
+batch, the hub drops it and reads it again once the sink has room.
 
 One revision may have more events than fit into memory.  Its batch then only says where they are on disk.
 
@@ -45,28 +47,29 @@ CATCH_UP_REVISIONS: Final = 1000
 
 #: A catch-up slice ends early, at the end of a revision, after this many bytes.
 CATCH_UP_BYTES: Final = 4 * 2**20
-#: Each change counts for this many more bytes, because reading 100,000 small ones would take a second.
+#: Added to each change's size in a slice, because reading 100,000 small changes would take a second.
 CHANGE_BYTES: Final = 1024
 #: A slice serves at most this many watchers.
 CATCH_UP_WATCHERS: Final = 5000
 #: A step of ``notify_batch`` or ``catch_up`` handles about this many changes, or this many watchers.
 #: Not ``Final``, so that tests can have short steps.
 STEP_COUNT = 2000
-#: After this many messages for one batch of the store, a revision with ``MANY_WATCHERS`` leaves them to
-#: ``catch_up``.  Other members admit writes without knowing these watchers, so this one would otherwise fall
-#: ever further behind.  Its own admission allows about this many.  Not ``Final``, so that tests can have few.
+#: Once a write batch has caused this many watch messages, revisions with at least ``MANY_WATCHERS`` watchers
+#: are left to ``catch_up``.  Other members admit writes without knowing about these watchers, so this member
+#: would otherwise fall ever further behind.  Its own admission control allows about this many messages.  Not
+#: ``Final``, so that tests can lower it.
 BATCH_MESSAGES = 100_000
 MANY_WATCHERS: Final = 16
-#: Revisions are delivered together only up to this size, with their previous pairs.  That is far below the
-#: 4 MiB that gRPC's clients accept by default.  Not ``Final``, so that tests can have less.
+#: Revisions are merged into one message only up to this size, including previous pairs.  That is far below
+#: the 4 MiB that gRPC clients accept by default.  Not ``Final``, so that tests can lower it.
 TOGETHER_BYTES = 512 * 1024
 _MAX_MERGED_CHANGES: Final = 200
-#: Sending this many bytes to a watcher takes as long as serving another one.
+#: Sending this many bytes to a watcher takes as long as serving one more watcher.
 _SERVED_BYTES: Final = 16 * 1024
-#: This many revisions in a message count as another message.
+#: Toward ``BATCH_MESSAGES``, this many revisions in one message count as an extra message.
 _MESSAGE_REVISIONS: Final = 8
-#: Writes wait for ``notify_batch``.  So if previous pairs need more prefetches than this, their events stay
-#: on disk, and only their watchers wait.
+#: Writes wait for ``notify_batch``.  So if previous pairs need more than this many prefetches (disk reads in
+#: a thread), their events stay on disk, and only their watchers wait.
 _NOTIFY_PREFETCHES: Final = 4
 
 _NO_EVENTS: Final = EventBatch((), False)
@@ -90,7 +93,7 @@ class WatchHub:
         #: The slice that ``catch_up`` is working on, and the compact revision at which it was begun.
         self._slice: Steps[None] | None = None
         self._slice_compacted = 0
-        #: A call that a thread should make before the next ``catch_up``.
+        #: If set, the caller should run this function in a thread before the next ``catch_up``.
         self.catch_up_step: Step = None
         #: Whether synced watchers don't have all of ``revision`` yet.
         self._is_notifying = False
@@ -98,11 +101,11 @@ class WatchHub:
         self._batch_revision = self._batch_messages = 0
         #: Number of events that sinks have taken, for metrics.
         self.delivered_events = 0
-        #: Counts the refused batches.  Replace it only while there are none.
+        #: Accounts for the memory of refused batches.  Replace it only while no batch is held.
         self.held = HeldEvents()
         #: How many bytes of events one revision or slice may encode.  Further batches stay on disk.
         self.encoded_limit_bytes = sys.maxsize
-        #: Gets all changes that ``notify_batch`` gets, to count them.
+        #: Called with all changes that pass through ``notify_batch``, so that they can be counted.
         self.on_changes: Callable[[Sequence[Change]], None] = _ignore
         #: Each is called whenever ``needs_catch_up`` may have become true, and must not change the hub.
         self.on_behind: list[Callable[[], None]] = []
@@ -132,7 +135,7 @@ class WatchHub:
         return next(iter(self._unsynced or self._blocked), None)
 
     def count_watchers(self, key: bytes) -> int:
-        """Return how many watchers would get a change of ``key`` at once."""
+        """Return the number of synced watchers of ``key``."""
         count = 0
         if len(self._synced):
             for group in self._synced.matches(key):
@@ -183,7 +186,7 @@ class WatchHub:
             self._slice = None
 
     def notify_batch(self, revisions: list[RevisionChanges]) -> Iterable[Step]:
-        """Deliver the changes of one batch of the store to the synced watchers; the caller takes the steps.
+        """Deliver one write batch to the synced watchers.  The caller must run the returned steps.
 
         Call it for every batch in order, before the store is written again.  The store may delete compacted
         records between the steps.
@@ -217,10 +220,13 @@ class WatchHub:
             yield from self._deliver(merged[-1].main, merged)
 
     def _event_bytes(self, revision: int, changes: list[Change] | StoredChanges) -> int:
-        """Return the size of a revision's events, or more than ``TOGETHER_BYTES`` if it must go alone."""
+        """Return the size of a revision's events, or more than ``TOGETHER_BYTES`` to prevent merging.
+
+        Also loads the previous pairs that watchers want into ``Change.replaced``, if no disk read is needed.
+        """
         alone_bytes = TOGETHER_BYTES + 1
-        # At a compacted revision, only ``EventFactory`` can tell which previous pairs are left.  In a full
-        # batch, a key's few watchers must not be postponed together with the many of another.
+        # At a compacted revision, only ``EventFactory`` can tell which previous pairs are left.  Beyond
+        # ``BATCH_MESSAGES``, merging could postpone a key's few watchers just because another key has many.
         if (
             isinstance(changes, StoredChanges)
             or not 0 < len(changes) <= _MAX_MERGED_CHANGES
@@ -237,6 +243,7 @@ class WatchHub:
                 if not change.replaced:
                     size_bytes += self._store.record_size(change.previous)
             replaced = change.replaced
+            # If ``replaced`` begins with a zero byte, it holds only a reference to a large value.
             size_bytes += len(change.record) + (
                 len(replaced) if not replaced or replaced[0] else whole_size(replaced)
             )
@@ -263,7 +270,8 @@ class WatchHub:
         is_stored = isinstance(changes, StoredChanges)
         matches = self._synced.matches
         work = 0
-        # ``on_changes`` gets many changes from this pass.  A second one might read them from disk again.
+        # For a large revision, feed ``on_changes`` from this loop.  A separate pass might have to read the
+        # changes from disk again.
         has_many = is_stored or len(changes) > STEP_COUNT
         uncounted: list[Change] = []
         for change in changes:
@@ -330,7 +338,7 @@ class WatchHub:
         self._is_notifying = False
 
     def _exceeds_batch(self, matched: MatchedChanges) -> bool:
-        """Count the messages of some revisions.  Return whether their watchers must catch up later."""
+        """Count these changes toward ``BATCH_MESSAGES``.  Return whether to leave them to ``catch_up``."""
         is_full, watchers = self._is_batch_full(), 0
         for group, changes in matched.changes.items():
             watchers += len(group.members)
@@ -339,6 +347,7 @@ class WatchHub:
         return is_full and watchers >= MANY_WATCHERS
 
     def _is_batch_full(self) -> bool:
+        """Whether the write batch exceeds ``BATCH_MESSAGES``.  Resets the count for a new batch."""
         if self._batch_revision != self._store.current_revision:
             self._batch_revision = self._store.current_revision
             self._batch_messages = 0
@@ -480,6 +489,7 @@ class WatchHub:
         self._requeue_client(client)
 
     def _requeue_client(self, client: bytes) -> None:
+        """Move a client's watchers to the end of the queue, so that clients take turns."""
         own = [watcher for watcher in self._unsynced if watcher.spec.client == client]
         if len(own) < len(self._unsynced):
             for watcher in own:

@@ -16,12 +16,13 @@ from kvnode.storage.engine import PREFETCH_RECORDS, Prefetch
 
 __all__ = ["EventFactory", "MatchedChanges"]
 
-#: This many bytes of previous pairs count as another event.  If only events counted, a step with 30 deleted
-#: values of 1 MB would take 0.15 s.
+#: In the work of one step, this many bytes of previous pairs count as one more event.  If only events
+#: counted, a step with 30 deleted values of 1 MB would take 0.15 s.
 PREVIOUS_BYTES: Final = 1000
-#: The same for the new pairs, which are in memory already.
+#: Like ``PREVIOUS_BYTES``, for the new pairs.  They cost less, because they are in memory already.
 RECORD_BYTES: Final = 4000
-#: The parts of a larger batch are joined in another thread: that takes up to 3 ms a MB, but not the GIL.
+#: The parts of a batch above this size are concatenated in another thread.  That takes up to 3 ms per MB, and
+#: releases the GIL.
 JOINED_BYTES: Final = 4 * 2**20
 
 
@@ -42,7 +43,7 @@ class EventFactory:
         self._cache: dict[int, Event] = {}
 
     def event_for(self, change: Change, with_previous: bool, may_wait: bool) -> Event | None:
-        """Return the event of a change, or None if the previous pair needs a prefetch."""
+        """Return the event of a change, or None if the previous pair must first be read from disk."""
         event = self._cache.get(scattered(change.packed))
         if event is None:
             event = self._cache[scattered(change.packed)] = Event(change, None)
@@ -120,6 +121,7 @@ class GroupBatches:
         parts: list[EventBatch] = []
         events: list[Event] = []
         work = 0
+        # Estimate the events that are still on disk.  Successive packed revisions differ by 2.
         stored_bytes = (self._stop - self._changes[-1].packed) // 2 * EVENT_BYTES if self._stop else 0
         factory = self._events
         for changes in self._slices(watcher):
@@ -162,7 +164,7 @@ class GroupBatches:
         return batch
 
     def _slices(self, watcher: Watcher) -> Iterator[list[Change] | Prefetch]:
-        """Yield the changes.  Among those from the disk are some of other groups."""
+        """Yield the changes in slices.  Slices read from disk also contain changes for other groups."""
         yield self._changes
         if not self._stop:
             return

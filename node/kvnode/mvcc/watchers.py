@@ -1,4 +1,4 @@
-"""Watchers, and an index that finds those of a key without checking every one.
+"""Watchers, and an index that finds a key's watchers without a linear search.
 
 Watchers of the same key or range form a *group*.  Groups of single keys are in a dictionary.  Almost all
 ranges are prefixes, and are in a dictionary too: a lookup tries the key's own prefixes, of each length that
@@ -38,9 +38,10 @@ class WatchSpec(NamedTuple):
     prev_kv: bool = False
     no_put: bool = False
     no_delete: bool = False
-    #: Whether the sink takes batches that are on disk, and empty ones, which only ask whether it has room.
+    #: Whether the sink accepts batches whose events are still on disk.  It must then also accept empty
+    #: batches, with which the hub asks whether it has room.
     reads_disk: bool = False
-    #: Clients take turns at catching up, however many watchers each has.
+    #: Identifies the client.  Clients take turns at catching up, however many watchers each has.
     client: bytes = b""
 
 
@@ -50,7 +51,7 @@ class Sink(Protocol):
     def deliver(self, watcher: "Watcher", revision: int, batch: EventBatch) -> bool:
         """Take events, or return False if there is no room; the hub then offers them again later.
 
-        A sink without room for one watcher has none for its others either.
+        If a sink has no room for one watcher, the hub assumes that it has none for its other watchers.
 
         ``revision`` is for the response's header: the last of the revisions that a synced watcher gets
         together, or the current revision for one that catches up.
@@ -70,7 +71,7 @@ class Watcher:
         self.sink = sink
         #: The options as bits.  Watchers of the same key or range with the same bits get the same events.
         self.options = spec.prev_kv | spec.no_put << 1 | spec.no_delete << 2 | spec.reads_disk << 3
-        # An empty key means all keys, whose first is "\0".
+        # An empty key stands for the lowest possible key, "\0".
         self.key = spec.key or b"\0"
         self.range_end = spec.range_end
         #: The first revision that the sink has not got yet.
@@ -110,7 +111,7 @@ class Group(Generic[W]):
         self.start = start
         self.range_end = range_end
         self.members: dict[W, None] = {}
-        #: Whether a member, or a former one, has asked for previous pairs.
+        #: Whether any watcher in the group, even one removed since, has asked for ``prev_kv``.
         self.wants_previous = False
 
 

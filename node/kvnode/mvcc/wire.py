@@ -59,11 +59,11 @@ def encode_ending(has_more: bool, count: int) -> bytes:
 
 
 def range_op_prefix(size_bytes: int) -> bytes:
-    """Return what comes before a RangeResponse of this size in a TxnResponse."""
+    """Return the tags and lengths that precede a RangeResponse of this size in a TxnResponse."""
     inner = b"\x0a" + varint(size_bytes)
     return b"\x1a" + varint(len(inner) + size_bytes) + inner
 
 
 def stream_prefix(size_bytes: int) -> bytes:
-    """Return what comes before a RangeResponse of this size in a RangeStreamResponse."""
+    """Return the tag and length that precede a RangeResponse of this size in a RangeStreamResponse."""
     return b"\x0a" + varint(size_bytes)

@@ -1,8 +1,8 @@
-"""Look-ups in DNS that don't delay each other.
+"""DNS look-ups that don't delay each other.
 
-If a name server never answers, a look-up takes many seconds, and can't be cancelled.  In an event loop's few
-threads, those of absent members would hold up all others.  So each look-up has a thread, which all callers
-share until it is answered.
+If a name server never answers, a look-up takes many seconds, and can't be cancelled.  In the event loop's
+small thread pool, look-ups of absent members would block all others.  So each look-up gets its own thread,
+and concurrent callers for the same name share its result.
 """
 
 import asyncio
@@ -50,7 +50,7 @@ def _run_lookup(look_up: Callable[[str], list[str]], name: str, answer: Future[l
 
 def _addresses(host: str) -> list[str]:
     found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    # Unlike the address itself, this includes the zone of a link-local one.
+    # Unlike ``info[4][0]``, the result of ``getnameinfo`` includes the zone of a link-local address.
     return [
         socket.getnameinfo(info[4][:4], socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0] for info in found
     ]

@@ -51,8 +51,10 @@ class RaftConfig:
     this size.  A single larger proposal is accepted if there is no uncommitted data."""
 
     max_committed_bytes_per_ready: int = 8 * _MIB
-    """Maximum size of the committed entry data in one Ready.  It limits the length of a turn when a long
-    log is replayed."""
+    """Maximum size of the committed entry data in one Ready.
+
+    It limits how long one Ready takes to handle when a long log is replayed.
+    """
 
     applied_index: Index | None = None
     """The last entry that a restarted member's state machine has applied.  None means the entry before the

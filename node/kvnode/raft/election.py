@@ -99,7 +99,7 @@ def campaign_soon(state: RaftState) -> None:
 
 
 def set_fitness(state: RaftState, *, is_fit: bool) -> None:
-    """Set whether this member may campaign.  An unfit leader looks for a successor at its next tick.
+    """Set whether this member may lead.  An unfit leader looks for a successor at its next tick.
 
     Safety doesn't depend on when an election begins or who campaigns (Raft paper 5.6).
     """

@@ -1,4 +1,4 @@
-"""Events that the core reports.  The shell logs and counts them, and golden tests compare them.
+"""Events that the Raft core reports.  Its caller logs and counts them, and golden tests compare them.
 
 The core itself doesn't log.  Its events have fields instead of text.
 """
@@ -89,7 +89,7 @@ class SnapshotRestored(NamedTuple):
 
 
 class SnapshotIgnored(NamedTuple):
-    """The member did not need a snapshot that it received; ``reason`` is a text for people."""
+    """The member did not need a snapshot that it received; ``reason`` is human-readable."""
 
     index: Index  # type: ignore[assignment]  # raft's word; tuple.index is never used
     reason: str

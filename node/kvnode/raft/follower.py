@@ -67,7 +67,7 @@ def _forward(state: RaftState, message: Propose | ProposeConfChange | TransferLe
 
 
 def handle_append(state: RaftState, message: AppendEntries) -> None:
-    """Append the leader's entries if they fit the log (Raft paper 5.3), and take over its commit index."""
+    """Append the leader's entries if the logs match (Raft paper 5.3), and adopt its commit index."""
     log = state.log
     prev_index = message.prev_index
     entries = message.entries
@@ -94,11 +94,12 @@ def handle_append(state: RaftState, message: AppendEntries) -> None:
 
 
 def _accept(state: RaftState, message: AppendEntries, index: Index) -> None:
-    """Acknowledge the log up to ``index`` once it is durable.  One message covers all appends of a turn."""
+    """Acknowledge the log up to ``index`` once it is durable.  Consecutive acknowledgements are merged."""
     answer = AppendEntriesResponse(state.member_id, message.from_id, state.term, index, False, 0, 0)
     waiting = state.messages_after_persist
     if waiting:
         former = waiting[-1]
+        # The first three fields are sender, receiver and term.
         if isinstance(former, AppendEntriesResponse) and former[:3] == answer[:3]:
             waiting[-1] = max(former, answer)
             return
@@ -116,7 +117,7 @@ def _reject(state: RaftState, message: AppendEntries) -> None:
 
 
 def handle_heartbeat(state: RaftState, message: Heartbeat) -> None:
-    """Take over the commit index, and confirm the leader.
+    """Adopt the leader's commit index, and respond to confirm its leadership.
 
     The response doesn't have to wait for the disk, because the votes for this term are durable already.
     """
@@ -124,12 +125,14 @@ def handle_heartbeat(state: RaftState, message: Heartbeat) -> None:
     if log.last_term == state.term:
         log.commit_to(message.leader_commit)
     elif message.leader_commit > log.commit_index:
-        # These may be another leader's entries, if the disk has lost the write that replaced them.
+        # Don't commit yet: our entries may be a former leader's, if the disk has lost the write that replaced
+        # them.
         _ask_for_probe(state, message.from_id)
     _confirm(state, message.from_id, message.context)
 
 
 def _ask_for_probe(state: RaftState, leader_id: MemberId) -> None:
+    """Reject index 0, which asks the leader to find out again where the logs agree."""
     state.messages.append(AppendEntriesResponse(state.member_id, leader_id, state.term, 0, True, 0, 0))
 
 
@@ -152,7 +155,7 @@ def _confirm(state: RaftState, leader_id: MemberId, context: bytes) -> None:
 
 
 def handle_snapshot(state: RaftState, message: InstallSnapshot) -> None:
-    """Restore a snapshot that the shell has received, unless the log has its entries already.
+    """Restore a snapshot that the server has received, unless the log has its entries already.
 
     A joining member may be missing from the snapshot's membership, as the entry that adds it may come later.
     """

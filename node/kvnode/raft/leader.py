@@ -85,6 +85,7 @@ def _handle_append_response(state: RaftState, message: AppendEntriesResponse) ->
 
 
 def _handle_rejection(state: RaftState, progress: Progress, message: AppendEntriesResponse) -> None:
+    # A member rejects index 0 if it may have lost entries that it had acknowledged.
     if not message.index:
         progress.forget_match()
         state.dirty = True
@@ -152,7 +153,7 @@ def report_unreachable(state: RaftState, member_id: MemberId) -> None:
 
 
 def report_snapshot(state: RaftState, member_id: MemberId, *, ok: bool) -> None:
-    """Probe a member after its snapshot transfer has ended, once it has responded to something."""
+    """Return a member to PROBE after its snapshot transfer.  Probing waits for the member's next response."""
     progress = state.tracker.progress.get(member_id)
     if progress is None or progress.state is not ProgressState.SNAPSHOT:
         return
@@ -290,7 +291,8 @@ def abort_transfer(state: RaftState) -> None:
 
 def _give_up_transfer(state: RaftState) -> None:
     abort_transfer(state)
-    # Pause, because an unfit leader that looks for a successor would choose the same one again.
+    # Pause, because a leader that is unfit to lead (with a stalled disk, for example) would at once choose
+    # the same successor again.
     state.handover_pause_ticks = state.config.election_timeout_ticks
 
 
@@ -321,6 +323,6 @@ def tick(state: RaftState) -> None:
         if state.has_delayed_batch:
             state.is_batch_due = state.dirty = True
         if state.has_delayed:
-            # Flush now, because the shell may set these again before the next ``Ready``.
+            # Flush now, because the ``Pacer`` may turn the delays on again before the next ``Ready``.
             state.delays_notices = state.delays_entries = False
             flush(state)

@@ -6,6 +6,9 @@ Three indexes divide it, and ``stable_index <= issued_index <= last_index`` alwa
 
 An entry stays in the window until it is durable and was returned for applying, so a leader or follower that
 keeps up never reads storage.  Entries are appended to one list and sliced from it, and not copied otherwise.
+
+The *shell* is the code around the Raft core that does the I/O.  A ``Persist`` is one atomic write to disk
+that the core asks it to make.
 """
 
 from collections.abc import Sequence
@@ -77,7 +80,7 @@ class Log:
         self.durable_commit = max(commit_index, applied)
         """The commit index that this member would know after a restart."""
         self.conf_barrier: Index = 0
-        """A committed membership change that can't be applied until durable_commit reaches it, or 0.
+        """The index of a committed membership change that must wait for durable_commit to reach it, or 0.
 
         After a restart a member must know every membership that it has used.  Otherwise, after a change
         from two voters to one, it could wait forever for the removed member's vote."""

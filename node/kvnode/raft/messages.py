@@ -48,8 +48,8 @@ class AppendEntriesResponse(NamedTuple):
     """The response to ``AppendEntries`` and ``InstallSnapshot``.
 
     Accepted: up to ``index`` the sender's log is durable and equal to the leader's.  Rejected: ``index`` is
-    the ``prev_index`` that did not match.  The logs agree at ``reject_hint`` at the latest, where the
-    sender's entry has ``hint_term`` (0 if not known).
+    the ``prev_index`` that did not match.  ``reject_hint`` is the highest index at which the logs may agree,
+    and ``hint_term`` is the term of the sender's entry there (0 if not known).
 
     A rejection of index 0 asks the leader to find out again where the logs agree.  Versions up to 0.4.0
     ignore it.
@@ -68,7 +68,7 @@ class Heartbeat(NamedTuple):
     """Leader to member: the leader is alive.
 
     ``leader_commit`` is never above the entries that the receiver is known to have.  ``context`` is the
-    newest round of reads to confirm (may be empty).  The receiver only returns it.
+    newest round of ReadIndex requests to confirm (may be empty).  The receiver only echoes it.
     """
 
     from_id: MemberId
@@ -81,8 +81,8 @@ class Heartbeat(NamedTuple):
 class HeartbeatResponse(NamedTuple):
     """Member to leader: the sender still followed this leader when the heartbeat arrived.
 
-    ``awaits_commits`` says that clients of the sender wait for every commit.  When they start to, the sender
-    sends this message without a heartbeat and with an empty context.
+    ``awaits_commits`` says that clients of the sender, such as watches, wait for every commit.  When that
+    becomes true, the sender sends this message unprompted, with an empty context.
     """
 
     from_id: MemberId
@@ -117,9 +117,9 @@ class RequestVoteResponse(NamedTuple):
 class InstallSnapshot(NamedTuple):
     """Leader to member: the entries that the member needs are compacted, so it gets a snapshot.
 
-    The message doesn't contain the snapshot's data.  The leader's shell streams it when it sees this message.
-    When the receiver's shell has received and checked the whole stream, it passes this message to ``step``,
-    with the metadata of the snapshot that it received.
+    The message doesn't contain the snapshot's data.  The leader's I/O layer streams the data when it sees
+    this message.  When the receiver's I/O layer has received and checked the whole stream, it passes this
+    message to ``step``, with the metadata of the snapshot that it received.
     """
 
     from_id: MemberId

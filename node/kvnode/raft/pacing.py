@@ -13,7 +13,8 @@ What is delayed:
 - **Entries of a single writer** (``delay_entries``).  A commit needs only a quorum.  So the leader sends an
   entry only to the voters that a quorum needs, and prefers those that answered first the last time.  The
   others get several entries in one message.
-- **Rounds of reads** (``delay_reads``).  Only a quorum has to confirm that this member still leads.
+- **Rounds of reads** (``delay_reads``), the heartbeats that confirm a batch of ReadIndex requests.  Only a
+  quorum has to confirm that this member still leads.
 - **Entries for learners and readers** (``batch_learners``).  No commit needs them.  They get entries once
   these are committed, which saves the notice, and at most every ``BATCH_S``.  Their watches wait that long.
 
@@ -47,7 +48,8 @@ MAX_DELAYED_ENTRIES: Final = 8
 #: more, and delays notices for up to NOTICE_WAIT_S.
 NOTICE_WAIT_S: Final = 0.002
 FOLLOWED_COUNT: Final = 8
-#: While notices are delayed and all older entries are committed, this many new ones may go to a quorum only.
+#: While notices are delayed and all older entries are committed, up to this many new entries may be sent to
+#: just a quorum.
 MAX_QUORUM_ONLY_ENTRIES: Final = 2
 #: If a commit or a round of reads takes longer than QUORUM_WAIT_S, the leader asks all members for the next
 #: QUORUM_PAUSE_S.
@@ -210,7 +212,7 @@ class Pacer:
 def spare_members(state: RaftState, *, of_entries: bool) -> list[MemberId]:
     """Return the members that a quorum doesn't need.  The voters that are furthest ahead form the quorum.
 
-    With ``of_entries``, leaves out the members whose clients wait for the new entries.
+    If ``of_entries`` is true, members whose clients wait for the new entries are never returned.
     """
     voters = state.tracker.conf_state.voters
     needed = majority(len(voters)) - (1 if state.member_id in voters else 0)

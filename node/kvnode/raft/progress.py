@@ -8,7 +8,7 @@ PROBE -> REPLICATE: the member has accepted an append.
 REPLICATE -> PROBE: the member has rejected an append or lost entries, or the connection broke.
 PROBE or REPLICATE -> SNAPSHOT: the entries that the member needs are compacted.
 SNAPSHOT -> REPLICATE: the member reports an index from which the leader's log can continue.
-SNAPSHOT -> PROBE: the shell reports that the transfer has ended or failed.
+SNAPSHOT -> PROBE: the server reports that the transfer has ended or failed.
 """
 
 from collections import deque
@@ -90,7 +90,7 @@ class Progress:
         self.recent_active = False
         """The member has responded since the last quorum check."""
         self.was_active = False
-        """The member had responded when that check was made."""
+        """The value of recent_active at the last quorum check."""
         self.probe_sent = False
         """PROBE: an append is unanswered, or the member must respond to a heartbeat first."""
         self.pending_snapshot: Index = 0
@@ -117,7 +117,7 @@ class Progress:
         self._enter(ProgressState.PROBE)
 
     def forget_match(self) -> None:
-        """Know as little as after an election, because the member may have lost entries."""
+        """Reset match_index, as after an election, because the member may have lost entries."""
         if self.match_index and self.state is not ProgressState.SNAPSHOT:
             self.become_probe()
         self.match_index = 0
@@ -149,7 +149,7 @@ class Progress:
     def retreat(self, rejected: Index, hint: Index) -> bool:
         """Move next_index back after a rejected append.
 
-        ``rejected`` is the append's prev_index.  The logs agree at ``hint`` at the latest.
+        ``rejected`` is the append's prev_index.  ``hint`` is the highest index at which the logs may agree.
 
         Returns:
             False if the rejection is for an older append and has no new information.

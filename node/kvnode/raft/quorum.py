@@ -1,7 +1,7 @@
 """Majority arithmetic for votes, for the commit index and for read rounds.
 
-These functions tell whether a vote is decided, and which number a majority has reached.  They only use plain
-values, so that tests can use tables.
+These functions tell whether a vote is decided, and which index or round a majority has reached.  They take
+only plain values, which allows table-driven tests.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

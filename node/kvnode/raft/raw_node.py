@@ -1,6 +1,6 @@
 """The public interface of the core: it takes ticks, messages and proposals, and returns a ``Ready``.
 
-The shell is the code around the core.  In each turn it makes these calls, in this order:
+The *shell* is the code around the Raft core that does the I/O.  In each turn it makes these calls, in order:
 
 1. any number of ``tick``, ``step``, ``propose``, ``read_index``, ...
 2. ``ready()``: send its messages, start writing its Persist, apply its committed entries
@@ -56,7 +56,7 @@ class RawNode:
         """A Persist is being written."""
         self._reported = SoftState(NO_MEMBER, Role.FOLLOWER)
         self.pacer = Pacer(state)
-        """Delays what the leader need not send at once.  Without its calls, nothing is delayed."""
+        """Delays messages that the leader need not send at once, but only if the shell calls it."""
 
     # --- inputs
 
@@ -72,7 +72,8 @@ class RawNode:
             state.election_elapsed_ticks = 0
             election.campaign(state)
         elif state.member_id in state.tracker.conf_state.learners:
-            # It never campaigns, but its clients must learn that it is cut off, and go to another member.
+            # A learner never campaigns.  It forgets the leader, so that its clients learn that it is cut off
+            # and go to another member.
             state.become_follower(state.term, NO_MEMBER)
 
     def step(self, message: Message) -> None:
@@ -216,7 +217,8 @@ class RawNode:
         state = self._state
         if state.dirty:
             replication.flush(state)
-        # Before the Persist, which must contain the commit index of a membership change found here.
+        # Do this before building the Persist, which must contain the commit index of any membership change
+        # among these entries.
         limit_bytes = state.config.max_committed_bytes_per_ready
         committed, size_bytes = ((), 0) if state.holds_committed else state.log.take_committed(limit_bytes)
         persist = None if self._writing else self._take_persist()
@@ -335,7 +337,7 @@ class RawNode:
         return self._state.log.last_index
 
     def entries(self, first: Index, last: Index, max_bytes: int) -> tuple[Entry, ...]:
-        """Return entries as ``Log.slice`` does, also those that are not stored yet."""
+        """Return entries as ``Log.slice`` does, including those that are not persisted yet."""
         return self._state.log.slice(first, last, max_bytes)[0]
 
     @property

@@ -35,10 +35,10 @@ def _proves_quorum(state: RaftState, message: ReadIndexRequest) -> bool:
     A round shows that each member of a majority was still in this term at some time after the read began.
     So no later leader was elected before the read, and this one knows every write that was acknowledged.
 
-    A member sends a request only after its reads have begun, and forwards nobody else's.  So the request
-    shows the same of its sender as the response to a heartbeat would, however late it arrives.  The leader
-    is in this term now.  If these two are a majority, a round could show no more.  A pending change of the
-    membership makes no difference, because a round counts the same voters.
+    A member sends a request only after its reads have begun, and never forwards another member's request.  So
+    the request proves as much about its sender as a heartbeat response would, however late it arrives.  The
+    leader is in this term now.  If sender and leader form a majority, a round would prove nothing more.  A
+    pending membership change makes no difference, because a round counts the same voters.
     """
     tracker = state.tracker
     return (

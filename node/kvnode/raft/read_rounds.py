@@ -36,8 +36,7 @@ class ReadRounds:
         self._pending: deque[tuple[int, Index, ReadRequest]] = deque()
         self._confirmed: dict[MemberId, int] = {}
         self.waiting: list[ReadRequest] = []
-        """Reads that arrived before this leader committed an entry of its term, and so knew the commit
-        index."""
+        """Reads that wait until this leader commits an entry of its term, and so knows the commit index."""
         self.is_delayed = False
         """The newest round was sent to only some of the voters."""
 

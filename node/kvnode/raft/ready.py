@@ -1,4 +1,7 @@
-"""The work that the core gives to the shell: one ``Ready`` per turn, one ``Persist`` at a time."""
+"""The work that the core gives to the shell: one ``Ready`` per turn, one ``Persist`` at a time.
+
+The *shell* is the code around the Raft core that does the I/O.
+"""
 
 from enum import StrEnum
 from typing import NamedTuple

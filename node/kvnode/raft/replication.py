@@ -33,7 +33,7 @@ CATCH_UP_APPENDS: Final = 2
 
 
 def flush(state: RaftState) -> None:
-    """Send each member what it lacks, unless that is delayed."""
+    """Send each member the entries, commit index and read round it lacks, unless ``pacing`` delays them."""
     state.dirty = state.has_delayed = state.has_delayed_batch = False
     reads = state.reads
     if reads.has_unsent() or (reads.is_delayed and not state.delays_reads):
@@ -65,7 +65,7 @@ def flush(state: RaftState) -> None:
             else:
                 send_appends(state, to_id, progress)
     if state.batches_learners:
-        _send_batches(state, commit_index)  # after the voters' messages, for which writes wait
+        _send_batches(state, commit_index)  # after the voters' messages, because writes wait for those
 
 
 def _is_batched(progress: Progress) -> bool:
@@ -73,7 +73,7 @@ def _is_batched(progress: Progress) -> bool:
 
 
 def _send_batches(state: RaftState, commit_index: Index) -> None:
-    """Send learners the committed entries if a batch is due, and at once what their clients wait for."""
+    """Send learners the committed entries if a batch is due, or at once if their clients are waiting."""
     is_due = state.is_batch_due
     for to_id, progress in state.tracker.peers:
         if not _is_batched(progress) or progress.is_paused():
@@ -105,8 +105,9 @@ def send_appends(state: RaftState, to_id: MemberId, progress: Progress) -> None:
     """Send a member its next entries, as far as flow control allows.
 
     A member that is far behind gets only ``CATCH_UP_APPENDS`` now, because reading and encoding more
-    would delay clients' requests.  Its response causes the next flush.  But it may always get more
-    entries than are uncommitted.  Otherwise clients could write faster than it catches up.
+    would delay clients' requests.  Its response causes the next flush.  That limit applies only once the
+    member was sent more entries than are uncommitted.  Otherwise clients could write faster than it catches
+    up.
     """
     log = state.log
     min_last_index = progress.next_index + log.last_index - log.commit_index

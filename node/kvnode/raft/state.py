@@ -2,6 +2,8 @@
 
 ``step`` dispatches to ``follower``, ``candidate`` and ``leader``; these share ``election``, ``replication``,
 ``membership`` and ``read_index``.  All are functions on this state, so that each file has one topic.
+
+The *shell* is the code around this package that does the I/O.
 """
 
 from kvnode.raft.config import RaftConfig
@@ -104,17 +106,17 @@ class RaftState:
         self.dirty = False
         """There may be entries, a commit index or a read round to send to a peer."""
         self.delays_notices = False
-        """See ``Pacer.delay_notices``."""
+        """A notice (an empty append with a new commit index) may wait for the next entries."""
         self.delays_entries = False
-        """See ``Pacer.delay_entries``."""
+        """Entries may be delayed for members that a quorum doesn't need; see ``pacing``."""
         self.delays_reads = False
-        """See ``Pacer.delay_reads``."""
+        """Only as many voters as a quorum needs are asked to confirm reads; see ``pacing``."""
         self.has_delayed = False
         """A notice or entries are delayed for some member."""
         self.batches_learners = False
-        """See ``Pacer.batch_learners``."""
+        """Learners get entries in periodic batches; see ``pacing``."""
         self.is_batch_due = False
-        """The next batch for the learners may leave."""
+        """The next batch for the learners may be sent."""
         self.has_delayed_batch = False
         """Some learner lacks committed entries, which wait for the next batch."""
         self.quickest_id = NO_MEMBER

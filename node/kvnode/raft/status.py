@@ -19,7 +19,7 @@ class ProgressView(NamedTuple):
     state: ProgressState
     is_learner: bool
     recent_active: bool
-    """It has responded in this or the previous quorum check's period.  A check resets the current one."""
+    """The member has responded since the last quorum check, or in the period before that check."""
     is_paused: bool
     pending_snapshot: Index
 

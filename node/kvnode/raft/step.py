@@ -27,7 +27,7 @@ __all__ = ["step"]
 #: be elected again.
 MAX_TERM_STEP = 1 << 24
 
-#: Messages that the core handles whatever their term is.  The replica drops late proposals before.
+#: Messages that the core handles whatever their term is.  The caller has already dropped late proposals.
 _TERMLESS = (Propose, ProposeConfChange, ReadIndexRequest, ReadIndexResponse, TransferLeader)
 
 

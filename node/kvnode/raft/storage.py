@@ -1,4 +1,4 @@
-"""The core's read access to the durable log.  The shell writes it."""
+"""The Raft core's read access to the durable log.  The core's caller does all writing."""
 
 from collections.abc import Sequence
 from typing import Protocol

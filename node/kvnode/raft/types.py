@@ -62,7 +62,8 @@ class Entry(NamedTuple):
 class HardState(NamedTuple):
     """State that must be durable before a member sends messages that depend on it (Raft paper figure 2).
 
-    ``commit`` is only stored for a faster restart.  A member that lost it gets it again from the leader.
+    ``commit`` is stored mainly for a faster restart: a member that lost it gets it again from the leader.
+    Only the commit of a membership change must be durable (see ``Log.conf_barrier``).
     """
 
     term: Term = 0

@@ -1,7 +1,7 @@
 """Speeds up a paginated list by looking up in one scan where the large values of its next pages are.
 
-One look-up in LevelDB for each key takes as long as all the rest of the list.  A scan is faster, but only for
-more keys than one page has.  ``mvcc.stored.locate`` does the scan, and caches the locations.
+One LevelDB look-up per key takes as long as all the other work of the list.  A scan is faster, but pays off
+only for more keys than one page has.  ``mvcc.stored.locate`` does the scan, and caches the locations.
 """
 
 from operator import itemgetter
@@ -42,7 +42,7 @@ class LookAhead:
         self._unread = 0
 
     def after(self, page: RangeRead, steps: Steps[None]) -> Steps[None]:
-        """Take the steps of a page, and then look ahead if that is due."""
+        """Run the steps that read a page, and then look ahead if that is due."""
         yield from steps
         self._unread = max(self._unread - len(page.stored.versions), 0)
         if self._unread or page.count < 2 * page.request.limit or not _has_scattered_references(page):
@@ -69,6 +69,7 @@ def _has_scattered_references(page: RangeRead) -> bool:
 
 
 def _is_located(page: RangeRead, versions: Versions) -> bool:
+    """Whether most of the first few versions have the location of their value cached."""
     keys = keys_of(list(versions[:_SAMPLED_PAIRS]))
     return 2 * page.view.check().engine.located.count(keys) > len(keys)
 

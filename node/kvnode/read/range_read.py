@@ -45,7 +45,7 @@ __all__ = [
 #: ``Final``, so that tests can make the steps shorter.
 STEP_KEYS = 1000
 STEP_BYTES = 512 * 1024
-#: The first step may read the whole answer if it is this small.
+#: A response of up to this size may be read in a single step.
 SHORT_BYTES = 4 * 2**20
 #: Memory for each pair that waits to be read or sorted, besides its key and value.
 _ROW_BYTES: Final = 128
@@ -75,8 +75,8 @@ def encode_key(
 ) -> bytes | int:
     """Return the serialized response for one key, without its header.  Raises as ``RangeRead``.
 
-    ``request`` has the options; without it, the response has the latest pair.  Unless it ``may_wait``,
-    this returns the pair's packed revision instead if that needs a prefetch.
+    ``request`` has the options; without it, the response has the latest pair.  If ``may_wait`` is false and
+    the value must be read from disk, return the pair's packed revision instead, for the caller to prefetch.
     """
     store = view.store
     begun_s = store.operations.clock()
@@ -136,7 +136,7 @@ class RangeRead:
         self.batch_bytes = STEP_BYTES
         #: Whether the first step has found all keys that are needed.
         self.is_short = True
-        #: How many pairs the response will have; too few while that is unknown.
+        #: How many pairs the response will have; an underestimate until the count is known.
         self._pairs = 0
         self._batches = BatchReader()
         self._short_bytes = self._step_bytes = 0
@@ -159,7 +159,7 @@ class RangeRead:
         return max(self.size_bytes, self._pairs * self.pair_bytes)
 
     def leave_on_disk(self) -> None:
-        """Drop ``fields``, and fill only ``stored`` from now on."""
+        """Drop the encoded pairs.  From now on, only collect their revisions in ``stored``, to read later."""
         self.is_on_disk = True
         self.fields = []
         self.size_bytes = 0
@@ -185,7 +185,7 @@ class RangeRead:
         is_filtered = has_filter(request)
         is_by_key = request.sort_target == _BY_KEY and not is_filtered
         is_descending = request.sort_order == _DESCEND
-        # Only so many of the first keys can be in the response.
+        # Only the first ``wanted`` keys of the range can be in the response.
         wanted = sys.maxsize
         if request.count_only:
             wanted = 0
@@ -194,6 +194,7 @@ class RangeRead:
         elif request.sort_order == _NONE and not is_filtered:
             # As in etcd: without a sort order, only one pair more than the limit is sorted.
             wanted = limit + 1
+        # A view may show only the first changes of its revision.  ``bound`` is the first one that it hides.
         bound = pack(revision, self.view.changes) if self.view.changes and request.revision <= 0 else 0
         count = (
             _known_count(store, start, stop, revision) if self._count is None and not bound else self._count
@@ -244,7 +245,7 @@ class RangeRead:
         _count_range(self.view.store, begun_s)
 
     def add_found(self, numbers: list[int]) -> Steps[None]:
-        """In place of ``steps``, read pairs with values whose versions an earlier reading has found."""
+        """An alternative to ``steps``: read the pairs, with values, at already known packed revisions."""
         for at in range(0, len(numbers), STEP_KEYS):
             if self.size_bytes > self._room_bytes:
                 break
@@ -301,7 +302,7 @@ class RangeRead:
         # Without a sort order, any target is sorted ascending.
         rows.sort(key=itemgetter(0), reverse=self.request.sort_order == _DESCEND)
         if 0 < self.request.limit < len(rows):
-            rows = rows[: self.request.limit + 1]  # the last one shows that there are more
+            rows = rows[: self.request.limit + 1]  # one extra row, to tell whether there are more
         value_bytes = sum(
             [len(row[0]) for row in rows if isinstance(row[0], bytes) and row[0] is not row[1][0]]
         )
@@ -309,7 +310,7 @@ class RangeRead:
         return rows
 
     def _must_pause(self, total_bytes: int) -> bool:
-        """Whether the step must end before it reads more of this many bytes."""
+        """Whether to end the step, in a read of ``total_bytes`` overall.  If so, reset the step's budget."""
         is_over = self._batches.prefetch is not None or (
             self._step_bytes > STEP_BYTES // 2 and total_bytes > self._short_bytes
         )
@@ -329,7 +330,7 @@ def has_filter(request: RangeRequest) -> bool:
 
 
 def keys_to_walk(store: Store, request: RangeRequest) -> int:
-    """Return about how many keys a range with an end has to look at, at the latest revision."""
+    """Estimate how many keys a request with a ``range_end`` has to visit, at the latest revision."""
     if request.count_only:
         return 0
     count = store.index.count(request.key, stop_of(request.range_end))
@@ -340,7 +341,7 @@ def keys_to_walk(store: Store, request: RangeRequest) -> int:
 def versions_at(
     store: Store, start: bytes, stop: bytes | None, revision: int, keys: int, reverse: bool = False
 ) -> tuple[list[KeyVersion], bytes | None]:
-    """Like ``KeyIndex.slice_at``.  At the latest revision, or with 0, it need not pass deleted keys."""
+    """Like ``KeyIndex.slice_at``, but at the latest revision (or 0) it avoids visiting deleted keys."""
     if not revision or store.is_latest(revision):
         return store.index.slice(start, stop, keys, reverse=reverse)
     return store.index.slice_at(start, stop, revision, keys, reverse=reverse)

@@ -33,9 +33,9 @@ __all__ = [
 
 #: A step that reads values handles this many keys, because each value may have more than 1 MiB.
 STEP_VALUES: Final = 32
-#: A step reads at most this many ranges of several keys.  Each may walk many keys and return none.
+#: A step reads at most this many multi-key ranges.  Each may walk many keys and return none.
 SHORT_RANGES: Final = 4
-#: Once the ranges of a transaction that writes have returned so much, the others are not read.
+#: Once the ranges of a write transaction have returned this many bytes, its remaining ranges are not read.
 MAX_RESPONSE_BYTES: Final = 128 * 2**20
 # Looked up once, because getting an enum value from its message takes longer than the comparison.
 _VERSION: Final = Compare.CompareTarget.VERSION
@@ -128,7 +128,7 @@ def _key_holds(store: Store, compare: Compare, revision: int) -> Steps[bool]:
 
 
 def _first_value(store: Store, versions: list[int]) -> Steps[bytes]:
-    """Return the value of the first version.  If it needs a prefetch, the others share that."""
+    """Return the value of ``versions[0]``.  If it must be read from disk, prefetch the other versions too."""
     record = store.scanned_record(versions[0], may_wait=False)
     if not record:
         yield store.prefetch(versions)
@@ -175,7 +175,7 @@ class RangeReader:
 
     def __init__(self, store: Store, room_bytes: int = sys.maxsize) -> None:
         self._store = store
-        #: What is left; if this is negative, ranges are missing.
+        #: Bytes that may still be returned.  If negative, the results are incomplete.
         self.room_bytes = room_bytes
         self._step_bytes = 0
         #: The range that is being read.
@@ -215,7 +215,8 @@ class RangeReader:
 class TxnRead:
     """Reads a checked transaction that has only ranges.  It has the methods of ``RangeRead``.
 
-    The caller must hold the view between the steps, and begin again if a snapshot replaces the state.
+    The caller must keep compactions out between the steps (``StoreView.hold``), and begin again if a snapshot
+    replaces the state.
     """
 
     def __init__(self, view: StoreView, request: TxnRequest) -> None:
@@ -266,9 +267,9 @@ class TxnRead:
 
 
 def _compare_values(store: Store, request: TxnRequest, revision: int) -> Steps[dict[bytes, bool]]:
-    """Evaluate all comparisons of ranges' values together, so that no value is read twice.
+    """Evaluate all value comparisons over key ranges together, so that no value is read twice.
 
-    Returns the results by serialized comparison.  One of an empty range is false.
+    Returns the results, keyed by serialized comparison.  A comparison over an empty range is false.
     """
     compares = [
         compare for compare in comparisons_in(request) if compare.range_end and compare.target == _VALUE
@@ -322,7 +323,7 @@ def _all_hold(store: Store, compare: Compare, revision: int) -> Steps[bool]:
 def _deciding_versions(
     store: Store, compare: Compare, start: bytes, stop: bytes | None, revision: int, keys: int
 ) -> tuple[list[tuple[bytes, int]], bytes | None]:
-    """Like ``versions_at``, but return only the lowest and the highest if they decide for all between."""
+    """Like ``versions_at``, but return only the minimum and maximum if these decide the comparison."""
     target = compare.target
     is_ordered = compare.result != _NOT_EQUAL
     if is_ordered and target in (_CREATE, _VERSION) and (not revision or store.is_latest(revision)):
@@ -336,7 +337,7 @@ def _deciding_versions(
 
 
 def _holds(store: Store, compare: Compare, key: bytes, packed: int) -> bool:
-    """Compare a number of one key.  A missing key has zeroes for all numbers, and for ``packed``."""
+    """Compare a numeric field of one key.  For a missing key, ``packed`` and all fields are 0."""
     target = compare.target
     if target == _MOD:
         actual, wanted = packed >> MAIN_SHIFT, compare.mod_revision

@@ -17,10 +17,10 @@ class AccessRules(NamedTuple):
     cors: frozenset[str] = frozenset()
 
     def host_refusal(self, host_header: str) -> str:
-        """Return why a request without TLS is refused, or an empty text.
+        """Return why a request without TLS is refused, or an empty string.
 
-        Otherwise a web page could let its own host name point to this server, send requests, and read the
-        answers (DNS rebinding, CVE-2018-5702).
+        Without this check, a web page could point its own host name at this server, send requests, and read
+        the answers (DNS rebinding, CVE-2018-5702).
         """
         host = _host_of(host_header)
         if not self.host_whitelist or ANY in self.host_whitelist or host in self.host_whitelist:

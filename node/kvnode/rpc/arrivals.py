@@ -30,5 +30,5 @@ class _ChargeOnAccept(asyncio.Protocol):
 
 
 def charged(connect: Callable[[], Any], memory: HeldMemory, *, is_tls: bool) -> Callable[[], Any]:
-    """Return a factory for the protocols of ``connect``, whose connections count as held memory."""
+    """Wrap the protocol factory ``connect``, so that each new connection is charged to ``memory``."""
     return partial(_ChargeOnAccept, connect, memory, is_tls)

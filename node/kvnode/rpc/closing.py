@@ -1,8 +1,8 @@
 """Closes a connection without cutting off its last answer.
 
-If a socket is closed and its client sends anything more, even an acknowledgement of HTTP/2, the kernel resets
-the connection and drops what it has not delivered.  So the server only ends its own direction, and discards
-what arrives until the client closes too (RFC 9112 section 9.6).
+If a socket is closed and its client sends anything more, even an HTTP/2 acknowledgement, the kernel resets
+the connection and drops undelivered data.  So the server only half-closes the connection, and discards
+incoming data until the client closes too (RFC 9112 section 9.6).
 """
 
 from __future__ import annotations
@@ -17,13 +17,14 @@ from kvnode.rpc.sockets import queued_bytes
 
 __all__ = ["LingeringClose"]
 
-#: A client that takes nothing more for this long is cut off.
+#: A client that reads nothing for this long is disconnected.
 LINGER_S: Final = 5.0
-#: A client that has got everything and is silent for this long has probably read it (grpc-go's number).
+#: Once all data is delivered, a client that is silent for this long has probably read it. grpc-go uses the
+#: same time.
 QUIET_S: Final = 1.0
 #: No more than this is read and discarded.
 DISCARDED_BYTES: Final = 16 * 2**20
-#: The kernel's memory for the last frames of a connection, such as GOAWAY.  More than this is an answer.
+#: Kernel memory for a connection's last frames, such as GOAWAY.  A longer send queue still holds an answer.
 FINAL_FRAMES_BYTES: Final = 4096
 
 
@@ -43,10 +44,10 @@ class LingeringClose(asyncio.Protocol):
 
         Args:
             transport: The connection.
-            memory: Counts what is unsent.  The last protocol must have released its share.
+            memory: Accounts for unsent data.  The previous protocol must have released its share.
             registry: Contains this object until the connection is gone.
             active_s: When the client was last known to send or read, by the event loop's clock.
-            has_listed: Whether the client may still be reading a list.
+            has_listed: Whether the client may still be reading the answer to a list request.
         """
         self.has_listed = has_listed
         self._loop = asyncio.get_running_loop()

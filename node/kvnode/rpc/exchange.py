@@ -27,7 +27,7 @@ __all__ = [
 
 #: Bytes of a body, or of waiting requests, that may be held before the client must stop sending.
 BUFFER_BYTES: Final = 256 * 1024
-#: The memory of a request without its headers and body; the largest is a watch over a WebSocket.
+#: Memory for a request, excluding headers and body.  Sized for the worst case, a watch over a WebSocket.
 EXCHANGE_BYTES: Final = 24 * 1024
 
 Headers = Sequence[tuple[str, str]]
@@ -59,7 +59,7 @@ class Carrier(Protocol):
         ...
 
     def extra(self, name: str) -> Any:
-        """Return what the transport knows under this name."""
+        """Return the transport's ``get_extra_info(name)``."""
         ...
 
     def send_continue(self) -> None:
@@ -67,11 +67,11 @@ class Carrier(Protocol):
         ...
 
     def apply_backpressure(self) -> None:
-        """Make the client wait while more of the body is held than wanted, and go on afterwards."""
+        """Pause the client while the buffered body exceeds ``Exchange.wanted_bytes``; otherwise resume it."""
         ...
 
     def hold_answer(self, size_bytes: int) -> None:
-        """Count this much memory as held for an unwritten answer, in place of the last number."""
+        """Set how much memory is charged for an unwritten answer.  Replaces the previous amount."""
         ...
 
     def send(self, status: int, headers: list[tuple[str, str]], body: bytes, *, is_whole: bool) -> None:
@@ -113,7 +113,7 @@ class Exchange:
         self._size = 0
         self._is_complete = False
         self._arrived: asyncio.Event | None = None
-        #: Bytes of the body that the coroutine has read, but still holds.
+        #: Bytes of the body that the handler has read, but still keeps in memory.
         self._kept_bytes = 0
         #: Bytes of the body that may be held before the client must wait.
         self.wanted_bytes = BUFFER_BYTES
@@ -162,7 +162,7 @@ class Exchange:
         announced = self.header(b"content-length")
         if announced is not None and int(announced) > limit:
             raise BodyTooLargeError(int(announced))
-        # The pieces stay here until all have arrived, so that they count as held.
+        # The pieces stay here until all have arrived, so that ``held_bytes`` includes them.
         self.wanted_bytes = limit
         self._connection.apply_backpressure()
         while self._size <= limit and not self._is_complete:
@@ -178,7 +178,7 @@ class Exchange:
         return body
 
     def keep(self, size_bytes: int) -> None:
-        """Count ``size_bytes`` of the data that were read as still held."""
+        """Include in ``held_bytes`` this many bytes that the handler has read, but still keeps in memory."""
         self._kept_bytes = size_bytes
         self.wanted_bytes = BUFFER_BYTES + size_bytes
         self._connection.apply_backpressure()
@@ -191,7 +191,7 @@ class Exchange:
     # The answer.
 
     def hold_answer(self, size_bytes: int) -> None:
-        """Count this much memory as held for an unwritten answer, in place of the last number."""
+        """Set how much memory is charged for an unwritten answer.  Replaces the previous amount."""
         self._connection.hold_answer(size_bytes)
 
     def respond(self, status: int, body: bytes, content_type: str, headers: Headers = ()) -> None:
@@ -204,7 +204,7 @@ class Exchange:
         self._connection.send(status, all_headers, body if self.method != "HEAD" else b"", is_whole=True)
 
     def begin(self, status: int, content_type: str, headers: Headers = ()) -> None:
-        """Send the headers of an answer that is written in pieces, and ends with the coroutine."""
+        """Send the headers of a streamed answer.  The answer ends when the handler returns."""
         self.has_begun = True
         all_headers = [*headers, *self.more_headers]
         if content_type:
@@ -251,10 +251,10 @@ class Exchange:
             self._arrived.set()
 
     def discard(self) -> None:
-        """Free the body at once; the coroutine may end only later."""
+        """Free the body at once; the handler may end only later."""
         self._pieces.clear()
         self._size = 0
-        self._is_complete = False  # or the coroutine could serve an empty request
+        self._is_complete = False  # or the handler could serve an empty request
 
     def complete(self) -> None:
         self._is_complete = True
@@ -263,5 +263,5 @@ class Exchange:
 
     @property
     def held_bytes(self) -> int:
-        """Bytes of the body that wait to be read, or still count as held."""
+        """Bytes of the body that are unread, or that the handler still keeps in memory."""
         return self._size + self._kept_bytes

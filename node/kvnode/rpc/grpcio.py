@@ -85,12 +85,13 @@ class GrpcServer:
         await self._server.start()
 
     async def send_clients_away(self, grace_s: float, lists_s: float, closed_s: float) -> None:
-        """Do nothing: grpc.aio can send its clients away only for good, and a removal may fail."""
+        """Do nothing: grpc.aio can't resume serving after a drain, and this member's removal may fail."""
 
     async def stop(self, grace_s: float, lists_s: float = 0.0) -> None:
         """Take no new calls, let running ones finish, then close all connections.
 
-        All calls get the longer of both times, because grpc.aio doesn't tell which answers are still unsent.
+        All calls get the longer of the two timeouts, because grpc.aio doesn't tell which answers are still
+        unsent.
         """
         await self._server.stop(max(grace_s, lists_s))
 
@@ -293,7 +294,7 @@ class _StreamCall(_Call):
         self._requests = requests
         self._stats = stats
         self._method = method
-        #: Sends the headers, from the first write on.
+        #: The task that sends the response headers.  The first write starts it.
         self.headers: asyncio.Future[None] | None = None
 
     async def __aiter__(self) -> AsyncIterator[bytes]:

@@ -1,7 +1,8 @@
 """Charges the memory of clients' connections to the member's budget, and frees some when it is exceeded.
 
-A connection can't ask before data arrive, so it reports what it holds.  If that is too much, memory is taken
-from the host that holds the most.  So a client that fills the budget doesn't lock out others.
+A connection can't reserve memory before data arrives, so it reports what it holds afterwards.  If the budget
+is exceeded, calls or connections of the client host that holds the most are ended.  So a client that fills
+the budget doesn't lock out others.
 """
 
 from __future__ import annotations
@@ -34,15 +35,15 @@ CONNECTION_BYTES: Final = 32 * 1024
 TLS_BYTES: Final = 32 * 1024
 #: OpenSSL's buffers grow by this much with the first large message, and never shrink.
 TLS_BUFFER_BYTES: Final = 160 * 1024
-#: The socket is measured whenever this much was written.  That takes 4 us.
+#: A socket's queues are measured each time this many bytes have been written.  Measuring takes 4 us.
 MEASURE_BYTES: Final = 16 * 1024
-#: It is measured again after this time, when most clients have got their data.
+#: The socket is measured again after this time, by which most clients have received their data.
 SETTLE_S: Final = 0.02
 #: How often all connections are checked for progress.
 CHECK_INTERVAL_S: Final = 1.0
 #: A connection is slow if, at its pace, its memory would not be free after this many checks.
 MAX_DRAIN_CHECKS: Final = 60
-#: After so many slow checks in a row, a connection has to make room for requests that the budget refuses.
+#: A connection that is slow in this many checks in a row is evicted if other requests lack memory.
 STALLED_CHECKS: Final = 3
 #: Closed connections are logged at most this often.
 LOG_INTERVAL_S: Final = 10.0
@@ -71,8 +72,8 @@ class ConnectionMemory:
         self.key = key
         #: None once the connection is gone.
         self.transport = transport
-        #: Called with a kind, a number of bytes and a reason.  Frees some memory in a way that tells the
-        #: client the reason, or else closes the connection at once.
+        #: The protocol's eviction callback, called with a kind, a number of bytes and a reason.  It frees
+        #: memory in a way that tells the client the reason, or else closes the connection at once.
         self.shed: Callable[[int, int, str], None] | None = None
         #: What is charged, by kind.
         self.held = [0, 0, 0]
@@ -92,7 +93,7 @@ class ConnectionMemory:
         self._charge()
 
     def received(self, size_bytes: int) -> None:
-        """Note a large read."""
+        """On the first large message of a TLS connection, charge the growth of OpenSSL's buffers."""
         if size_bytes > MEASURE_BYTES and not self._has_grown:
             self._has_grown = True
             self._base_bytes += TLS_BUFFER_BYTES
@@ -103,7 +104,8 @@ class ConnectionMemory:
         self._written_bytes += size_bytes
         if self._written_bytes > MEASURE_BYTES:
             self._written_bytes = 0
-            # A protocol may add up small writes first, but then their sum is only just above the limit.
+            # Large writes grow the TLS buffers too.  Halve the size, so that a sum of small writes, which is
+            # only just above the limit, doesn't count as a large write.
             self.received(size_bytes // 2)
             self.measure()
             self._memory.measure_soon(self)
@@ -127,14 +129,14 @@ class ConnectionMemory:
             self.measure()
 
     def check_progress(self) -> None:
-        """Count whether the connection has been slow since the last call."""
+        """Update ``slow_checks``, the number of consecutive checks in which the connection was slow."""
         held_bytes = self.held[REQUESTS] + self.held[ANSWERS]
         is_slow = held_bytes > max(MEASURE_BYTES, self._released_bytes * MAX_DRAIN_CHECKS)
         self.slow_checks = self.slow_checks + 1 if is_slow else 0
         self._released_bytes = 0
 
     def release(self) -> None:
-        """Charge nothing more."""
+        """Release all charges, and stop tracking the connection."""
         if self.transport is not None:
             self.transport = self.shed = None
             del self._memory.shares[self.key]
@@ -176,14 +178,15 @@ class HeldMemory:
         self.accounts = (budget.streams, budget.requests, budget.answers)
         #: The part of each account that belongs to connections.
         self.held = [0, 0, 0]
-        #: The sum of all increases since the size of the process was last considered.
+        #: The sum of all increases since the memory use of the process was last checked.
         self.grown_bytes = 0
         #: By socket, the oldest first.
         self.shares: dict[object, ConnectionMemory] = {}
         #: An account may be exceeded by this much.  Then at least as much is freed at once, so that the
         #: search for the largest connections is rare.
         self._slack_bytes = 0
-        #: Connections keep this much even if others fill the budget: one large list must not end watches.
+        #: By kind, the memory that connections may keep even if other users of the budget fill it: one large
+        #: list must not end watches.
         self._floors = (0, 0, 0)
         #: One connection may open streams until they take this much.
         self.open_bytes = 0
@@ -222,7 +225,7 @@ class HeldMemory:
         self._checks.start(CHECK_INTERVAL_S, self.check)
 
     def measure_soon(self, share: ConnectionMemory) -> None:
-        """Measure a socket again and again, for as long as it empties."""
+        """Measure a socket every ``SETTLE_S``, for as long as its send queue keeps shrinking."""
         if not self._unsettled:
             asyncio.get_running_loop().call_later(SETTLE_S, self._settle)
         self._unsettled.add(share)
@@ -270,7 +273,7 @@ class HeldMemory:
             self._free(kind, self._excess_bytes(kind))
 
     def _excess_bytes(self, kind: int) -> int:
-        if kind == STREAMS:  # growing data must not close idle connections while the process has room
+        if kind == STREAMS:  # a growing store must not close idle connections while the process has room
             return self.held[kind] - self.accounts[kind].limit_bytes
         return min(self.accounts[kind].excess_bytes, self.held[kind] - self._floors[kind])
 
@@ -293,7 +296,7 @@ class HeldMemory:
             self._is_freeing = False
 
     def _in_eviction_order(self, kind: int, slow_checks: int) -> Iterator[ConnectionMemory]:
-        """Yield from the host that holds most: slow connections first, then large ones, then old ones."""
+        """Yield connections of the host that holds the most: slow ones first, then large, then old ones."""
         ledger = Ledger()
         by_host: defaultdict[Owner, deque[tuple[ConnectionMemory, int]]] = defaultdict(deque)
         shares = [
@@ -326,5 +329,5 @@ class HeldMemory:
 
 
 def _rank(kind: int, share: ConnectionMemory) -> tuple[bool, int]:
-    # Sizes are rounded, so that a probe doesn't count as larger than an idle connection.
+    # Round down to 128 KiB, so that a health probe doesn't count as larger than an idle connection.
     return kind != STREAMS and share.slow_checks > 1, share.held[kind] >> 17

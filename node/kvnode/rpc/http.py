@@ -73,7 +73,7 @@ class _SharedMetrics:
         self._rendered_s = self._next_s = 0.0
 
     async def get(self) -> bytes:
-        """Return metrics that are newer than this call."""
+        """Return metrics that were rendered after this call began."""
         asked_s = time.perf_counter()
         async with self._lock:
             if self._rendered_s <= asked_s:
@@ -265,7 +265,8 @@ class HttpServer:
     async def _checks(self, path: str, query: Mapping[str, list[str]]) -> _Answer:
         _, group, *rest = path.split("/")
         if self._probes is None:
-            # Otherwise a member that takes long to start would be restarted again and again.
+            # Report live while starting, or a member that is slow to start would be restarted again and
+            # again.
             return _Answer(200, b"ok\n") if group == "livez" else _Answer(503, _NOT_STARTED)
         groups = {"livez": self._probes.live_checks, "readyz": self._probes.ready_checks}
         checks: Mapping[str, Check] | None = groups.get(group)
@@ -288,7 +289,7 @@ class HttpServer:
 def _target(exchange: Exchange) -> str:
     """Return the target with one leading slash, for clients whose endpoint ends with a slash.
 
-    A redirect wouldn't do, because a probe might take it for good health.
+    A redirect wouldn't do, because a probe might count it as success.
     """
     target = exchange.target
     return "/" + target.lstrip("/") if target.startswith("//") else target

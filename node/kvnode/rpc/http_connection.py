@@ -29,8 +29,8 @@ __all__ = ["REASONS", "HttpConnection"]
 
 #: Close a connection after this long without a request; a client that needs one will connect again.
 IDLE_TIMEOUT_S: Final = 120.0
-#: How much of an unneeded body is read and discarded.  Clients may read the answer only after sending the
-#: body.
+#: How much of an unneeded body is read and discarded.  Some clients don't read the answer until they have
+#: sent the whole body.
 UNWANTED_BYTES: Final = 16 * 2**20
 #: Each of these headers says where a body ends.
 _FRAMINGS: Final = {b"content-length", b"transfer-encoding"}
@@ -38,7 +38,7 @@ _ABSOLUTE_URL: Final = re.compile(rb"https?://(?:[^/?#]*@)?(?P<host>[^/?#]+)/?(?
 
 
 def _origin_form(request: h11.Request) -> tuple[bytes, list[tuple[bytes, bytes]]]:
-    """Return the path with the query, and the headers.  A whole URL overrides Host (RFC 9112, 3.2.2)."""
+    """Return the path with the query, and the headers.  An absolute URL overrides Host (RFC 9112, 3.2.2)."""
     url = _ABSOLUTE_URL.fullmatch(request.target)
     if url is None:
         return request.target, list(request.headers)
@@ -210,7 +210,7 @@ class HttpConnection(asyncio.Protocol):
         await self._may_write.wait()
 
     def extra(self, name: str) -> Any:
-        """Return what the transport knows under this name."""
+        """Return the transport's ``get_extra_info(name)``, or None once it is closed."""
         return self._transport.get_extra_info(name) if self._transport is not None else None
 
     def send_continue(self) -> None:
@@ -219,7 +219,7 @@ class HttpConnection(asyncio.Protocol):
             self._write(h11.InformationalResponse(status_code=100, headers=[], reason=b"Continue"))
 
     def apply_backpressure(self) -> None:
-        """Pause reading while more is held than wanted, and resume it afterwards."""
+        """Pause reading while too much is buffered or work is postponed.  Also reports the memory use."""
         exchange = self._exchange
         held = self._unread_bytes()
         wants_more = not self._is_postponed and held <= (
@@ -234,7 +234,7 @@ class HttpConnection(asyncio.Protocol):
         self._report_memory()
 
     def hold_answer(self, size_bytes: int) -> None:
-        """Count this much memory as held for an answer that is not written yet."""
+        """Set how much memory is charged for an unwritten answer.  Replaces the previous amount."""
         self._answer_bytes = size_bytes
         self._report_memory()
 
@@ -272,7 +272,7 @@ class HttpConnection(asyncio.Protocol):
     # Requests.
 
     def _proceed(self) -> None:
-        """Process what has arrived, until the clients' share of this turn is used up."""
+        """Process received data until clients have used up their time in this turn of the event loop."""
         while self._transport is not None and not self._is_postponed:
             if self._turn.is_over():
                 self._is_postponed = True
@@ -289,7 +289,8 @@ class HttpConnection(asyncio.Protocol):
                 return
             if isinstance(event, h11.Request):
                 if {name for name, _ in event.headers} >= _FRAMINGS:
-                    # A proxy may go by the other header, and take part of the body for a request (smuggling).
+                    # With both Content-Length and Transfer-Encoding, a proxy may disagree with this server
+                    # about where the body ends (request smuggling).
                     self._refuse(400)
                     return
                 if self._refusal():
@@ -335,7 +336,7 @@ class HttpConnection(asyncio.Protocol):
             await self._turn.next()
             await self._serve(exchange)
         except asyncio.CancelledError:
-            return  # the task would keep the traceback, whose frames refer to the task
+            return  # re-raising would create a reference cycle between the task and its traceback
         except Exception as error:
             unexpected(error, exchange.target)
             is_broken = exchange.has_begun
@@ -362,7 +363,7 @@ class HttpConnection(asyncio.Protocol):
             self.apply_backpressure()
 
     def _refusal(self) -> str:
-        """Return why the client's certificate is refused, or an empty text."""
+        """Log and return why the client's certificate is refused, or return an empty string."""
         if self._check is None:
             return ""
         refusal = self._check.refusal(self.extra("peercert"))
@@ -380,7 +381,7 @@ class HttpConnection(asyncio.Protocol):
         return True
 
     def _refuse(self, status: int, shortage: str = "") -> None:
-        """Answer with an error, and close the connection.  A ``shortage`` says what the member lacks."""
+        """Answer with an error, and close.  ``shortage`` is the message for a RESOURCE_EXHAUSTED body."""
         self._is_last = True
         if self._task is not None:
             self._task.cancel()

@@ -1,4 +1,4 @@
-"""Listens on addresses, with errors that name address and reason, and limits the number of clients."""
+"""Opens listening sockets, with errors that name the address and reason, and limits client connections."""
 
 import asyncio
 import errno
@@ -19,12 +19,12 @@ logger = logging.getLogger(__name__)
 
 #: How many connections may wait to be accepted.
 _BACKLOG = 1024
-#: TCP checks after 15 silent seconds whether a client is still there, then every 15 seconds, and gives up
-#: after 9 checks (Go's numbers, and so etcd's).  So a lost watcher is noticed within minutes, not hours.
+#: TCP keepalive: the first probe after 15 idle seconds, then one every 15 seconds, up to 9 (Go's defaults,
+#: and so etcd's).  So a lost watcher is noticed within minutes, not hours.
 _TCP_KEEPALIVE = ((TCP_KEEPIDLE, 15), (socket.TCP_KEEPINTVL, 15), (socket.TCP_KEEPCNT, 9))
 
 
-#: File descriptors that clients can't use: for the disk, for peers, and for files that are read again.
+#: File descriptors that clients can't use: for storage, for peers, and for reloading files.
 _RESERVED_DESCRIPTORS = 200
 #: Refused clients are logged at most this often.
 _REFUSALS_INTERVAL_S = 10.0
@@ -51,7 +51,7 @@ class ListenError(Exception):
 def listen_on(url: Url, *, reuse_port: bool = False, is_alone: bool = False) -> list[socket.socket]:
     """Listen on ``url``, which isn't a Unix socket.  From now on, clients wait instead of being refused.
 
-    If the URL ``is_alone`` on its port, ``[::]`` accepts IPv4 too, as in etcd.
+    ``is_alone`` means that no other URL has this port.  Then ``[::]`` accepts IPv4 too, as in etcd.
 
     Returns:
         A listening socket for each address of the host.
@@ -59,7 +59,7 @@ def listen_on(url: Url, *, reuse_port: bool = False, is_alone: bool = False) -> 
         ListenError: The server can't listen on this address.
     """
     try:
-        # As bytes: for text, Python would import its codec for international names, which takes 4 ms.
+        # Pass the host as bytes: for a str, Python would import its IDNA codec, which takes 4 ms.
         found = socket.getaddrinfo(
             url.host.encode("ascii") or None, url.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
@@ -102,7 +102,7 @@ def listen_on(url: Url, *, reuse_port: bool = False, is_alone: bool = False) -> 
 
 
 def raise_descriptor_limit() -> None:
-    """Let this process open as many files as it is allowed to.  The initial limit is often only 1024."""
+    """Raise the soft limit on open files, which is often only 1024, to the hard limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     # macOS reports no hard limit, but may refuse more than its OPEN_MAX.
     wanted = max(soft, 10_240) if hard == resource.RLIM_INFINITY else hard
@@ -114,8 +114,8 @@ class _ConnectionLimit:
 
     def __init__(self) -> None:
         limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        #: The first descriptor of the reserve.  The kernel always assigns the lowest free one, so a client
-        #: gets one of the reserve only if too few are left.
+        #: The lowest reserved descriptor.  The kernel always assigns the lowest free number, so a connection
+        #: gets a reserved descriptor only when all lower ones are in use.
         self._first_reserved = limit - min(_RESERVED_DESCRIPTORS, limit // 3)
         self._logged_s = -_REFUSALS_INTERVAL_S
 

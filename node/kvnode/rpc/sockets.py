@@ -19,9 +19,9 @@ def address_text(address: Any) -> str:
 
 
 def queued_bytes(transport: Any) -> tuple[int, int]:
-    """Return the memory of data that this process has not read, and of data that the client has not got.
+    """Return the memory of a socket's receive queue, and of its send queue plus the transport's buffer.
 
-    The kernel's part counts against a container's limit too.
+    The kernel's queues count against a container's memory limit too.
     """
     unread_bytes = unsent_bytes = 0
     try:
@@ -42,7 +42,7 @@ def _memory_of(descriptor: int) -> bytes:
 
 
 def discard_unsent(transport: Any) -> None:
-    """Make a close drop unsent data.  Otherwise the kernel would keep them for minutes."""
+    """Make closing the socket drop unsent data, which the kernel would otherwise keep for minutes."""
     with contextlib.suppress(OSError, ValueError, RuntimeError):
         if (sock := transport.get_extra_info("socket")) is not None:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))

@@ -1,4 +1,4 @@
-"""A transport's counters for each method, which the metrics read when Prometheus asks."""
+"""A transport's counters for each method, which the metrics read at scrape time."""
 
 import asyncio
 import logging
@@ -20,14 +20,15 @@ ResultT = TypeVar("ResultT")
 
 #: The metadata with which etcd's clients name the version of the API that they use.
 CLIENT_VERSION: Final = "client-api-version"
-#: Everything else counts as unknown, and so do versions above this number, because clients can send any text.
+#: Clients can send any string, so a version counts as "unknown" if it doesn't match this pattern, or if
+#: ``_MAX_VERSIONS`` different ones are tracked already.
 _VERSION: Final = re.compile(r"\d\.\d{1,2}")
 _MAX_VERSIONS: Final = 32
 
 #: Prometheus' customary bounds for request durations, in seconds.
 DURATION_BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
-#: The warning about a slow request looks for keys in this much of it.
+#: The warning about a slow request looks for keys in this many bytes at the start of the request.
 LOGGED_BYTES: Final = 512
 #: Under overload every request is slow, and a warning for each would add to the load.
 WARNINGS_PER_S: Final = 20
@@ -65,7 +66,7 @@ class RpcStats:
     """Counters of a transport."""
 
     def __init__(self, slow_s: float = 0.0) -> None:
-        #: Unary calls that take longer are logged.  0 means none.
+        #: Unary calls that take longer than this are logged.  0 turns that off.
         self.slow_s = slow_s
         self._warned_second = self._warnings = self._unlogged = 0
         self.methods: dict[str, MethodStats] = {}

@@ -8,7 +8,8 @@ from kvnode.server.polling import wait_until
 
 __all__ = ["finish_calls", "is_list", "send_away"]
 
-#: These calls may return any number of keys, and a client that loses one must begin its whole list again.
+#: These calls count as *lists*.  They may return any number of keys, and a client whose call is cut off must
+#: begin its whole list again.
 _LIST_PATHS: Final = frozenset(
     [b"/etcdserverpb.KV/" + name for name in (b"Range", b"RangeStream", b"Txn", b"DeleteRange")]
     + [api + name for api in (b"/v3/kv/", b"/v3beta/kv/") for name in (b"range", b"txn", b"deleterange")]
@@ -46,13 +47,14 @@ async def finish_calls(
     connections: Collection[Stopping], closing: Collection[LingeringClose], grace_s: float, lists_s: float
 ) -> None:
     """Wait until clients have their answers: at most ``grace_s``, or ``lists_s`` in total for lists."""
-    earlier = list(connections)  # later ones are probes, which are still answered
+    earlier = list(connections)  # later connections are health probes, which are still answered
 
     def is_idle() -> bool:
         is_busy = any(connection.is_busy for connection in connections)
         return not is_busy and not any(lingering.is_delivering() for lingering in closing)
 
     def has_no_lists() -> bool:
+        """Close the earlier connections that have no list.  Return whether all lists are delivered."""
         for connection in earlier:
             if not connection.is_listing:
                 connection.close()
@@ -66,7 +68,7 @@ async def finish_calls(
 
 
 async def send_away(connections: Collection[Stopping], grace_s: float, lists_s: float) -> None:
-    """Ask the clients to leave, and wait like ``finish_calls``.
+    """Drain the connections, and wait like ``finish_calls``.
 
     This cuts off no call: one of them may be the request to remove this member.
     """

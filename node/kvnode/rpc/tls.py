@@ -45,12 +45,12 @@ class CallerCheck:
         self._trusted: tuple[frozenset[bytes], ...] = ()
 
     def trust(self, content: bytes) -> None:
-        """Note the CAs that gRPC's core verifies new connections with.  Its threads call this too."""
+        """Record the CAs that gRPC's core verifies new connections with.  Also called from gRPC's threads."""
         newest = frozenset(pem.certificates_in(content))
         self._trusted = (newest, *(older for older in self._trusted if older != newest))
 
     def refusal(self, security: Mapping[str, Iterable[bytes]]) -> str:
-        """Return why a caller is refused, or an empty text.
+        """Return why a caller is refused, or an empty string.
 
         Args:
             security: the call's ``auth_context()``, with the verified certificate if there is one.
@@ -101,7 +101,7 @@ class CallerCheck:
 
 
 class _WatchedCall:
-    """Stands in for its connection, which gRPC's core can't close."""
+    """Lets the certificate checks end a call in place of its connection, which gRPC's core can't close."""
 
     def __init__(
         self, security: Mapping[str, Iterable[bytes]], address: str, versions: tuple[frozenset[bytes], ...]
@@ -119,7 +119,7 @@ class _WatchedCall:
             with suppress(ChainError):
                 if chain := traced_chain(own, sent, version):
                     return is_anchored(chain, trusted)
-        # Any of these may be its CA.
+        # The chain is unknown, so any CA that was ever trusted may be its issuer.  All must still be trusted.
         return all(is_anchored([ca], trusted) for version in self._versions for ca in version)
 
     def retire(self) -> None:
@@ -143,7 +143,7 @@ def _with_issuers(content: bytes, chain: bytes, versions: tuple[frozenset[bytes]
 
 
 def caller_name(security: Mapping[str, Iterable[bytes]]) -> str | None:
-    """Return the common name of a caller's verified certificate; gRPC's core reads the first."""
+    """Return the last common name in a caller's verified certificate. gRPC's core would use the first."""
     try:
         return common_name(_certificate(security))
     except ValueError:
@@ -155,7 +155,7 @@ def _certificate(security: Mapping[str, Iterable[bytes]]) -> Mapping[str, Any] |
     return _describe(content) if content else None
 
 
-#: Each client needs one entry.
+#: The cache needs one entry per client certificate.
 _describe = lru_cache(maxsize=1000)(describe)
 
 
@@ -183,6 +183,7 @@ class CertificateFiles:
         config = self.config
         ca_file = config.trusted_ca_file
         require_trusted(config)
+        # Only validates the files.
         server_context(config)
         trusted = read_certificates(ca_file) if ca_file is not None else None
         contents = Certificates(read_certificates(config.cert_file), read_key(config.key_file), trusted)
@@ -192,8 +193,8 @@ class CertificateFiles:
     def read_if_changed(self) -> Certificates | None:
         """Return new contents, or None if the files are unchanged, or invalid at the moment.
 
-        Rotation replaces several files one after the other, so they may not fit together in between.  The old
-        certificates stay in use until the new ones fit.
+        Rotation replaces the files one after another, so key and certificate may not match for a moment.
+        Until they do, the old ones stay in use.
         """
         try:
             if self._current_stamp() == self._stamp:
@@ -211,7 +212,8 @@ class CertificateFiles:
 def _refuse_unknown_options(config: TlsConfig) -> None:
     given = {
         "--client-cert-optional": config.is_certificate_optional,
-        # gRPC's core reads suites of TLS 1.2 from the environment when it is imported.
+        # TLS 1.2 suites reach gRPC's core through GRPC_SSL_CIPHER_SUITES.  A list with only TLS 1.3 suites
+        # (``TLS_...``) is not supported.
         "--cipher-suites": bool(config.cipher_suites)
         and all(name.startswith("TLS_") for name in config.cipher_suites),
         "--tls-min-version": config.min_version is not TlsVersion.V1_2,

@@ -1,4 +1,4 @@
-"""Finds the control groups of this process, in version 1 or 2, and their limit for CPU time."""
+"""Finds this process's cgroups (v1 or v2) and their CPU limit."""
 
 import contextlib
 import math
@@ -11,7 +11,7 @@ __all__ = ["cpu_limit", "groups_of", "read_setting"]
 
 
 def cpu_limit(root: Path = Path("/")) -> int:
-    """Return how many cores this process can keep busy, rounded up.  ``os.cpu_count`` is the host's."""
+    """Return how many cores this process can keep busy, rounded up.  ``os.cpu_count`` ignores limits."""
     limits = [len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1]
     for mount, group in groups_of("cpu", root):
         for directory in (group, *group.parents):
@@ -23,7 +23,7 @@ def cpu_limit(root: Path = Path("/")) -> int:
 
 
 def groups_of(controller: str, root: Path = Path("/")) -> Iterator[tuple[Path, Path]]:
-    """Yield the mount point and this process's directory in each hierarchy that may have a controller."""
+    """Yield the mount point and this process's directory in each hierarchy that may have ``controller``."""
     groups: dict[str, PurePosixPath] = {}
     for line in read_setting(root / "proc/self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
@@ -41,12 +41,12 @@ def groups_of(controller: str, root: Path = Path("/")) -> Iterator[tuple[Path, P
 
 
 def _unescaped(path: str) -> str:
-    """The kernel writes spaces and backslashes in octal.  systemd's names often have backslashes."""
+    """Decode mountinfo's octal escapes for spaces and backslashes, which systemd's names often contain."""
     return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), path)
 
 
 def read_setting(path: Path) -> str:
-    """Return the text of a file, or nothing if it can't be read."""
+    """Return the text of a file, or an empty string if it can't be read."""
     with contextlib.suppress(OSError):
         return path.read_text(errors="surrogateescape").strip()
     return ""

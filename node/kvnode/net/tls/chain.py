@@ -23,12 +23,13 @@ __all__ = [
     "verified_chain",
 ]
 
-#: The most CAs between a certificate and the trusted one.
+#: Maximum number of intermediate CAs between a leaf certificate and the trusted CA.
 MAX_INTERMEDIATES = 10
-#: The tags of the version and the extensions, and how the basic constraints begin (RFC 5280 section 4).
+#: DER tags of the version and extensions fields, and the encoded OID of basic constraints (RFC 5280 section
+#: 4).
 _VERSION, _EXTENSIONS, _BASIC_CONSTRAINTS = 0xA0, 0xA3, bytes.fromhex("0603551d13")
 
-#: The serial number and the issuer's name of each CA, in the form of ``ssl``.
+#: The serial number and the issuer's name of each CA, formatted as the ``ssl`` module does.
 Issuers = tuple[tuple[str, Any], ...]
 
 
@@ -63,14 +64,14 @@ def issuers_above(connection: ssl.SSLObject) -> Issuers:
 
 @lru_cache(maxsize=256)
 def traced_issuers(certificate: bytes, sent: frozenset[bytes], trusted: frozenset[bytes]) -> Issuers | None:
-    """Describe the CAs in ``traced_chain``, or return None if that is empty."""
+    """Return the serial number and issuer of each CA in ``traced_chain``, or None if there is no chain."""
     chain = traced_chain(certificate, sent, trusted)
     return tuple(map(_serial_and_issuer, chain[1:])) if chain else None
 
 
 @lru_cache(maxsize=256)
 def traced_chain(certificate: bytes, sent: frozenset[bytes], trusted: frozenset[bytes]) -> Sequence[bytes]:
-    """Follow the signatures from a certificate up.  Return [] if they lead to no trusted one.  All are DER.
+    """Build a certificate's chain from signatures, all in DER.  Return [] if it reaches no trusted CA.
 
     The result has the CAs of every path, so that a client can't hide a revoked CA by sending another.
 
@@ -94,7 +95,7 @@ def verified_chain(connection: ssl.SSLObject) -> list[bytes]:
 
 
 def is_anchored(chain: Sequence[bytes], trusted: frozenset[bytes]) -> bool:
-    """Return whether a chain that was once verified still leads to a trusted name and key, at any date."""
+    """Return whether a chain verified earlier still leads to a trusted subject and key.  Ignores expiry."""
     return any(_is_trusted(certificate, trusted) for certificate in reversed(chain))
 
 
@@ -110,7 +111,7 @@ def _is_trusted(certificate: bytes, trusted: frozenset[bytes]) -> bool:
 
 @lru_cache(maxsize=1024)
 def _names_and_key(certificate: bytes) -> tuple[bytes, bytes, bytes]:
-    """Return the issuer, the subject and the public key.  A damaged certificate may have empty ones."""
+    """Return the issuer, the subject and the public key.  They may be empty if the certificate is damaged."""
     fields = [content for tag, content in _elements(_unwrap(_unwrap(certificate))) if tag != _VERSION]
     return (fields[2], fields[4], fields[5]) if len(fields) > 5 else (b"", b"", b"")
 
@@ -138,8 +139,8 @@ def _verified_chain(connection: ssl.SSLObject) -> Sequence[Any]:
 def _may_end_a_chain(trusted: Any) -> bool:
     """Return whether a trusted certificate, which OpenSSL has taken as an issuer, is a CA or a root.
 
-    OpenSSL has checked what its basic constraints say.  If there are none, it goes by the key usage or by
-    Netscape's type, so a trusted client could issue certificates for other names.
+    OpenSSL has checked the basic constraints, if there are any.  Without them it relies on the key usage or
+    the Netscape certificate type, so a directly trusted client could issue certificates for other names.
     """
     der = ssl.PEM_cert_to_DER_cert(trusted.public_bytes())
     # Version 1 has no extensions, and OpenSSL takes only a root of that version as an issuer.
@@ -147,7 +148,7 @@ def _may_end_a_chain(trusted: Any) -> bool:
 
 
 def _has_basic_constraints(certificate: bytes) -> bool:
-    # Not with `cryptography`, which refuses some CAs that OpenSSL and Go read, and is slow to import.
+    # Parse the DER here: ``cryptography`` refuses some CAs that OpenSSL and Go read, and is slow to import.
     fields = dict(_elements(_unwrap(_unwrap(certificate))))
     extensions = _elements(_unwrap(fields.get(_EXTENSIONS, b"")))
     return any(extension.startswith(_BASIC_CONSTRAINTS) for _, extension in extensions)

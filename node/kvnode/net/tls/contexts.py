@@ -40,7 +40,7 @@ _VERSIONS = {TlsVersion.V1_2: ssl.TLSVersion.TLSv1_2, TlsVersion.V1_3: ssl.TLSVe
 
 _KEEPING_OLD_FILES = "keeping the old TLS files, because the new ones can't be used"
 _MISMATCH = "the key doesn't belong to the first certificate in the file"
-#: By OpenSSL's name for the error.
+#: Explanations, keyed by OpenSSL's name for the error.
 _REASONS = {
     "KEY_VALUES_MISMATCH": _MISMATCH,
     "KEY_TYPE_MISMATCH": _MISMATCH,
@@ -56,13 +56,14 @@ log = logging.getLogger(__name__)
 class DiallingContext(ssl.SSLContext):
     """A context for connecting to peers.  ``TlsStream`` asks it for a ``refusal`` after the handshake.
 
-    OpenSSL's own check of the host name refuses names that Go accepts, such as ``*.etcd``.
+    ``refusal`` checks the host name, because OpenSSL's check refuses names that Go accepts, such as
+    ``*.etcd``.
     """
 
     check: "CertificateCheck | None" = None
 
     def refusal(self, certificate: Mapping[str, Any], host: str) -> str:
-        """Return why the server that was reached as ``host`` is refused, or an empty text."""
+        """Return why the server that was reached as ``host`` is refused, or an empty string."""
         if self.verify_mode == ssl.CERT_NONE:
             return ""
         if not serves(certificate, host):
@@ -127,9 +128,10 @@ def client_context(config: TlsConfig | None) -> ssl.SSLContext:
 
 
 def _allows_own_names(config: TlsConfig) -> bool:
-    """Return whether the allowed names are meant for the certificates that members serve with, too.
+    """Return whether the allowed names also apply to the server certificates of the peers that we dial.
 
-    In etcd they always are.  Released members check only callers, which may have separate certificates.
+    In etcd they always do.  Released kvnode versions check only client certificates, which may be separate
+    from the server certificates.  In that setup, apply the names only if our own server certificate passes.
     """
     if config.client_cert_file is None or not (config.allowed_common_names or config.allowed_hostnames):
         return True
@@ -144,7 +146,8 @@ def _with_any_names(config: TlsConfig) -> TlsConfig:
 
 
 def _verify_like_go(context: ssl.SSLContext) -> None:
-    # Every certificate in the trusted file ends a chain, not only a root.  `tls.chain` checks that it may.
+    # Every certificate in the CA file is a trust anchor, not only a root.  ``tls.chain`` checks that the
+    # anchor may issue certificates.
     context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
     accept_like_go(context)
 
@@ -171,7 +174,7 @@ def _configure(context: ssl.SSLContext, config: TlsConfig) -> None:
 def _load_trusted(context: ssl.SSLContext, path: Path) -> None:
     trusted = read_certificates(path)
     if not trusted:
-        # etcd starts too.  The file is read again when it changes.
+        # Not an error, because etcd also starts with such a file.  It is read again when it changes.
         warn("trusting nobody", f"the CA file {path} has no certificate in PEM format")
         return
     try:
@@ -206,7 +209,7 @@ def _reason(error: Exception) -> str:
 
 
 def require_trusted(config: TlsConfig) -> None:
-    """Raise ``CertificateError`` if the CA file has no certificate, as while it is being written."""
+    """Raise ``CertificateError`` if the CA file has no certificate, for example while it is being written."""
     if config.trusted_ca_file is not None and not read_certificates(config.trusted_ca_file):
         raise CertificateError(f"the CA file {config.trusted_ca_file} has no certificate in PEM format")
 
@@ -310,7 +313,7 @@ class CertificateCheck:
         self.trusted = TrustedCas(config.trusted_ca_file) if config.trusted_ca_file is not None else None
 
     def refusal(self, certificate: Mapping[str, Any] | None) -> str:
-        """Return why the certificate's owner is refused, or an empty text."""
+        """Return why the certificate's owner is refused, or an empty string."""
         if self.revoked is not None and certificate:
             self.revoked.refresh()
             if reason := self.revoked.refusal(certificate):

@@ -1,4 +1,4 @@
-"""Logs failures of TLS with the peer and the reason, at a rate that no client can raise."""
+"""Logs TLS failures with the peer and the reason, rate-limited so that clients can't flood the log."""
 
 import logging
 import ssl
@@ -8,7 +8,7 @@ from typing import Any
 
 __all__ = ["explain", "log_dial_failure", "log_rejected", "warn"]
 
-#: The same failure of the same host is logged once in this time.
+#: The same failure from the same host is logged at most once per interval.
 INTERVAL_S = 30.0
 #: How many different failures are logged in one interval, for each message.
 LINES_PER_INTERVAL = 20
@@ -16,7 +16,7 @@ LINES_PER_INTERVAL = 20
 _NO_TLS = "the other side doesn't use TLS: one side has an http:// URL, and the other an https:// URL"
 _REFUSED = "the other side refused this member's certificate"
 _NO_VERSION = "the two sides have no TLS version in common (--tls-min-version, --tls-max-version)"
-#: By OpenSSL's name for the error.
+#: Explanations, keyed by OpenSSL's name for the error.
 _REASONS = {
     "HTTP_REQUEST": _NO_TLS,
     "WRONG_VERSION_NUMBER": _NO_TLS,
@@ -33,7 +33,7 @@ _REASONS = {
     "NO_SHARED_SIGNATURE_ALGORITHMS": "the other side doesn't support the type of this member's key",
 }
 _UNTRUSTED = "its CA is not in the trusted CA file, or it came without its intermediate CA"
-#: By OpenSSL's number for the result of a verification (X509_V_ERR_...).
+#: Advice, keyed by OpenSSL's verification result (X509_V_ERR_...).
 _ADVICE = {
     2: _UNTRUSTED,
     9: "compare the clocks",
@@ -62,7 +62,10 @@ _intervals: defaultdict[str, _Interval] = defaultdict(_Interval)
 
 
 def warn(message: str, error: str, source: object = None, fields: dict[str, object] | None = None) -> None:
-    """Log a warning, unless the same ``error`` of the same ``source``, or many others, were just logged."""
+    """Log a warning, at most once per interval for each ``source`` and ``error``.
+
+    Beyond ``LINES_PER_INTERVAL``, warnings with this ``message`` are only counted.
+    """
     interval = _intervals[message]
     now_s = time.monotonic()
     if now_s >= interval.ends_s:

@@ -20,7 +20,7 @@ __all__ = [
     "trusts_any",
 ]
 
-#: Time, size and inode of each file; it changes when a file is replaced.
+#: Modification time, size and inode of each file.  It changes when a file is replaced.
 Stamp = tuple[tuple[int, int, int], ...]
 
 
@@ -87,13 +87,13 @@ def read_revoked(path: Path) -> dict[int, list[set[str]]]:
 
 @lru_cache(maxsize=256)
 def trusts_any(trusted: bytes, others: bytes) -> bool:
-    """Return whether a CA in the file content ``others`` is in ``trusted``, or was issued by one there."""
+    """Return whether any CA in ``others`` is in ``trusted`` or issued by a CA in it.  Both are file data."""
     ours, theirs = set(pem.certificates_in(trusted)), set(pem.certificates_in(others))
     return not ours.isdisjoint(theirs) or any(has_issued(ca, other) for ca in ours for other in theirs)
 
 
 def has_issued(issuer: bytes, certificate: bytes) -> bool:
-    """Return whether ``certificate`` has the name and the signature of ``issuer``.  Both are DER."""
+    """Return whether ``certificate`` names ``issuer`` as its issuer and is signed by it.  Both are DER."""
     # Imported here, because the import takes a tenth of a second.
     from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
     from cryptography.hazmat.primitives import hashes
@@ -104,7 +104,7 @@ def has_issued(issuer: bytes, certificate: bytes) -> bool:
         ca, signed = load_der_x509_certificate(issuer), load_der_x509_certificate(certificate)
         key, digest = ca.public_key(), signed.signature_hash_algorithm
         if isinstance(key, rsa.RSAPublicKey) and isinstance(digest, hashes.SHA1):
-            # Old roots are signed like this, which the method below refuses.
+            # Old roots are signed with RSA and SHA-1, which ``verify_directly_issued_by`` refuses.
             key.verify(signed.signature, signed.tbs_certificate_bytes, padding.PKCS1v15(), digest)
             return signed.issuer == ca.subject
         signed.verify_directly_issued_by(ca)

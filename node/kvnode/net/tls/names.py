@@ -10,7 +10,7 @@ __all__ = ["address_of", "addresses", "common_name", "describe", "dns_names", "i
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
-#: The hosts that OpenSSL matches with a wildcard.  The group has all labels but the first, at least two.
+#: Host names that OpenSSL can match with a wildcard.  Group 1 is the parent domain, of at least two labels.
 _BELOW_A_WILDCARD = re.compile(r"[a-z0-9-]+((?:\.[a-z0-9-]+){2,})")
 
 
@@ -36,10 +36,10 @@ def is_for(certificate: Mapping[str, Any], host: str) -> bool:
 
 
 def serves(certificate: Mapping[str, Any], host: str) -> bool:
-    """Return whether the certificate fits a server that was reached as ``host``.
+    """Return whether the certificate is valid for a server that was reached as ``host``.
 
-    A name with a dot at its end stands only for itself.  OpenSSL doesn't apply a CA's name constraints to
-    other spellings of a name, so they must not match.
+    A certificate name with a trailing dot must match exactly.  OpenSSL doesn't apply a CA's name constraints
+    to other spellings of a name, so they must not match.
     """
     if address_of(host) is not None:
         return is_for(certificate, host)
@@ -53,7 +53,7 @@ def serves(certificate: Mapping[str, Any], host: str) -> bool:
 
 
 def _matches(pattern: str, host: str) -> bool:
-    """Return whether a certificate's name stands for ``host``.  A wildcard stands for one label."""
+    """Return whether a name in a certificate matches ``host``.  A wildcard matches one label."""
     pattern, host = pattern.lower().removesuffix("."), host.lower().removesuffix(".")
     if pattern.startswith("*."):
         return host.partition(".")[2] == pattern[2:]
@@ -79,7 +79,7 @@ def names_of(certificate: Mapping[str, Any]) -> list[str]:
 
 
 def address_of(text: str) -> Address | None:
-    """Return an IP address without its zone, and as IPv4 if it is one; None for other text."""
+    """Parse an IP address, dropping its zone and unwrapping IPv4-mapped IPv6.  Return None if invalid."""
     try:
         address = ipaddress.ip_address(text.strip("[]").partition("%")[0])
     except ValueError:

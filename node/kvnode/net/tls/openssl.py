@@ -1,4 +1,4 @@
-"""Makes OpenSSL also accept the chains that only Go's TLS, and so etcd, accepts.  ``ssl`` can't do that.
+"""Makes OpenSSL accept the chains that Go's TLS, and so etcd, accepts.  ``ssl`` has no option for that.
 
 OpenSSL still verifies every signature, date and constraint.  Two of its decisions are replaced:
 
@@ -7,8 +7,9 @@ OpenSSL still verifies every signature, date and constraint.  Two of its decisio
 - **Which trusted CA has issued a certificate.**  The signature decides.  OpenSSL goes by key identifiers and
   serial numbers, so it fails after a CA was renewed, or if the old and the new CA have the same name.
 
-This needs a pointer from inside CPython's object, and OpenSSL's functions.  Without them a member accepts
-fewer chains, never more.  So a check that refuses a chain belongs in ``tls.chain``, not here.
+This needs the SSL_CTX pointer inside CPython's ``SSLContext``, and ctypes access to OpenSSL's functions.  If
+either is unavailable, a member must accept fewer chains, never more.  So a check that refuses a chain belongs
+in ``tls.chain``, not here.
 """
 
 import _ssl
@@ -73,8 +74,8 @@ def accept_like_go(context: ssl.SSLContext) -> None:
     is_server = context.protocol == ssl.PROTOCOL_TLS_SERVER
     openssl.X509_STORE_set_verify_cb(store, _VERIFY_CLIENT if is_server else _VERIFY_SERVER)
     openssl.X509_STORE_set_check_issued(store, _HAS_ISSUED)
-    # These two only save work: callbacks for a chain that is too long, and renewals of
-    # `contexts._HandshakeContext`.
+    # These two calls are only optimizations.  The depth limit avoids callbacks for an overlong chain.
+    # Turning the session cache off avoids renewals of ``contexts._HandshakeContext``.
     openssl.SSL_CTX_set_verify_depth(pointer, MAX_INTERMEDIATES)
     openssl.SSL_CTX_ctrl(pointer, _SET_SESSION_CACHE_MODE, 0, None)
 
@@ -87,13 +88,13 @@ def take_refused() -> str:
 @cache
 def _library() -> Any:
     """Return the OpenSSL that ``ssl`` uses, or None."""
-    # The flags mark builds whose objects may differ, such as those without the interpreter's lock.
+    # The ABI flags mark builds whose object layout may differ, such as free-threaded builds.
     python = f"{sys.implementation.cache_tag}{getattr(sys, 'abiflags', '')}"
     if python not in _TESTED_PYTHONS:
         _warn(f"kvnode was not tested with {python}")
         return None
     try:
-        # PyDLL keeps the interpreter's lock: the calls are short.
+        # PyDLL doesn't release the GIL, which is fine because the calls are short.
         library = ctypes.PyDLL(getattr(_ssl, "__file__", None))
         for name, (result, *arguments) in _FUNCTIONS.items():
             function = getattr(library, name)
@@ -113,7 +114,7 @@ def _warn(reason: str) -> None:
 
 
 def _accepts(usage: int, is_valid: int, verification: int) -> bool:
-    """Return whether the verification goes on after one of OpenSSL's checks."""
+    """OpenSSL's verify callback: return whether to go on.  Records a refusal for ``take_refused``."""
     if is_valid:
         return True
     openssl = _library()
@@ -145,13 +146,14 @@ def _has_issued(verification: int, certificate: int, issuer: int) -> bool:
     openssl = _library()
     received = openssl.X509_STORE_CTX_get0_untrusted(verification)
     if certificate == issuer or openssl.OPENSSL_sk_find(received, issuer) >= 0:
-        # OpenSSL's rule stays for issuers that the other side sent: it could send hundreds with slow keys.
+        # Keep OpenSSL's rule for issuers that the other side sent.  It could send hundreds of them, with keys
+        # that make signature checks slow.
         return bool(openssl.X509_check_issued(issuer, certificate) == 0)
     if openssl.X509_NAME_cmp(
         openssl.X509_get_issuer_name(certificate), openssl.X509_get_subject_name(issuer)
     ):
         return False
-    # A wrong signature must leave no error behind, or ``ssl`` would report that one.
+    # A wrong signature must leave nothing in OpenSSL's error queue, or ``ssl`` would report it.
     openssl.ERR_set_mark()
     key = openssl.X509_get0_pubkey(issuer)
     is_signed = bool(key) and openssl.X509_verify(certificate, key) == 1

@@ -22,7 +22,7 @@ class RevocationList:
         self._stamp = file_stamp((path,))
         self._issuers = read_revoked(path)
         self._watched: dict[object, tuple[Mapping[str, Any], Callable[[str], None]]] = {}
-        #: The keys in ``_watched`` that are older than the list, and haven't been compared with it yet.
+        #: The keys in ``_watched`` that haven't been checked since the list was reloaded.
         self._unchecked: set[object] = set()
         self._poller = Poller()
 
@@ -70,7 +70,7 @@ class RevocationList:
         if int(serial, 16) in self._issuers:
             return serial
         for serial, issuer in certificate.get("issuers", ()):
-            # CAs that count from 1 use the same numbers, so a CA is revoked only by its own issuer's list.
+            # Different issuers may use the same serial numbers, so only its own issuer's list revokes a CA.
             revokers = self._issuers.get(int(serial, 16))
             if revokers and {value for part in issuer for _, value in part} in revokers:
                 return serial

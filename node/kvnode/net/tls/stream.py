@@ -1,4 +1,4 @@
-"""TLS between a transport and a protocol, without turns of the event loop or buffers of its own.
+"""A TLS layer between a transport and a protocol that adds no event loop iterations and no buffers.
 
 Received data is decrypted and passed on at once.  Written data is encrypted and goes straight to the
 transport below, which does all the buffering.  uvloop's own TLS has more buffers: with it, an idle
@@ -58,8 +58,9 @@ class TlsStream:
             server_name: For a client, the server's name or address.  None means that this side is the server.
             established: Receives the result of the handshake.
             endpoint: For a server's log, who is expected to connect: ``client`` or ``peer``.
-            check: What the protocol of a server checks callers with.  The stream ends if its list revokes the
-                other side's certificate later, or if the CA is removed.  A client uses its context's check.
+            check: For a server, the check that its protocol applies to callers.  The stream uses it to close
+                if the other side's certificate is later revoked or its CA removed.  A client uses the check
+                of its context.
         """
         if isinstance(context, DiallingContext):
             check = context.check
@@ -81,7 +82,7 @@ class TlsStream:
             server_side=server_name is None,
             server_hostname=None if server_name is None else server_name.removesuffix("."),
         )
-        # The methods of ``SSLObject`` only call these, at the cost of an interpreted call for each record.
+        # Bypass the wrappers in ``SSLObject``, which cost an interpreted call for each record.
         inner = self._tls._sslobj  # type: ignore[attr-defined]
         self._read: Callable[[int], bytes] = inner.read
         self._write: Callable[[bytes | memoryview], int] = inner.write
@@ -131,7 +132,7 @@ class TlsStream:
         self._deliver(parts)
 
     def eof_received(self) -> bool | None:
-        """Pass the end on; the transport below then closes, whether or not TLS was closed properly."""
+        """Pass EOF on.  The transport below then closes, whether or not TLS was closed properly."""
         if self._is_open and not self._is_closing:
             self._protocol.eof_received()
         self._log_unfinished(_CLOSED)
@@ -174,7 +175,7 @@ class TlsStream:
             self._protocol.pause_writing()
 
     def _read_certificate(self) -> str:
-        """Keep the other side's certificate.  Return why it is refused, or an empty text."""
+        """Store and check the other side's certificate.  Return why it is refused, or an empty string."""
         try:
             certificate: Any = self._tls.getpeercert()
             if certificate:
@@ -277,7 +278,7 @@ class TlsStream:
                 is_full = len(data) == size_bytes
                 size_bytes = READ_BYTES if is_full else min(self._incoming.pending, READ_BYTES)
         except ssl.SSLWantReadError:
-            # Part of a record, or a message of TLS itself, which may need an answer.
+            # An incomplete record, or a TLS control message, which may need an answer.
             pass
         except ssl.SSLError as error:
             parts.clear()
@@ -338,7 +339,8 @@ class TlsStream:
             self._transport.write(outgoing.read())
             return
         parts.append(outgoing.read())
-        # All at once: the transport may resume the protocol above, which then writes before this returns.
+        # Use a single call: the transport may resume the protocol above, whose next write would otherwise
+        # land between the parts.
         self._transport.writelines(parts)
 
     def writelines(self, parts: Iterable[bytes]) -> None:
@@ -382,7 +384,7 @@ class TlsStream:
             self._transport.pause_reading()
 
     def resume_reading(self) -> None:
-        """Read again, and pass on in a later turn what has arrived before."""
+        """Resume reading.  Data that has already arrived is passed on in a later event loop iteration."""
         if not self._is_reading_paused:
             return
         self._is_reading_paused = False
@@ -417,9 +419,9 @@ def accepting(
     plain: Callable[[], Any] | None = None,
     check: CertificateCheck | None = None,
 ) -> Callable[[], Any]:
-    """Return a factory for the protocols of clients: those of ``make``, over TLS if there is a context.
+    """Return a protocol factory for client connections.  With a context, it wraps ``make()`` in TLS.
 
-    With ``plain``, a client may also do without TLS, and then gets a protocol from there.
+    If ``plain`` is given, clients may also connect without TLS, and ``plain()`` serves them.
     ``check`` is passed to ``TlsStream``.
     """
     if context is None:

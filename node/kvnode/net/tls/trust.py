@@ -18,9 +18,10 @@ __all__ = ["TrustedCas"]
 
 #: How often to read the file while connections are open.
 POLL_INTERVAL_S = 1.0
-#: The most connections to check each time.  Thousands of new handshakes at once would delay heartbeats.
+#: Maximum number of connections to check per poll.  Thousands of new handshakes at once would delay
+#: heartbeats.
 BATCH = 250
-#: How long a client's running calls may take.  By default, a write times out sooner.
+#: Time for a client's running calls to finish.  By default, a write times out sooner.
 CLIENT_GRACE_S = 10.0
 #: Members may get a new CA at different times: a kubelet takes up to two minutes to update a Secret.
 PEER_GRACE_S = 180.0
@@ -78,7 +79,10 @@ class TrustedCas:
                 connection.cut_off("the certificate's CA is no longer trusted")
 
     def _read(self) -> bool:
-        """Return whether the file is whole and unchanged.  A writer may pause between two certificates."""
+        """Reload the CA file.  Return whether it is complete, and unchanged since the last poll.
+
+        New content must be seen twice, because a writer may pause between two certificates.
+        """
         try:
             content = self._path.read_bytes()
         except OSError:

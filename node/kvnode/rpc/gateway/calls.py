@@ -40,9 +40,10 @@ ResultT = TypeVar("ResultT")
 #: Larger messages are converted in a thread, so that heartbeats don't wait for them: 16 KiB of empty objects
 #: take 10 ms.
 LARGE_BYTES: Final = 16 * 1024
-#: Converting a message and framing it for a WebSocket takes this many times its size.
+#: Converting a message and framing it for a WebSocket needs this many times its size in memory.
 CONVERSION_FACTOR: Final = 8
-#: A message with one large value is converted even if the budget is full; there is only one at a time.
+#: Messages up to this size, enough for one large value, are converted even if the memory budget is used up.
+#: Only one is converted at a time.
 UNCHARGED_BYTES: Final = 2 * 2**20
 #: Only one thread, because the event loop may have to wait 5 ms for the GIL for every thread that computes.
 _json_thread: Final = ThreadPoolExecutor(1, "kvnode-json")
@@ -56,9 +57,9 @@ class RequestLimits:
     def __init__(self, message_bytes: int, refusal: KvError | None = None) -> None:
         #: Why this caller is not accepted, and so has lower limits.  None if it is accepted.
         self.refusal = refusal
-        #: For the message, as in every transport.
+        #: Limit on the protobuf message, as in every transport.
         self.message_bytes = message_bytes
-        #: For its JSON, where base64 makes bytes a third longer, and names and spaces need room.
+        #: Limit on the JSON, where base64 makes bytes a third longer, and names and spaces need room.
         self.body_bytes = 2 * message_bytes
 
     def check(self, size_bytes: int) -> None:
@@ -75,7 +76,7 @@ class RequestLimits:
 
 
 class JsonCall:
-    """What a request says about its call."""
+    """A call's metadata, peer and deadline, taken from its HTTP request."""
 
     __slots__ = ("_deadline_s", "is_cancelled", "metadata", "peer")
 
@@ -115,15 +116,15 @@ class Wire(Protocol):
     """Carries the JSON of a stream."""
 
     async def read(self) -> bytes:
-        """Return more of the requests; empty at their end."""
+        """Return the next bytes of the request stream; empty at its end."""
         ...
 
     def keep(self, size_bytes: int) -> None:
-        """Count ``size_bytes`` of the data that were read as held, until more have arrived."""
+        """Keep charging for ``size_bytes`` of data that was read but is still in memory."""
         ...
 
     def hold_answer(self, size_bytes: int) -> None:
-        """Count this much memory as held for an answer, in place of the last number."""
+        """Set how much memory is charged for an answer.  Replaces the previous amount."""
         ...
 
     async def write(self, chunk: bytes) -> None:
@@ -156,7 +157,7 @@ async def read_requests(
                     last_bytes = 3 * len(value)
                     wire.keep(len(data) + last_bytes)
                     yield payload
-                    # One piece may hold thousands of requests.
+                    # Let other tasks run: one piece may hold thousands of requests.
                     await turn.next()
                 if splitter.held_bytes > limits.body_bytes:
                     raise limits.error(splitter.held_bytes)

@@ -50,7 +50,7 @@ JSON: Final = "application/json"
 
 #: Requests must arrive completely within this time.  Streams have no limit.
 BODY_TIMEOUT_S: Final = 300.0
-#: The JSON of a larger answer is sent in chunks, as fast as the client reads it.
+#: An answer above this size is sent in chunks, as fast as the client reads it.
 WHOLE_BYTES: Final = 4 * PIECE_BYTES
 
 _METADATA_PREFIX: Final = b"grpc-metadata-"
@@ -95,12 +95,12 @@ class Gateway:
         Args:
             methods: What can be called.
             stats: Counts the calls, together with those of the gRPC side.
-            max_request_bytes: As configured.
+            max_request_bytes: The value of ``--max-request-bytes``.
             refusal_of: Returns why a caller is not accepted; its large requests get this error.  Small ones
                 still reach the method, because some methods are open to anybody.  None accepts all.
             refuses_certificates: Whether to refuse callers with a certificate.  They may expect to act as the
                 user whom it names, which only gRPC supports.
-            budget: Pays for converting large messages of streams.
+            budget: Is charged for the memory to convert large stream messages.
         """
         self._methods = {method.path: method for method in methods}
         self._stats = stats
@@ -181,6 +181,7 @@ class Gateway:
             wire.begin(200, content_type="")
 
     async def _serve_socket(self, exchange: Exchange, method: Method, caller: _Caller) -> None:
+        # Imported only when needed: few clients use WebSockets, and the import would slow down startup.
         from kvnode.rpc.gateway.web_socket import WebSocket
 
         types = message_types(method.path)
@@ -216,7 +217,7 @@ class Gateway:
                 self._stats.log_slow(method.path, method.client_of, call, payload, len(payload), took_s)
         self._stats.received_bytes += len(payload)
         self._stats.sent_bytes += call.parts.held_bytes
-        parts, call.parts = call.parts, Parts(())  # only the cycle collector frees the call
+        parts, call.parts = call.parts, Parts(())  # the call itself lives until the cycle collector runs
         return parts
 
     async def _stream(
@@ -277,7 +278,7 @@ class Gateway:
             elif name == b"grpc-timeout":
                 timeout_s = _timeout_s(value.decode("latin-1"))
         if is_socket:
-            # Imported only when needed: few clients use it, and it would delay the start.
+            # Imported only when needed: few clients use WebSockets, and the import would slow down startup.
             from kvnode.rpc.gateway.web_socket import web_socket_token
 
             token = web_socket_token(exchange)
@@ -375,5 +376,5 @@ def _timeout_s(text: str) -> float | None:
     match = _TIMEOUT.fullmatch(text)
     if match is None:
         raise RpcError(StatusCode.INVALID_ARGUMENT, f"invalid grpc-timeout: {text}")
-    # Zero means no limit; a negative time is over at once.
+    # Zero means no limit; a negative timeout expires at once.
     return int(match[1]) * _TIMEOUT_UNITS_S[match[2]] or None

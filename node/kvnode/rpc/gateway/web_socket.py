@@ -20,12 +20,12 @@ __all__ = ["WebSocket", "web_socket_token"]
 #: Web pages can't set headers, so they send their token as ``Sec-WebSocket-Protocol: Bearer, TOKEN``.
 _BEARER: Final = "Bearer"
 _TOKEN_COOKIE: Final = "token"
-#: Bytes read at once: the smallest frames have 6 bytes and take 20 us each.
+#: Bytes to parse before other tasks may run: the smallest frames have 6 bytes and take 20 us each.
 _SLICE_BYTES: Final = 1024
 
 
 def web_socket_token(exchange: Exchange) -> str | None:
-    """Return the token from one of the places where web pages can put it."""
+    """Return the auth token from the ``token`` cookie or the ``Sec-WebSocket-Protocol`` header."""
     try:
         cookie = SimpleCookie(exchange.header(b"cookie") or "").get(_TOKEN_COOKIE)
     except CookieError:
@@ -77,16 +77,16 @@ class WebSocket:
                 hint = error.event_hint
                 self._end(hint if isinstance(hint, CloseConnection) else _PROTOCOL_ERROR)
         self._exchange.keep(self._size + self._kept_bytes + sum(map(len, self._messages[:1])))
-        # Without the line end, a message that is only a number would not count as complete.
+        # Append a newline, or the JSON splitter would not know that a bare number is complete.
         return self._messages.pop(0) + b"\n" if self._messages else b""
 
     def keep(self, size_bytes: int) -> None:
-        """Count ``size_bytes`` of the data that were read as held, until more have arrived."""
+        """Keep charging for ``size_bytes`` of data that was read but is still in memory."""
         self._kept_bytes = size_bytes
         self._exchange.keep(self._size + size_bytes)
 
     def hold_answer(self, size_bytes: int) -> None:
-        """Count this much memory as held for an answer, in place of the last number."""
+        """Set how much memory is charged for an answer.  Replaces the previous amount."""
         self._exchange.hold_answer(size_bytes)
 
     async def write(self, chunk: bytes) -> None:

@@ -13,8 +13,8 @@ class Allowance:
     """How many more frames without a request or data a connection may send.
 
     Pings, settings, resets, empty data and the like cost a client nine bytes each, and the server some work
-    (CVE-2019-9512, -9515, -9518, CVE-2023-44487).  Answers and time earn the client more of them.  The clock
-    is read only when none are left.
+    (CVE-2019-9512, -9515, -9518, CVE-2023-44487).  The allowance is a token bucket that refills with each
+    answer and over time.  The clock is read only when the bucket is empty.
     """
 
     __slots__ = ("_at_s", "_now_s", "left")
@@ -23,8 +23,9 @@ class Allowance:
     PER_SECOND: Final = 1000
     #: Frames that a client earns with each answered request.
     PER_ANSWER: Final = 10
-    #: Frames that a client earns with each DATA frame that was sent to it without waiting.  Data that had to
-    #: wait earn one frame per ``BYTES_PER_FRAME``.  Clients need these frames to open their windows again.
+    #: Frames that a client earns with each DATA frame that was sent to it at once.  Data that was queued
+    #: first earns one frame per ``BYTES_PER_FRAME``.  Clients need this allowance for their WINDOW_UPDATE
+    #: frames.
     PER_DATA_FRAME: Final = 4
     BYTES_PER_FRAME: Final = 256
     #: Cost of a request that the client cancels before its answer has begun.

@@ -44,14 +44,14 @@ HandlerT = TypeVar("HandlerT")
 
 PREFIX_BYTES: Final = 5
 
-#: The last data of a request count as held until the answer if there are more than this.  Less is covered by
-#: ``Stream.cost_bytes``.
+#: If a request's last DATA frame is larger than this, its memory is charged until the call is answered.
+#: Smaller frames are covered by ``Stream.cost_bytes``.
 HELD_BYTES: Final = 1024
 
 #: Memory that a waiting message takes besides its payload.  It matters, because clients may send millions.
 MESSAGE_BYTES: Final = 48
 
-#: The memory of a task that serves a stream, with its service's state; the largest is that of a watch.
+#: Memory for a task that serves a stream, including its service's state.  Sized for the worst case, a watch.
 TASK_BYTES: Final = 10 * 1024
 
 #: Below this size, the parts of a message are joined: that costs less than sending them one by one.
@@ -154,7 +154,7 @@ class Call(Stream):
         self.is_over = False
         #: The prefix of a message that is still arriving; empty until that prefix is complete.
         self._prefix = b""
-        #: The bytes that have arrived after the prefix, or else of the prefix itself.
+        #: The bytes received after the prefix or, while the prefix is incomplete, of the prefix itself.
         self._pieces: list[bytes] = []
         #: How many of those bytes there are, and how many are needed.
         self._held_bytes = 0
@@ -210,7 +210,7 @@ class Call(Stream):
         if pieces:
             self._held_bytes += stop - start
             if self._held_bytes < self._wanted_bytes:
-                # A message may be larger than the window, so open that far enough for the rest.
+                # A message may be larger than the flow-control window, so widen the window for the rest.
                 self.connection.receiver.allow(self, self._wanted_bytes - self._held_bytes)
                 add_piece(pieces, data[start:stop])
                 return
@@ -349,6 +349,7 @@ class UnaryStream(Call):
         self._is_served = False
         self._begun_s = 0.0
         self._request_bytes = 0
+        #: The first bytes of the request, for the warning about a slow request.
         self._beginning = b""
 
     # The request.
@@ -359,6 +360,7 @@ class UnaryStream(Call):
             return
         if is_last and stop - start > HELD_BYTES:
             self.connection.receiver.hold(self, stop - start)
+        # Fast path: the frame holds exactly one uncompressed message.
         if (
             not self._pieces
             and stop - start >= PREFIX_BYTES
@@ -472,14 +474,14 @@ class UnaryStream(Call):
         self.is_over = True
         if self._is_served:
             self._ended(StatusCode.CANCELLED)
-            # Not kept: it may refer to a task, whose traceback would form a cycle with this call.
+            # Drop the callback: it may refer to a task, whose traceback would form a cycle with this call.
             on_cancel, self._on_cancel = self._on_cancel, None
             if on_cancel is not None:
                 self.connection.host.turn.charge(CANCEL_S)
                 try:
                     on_cancel()
                 except Exception as error:
-                    # The caller has other calls to cancel.
+                    # Don't raise: the caller has other calls to cancel.
                     unexpected(error, self._route.path)
 
     def _ended(self, code: StatusCode) -> None:
@@ -492,7 +494,7 @@ class UnaryStream(Call):
             route.host.stats.log_slow(
                 route.path, route.client_of, self, self._beginning, self._request_bytes, took_s
             )
-        self._beginning = b""  # a deadline may keep this call for long
+        self._beginning = b""  # the deadline heap may keep this call alive for a long time
 
 
 class MessageStream(Call):
@@ -517,16 +519,17 @@ class MessageStream(Call):
         self.cost_bytes += TASK_BYTES
         #: The memory of the last payload and its parsed form, which the handler keeps until it has the next.
         self._kept_bytes = 0
-        #: Payloads for the handler; each with its flag only if that isn't 0, because tuples cost memory.
+        #: Payloads for the handler.  A payload is paired with its compression flag only if the flag isn't 0,
+        #: because tuples cost memory.
         self._messages: deque[bytes | tuple[int, bytes]] = deque()
-        #: Raised after these messages: the data that follow can't be read.
+        #: Set if the data after the queued messages is invalid.  Raised once the handler has read them.
         self._unreadable: RpcError | None = None
         self._has_ended = False
         self._readable: asyncio.Future[None] | None = None
         route.stats.started += 1
         head.client(route.host.stats).streams += 1
         self._task: asyncio.Task[None] | None = None
-        #: Whether the task has begun.  One that is cancelled earlier runs none of its code.
+        #: Whether the task has started.  A task that is cancelled before it starts runs none of its code.
         self._is_served = False
         self._watch_deadline(route.host.deadlines)
         if route.stats.kind == "bidi_stream":
@@ -572,6 +575,7 @@ class MessageStream(Call):
             self.connection.receiver.give_back(self, size)
             return
         waiting = len(self._messages)
+        # Fast path: the frame holds exactly one uncompressed message.
         if (
             not self._pieces
             and size >= PREFIX_BYTES
@@ -638,7 +642,7 @@ class MessageStream(Call):
             finally:
                 self._readable = None
         waiting = messages.popleft()
-        # Thousands of messages may have arrived at once.
+        # Let other tasks run: thousands of messages may have arrived at once.
         if self.connection.host.turn.is_over():
             await self.connection.host.turn.next()
         flag, message = waiting if isinstance(waiting, tuple) else (0, waiting)

@@ -48,7 +48,8 @@ logger = logging.getLogger(__name__)
 
 #: How long a graceful shutdown waits for the client to acknowledge the first GOAWAY.
 GOAWAY_ROUND_TRIP_S: Final = 0.1
-#: If streams take more than this, a graceful close frees enough, although it keeps the socket for a while.
+#: When memory is short, a connection whose streams take more than this is closed with GOAWAY instead of
+#: aborted.  That frees enough, although the socket lingers for a while.
 MANY_STREAMS_BYTES: Final = 256 * 1024
 
 
@@ -89,7 +90,8 @@ class Connection:
         self._is_lost = False
         self._keepalive = Keepalive(host.limits, host.now_s())
         self._goaway_timer: asyncio.TimerHandle | None = None
-        #: When to send the client away.  Random, so that clients that came together don't leave together.
+        #: When the connection reaches its maximum age.  Jittered, so that clients don't all reconnect at
+        #: once.
         self._drain_at_s = host.now_s() + host.limits.max_age_s * random.uniform(0.9, 1.1)
         #: Common name of the client's verified certificate.
         self.common_name: str | None = None
@@ -230,7 +232,7 @@ class Connection:
         self.close()
 
     def close(self) -> None:
-        """Close after sending what is ready; data that wait for the client's windows are lost."""
+        """Close after sending what is ready; data that is blocked by flow control is lost."""
         transport = self.sender.transport
         if transport is None:
             return
@@ -314,7 +316,7 @@ class Connection:
 
     @property
     def is_busy(self) -> bool:
-        """True: even without a stream, a request may be on its way until ``drain`` has closed it."""
+        """Always true: even without a stream, a request may be in flight until the connection is drained."""
         return True
 
     @property

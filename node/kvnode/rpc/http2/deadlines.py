@@ -27,7 +27,7 @@ class Waiting(Protocol):
 class Deadlines:
     """Tells calls when their deadline has passed.
 
-    Most calls end long before.  Their entries stay in the heap, and are removed later.
+    Most calls end long before their deadline.  Their entries stay in the heap, and are removed lazily.
     """
 
     def __init__(self, turn: Turn) -> None:
@@ -40,7 +40,7 @@ class Deadlines:
         self._limit = 1024
 
     def add(self, waiting: Waiting, deadline_s: float) -> None:
-        """Watch a call's deadline, a time by the event loop's clock."""
+        """Watch a call's deadline, given on the event loop's clock."""
         heappush(self._heap, (deadline_s, next(self._order), waiting))
         if len(self._heap) > self._limit:
             self._drop_finished()
@@ -67,7 +67,7 @@ class Deadlines:
 
     def _check(self) -> None:
         if self._timer is not None:
-            self._timer.cancel()  # a call has set it since this check was postponed
+            self._timer.cancel()  # ``add`` may have set a new timer since this check was postponed
             self._timer = None
         now_s = self._loop.time()
         heap = self._heap

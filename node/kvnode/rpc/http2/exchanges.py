@@ -17,8 +17,8 @@ from kvnode.server.unexpected import unexpected
 
 __all__ = ["HttpStream"]
 
-#: A request's body of up to this size is read to its end before the answer ends, even if it isn't needed:
-#: stopping a client in the middle of so little saves nothing, and would hide its mistakes.
+#: A request body of up to this size is read to its end before the answer ends, even if it isn't needed.
+#: Resetting the stream would save next to nothing, and would hide the client's protocol errors.
 SMALL_BODY_BYTES: Final = 64 * 1024
 
 
@@ -54,7 +54,8 @@ class HttpStream(Stream):
         if head.authority and not any(name == b"host" for name, _ in headers):
             headers.append((b"host", head.authority))
         exchange = Exchange(self, head.method.decode("latin-1"), head.path.decode("latin-1"), headers)
-        #: None once the coroutine is over: it refers to this stream, and a cycle would be freed far too late.
+        #: None once the handler has ended.  The exchange refers to this stream, and a reference cycle would
+        #: be freed far too late.
         self._exchange: Exchange | None = exchange
         self._task: asyncio.Task[None] | None = connection.loop.create_task(self._run(serve, exchange))
 
@@ -63,7 +64,7 @@ class HttpStream(Stream):
             await self.connection.host.turn.next()
             await serve(exchange)
         except asyncio.CancelledError:
-            return  # the task would keep the traceback, whose frames refer to the task
+            return  # re-raising would create a reference cycle between the task and its traceback
         except Exception as error:
             unexpected(error, exchange.target)
             if exchange.has_begun:
@@ -134,7 +135,7 @@ class HttpStream(Stream):
         return transport.get_extra_info(name) if transport is not None else None
 
     def send_continue(self) -> None:
-        """Do nothing: HTTP/2 clients have a window from the beginning."""
+        """Do nothing: HTTP/2 clients can send the body at once, within their initial window."""
 
     def apply_backpressure(self) -> None:
         exchange = self._exchange
@@ -151,6 +152,7 @@ class HttpStream(Stream):
 
     def send(self, status: int, headers: list[tuple[str, str]], body: bytes, *, is_whole: bool) -> None:
         status_text = b"%d" % status
+        # HPACK: a literal field whose name is static table entry 8, ``:status``.
         block = b"\x08" + bytes((len(status_text),)) + status_text
         for name, value in headers:
             lower = name.lower()

@@ -62,7 +62,7 @@ PRIORITY_FIELDS: Final = 0x20
 GOAWAY_PING: Final = b"goodbye!"
 KEEPALIVE_PING: Final = b"kvalive?"
 
-#: Length in two parts, type, flags, stream.
+#: The frame header: 24-bit length (as 8 + 16 bits), type, flags, stream ID.
 FRAME_HEAD: Final = struct.Struct(">BHBBL")
 FRAME_HEAD_BYTES: Final = 9
 

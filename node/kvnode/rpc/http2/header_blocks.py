@@ -1,8 +1,8 @@
 """Compressed header blocks (HPACK, RFC 7541): decodes requests and encodes answers.
 
-Most blocks on a connection repeat the same few bytes.  They mean the same as before unless the table of
-header fields has changed, so the results are cached until then.  This needs a decoder that knows about such
-changes; only Huffman decoding and the static table come from the ``hpack`` library.
+Most blocks on a connection repeat the same few bytes.  They decode to the same fields until the dynamic table
+changes, so the results are cached until then.  This needs a decoder that reports such changes; only Huffman
+decoding and the static table come from the ``hpack`` library.
 
 Answers need only two table entries, so they are encoded by hand.
 """
@@ -87,7 +87,8 @@ class BlockReader:
             raise _unreadable("incomplete field, or index outside the table") from error
         except HPACKError as error:
             raise _unreadable("invalid Huffman code") from error
-        # An upper bound spares most blocks the exact count: Huffman coding shrinks literals to 5/8 at best.
+        # Check a cheap upper bound first, so that most blocks skip the exact count.  Twice the block's size
+        # covers its literals, because Huffman coding shrinks them to 5/8 at best.
         if len(fields) * (self._largest_bytes + ENTRY_OVERHEAD_BYTES) + 2 * end > self._limit_bytes:
             size_bytes = sum(len(name) + len(value) + ENTRY_OVERHEAD_BYTES for name, value in fields)
             if size_bytes > self._limit_bytes:
@@ -141,11 +142,11 @@ class BlockReader:
 
 
 class BlockCache(Generic[ValueT]):
-    """Remembers what blocks stood for, until the table changes."""
+    """Caches decoded blocks until the dynamic table changes."""
 
-    #: How many blocks are remembered; a client sends a handful.
+    #: How many blocks are cached; a client sends a handful.
     LIMIT_COUNT: Final = 64
-    #: Longer blocks are not remembered.
+    #: Longer blocks are not cached.
     LIMIT_BYTES: Final = 512
 
     def __init__(self) -> None:
@@ -153,13 +154,13 @@ class BlockCache(Generic[ValueT]):
         self.values: dict[bytes, ValueT] = {}
 
     def put(self, block: bytes, value: ValueT, changes_before: int, changes: int) -> None:
-        """Remember a block that was just decoded.
+        """Cache a block that was just decoded, unless it changed the table.
 
         Args:
             block: as received.
-            value: what it stands for.
+            value: the decoded result.
             changes_before: ``BlockReader.changes`` before decoding.
-            changes: the same afterwards.
+            changes: ``BlockReader.changes`` after decoding.
         """
         if changes != self._changes:
             self.values.clear()
@@ -184,7 +185,7 @@ def _integer(block: bytes, position: int, value: int) -> tuple[int, int]:
             raise _unreadable("integer too large")
 
 
-#: Recently decoded texts: paths, tokens, and timeouts, which clients send anew with each request.
+#: Cache of Huffman-decoded strings: paths, tokens, and timeouts, which clients resend with each request.
 _decoded: dict[bytes, bytes] = {}
 _DECODED_LIMIT_COUNT: Final = 4096
 _DECODED_LIMIT_BYTES: Final = 128
@@ -217,7 +218,7 @@ def _unreadable(reason: str) -> Http2ConnectionError:
 
 
 def literal(name: bytes, value: bytes) -> bytes:
-    """Return a field that is encoded without a change of the table."""
+    """Encode a field as a literal without indexing, which leaves the dynamic table unchanged."""
     return b"\x00" + _length(len(name)) + name + _length(len(value)) + value
 
 
@@ -247,7 +248,7 @@ _GRPC: Final = b"application/grpc"
 _GRPC_STATUS: Final = b"grpc-status"
 #: Status 200, by its index in the static table.
 _STATUS_200: Final = b"\x88"
-#: The content type, its name by index: the first adds a table entry, the second doesn't.
+#: The content-type field with an indexed name.  The first form adds a table entry, the second doesn't.
 _NEW_CONTENT_TYPE: Final = b"\x5f" + bytes((len(_GRPC),)) + _GRPC
 _PLAIN_CONTENT_TYPE: Final = b"\x0f\x10" + bytes((len(_GRPC),)) + _GRPC
 _NEW_OK: Final = b"\x40" + bytes((len(_GRPC_STATUS),)) + _GRPC_STATUS + b"\x010"
@@ -278,7 +279,7 @@ class AnswerHeaders:
         self.is_settled = False
         self.head = b""
         self.ok = b""
-        #: The heads of their frames up to the stream's ID: length, type and flags.
+        #: The frame headers for ``head`` and ``ok``, without the stream ID: length, type and flags.
         self.head_start = b""
         self.ok_start = b""
 
@@ -327,7 +328,7 @@ class AnswerHeaders:
         self.ok_start = len(self.ok).to_bytes(3, "big") + b"\x01\x05"  # also END_STREAM
 
     def plain(self, block: bytes) -> bytes:
-        """Return a block of literals, after a pending update of the table's size."""
+        """Return ``block``, preceded by the table size update if one is pending."""
         if not self._prefix:
             return block
         block, self._prefix = self._prefix + block, b""

@@ -38,7 +38,7 @@ class PingLimit:
         elif self._last_s is not None and now_s - self._last_s < self._limits.ping_min_interval_s:
             self._strikes += 1
             if self._strikes > self._limits.max_ping_strikes:
-                # gRPC clients know this text.
+                # gRPC clients recognize this exact string.
                 raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")
         self._last_s = now_s
 

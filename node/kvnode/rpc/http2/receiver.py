@@ -52,7 +52,8 @@ __all__ = ["Receiver"]
 
 #: Largest header block, as received; decompression makes it larger, never smaller.
 MAX_BLOCK_BYTES: Final = 64 * 1024
-#: A change of the initial window size costs the client one more frame for every 64 open streams.
+#: Changing the initial window size costs the client one frame of its ``Allowance`` per this many open
+#: streams.
 STREAMS_PER_CHARGE: Final = 64
 
 
@@ -99,7 +100,9 @@ class Receiver:
         self._ping_limit = PingLimit(limits)
 
     def receive(self, data: bytes, turn: Turn, shares: float) -> bytes:
-        """Process received frames until ``turn.is_over(shares)``.
+        """Process received frames until clients have used up their time in this turn of the event loop.
+
+        ``shares`` multiplies that time limit, for urgent connections.
 
         Returns:
             The data that must wait for a later turn.
@@ -173,12 +176,12 @@ class Receiver:
         return b""
 
     def clear(self) -> None:
-        """Release the data that are still arriving, and all that refers to the connection."""
+        """Release incomplete frames, cached headers, and all references to the connection."""
         self._rest = b""
         self._block = []
         self._heads.clear()
         self._cache.values.clear()
-        # With these cycles, the connection would wait for the cycle collector.
+        # Break these reference cycles, or only the cycle collector could free the connection.
         self._open_stream = self._goaway_acknowledged = _closed
 
     @property
@@ -186,7 +189,7 @@ class Receiver:
         """The memory of an incomplete frame and an incomplete header block."""
         return len(self._rest) + (self._block_bytes if self._block_stream else 0)
 
-    # The client's windows for sending.
+    # Flow control of incoming data.
 
     def give_back(self, stream: Stream, size_bytes: int) -> None:
         """Count ``size_bytes`` of a stream as read, so that the client may send as much again."""
@@ -210,7 +213,7 @@ class Receiver:
             self._sender.send(window_update(stream.id, room))
 
     def hold(self, stream: Stream, size_bytes: int) -> None:
-        """Count memory that flow control doesn't limit, such as the last data of a request."""
+        """Charge memory that flow control doesn't limit, such as a request's last DATA frame."""
         stream.unread_bytes += size_bytes
         stream.held_bytes += size_bytes
         self._sender.held_bytes += size_bytes
@@ -475,7 +478,7 @@ class Receiver:
         acknowledgement = frame(PING, ACK, 0, payload)
         if self._sender.streams or self._sender.has_sent_since_ping:
             # gRPC clients measure their bandwidth with a ping for every answer that they read.  A packet for
-            # each acknowledgement would cost two wake-ups, so it leaves together with the next answer.
+            # each acknowledgement would cost two wake-ups, so send it together with the next answer.
             self._sender.send_lazily(acknowledgement)
         else:
             self._sender.send(acknowledgement)
@@ -494,6 +497,7 @@ class Receiver:
             return
         if len(payload) % 6:
             raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS with an invalid size")
+        # One more frame for every ten settings, which have 6 bytes each.
         self._allowance.charge(1 + len(payload) // 60)
         window_bytes = self._sender.initial_send_window
         for name, value in struct.iter_unpack(">HL", payload):
@@ -506,7 +510,7 @@ class Receiver:
             else:
                 self._take_setting(name, value)
         if window_bytes != self._sender.initial_send_window:
-            # Only once, even if the frame repeats the setting: there may be many streams.
+            # Apply it only once, even if the frame repeats the setting: there may be many streams.
             self._allowance.charge(len(self._sender.streams) // STREAMS_PER_CHARGE)
             self._sender.change_windows(window_bytes)
         self._sender.send(_EMPTY_ACK)

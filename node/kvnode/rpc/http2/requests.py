@@ -145,7 +145,7 @@ class RequestHead:
                 self.fault = str(error)
 
     def client(self, stats: RpcStats) -> ClientStats:
-        """Return the transport's counters for this version of a client."""
+        """Return the transport's counters for the API version that this client reports."""
         if self._client is None:
             self._client = (
                 self._base.client(stats)
@@ -156,7 +156,7 @@ class RequestHead:
 
     @property
     def metadata(self) -> Mapping[str, str]:
-        """Text metadata by lower-case name; of a repeated name, the last value."""
+        """Non-binary metadata, keyed by lower-case name.  If a name is repeated, the last value wins."""
         if self._metadata is None:
             self._metadata = (
                 self._base.metadata
@@ -171,14 +171,14 @@ class RequestHead:
 
 
 class HeadCache:
-    """Remembers the heads of a connection by their fields.
+    """Caches a connection's parsed request headers, keyed by all fields except ``grpc-timeout``.
 
-    The header blocks of clients with timeouts differ in each request, but only in the timeout.
+    A client with timeouts sends a different header block in each request, but only the timeout differs.
     """
 
-    #: How many heads are remembered; a client calls a handful of methods.
+    #: How many heads are cached; a client calls a handful of methods.
     LIMIT_COUNT: Final = 32
-    #: Heads that take more memory are not remembered.
+    #: Heads that take more memory are not cached.
     LIMIT_BYTES: Final = 8192
 
     def __init__(self) -> None:
@@ -190,7 +190,7 @@ class HeadCache:
         self.held_bytes = 0
 
     def head(self, fields: list[Field]) -> RequestHead:
-        """Return the head with these fields.
+        """Return the head with these fields.  Removes the timeout from ``fields``.
 
         Raises:
             MalformedRequestError: HTTP/2 forbids them.

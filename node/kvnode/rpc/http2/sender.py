@@ -48,29 +48,31 @@ DEFAULT_WINDOW_BYTES: Final = 65535
 #: Queued data are written in portions of this size, so that other connections get their turn.  With 128 KiB,
 #: lists took a tenth longer.
 PORTION_BYTES: Final = 512 * 1024
-#: A smaller portion is joined before it is written, which is faster than passing on its parts.
+#: A portion below this size is concatenated before it is written, which is faster than a vectored write.
 UNJOINED_BYTES: Final = 128 * 1024
-#: Data up to this size are sent at once, even if they need several frames.  Others wait for their stream's
-#: turn, and a watch whose events all did so would send only a few in each turn of the event loop.
+#: Data up to this size is sent at once, even if it needs several frames.  Larger data is queued and sent
+#: round robin.  If all events were queued, a watch could send only a few in each turn of the event loop.
 DIRECT_BYTES: Final = 64 * 1024
 #: Frames are never larger, even if the client accepts that, so that its streams take turns.
 MAX_FRAME_BYTES: Final = 128 * 1024
 #: A connection writes at most this many portions in a turn.  Otherwise a client that reads fast enough would
 #: keep the event loop busy for its whole answer: 0.2 s for 400 MB.
 TURN_PORTIONS: Final = 2
-#: If a client doesn't read, and this much waits for it, its own requests are no longer read.
+#: Stop reading a client's requests if it isn't reading, and this many bytes are held for it.
 STALLED_BYTES: Final = 2**20
 #: How many reset streams to remember; the client may not have heard of these resets yet.
 RESETS_REMEMBERED: Final = 256
-#: Smaller changes in the memory of streams and requests are not reported, so that a put causes no report.
+#: Smaller increases in the memory of streams and requests are not reported to the memory budget, so that a
+#: put causes no report.
 UNREPORTED_BYTES: Final = 12 * 1024
-#: Up to this much stays charged for ended streams until the next upkeep, because a busy client soon opens new
-#: ones.  Otherwise each burst of ten requests would cause two reports, which take 2 % of a put's time.
+#: Up to this many bytes stay charged for ended streams until the next ``Connection.do_upkeep``, because a
+#: busy client soon opens new ones.  Otherwise each burst of ten requests would cause two reports, which take
+#: 2 % of a put's time.
 ENDED_STREAMS_BYTES: Final = 64 * 1024
 
 
 class Host:
-    """The server, as far as a connection needs it to send and to take turns."""
+    """The parts of the server that a connection needs for sending and scheduling."""
 
     limits: Limits
     #: The event loop's clock.
@@ -105,8 +107,9 @@ class Sender:
         self.answer_bytes = 0
         #: Bytes received that belong to no stream yet.
         self.partial_bytes = 0
-        #: The memory of the streams themselves, and of remembered headers.
+        #: The memory of the streams themselves, and of cached headers.
         self.open_bytes = 0
+        #: This connection's share of the memory budget.
         self.share: ConnectionMemory | None = None
         #: The sizes that were last reported to ``share``.
         self._reported_open_bytes = 0
@@ -116,7 +119,8 @@ class Sender:
         self._out: list[bytes | memoryview] = []
         #: Bytes of answers in ``_out``; limited, because requests may ask for more than the client reads.
         self._out_bytes = 0
-        #: The stream whose DATA frame is the last of ``_out``, if it may still grow; its start, end and size.
+        #: The last DATA frame in ``_out``, while data can still be appended to it: its stream, its start and
+        #: end positions in ``_out``, and its payload size.
         self._frame_stream: Stream | None = None
         self._frame_start = 0
         self._frame_end = 0
@@ -126,7 +130,7 @@ class Sender:
         self._is_dirty = False
         #: Whether the client is too slow to take more at the moment.
         self.is_paused = False
-        #: Whether the client's requests are not read, because too much waits for it.
+        #: Whether reading of requests is paused; see ``STALLED_BYTES``.
         self.is_stalled = False
         #: Called when the last stream has ended.  None while more may come.
         self.when_empty: Callable[[], None] | None = None
@@ -178,10 +182,10 @@ class Sender:
         self._out.append(octets)
         self._host.flush_lazily(self)
 
-    # The client's windows for receiving.
+    # Flow control of outgoing data.
 
     def widen(self, size_bytes: int) -> None:
-        """Count that the client can take more on this connection."""
+        """Increase the connection's send window."""
         self.send_window += size_bytes
         if self.send_window > MAX_WINDOW_BYTES:
             raise Http2ConnectionError(ErrorCode.FLOW_CONTROL_ERROR, "window larger than 2^31-1 bytes")
@@ -189,7 +193,7 @@ class Sender:
             self._schedule_flush()
 
     def widen_stream(self, stream: Stream, size_bytes: int) -> None:
-        """Count that the client can take more on a stream."""
+        """Adjust a stream's send window."""
         stream.send_window += size_bytes
         if stream.pending is not None and stream.send_window > 0:
             self._ready[stream] = None
@@ -209,6 +213,7 @@ class Sender:
     def answer(self, stream: Stream, payload: bytes) -> None:
         """Send the complete answer to a successful unary call: headers, message, trailers."""
         headers = self.answer_headers
+        # A gRPC message has a 5-byte prefix: compression flag and length.
         size_bytes = len(payload) + 5
         stream.has_begun = True
         self.allowance.left += Allowance.PER_ANSWER
@@ -294,9 +299,9 @@ class Sender:
         self._schedule_flush()
 
     def _append_data(self, stream: Stream, data: bytes) -> None:
-        """Add data to the frame that the same stream has just sent, or begin a new one.
+        """Append data to the last buffered frame if that belongs to the same stream, or begin a new frame.
 
-        If a stream has many watches, a single change makes it send many messages.
+        This saves frames when a stream has many watches, and a single change makes it send many messages.
         """
         out = self._out
         size_bytes = len(data)
@@ -320,7 +325,7 @@ class Sender:
 
         Args:
             stream: the answer's stream.
-            trailers: returns the last header block when it is due, which may be empty.
+            trailers: called once the data is sent.  Returns the last header block, which may be empty.
         """
         if self.transport is None or stream.is_local_closed:
             return
@@ -393,7 +398,7 @@ class Sender:
             self.transport.abort()
 
     def resume(self) -> bool:
-        """Go on, because the client reads again; return whether its requests may be read again."""
+        """Resume writing, because the client reads again.  Return whether to resume reading its requests."""
         was_stalled = self.is_stalled
         self.is_paused = self.is_stalled = False
         self._schedule_flush()
@@ -483,7 +488,7 @@ class Sender:
         return portion_bytes
 
     def _add_frames(self, stream: Stream, pending: deque[bytes | memoryview], size_bytes: int) -> int:
-        """Move so many bytes to ``_out`` as DATA frames; return the size of the finished parts."""
+        """Move ``size_bytes`` to ``_out`` as DATA frames; return the size of the fully consumed parts."""
         self.large_sent_s = self._host.now_s()
         self.has_listed = self.has_listed or is_list(stream.head.path)
         out = self._out
@@ -506,7 +511,7 @@ class Sender:
         return freed_bytes
 
     def report_memory(self, ended_streams_bytes: int = ENDED_STREAMS_BYTES) -> None:
-        """Charge what the client makes this server hold.  This may close the connection."""
+        """Report this connection's memory to the budget.  This may close the connection."""
         share = self.share
         if share is None:
             return
@@ -526,7 +531,7 @@ class Sender:
 
 
 def _move_octets(pending: deque[bytes | memoryview], room: int, out: list[bytes | memoryview]) -> int:
-    """Move ``room`` bytes from the front of ``pending`` to ``out``; return the size of the finished parts."""
+    """Move ``room`` bytes from ``pending`` to ``out``; return the size of the fully consumed parts."""
     freed_bytes = 0
     while room > 0:
         part = pending.popleft()

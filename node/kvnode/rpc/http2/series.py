@@ -95,7 +95,7 @@ class SeriesStream(Call):
         self._is_unreadable = False
         #: The client will send no more messages.
         self._has_ended = False
-        #: The server stops, so the stream ends after the answers to what has arrived.
+        #: The server is stopping, so the stream ends once the messages received so far are answered.
         self._is_stopping = False
         #: Messages, errors and the end of the request that are processed in a later turn.  A compressed
         #: message stays compressed until then, and comes with its flag.
@@ -123,6 +123,7 @@ class SeriesStream(Call):
         if self.is_over or self._is_unreadable:
             self.connection.receiver.give_back(self, size)
             return
+        # Fast path: the frame holds exactly one uncompressed message.
         if (
             not self._pieces
             and size >= PREFIX_BYTES
@@ -160,7 +161,7 @@ class SeriesStream(Call):
             self._resume()
 
     def _resume(self) -> None:
-        """Process what has arrived, over several turns: one frame may hold thousands of messages."""
+        """Process queued items, over several event loop turns: one frame may hold thousands of messages."""
         deferred = self._deferred
         turn = self.connection.host.turn
         while deferred:
@@ -250,7 +251,7 @@ class SeriesStream(Call):
             self._send_status(error.code, error.message)
 
     def _mark_over(self, code: StatusCode) -> bool:
-        """Count the end of the call.  Return False if it was counted before."""
+        """Mark the call as ended, and count its status.  Return False if it had already ended."""
         if self.is_over:
             return False
         self.is_over = True

@@ -79,10 +79,13 @@ class Http2Server(ConnectionHost):
         flush_s: float = FLUSH_S,
         ping_answer_s: float = PING_ANSWER_S,
     ) -> None:
-        """``serve_http`` serves plain HTTP over HTTP/2, ``http1_connection`` HTTP/1.1.  None refuses it.
+        """Create the server.
 
-        ``memory`` and ``turn`` are shared with other servers for clients.  ``opened`` has the sockets that
-        ``listen_on`` has already opened.
+        ``serve_http`` serves non-gRPC requests over HTTP/2, and ``http1_connection`` creates the protocol for
+        an HTTP/1.1 connection.  If either is None, such requests are refused.
+
+        ``memory`` and ``turn`` (the clients' time limit per event loop iteration) are shared with the other
+        servers for clients.  ``opened`` has the sockets that ``listen_on`` has already opened.
         """
         loop = asyncio.get_running_loop()
         self.stats = RpcStats(config.warning_unary_request_duration_s)

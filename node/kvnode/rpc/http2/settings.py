@@ -12,9 +12,9 @@ class Limits:
     max_message_bytes: int
     """Largest request message."""
     max_concurrent_streams: int = 10_000
-    """Streams that a connection may have open; a client has to wait for more, or is refused."""
+    """Maximum number of open streams per connection.  Further streams are refused."""
     stream_window_bytes: int = 512 * 1024
-    """What a stream may send before it is read; enough for the bandwidth of a local network."""
+    """A stream's flow-control window; large enough for the bandwidth of a local network."""
     connection_window_bytes: int = 4 * 2**20
     max_header_list_bytes: int = 64 * 1024
     """Size of one request's header fields; the largest is usually a token of a few KiB."""

@@ -55,7 +55,7 @@ class Stream:
         self.is_local_closed = False
         #: Whether the answer's headers were sent.
         self.has_begun = False
-        #: Data that wait for the client's windows.
+        #: Outgoing data that is queued, for example because of flow control.
         self.pending: deque[bytes | memoryview] | None = None
         self.pending_bytes = 0
         #: Returns the trailers.  None while more data may come.
@@ -69,7 +69,7 @@ class Stream:
         self.cost_bytes = STREAM_BYTES + head.size_bytes
 
     def opened(self) -> None:
-        """Called when the connection knows the stream, which may be answered from now on."""
+        """Called once the connection has registered the stream, which may be answered from now on."""
 
     def receive(self, data: bytes, start: int, stop: int, is_last: bool) -> None:
         """Process ``data[start:stop]`` of the request's body."""
@@ -84,13 +84,13 @@ class Stream:
         raise NotImplementedError  # abstract: implemented by each kind of stream
 
     def refuse(self, reason: str) -> None:
-        """End the call for lack of memory, unless its request may have an effect."""
+        """End the call for lack of memory, unless its request may already be taking effect."""
 
     def discard(self) -> None:
         """Free the request's data: the stream is over, but a timer or a task may still refer to it."""
 
     async def drained(self) -> None:
-        """Wait while much is queued for the client."""
+        """Wait while more than ``PENDING_BYTES`` are queued for the client."""
         while self.pending_bytes > PENDING_BYTES:
             self._writable = asyncio.get_running_loop().create_future()
             await self._writable

@@ -1,4 +1,7 @@
-"""Converts a large serialized message to JSON piece by piece.  All at once, that takes six times its size."""
+"""Converts a large serialized message to JSON piece by piece.
+
+Converting it all at once would need six times its size in memory.
+"""
 
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -13,7 +16,7 @@ from kvnode.rpc.json.writer import write_field
 
 __all__ = ["Parts", "json_pieces"]
 
-#: About this much is converted at a time, which takes up to 5 ms.  Only a single pair can be larger.
+#: Bytes to convert at a time, which takes up to 5 ms.  A piece is much larger only if one key-value pair is.
 PIECE_BYTES: Final = 32 * 1024
 _LENGTH_DELIMITED: Final = 2
 
@@ -32,7 +35,7 @@ class Parts:
         return self.held_bytes - self._at
 
     def take_all(self) -> list[bytes]:
-        """Return the parts, none of which may have been read."""
+        """Remove and return all parts.  Call it only before anything has been read."""
         parts, self._parts, self.held_bytes = self._parts, deque(), 0
         return list(parts)
 
@@ -74,7 +77,7 @@ def json_pieces(descriptor: Descriptor, parts: Parts, size_bytes: int) -> Iterat
             yield from json_pieces(inner, parts, number)
             continue
         fields.unwritten += varint(tag) + varint(number)
-        if tag & 7 == _LENGTH_DELIMITED:  # the API has no numbers of fixed size
+        if tag & 7 == _LENGTH_DELIMITED:  # the API has no fixed32 or fixed64 fields
             fields.unwritten += parts.take(number)
         if len(fields.unwritten) > PIECE_BYTES:
             yield fields.flush()
@@ -94,7 +97,7 @@ class _Fields:
     def flush(self) -> bytes:
         message = self._type.FromString(bytes(self.unwritten))
         self.unwritten = bytearray()
-        # A list that has begun must go on before any other field.
+        # An open JSON array must be continued before any other field is written.
         found = sorted(message.ListFields(), key=lambda item: item[0].name != self._last)
         return b"".join(
             self.begin(field.name, is_list=is_repeated(field)) + write_field(field, value).encode()

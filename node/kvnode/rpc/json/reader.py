@@ -2,7 +2,7 @@
 
 Field names may have either spelling (``sort_order``, ``sortOrder``).  Bytes may use either alphabet of
 base64, with or without padding.  64-bit integers may be numbers or strings, and enums names or numbers.
-Unknown fields and unknown enum names are skipped.  Errors have etcd's texts, including the position.
+Unknown fields and unknown enum names are skipped.  Error messages match etcd's, including the position.
 
 ``google.protobuf.json_format`` takes 1.3 times as long for a put or a transaction.  It also rounds 64-bit
 integers that have a fraction or an exponent, and accepts invalid base64.
@@ -36,7 +36,7 @@ _SPACE: Final = re.compile(r"[ \t\r\n]*")
 _NAME: Final = re.compile(rf"({_STRING})[ \t\r\n]*:[ \t\r\n]*")
 _SCALAR: Final = re.compile(rf"({_STRING})|({_NUMBER}){_DELIMITED}|(true|false|null){_DELIMITED}")
 _INTEGER: Final = re.compile(rf"(-?)(0|[1-9][0-9]*)(?:\.([0-9]+))?(?:[eE]([-+]?)0*([0-9]+))?{_DELIMITED}")
-#: Bytes that are not valid UTF-8, although JSON's grammar lets them pass.
+#: The surrogates that ``as_text`` produces for invalid UTF-8, which JSON's grammar would let pass.
 _INVALID_UTF8: Final = re.compile("[\udc80-\udcff]")
 
 _BYTES: Final = FieldDescriptor.TYPE_BYTES
@@ -236,11 +236,11 @@ class _Reader:
         return value
 
     def _scalar(self) -> tuple[str | None, str | None, str | None]:
-        """Read a scalar; return it as the first (string), second (number) or third item (literal)."""
+        """Read a scalar.  Return ``(string, number, literal)``, of which exactly one is not None."""
         text, at = self._text, self._position
         if text.startswith('"', at):
             try:
-                # On long strings, this takes a fifth of a pattern's time.
+                # On long strings, this is five times as fast as a regular expression.
                 _, end = scanstring(text, at + 1)
             except ValueError:
                 raise _MismatchError("no value") from None
@@ -361,7 +361,8 @@ def _bytes(text: str) -> bytes | None:
             return None
         text = text.replace("-", "+").replace("_", "/")
     if "\r" in text or "\n" in text:
-        # Line ends count when the length decides whether there is padding, and are ignored afterwards.
+        # Line breaks count toward the length that decides whether padding is expected.  Otherwise they are
+        # ignored.
         length = len(text)
         text = text.replace("\r", "").replace("\n", "")
         if length % 4 == 0 and len(text) % 4:
@@ -378,7 +379,8 @@ def _bytes(text: str) -> bytes | None:
         return None
 
 
-#: Longer exponents exceed the length of any text.  Python refuses to parse those with thousands of digits.
+#: An exponent with more digits exceeds the length of any input, so it can't yield a valid integer.  Checked
+#: first, because ``int`` refuses strings with thousands of digits.
 _EXPONENT_DIGITS: Final = 18
 
 

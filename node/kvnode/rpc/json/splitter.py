@@ -11,14 +11,14 @@ from kvnode.rpc.json.syntax import UNEXPECTED_END, syntax_error
 __all__ = ["JsonSplitter"]
 
 #: Patterns for bytes as they arrive: the start of a value, a change of depth, the end of a word or number,
-#: and the content of a string.  They need no decoding: JSON's syntax is ASCII, which is never part of another
-#: character.
+#: and the content of a string.  The bytes need no decoding: JSON's syntax is ASCII, and in UTF-8 an ASCII
+#: byte is never part of another character.
 _BEGINNING: Final = re.compile(rb"[^ \t\r\n]")
 _MARK: Final = re.compile(rb"[\[{\]}\"]")
 _DELIMITER: Final = re.compile(rb"[^-+._a-zA-Z0-9]")
 _IN_STRING: Final = re.compile(rb'(?:[^"\\]++|\\.)*+', re.DOTALL)
 _BACKSLASH: Final = 0x5C
-#: An incomplete value is checked for mistakes up to this size.
+#: An incomplete value is checked for syntax errors up to this size.
 _CHECKED_BYTES: Final = 4096
 
 
@@ -77,7 +77,8 @@ class JsonSplitter:
                     self._next = _IN_STRING
                     continue
                 if self._next is _DELIMITER:
-                    # Words and numbers are never messages.  The error about them needs the text that follows.
+                    # A bare word or number is never a valid request.  Include the text after it, which the
+                    # error message needs.
                     position = len(data)
                 else:
                     self._depth += 1 if match[0] in b"{[" else -1
@@ -93,7 +94,7 @@ class JsonSplitter:
             add_piece(self._pieces, piece)
         else:
             self._pieces.append(piece)
-        # Report mistakes early: the client may be waiting.  Check again only when the size has doubled.
+        # Report syntax errors early: the client may be waiting.  Check again only when the size has doubled.
         if 2 * self._checked_bytes <= self.held_bytes <= _CHECKED_BYTES:
             self._checked_bytes = self.held_bytes
             fault = syntax_error(as_text(b"".join(self._pieces)))

@@ -1,6 +1,6 @@
-"""Explains mistakes in JSON with the texts of Go's ``encoding/json``, which clients of etcd's gateway know.
+"""Reports JSON syntax errors with the messages of Go's ``encoding/json``, as etcd's gateway does.
 
-This is slower than reading, so it is used only for text that could not be read.
+This is slower than ``reader``, so it is used only for input that is invalid or incomplete.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class _Scanner:
                 self._continue_array(open_brackets)
 
     def _begin_value(self, open_brackets: list[str]) -> None:
-        """Read a scalar, an empty object or array, or the beginning of another one."""
+        """Read up to the end of the first scalar or empty container, noting the brackets opened before it."""
         while True:
             char = self._next_token()
             if char == "{":

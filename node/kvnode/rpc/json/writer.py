@@ -46,7 +46,7 @@ def write_status(code: int, message: str) -> str:
 
 
 def write_stream_status(code: int, message: str, http_code: int) -> str:
-    """Like `write_status`, for a stream.  There those clients read two other fields."""
+    """Like ``write_status``, for a stream, where old clients read ``grpc_code`` and ``http_code``."""
     return f'{{"code":{code},"message":{_text(message)},"grpc_code":{code},"http_code":{http_code}}}'
 
 

@@ -1,7 +1,7 @@
 """Prometheus metrics with etcd's names, so that its dashboards and alerts work.
 
 etcd's names are used only where their meaning is the same; all others begin with ``kvnode_``.  Values are
-read when Prometheus asks, so requests only have to add to plain numbers.
+read at scrape time, so requests only have to increment plain numbers.
 """
 
 from collections.abc import Callable, Iterable

@@ -31,7 +31,7 @@ _CODE_NAMES = (
 
 
 def call_metrics(stats: RpcStats, *, is_extensive: bool) -> Iterator[Family]:
-    """Yield the metrics; as in etcd, durations only if configured, and all codes from the start."""
+    """Yield the metrics.  As in etcd, durations need ``is_extensive``, and unused codes are listed as 0."""
     methods = [(_labels(method), method) for method in stats.all_methods()]
     yield labelled(
         "counter",

@@ -1,4 +1,4 @@
-"""Metrics of a standby or a migration: this cluster follows another one, its source."""
+"""Metrics of a standby or a migration, in which this cluster replicates ("follows") a source cluster."""
 
 from collections.abc import Iterator
 

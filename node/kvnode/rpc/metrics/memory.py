@@ -9,7 +9,7 @@ __all__ = ["memory_metrics"]
 
 
 def memory_metrics(budget: MemoryBudget) -> Iterator[Family]:
-    budget.has_changed.set()  # a member at rest reads its limit only when somebody looks
+    budget.has_changed.set()  # wake the memory monitor, so that an idle member rereads its limit
     budget.state.measure()
     yield gauge("kvnode_memory_limit_bytes", "Memory that this member may use.", budget.plan.limit)
     yield gauge("kvnode_memory_budget_bytes", "Memory that clients may make it hold.", budget.total_bytes)

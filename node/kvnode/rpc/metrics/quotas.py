@@ -27,7 +27,8 @@ def quota_metrics(member: Member) -> Iterator[Family]:
         [((("action", action),), count) for action, count in operations.over_quota.items()],
     )
     fullest = member.quotas.fullest if ledger.table.by_pattern else ()
-    # Anybody can read metrics, so with authentication they name no prefix.  The fullest stands for all.
+    # Anybody can read metrics, so with authentication on they name no prefix, and show only the fullest
+    # prefix of each mode.
     has_names = not member.applier.auth.is_enabled
     by_labels = {_labels(usage, has_names=has_names): usage for usage in reversed(fullest)}
     for name, text, field in (

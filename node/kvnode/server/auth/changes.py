@@ -15,19 +15,19 @@ class AuthChanges:
     def __init__(self, auth: AuthStore) -> None:
         self._revision = auth.revision
         self._is_enabled = auth.is_enabled
-        #: Each gets the names of the deleted users, and yields after every check that it makes.
+        #: Each listener gets the names of the deleted users, and yields after every permission check.
         self.listeners: set[Callable[[Container[str]], Iterable[None]]] = set()
 
     def tell(self, auth: AuthStore, events: Sequence[AuthEvent] = ()) -> Iterable[Step]:
-        """Call the listeners if anything has changed; the caller takes the steps.
+        """Return steps that call the listeners if auth has changed.  The caller must run the steps.
 
-        Call this before watchers get the changes of the same entries.
+        Call this before watchers get the events of the same log entries.
         """
         if auth.revision == self._revision and auth.is_enabled == self._is_enabled:
             return ()
         self._revision = auth.revision
         self._is_enabled = auth.is_enabled
-        # The same entries may have given the name to somebody else already.
+        # Take the deletions from the events: the same entries may have created a new user of that name.
         return self._tell(
             {event.user for event in events if type(event) is UserInvalidated and event.is_deleted}
         )

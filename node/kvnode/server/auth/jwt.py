@@ -1,7 +1,7 @@
 """Signed tokens, which anyone with the public key can verify.
 
-They survive restarts and need no memory.  The auth revision in each token protects data from outdated ones.
-Other calls ignore that revision, so a token also says for which password it was issued.
+They survive restarts and need no memory.  Requests for keys reject a token whose auth revision is outdated.
+Other calls ignore that revision, so a token also identifies the password for which it was issued.
 """
 
 import logging
@@ -33,7 +33,8 @@ __all__ = ["JwtTokens", "VerifyOnlyError"]
 
 logger = logging.getLogger(__name__)
 
-#: Higher than any real revision, and lower than the one that stands for members.
+#: Cap on a token's auth revision: above any real one, and below the special value that marks a member as
+#: caller.
 _HIGHEST_REVISION: Final = 2**63 - 1
 
 _PASSWORD_CLAIM: Final = "kvcluster_password_id"
@@ -89,7 +90,7 @@ class JwtTokens:
         self._try_keys()
 
     def _try_keys(self) -> None:
-        """Check at start, not at the first login, whether the keys fit the method."""
+        """Check at startup, not at the first login, that the keys work with the signing method."""
         if self._signing_key is None:
             return
         try:
@@ -168,7 +169,7 @@ class JwtTokens:
         if expires is not None and not _is_number(expires):
             return None
         try:
-            # Raises if the name can't be stored as text or a number is infinite.
+            # Raises if the name can't be encoded as UTF-8 or a number is infinite.
             user.encode()
             caller = Caller(user, min(max(0, int(revision)), _HIGHEST_REVISION))
             return _Verified(caller, None if expires is None else float(expires), claims.get(_PASSWORD_CLAIM))
@@ -190,7 +191,7 @@ def _is_number(value: object) -> TypeGuard[int | float]:
 
 
 def _keys(config: JwtConfig) -> tuple[Any, Any]:
-    """Return the key that signs, or None, and the key that checks."""
+    """Return the signing key, or None, and the verification key."""
     if config.sign_method.startswith("HS"):
         # One secret for both; like etcd, read it from the private key's file, whatever its format.
         if config.private_key is None:

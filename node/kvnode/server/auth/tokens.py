@@ -1,6 +1,6 @@
 """Tokens, which clients send instead of their password.
 
-There are two kinds.  A simple token is a random word that every member learns from the log and keeps in
+There are two kinds.  A simple token is a random string that every member learns from the log and keeps in
 memory.  It is lost at a restart, and expires when it is not used for a while.  A signed token
 (``server.auth.jwt``) can be checked without being stored.
 """
@@ -20,7 +20,7 @@ __all__ = ["SimpleTokens", "Tokens", "make_tokens"]
 
 _LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _PREFIX_LETTERS: Final = 16
-#: The memory of a simple token, with a usual name.
+#: The memory of a simple token, with a user name of typical length.
 _TOKEN_BYTES: Final = 400
 
 
@@ -28,11 +28,14 @@ class Tokens(Protocol):
     """The tokens of one member."""
 
     def has_room(self, user: str, share_bytes: int) -> bool:
-        """Whether a user may get another token.  One user may fill ``share_bytes``, all twice that."""
+        """Whether a user may get another token.
+
+        One user's tokens may take up to ``share_bytes`` of memory, and all tokens together twice that.
+        """
         ...
 
     def new_prefix(self) -> str:
-        """Return the beginning of the next token; empty if tokens are not stored."""
+        """Return the random prefix for a new token; empty if tokens are not stored."""
         ...
 
     def issue(self, user: str, auth_revision: int, assigned: str, password_id: str) -> str:
@@ -42,7 +45,7 @@ class Tokens(Protocol):
             user: The user.
             auth_revision: The auth revision at which the password was checked.
             assigned: The token that the log assigned; empty if none.
-            password_id: That of the checked password.
+            password_id: Identifies the checked password; it changes whenever the password is set.
 
         Raises:
             KvError: This member can't issue tokens.
@@ -61,7 +64,7 @@ class Tokens(Protocol):
         ...
 
     def index_of(self, token: str) -> int:
-        """Return the index of the entry that assigns the token, or 0 for a signed token or none."""
+        """Return the index of the log entry that assigned the token; 0 for a signed or malformed token."""
         ...
 
     def apply(self, events: Iterable[AuthEvent]) -> None:
@@ -74,10 +77,10 @@ class Tokens(Protocol):
 
 
 class SimpleTokens:
-    """Random words in memory.
+    """Tokens that are random strings, kept in memory.
 
-    All expire equally long after their last use.  So the order of use is the order of expiry, and the
-    expired ones are at the front; no timer is needed.
+    All have the same TTL, counted from their last use.  So in LRU order the expired tokens are at the front,
+    and no timer is needed.
     """
 
     def __init__(self, ttl_s: float, now_s: Callable[[], float]) -> None:
@@ -85,7 +88,7 @@ class SimpleTokens:
         self._now_s = now_s
         #: Token to user, password ID and expiry, least recently used first.
         self._tokens: OrderedDict[str, tuple[str, str, float]] = OrderedDict()
-        #: How many of them each user has.
+        #: How many tokens each user has.
         self._counts: dict[str, int] = {}
 
     def __len__(self) -> int:
@@ -93,6 +96,7 @@ class SimpleTokens:
 
     def has_room(self, user: str, share_bytes: int) -> bool:
         self._drop_expired()
+        # The user's own tokens count twice, so one user alone can fill only half of the total.
         return (len(self._tokens) + self._counts.get(user, 0)) * _TOKEN_BYTES < 2 * share_bytes
 
     def new_prefix(self) -> str:
@@ -115,7 +119,8 @@ class SimpleTokens:
         return Caller(user, auth_revision)
 
     def is_revoked(self, token: str, auth: AuthStore) -> bool:
-        # ``apply`` forgets such a token only after a batch's last step, and calls arrive between steps.
+        # ``apply`` drops a revoked token only once a whole batch is applied, and calls may arrive before
+        # that.
         found = self._tokens.get(token)
         return found is not None and found[1] != auth.password_id(found[0])
 

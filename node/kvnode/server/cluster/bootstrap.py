@@ -33,14 +33,15 @@ __all__ = [
 
 #: How long a founding member waits for the others to say whether they already know it.
 FOUND_TIMEOUT_S = 1.0
-#: How long a joining member looks for others that answer, and then waits until they list it. The operator
-#: starts several new members at once, and adds each when those before it have copied the data.
+#: How long a joining member waits for any member to answer (FIND), and to appear in the member list (JOIN).
+#: The latter is long, because the operator starts several new members at once, but adds each only when those
+#: before it have copied the data.
 FIND_TIMEOUT_S = 30.0
 JOIN_TIMEOUT_S = 600.0
 JOIN_ATTEMPT_S = 2.0
 JOIN_RETRY_S = 0.25
 #: A member without a leader asks the other members this often whether they are in another cluster, and
-#: ends after this many such answers in a row.
+#: exits after this many such answers in a row.
 MISMATCH_RETRY_S = 1.0
 MISMATCH_ANSWERS = 2
 
@@ -98,7 +99,8 @@ async def found_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
         if int(answer["cluster_id"]) != cluster:
             continue
         if own in (int(m) for m in answer["removed"]):
-            # It was added again.  A compose file or a unit file still has the flags of the first day.
+            # If the member was added again under a new ID, join.  Its compose file or unit file may still
+            # have the flags with which it founded the cluster.
             if any(int(m["id"]) != own and own_urls & normalized(m["peer_urls"]) for m in answer["members"]):
                 return await join_cluster(config, ask)
             raise _removed_error(config, own)
@@ -170,7 +172,7 @@ def _other_urls(config: NodeConfig) -> list[str]:
 
 
 async def _check_own_urls(config: NodeConfig) -> None:
-    """Refuse peer URLs that differ from those that the other members expect; another host name is fine."""
+    """Refuse peer URLs that differ from ``--initial-cluster``, unless they resolve to the same addresses."""
     expected = config.initial_cluster[config.name]
     advertised = config.initial_advertise_peer_urls
     if set(expected) == set(advertised) or await _resolved(expected) == await _resolved(advertised):
@@ -209,8 +211,8 @@ def check_owner(config: NodeConfig, cluster: int, own: MemberRecord | None, *, i
     If only one of them differs, the member was renamed or has moved, which is allowed.  The flags for
     founding a cluster prove nothing, because they are ignored after the first start.
 
-    A cluster of one that has never run has no owner yet.  ``snapshot restore`` makes one up unless it is
-    given a name and URLs, and the usual recipe for kubeadm gives none.
+    A cluster of one that has never run has no owner yet (``is_unclaimed``).  ``snapshot restore`` invents a
+    name and URLs unless it is given some, and the usual recipe for kubeadm gives none.
 
     Raises:
         StartError: The directory belongs to another member, most likely of another cluster.

@@ -1,4 +1,4 @@
-"""The cluster's time of day: this machine's, unless most voters' clocks agree on another."""
+"""The cluster's wall clock: this machine's time, unless a majority of voters agree on a different time."""
 
 import asyncio
 import logging
@@ -17,9 +17,10 @@ from kvnode.status import KvError
 
 __all__ = ["ClusterClock", "agreed_offset"]
 
-#: Clocks agree if they differ by at most this much.  A slower answer is too inexact, and is ignored.
+#: Clocks agree if they differ by at most this much.  A measurement with a longer round trip is too inexact,
+#: and is ignored.
 AGREE_S: Final = 0.4
-#: Clocks are compared this often, and also whenever this one is set or the connected voters change.
+#: Clocks are compared this often, and also whenever the local clock is set or the connected voters change.
 COMPARE_S: Final = 30.0
 CHECK_S: Final = 0.5
 _METHOD: Final = "clock"
@@ -36,7 +37,7 @@ def agreed_offset(offsets_s: Sequence[float], voters: int) -> float | None:
 
 
 class ClusterClock:
-    """Every member compares its clock, so that the time is right from the moment in which it is elected."""
+    """Tracks the offset from the majority's time on every member, so that a new leader has it at once."""
 
     def __init__(self, consensus: Consensus, transport: PeerTransport, calls: Calls) -> None:
         self._node = consensus.node
@@ -62,6 +63,7 @@ class ClusterClock:
             await asyncio.sleep(on_beat(CHECK_S))
 
     def _reachable_voters(self) -> list[int]:
+        """Return the voters whose clock can be read: this member, and connected peers that are new enough."""
         return [
             voter
             for voter in self._node.conf_state.voters
@@ -69,7 +71,7 @@ class ClusterClock:
         ]
 
     async def _compare(self, voters: Sequence[int]) -> bool:
-        """Take over the majority's time.  Return False if another attempt may find one."""
+        """Adopt the majority's time.  Return False if no majority agreed and some voters didn't answer."""
         offsets_s = [measured_s for voter in voters if (measured_s := await self._measure(voter)) is not None]
         offset_s = agreed_offset(offsets_s, len(self._node.conf_state.voters))
         if offset_s is None:

@@ -1,7 +1,7 @@
-"""A member that is about to be removed sends its clients away first.
+"""Drains the client connections of a member that is about to be removed.
 
-Once it is removed, it no longer learns what became of the writes that it has passed to the leader. Its
-clients would get an error after which they can't safely repeat a write.
+Once removed, a member no longer learns the outcome of the writes that it has forwarded to the leader.  Its
+clients would get an error after which they can't safely retry a write.
 """
 
 import logging
@@ -25,17 +25,17 @@ _METHOD: Final = "member_depart"
 
 
 class Departure:
-    """Both sides of the leader's notice to a member that it will remove."""
+    """Sends and handles the leader's notice that a member is about to be removed."""
 
     def __init__(self, consensus: Consensus, transport: PeerTransport, calls: Calls) -> None:
         self._consensus = consensus
         self._transport = transport
-        #: Set by the code that serves the clients.  It waits for their calls, at most for the given seconds.
+        #: Set by the code that serves the clients.  Drains their connections, with a timeout in seconds.
         self.send_clients_away: Callable[[float], Awaitable[None]] | None = None
         calls.serve(_METHOD, self._depart, needs_leader=False)
 
     async def announce(self, member_id: MemberId) -> None:
-        """Wait until the member's clients have left.  A member that is down or older is removed anyway."""
+        """Wait until the member has drained its clients.  Give up if it is down or its version is too old."""
         if member_id == self._consensus.node.member_id:
             await self._depart(b"")
         elif self._transport.connected(member_id):

@@ -2,7 +2,8 @@
 
 It appends entries to its own log that remove the other members, and then treats the whole log as committed.
 Entries that may never have been committed thus become part of the state.  Some of them may have been
-acknowledged, and none contradicts one that was.  Others may be lost, so the cluster gets a new history.
+acknowledged, and none contradicts one that was.  Writes that this member lacks are lost, so the cluster gets
+a new history ID, by which clients can detect that.
 """
 
 import logging
@@ -32,6 +33,9 @@ log = logging.getLogger(__name__)
 
 def force_alone(opened: OpenData, member_id: int, data: DataDirectory, requested_s: int) -> None:
     """Make a stopped member the only one of its cluster, unless the request is outdated.
+
+    ``requested_s`` is ``--force-new-cluster-time``.  The request is outdated if this member was created or
+    last recovered at or after that time.  0 turns the check off.
 
     Raises:
         StartError: According to its data, this member was removed.
@@ -74,7 +78,8 @@ def _remove_others(opened: OpenData, member_id: int) -> None:
         )
         for position, change in enumerate(changes)
     ]
-    # Below its feature level there is no history, and members of all versions refuse this command.
+    # Safe at any feature level: if the level is too low for history IDs, members of all versions refuse this
+    # command alike.
     ending = encode_command(CommandKind.END_HISTORY, 0, b"")
     entries.append(Entry(hard_state.term, first + len(entries), EntryKind.NORMAL, ending))
     store.save(HardState(hard_state.term, hard_state.vote, entries[-1].index), entries)

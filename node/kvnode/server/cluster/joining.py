@@ -60,7 +60,11 @@ class Joining:
             await require_root_password(self._config, self._consensus, self._state)
 
     async def publish(self) -> None:
-        """Publish this member's name and client URLs in the membership, once it belongs to it."""
+        """Publish this member's name and client URLs, once it is in the membership, and mark it ready.
+
+        On the way, this raises a new cluster's feature level.  If configured, it also runs the initial
+        corruption check and ``require_root_password``.
+        """
         config = self._config
         consensus = self._consensus
         if config.feature_gates["InitialCorruptCheck"]:

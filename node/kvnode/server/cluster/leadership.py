@@ -1,4 +1,4 @@
-"""Which member leads, as far as this member decides it: the first election, and handing over."""
+"""Speeds up the first election, and transfers leadership on request or at shutdown."""
 
 import asyncio
 import logging
@@ -23,8 +23,8 @@ __all__ = ["Leadership"]
 
 #: How often a starting member checks whether it should campaign.
 CHECKS_PER_HEARTBEAT = 10
-#: Checks without a sign of a leader before it campaigns, unless all others are connected.  A leader sends two
-#: heartbeats in that time, and one is enough to be noticed.
+#: A starting member campaigns after this many checks without a sign of a leader, or sooner if all other
+#: voters are connected.  A leader sends two heartbeats in that time, and one is enough to be noticed.
 QUIET_CHECKS = 2 * CHECKS_PER_HEARTBEAT
 
 #: How long a stopping leader waits for another member to take over.
@@ -59,7 +59,8 @@ class Leadership:
         once if the cluster never had a leader or all other voters are connected.  Otherwise it waits until it
         would have heard from a leader.  If there is a leader after all, pre-vote protects it.
 
-        So the first pod of a StatefulSet leads.  An update restarts that pod last, and leadership moves once.
+        As a result, the first pod of a StatefulSet leads.  A rolling update restarts that pod last, so
+        leadership moves only once.
         """
         consensus = self._consensus
         own_id = self._own_id
@@ -91,7 +92,7 @@ class Leadership:
     async def hand_over(self) -> None:
         """If this member leads, try once, and only briefly, to let another voter take over.
 
-        That is the reachable voter with the most entries, so that clients see no election.
+        The target is the reachable voter with the most entries, so that clients notice no election.
         """
         consensus = self._consensus
         transport = self._transport
@@ -122,8 +123,8 @@ class Leadership:
         """Transfer leadership to another voter.
 
         Raises:
-            KvError: Not leader, bad leader transferee, timed out; or unhealthy cluster, if the target is not
-                connected or its connection breaks, as a leader that waits for it can't take writes.
+            KvError: Not leader, bad leader transferee, timed out, or unhealthy cluster.  The last means that
+                the target is not connected or its connection broke.  Waiting for it would block writes.
         """
         consensus = self._consensus
         transport = self._transport
@@ -148,7 +149,7 @@ class Leadership:
             raise RequestTimeoutError if transport.connected(target_id) else UnhealthyClusterError
 
     async def _begin_transfer(self, target: MemberId) -> bool:
-        """Ask the target to take over.  Return False if this member no longer leads."""
+        """Save the leases' remaining TTLs, then start the transfer.  Return False if no longer leader."""
         await self._leases.save_remaining_times()
         if not self._consensus.node.is_leader:
             return False

@@ -1,7 +1,7 @@
-"""Raises the cluster's feature level (see ``apply.levels``).
+"""Raises the cluster's feature level, which decides what commands it accepts (see ``apply.levels``).
 
-A new cluster gets the highest level before it serves.  After an upgrade the level stays until all members
-have run for a while, because a bad version may show only then, and must be rolled back.
+A new cluster gets the highest level before it serves.  After an upgrade, the level is raised only once all
+members have run for a while: a bad version may take time to show, and raising the level rules out a rollback.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 
 
 class LevelRaiser:
-    """Proposes a higher level once all members allow it.  ``waits=False`` skips the delay for rollbacks."""
+    """Proposes a higher level once all members allow it.  ``waits=False`` skips ``--feature-level-delay``."""
 
     def __init__(
         self, config: NodeConfig, consensus: Consensus, state: State, transport: PeerTransport, calls: Calls
@@ -81,7 +81,7 @@ class LevelRaiser:
         await self.reach(COMMAND_LEVELS.get(kind, 0), waits=False)
 
     async def reach(self, level: int, *, waits: bool) -> None:
-        """``raise_level`` as a coroutine, which does nothing if the cluster has the level already."""
+        """Raise the cluster to ``level`` if it is lower.  Unlike ``raise_level``, also checks peers' caps."""
         if self._state.applier.features.level < level:
             if obstacle := await self.obstacle(level, waits=waits):
                 raise _refusal(level, obstacle)
@@ -102,14 +102,14 @@ class LevelRaiser:
         )
 
     async def obstacle(self, level: int, *, waits: bool = True) -> str:
-        """Return why the cluster can't get a level now, or nothing."""
+        """Return why the cluster can't be raised to ``level`` now, or an empty string."""
         try:
             return self._known_obstacle(level, waits=waits) or await self._find_cap(level)
         except KvError as error:
             return f"a member doesn't answer: {error}"
 
     async def _find_cap(self, level: int) -> str:
-        """Say which connected member holds the cluster below a level, if any.  Raises ``KvError``."""
+        """Say which connected member has a ``--max-feature-level`` below ``level``.  Raises ``KvError``."""
         if self._max_level < level:
             return self._cap_text(self._consensus.node.member_id, self._max_level)
         for member_id in self._peer_ids():

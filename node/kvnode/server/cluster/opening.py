@@ -30,7 +30,7 @@ from kvnode.storage.index_file import read_index
 
 __all__ = ["BeforeOpen", "open_data_dir", "open_databases", "read_state"]
 
-#: Called once existing data are locked and checked.  It may raise to refuse the start.
+#: Called once an existing data directory is locked and checked.  It may raise to abort startup.
 BeforeOpen = Callable[[DataPaths, Identity], None]
 
 log = logging.getLogger(__name__)
@@ -48,7 +48,10 @@ def open_data_dir(config: NodeConfig, engines: DiskEngines) -> DataDirectory:
 async def open_databases(
     config: NodeConfig, ask_cluster: AskCluster, data: DataDirectory, before_open: BeforeOpen | None
 ) -> tuple[Identity, OpenData]:
-    """Open this member's databases, or create them."""
+    """Open this member's databases, and carry out ``--force-new-cluster`` if it is given.
+
+    If there are no databases, found or join a cluster, and create them.
+    """
     check_own_urls(config.peer_domain, config.initial_advertise_peer_urls)
     forced = config.force_new_cluster_member
     if forced not in ("", config.name):
@@ -79,14 +82,15 @@ async def open_databases(
     if new_member.is_new_cluster and config.unprotected:
         raise StartError(config.unprotected, exit_code=ExitCode.CONFIG)
     identity = Identity(cluster_id=new_member.cluster_id, member_id=new_member.member_id)
-    # No script for etcd touches the operator's volumes, and it goes back to 0.4.0 without a step by hand.
+    # Keep the operator's members out of etcd's ``member/`` layout: no etcd script touches their volumes, and
+    # a rollback to 0.4.0 then needs no manual step.
     opened = _create(data, identity, new_member, in_member_folder=not config.is_operated)
     data.watch_crashes()
     return identity, opened
 
 
 def _warn_of_other_files(config: NodeConfig, data: DataDirectory) -> None:
-    """Name the files that no flag explains, because they may mean that ``--data-dir`` is wrong."""
+    """Warn about unexpected files in the data directory, which may mean that ``--data-dir`` is wrong."""
     given = (config.wal_dir, config.audit_log, *config.log_outputs)
     own = [Path(realpath(path)) for path in given if path]
     others = [
