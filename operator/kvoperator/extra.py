@@ -1,4 +1,4 @@
-"""The advice for an installation without the extra ``operator``."""
+"""The error message for a package that was installed without its pip extra ``operator``."""
 
 from typing import Final
 

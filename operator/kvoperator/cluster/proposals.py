@@ -1,7 +1,8 @@
-"""Lets the lanes of one cluster observe side by side.
+"""Runs the lanes of one cluster concurrently, and collects their proposals.
 
-A pass waits only briefly. A lane that needs longer goes on in the background, and a later pass takes its
-proposal. So it neither holds up the other lanes nor starves.
+A lane is an independent area of work on a cluster, such as backups. Its proposal holds the changes that it
+wants and its conditions. A reconcile pass waits only briefly. A slower lane continues in the background, and
+a later pass collects its proposal. So a slow lane neither blocks the others nor starves.
 """
 
 import asyncio
@@ -14,7 +15,7 @@ from kvoperator.cluster.plan.decision import Context
 __all__ = ["LaneResult", "Proposals"]
 
 _MAX_AGE_S: Final = 60.0
-"""Far longer than the deadlines of a lane's requests."""
+"""A lane's task is restarted at this age, which is far above the timeouts of its requests."""
 
 _Propose = Callable[[str, Context], Coroutine[Any, Any, Proposal[Any]]]
 
@@ -73,6 +74,6 @@ class Proposals:
 
 
 def _validity_key(context: Context) -> object:
-    """A proposal is void once the spec has changed, or a quorum has appeared, gone or got other data."""
+    """A proposal is stale once this key changes: with the spec, the cluster ID, or a quorum won or lost."""
     observed = context.observed
     return observed.generation, observed.status.cluster_id, context.view.membership is None

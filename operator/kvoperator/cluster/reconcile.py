@@ -3,6 +3,9 @@
 A pass reads the cache. Actions that could do harm need a recheck: the operator confirms its Lease, reads
 the KVCluster, its StatefulSet, pods and volumes again from the API server, and acts only if the second plan
 has the same action.
+
+A pass is one run of the reconcile loop. A lane is an independent area of work on a cluster, such as backups.
+The serial lane changes members, pods and volumes, one step at a time.
 """
 
 import logging
@@ -60,7 +63,7 @@ logger = logging.getLogger(__name__)
 _STATUS_INTERVAL_S: Final = 5.0
 """While short steps follow one another, the status is written at most this often, and not for each step."""
 _LANE_STALE_S: Final = 30.0
-"""After this long without a proposal, a lane's conditions no longer claim that all is well."""
+"""After this long without a proposal from a lane, its conditions with `Trait.EXPIRES` become Unknown."""
 _RETRY_LATE_S: Final = 1.0
 _RETRY_INVALID_S: Final = 60.0
 _RETRY_BUG_S: Final = 10.0
@@ -155,7 +158,10 @@ class _Pass:
     # -- planning ----------------------------------------------------------------
 
     async def _observe(self, cluster: Manifest, kube: KubeReader) -> tuple[Observed, Context]:
-        """Return what was observed, and the planners' input, which omits the errors of a restored status."""
+        """Return the observed state and the planners' context.
+
+        If the status was restored from a backup and is wrong, only the context has the corrected status.
+        """
         tools = self._tools
         now_s = self._tools.clock()
         spec = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"])
@@ -217,7 +223,10 @@ class _Pass:
     # -- the status --------------------------------------------------------------
 
     def _refusal(self, context: Context, current: Plan, proposals: Mapping[str, Proposal[Any]]) -> str:
-        """Forget the refusals of changes that are no longer wanted. Return the message of one that is."""
+        """Drop the recorded API refusals of changes that are no longer wanted.
+
+        Return the message of the first remaining refusal, or "".
+        """
         refusals = self._memory.refusals
         for lane, refusal in list(refusals.items()):
             if lane != SERIAL:
@@ -228,7 +237,8 @@ class _Pass:
             else:
                 is_wanted = (
                     current.action == refusal.change.action
-                    # Several refused steps are tried again in turn. Until then, nothing has changed.
+                    # Refused steps are retried in turn, so another step doesn't mean that this one was
+                    # dropped.
                     or isinstance(current.action, BriefAction)
                     or context.attempts.is_backing_off(refusal.change, context.now_s)
                 )

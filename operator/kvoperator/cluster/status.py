@@ -14,13 +14,16 @@ from kvoperator.model.status import ClusterStatus, from_timestamp, to_timestamp
 __all__ = ["write_status"]
 
 _ALWAYS_REPORTED: Final = (Reason.SHARED_NODE, Reason.SHARED_ZONE)
-"""Redundancy ends with each restart, which is worth no Event. A bad placement lasts."""
+"""Bad placement persists, so it gets an Event. The brief loss of redundancy during a restart doesn't."""
 _OTHER_LEASE_S: Final = 15.0
-"""Two operators with different Leases must not answer each other's writes at once."""
+"""The wait before confirming a status that an operator with another Lease wrote.
+
+Without it, two such operators would keep triggering each other's writes.
+"""
 
 
 async def write_status(tools: Tools, cluster: Manifest, status: ClusterStatus) -> None:
-    """Write the status if it has changed, or if it is time to confirm it."""
+    """Write the status if it has changed, or if its `checkTime` is due for a refresh."""
     before: dict[str, Any] = cluster.get("status") or {}
     stamp = {key: before[key] for key in ("checkTime", "operatorLease") if key in before}
     patch = merge_patch(before, stamp | status.to_json())
@@ -48,7 +51,7 @@ async def write_status(tools: Tools, cluster: Manifest, status: ClusterStatus) -
 
 
 def _condition_events(before: dict[str, Any], status: ClusterStatus) -> Iterator[Event]:
-    """An Event when a problem begins, changes or ends, and when an announced condition changes."""
+    """Yield an Event when a problem begins, changes or ends, or a `Trait.ANNOUNCED` condition flips."""
     old = {last.type: last for last in parse_conditions(before.get("conditions") or ())}
     for condition in status.conditions:
         last = old.get(condition.type)
@@ -67,5 +70,6 @@ def _condition_events(before: dict[str, Any], status: ClusterStatus) -> Iterator
 def _warns(condition: Condition, status: ClusterStatus) -> bool:
     if condition.has(Trait.QUIET):
         return condition.type != ConditionType.READY and condition.reason in _ALWAYS_REPORTED
-    # Only without a quorum may a volume that is being deleted hold the last copy of the data.
+    # A terminating volume is worth a warning only without a quorum, when it may hold the last copy of the
+    # data.
     return condition.is_problem or (condition.reason == Reason.TERMINATING and status.voters is None)

@@ -10,7 +10,10 @@ __all__ = ["limited_resources", "own_account_name"]
 
 
 async def limited_resources(kube: KubeReader, namespace: str) -> frozenset[str]:
-    """The resources for which a LimitRange has bounds or defaults. A request of ours could break them."""
+    """The resources that a LimitRange bounds or defaults.
+
+    The operator's default requests could violate it.
+    """
     return frozenset(
         resource
         for limit_range in await kube.list(LIMIT_RANGES, namespace)
@@ -23,9 +26,10 @@ async def limited_resources(kube: KubeReader, namespace: str) -> frozenset[str]:
 
 
 def own_account_name(cluster: Manifest, account: Manifest | None, stateful_set: Manifest | None) -> str:
-    """The name of the operator's ServiceAccount. It leaves the cluster's name to an application's account.
+    """The name of the ServiceAccount that the operator creates for the members.
 
-    ``account`` is the one with the cluster's name.
+    This is the cluster's name, or NAME-kvnode if an application uses that name for its own account.
+    ``account`` is the existing ServiceAccount with the cluster's name, if any.
     """
     name: str = cluster["metadata"]["name"]
     other = f"{name}-kvnode"
@@ -35,7 +39,7 @@ def own_account_name(cluster: Manifest, account: Manifest | None, stateful_set: 
         and not has_labels(account, names.common_labels(name, "member"))
     )
     is_given = _at(cluster, "spec", "podTemplate", "spec").get("serviceAccountName") == name
-    # The application may be installed again.
+    # Keep the fallback name once it is in use: the application may be reinstalled.
     was_taken = _at(stateful_set, "spec", "template", "spec").get("serviceAccountName") == other
     return other if is_taken or is_given or was_taken else name
 

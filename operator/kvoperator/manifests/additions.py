@@ -1,4 +1,4 @@
-"""What a member's pod gets besides its essentials: the defaults of new clusters, and the user's extras."""
+"""Optional parts of a member's pod: the defaults for clusters created since 0.2.0, and the user's extras."""
 
 from collections.abc import Collection
 from dataclasses import astuple
@@ -16,23 +16,30 @@ _QUOTA_MOUNT: Final = "/etc/kvcluster/quota"
 
 
 def hashed_additions(spec: ClusterSpec) -> Manifest:
-    """The settings whose change restarts members. Unset ones are left out, so clusters keep their hash."""
+    """The additions that go into the pod's spec hash, so that changing them restarts the members.
+
+    Unset ones are left out, so that existing clusters keep their hash.
+    """
     given = {"extras": spec.pod.extras, "quotaCompaction": spec.config.quota_compaction}
     return {name: astuple(value) for name, value in given.items() if value is not None}
 
 
 def quota_annotations(spec: ClusterSpec) -> dict[str, str]:
-    """A pod's annotation with the quota. The kubelet keeps it in a file, which the running member follows."""
+    """The pod annotation with the storage quota.
+
+    The kubelet mirrors it into a file, from which the running member picks up changes.
+    """
     return {names.ANNOTATION_QUOTA: str(spec.volume_quota_bytes)} if spec.volume_quota_bytes else {}
 
 
 def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Collection[str]) -> Manifest:
-    """The PodSpec with all additions. ``limited`` has the resources on which a LimitRange decides."""
+    """The PodSpec with all additions. ``limited`` names the resources that a LimitRange governs."""
     pod = dict(pod)
     member, *others = pod["containers"]
     member = {**member, "env": [*member["env"], *_history_env(spec)]}
     if spec.follow is not None:
-        # Not in the spec's hash: it has no effect after the fill, so its removal needs no restart.
+        # Not in the spec's hash: the variable has no effect after a standby's initial copy (the fill), so
+        # removing it needs no restart.
         member["env"].append({"name": "ETCD_WAIT_FOR_FILL", "value": "true"})
     if spec.volume_quota_bytes:
         source = annotation_ref(names.ANNOTATION_QUOTA)
@@ -41,7 +48,7 @@ def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Coll
         mount = {"name": "quota", "mountPath": _QUOTA_MOUNT, "readOnly": True}
         member["volumeMounts"] = [*member["volumeMounts"], mount]
         member["env"] += [
-            # For the start, and for members of version 0.1.0, which know no file.
+            # Used at startup, and by members of version 0.1.0, which don't read the quota file.
             {"name": "ETCD_QUOTA_BACKEND_BYTES", "valueFrom": source},
             {"name": "ETCD_QUOTA_FILE", "value": f"{_QUOTA_MOUNT}/bytes"},
         ]
@@ -61,7 +68,7 @@ def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Coll
         ]
         member["volumeMounts"] = [*member["volumeMounts"], *extras.mounts]
         pod["volumes"] = [*pod["volumes"], *extras.volumes]
-        # A pod that restores a snapshot keeps the account with which it reaches the store.
+        # A pod that restores a snapshot keeps the service account that has access to the backup store.
         is_restoring = spec.restore is not None and spec.restore.service_account == pod["serviceAccountName"]
         if extras.service_account is not None and not is_restoring:
             pod["serviceAccountName"] = extras.service_account
@@ -81,7 +88,7 @@ def _history_env(spec: ClusterSpec) -> list[Manifest]:
 
 
 def _with_requests(container: Manifest, limited: Collection[str]) -> Manifest:
-    """Add default requests, except where a LimitRange or a limit already gives Kubernetes one."""
+    """Add default requests, except where Kubernetes derives a request from a LimitRange or a limit."""
     resources = container.get("resources", {})
     decided = {*limited, *resources.get("limits", {})}
     requests = {name: quantity for name, quantity in _REQUESTS.items() if name not in decided}

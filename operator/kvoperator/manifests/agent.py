@@ -1,4 +1,7 @@
-"""The containers of the snapshot agent: storage location, credentials and certificates."""
+"""Shared parts of the agents' pods: storage location, credentials and certificates.
+
+Agents are the helper containers that take snapshots, archive, restore, or replicate into a standby.
+"""
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -35,9 +38,9 @@ _CREDENTIALS: Final = {
 }
 CLIENT_TLS_MOUNT: Final = "/etc/kvcluster/operator-tls"
 _MAX_REQUESTS: Final = {"cpu": "100m", "memory": "128Mi"}
-"""What the agent asks a node for, if members ask for more."""
+"""The agent's requests are the members' requests, capped at these values."""
 _MAX_LIMITS: Final = {"cpu": "1", "memory": "1Gi"}
-"""The agent's limits, if members have higher ones. A quota may have no room for another member."""
+"""The same cap for limits. A ResourceQuota may have no room for another pod of a member's size."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,7 +56,8 @@ class AgentStorage:
 
 
 def storage_of(file: VolumeFile | S3Object, *, is_read_only: bool) -> AgentStorage:
-    # Init containers run again when a node restarts. Nothing needs the Secrets then, and they may be gone.
+    # For a restore (read-only), the Secrets are optional. Init containers run again when a node restarts, and
+    # by then the Secrets are no longer needed and may be gone.
     key: list[Manifest] = []
     if file.key_secret is not None:
         key = secret_env(file.key_secret, {names.BACKUP_KEY: "key"}, is_optional=is_read_only)
@@ -188,7 +192,7 @@ def agent_pod(
 
 
 def agent_labels(component: str) -> dict[str, str]:
-    """All agents have the name of snapshot pods, so that one rule of a NetworkPolicy admits them."""
+    """An agent's labels. All agents share one app name, so that one NetworkPolicy rule admits them."""
     return {
         "app.kubernetes.io/name": names.SNAPSHOT_APP,
         "app.kubernetes.io/component": component,
@@ -211,7 +215,7 @@ def single_pod_spec(name: str, replicas: int, selector: Mapping[str, str], templ
 
 
 def claim_labels(pod: Manifest) -> dict[str, str]:
-    """The label of an archiver whose pod mounts the same claim for backups as this PodSpec."""
+    """The label that identifies the backup volume claim which this PodSpec mounts; empty if it has none."""
     volume = next(
         (candidate for candidate in pod["volumes"] if candidate["name"] == names.BACKUP_VOLUME), None
     )
@@ -222,7 +226,7 @@ def claim_labels(pod: Manifest) -> dict[str, str]:
 
 
 def near_archiver(pod: Manifest) -> Manifest:
-    """The PodSpec, drawn to the node where an archiver holds its claim. Most disks attach to one node only.
+    """Add an affinity for the archiver that mounts the same claim. Most disks attach to one node only.
 
     This is only a preference, because there may be no archiver, and some volumes attach to many nodes.
     """
@@ -239,10 +243,11 @@ def near_archiver(pod: Manifest) -> Manifest:
 def agent_resources(
     members: Mapping[str, Mapping[str, str]], bounded: Collection[str], **defaults: str
 ) -> Manifest:
-    """Requests and limits for the same resources as those of members, because a quota may demand them.
+    """An agent's requests and limits: those of the members, capped.
 
-    Where a LimitRange might refuse less, the agent takes what members have: it has admitted those.
-    ``defaults`` are the requests for resources that the members don't name.
+    The agent names the same resources as the members, because a ResourceQuota may require them. The resources
+    in ``bounded`` are not capped: their LimitRange might reject lower values, but has admitted the members'
+    values. ``defaults`` are the requests for resources that the members don't name.
     """
     limits = members.get("limits", {})
     requests = {name: value for name, value in defaults.items() if name not in bounded}

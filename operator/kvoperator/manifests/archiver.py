@@ -2,6 +2,8 @@
 
 A StatefulSet starts no new pod while the old one exists, so two archivers run at once only if a node seems
 lost. A Deployment would start one as soon as the old one is told to stop.
+
+The archiver is the pod that writes a cluster's backups. A proof is a trial restore that verifies the backups.
 """
 
 from collections.abc import Collection
@@ -67,7 +69,11 @@ class Archiver:
 
     @property
     def folder(self) -> S3Object | VolumeFile:
-        """A restored cluster has a new ID, so it never writes into the archive of its source."""
+        """The archive's folder.
+
+        It includes the cluster ID, so a restored cluster, which has a new ID, never writes into the archive
+        of its source.
+        """
         return below(self.backup.target, f"{self.namespace}/{self.cluster}/{self.cluster_id:x}")
 
     def secret_keys(self) -> dict[str, list[str]]:
@@ -83,7 +89,10 @@ class Archiver:
         return keys
 
     def stateful_set(self, *, replicas: int, secrets_hash: str, last_proof: str) -> Manifest:
-        """The operator replaces the pod when its hash changes. A new ``last_proof`` doesn't change it."""
+        """The StatefulSet.
+
+        The operator replaces the pod when its spec hash changes. ``last_proof`` is not part of that hash.
+        """
         pod = self._pod()
         labels = {**self.backup.labels, **self._labels(), **claim_labels(pod)}
         annotations = {
@@ -111,7 +120,7 @@ class Archiver:
         return self._object("networking.k8s.io/v1", "NetworkPolicy", spec)
 
     def service(self) -> Manifest:
-        """With strict mTLS, Istio's sidecars reach a pod's address only on a headless Service's TCP port."""
+        """A headless Service for Istio: with strict mTLS, sidecars reach a pod IP only on such a TCP port."""
         port = {"name": "tcp-report", "port": ARCHIVER_PORT, "targetPort": ARCHIVER_PORT, "protocol": "TCP"}
         spec = {
             "clusterIP": "None",
@@ -151,7 +160,8 @@ class Archiver:
             {"name": LAST_PROOF, "valueFrom": annotation_ref(ANNOTATION_LAST_PROOF)},
         ]
         if self.backup.proof_storage_class is None:
-            # The kubelet evicts a pod above this limit, which a cloud may have added.
+            # Tell the archiver its ephemeral-storage limit, above which the kubelet evicts it. The cloud
+            # provider may have added one.
             limit = {"resourceFieldRef": {"resource": "limits.ephemeral-storage", "divisor": "1"}}
             env.append({"name": "KVOPERATOR_SCRATCH_BYTES", "valueFrom": limit})
         request = {"items": [{"path": "request", **annotation_ref(ANNOTATION_BACKUP_NOW)}]}
@@ -184,7 +194,7 @@ class Archiver:
             resources={key: dict(quantities) for key, quantities in self.backup.resources.items()}
             or agent_resources(spec.resources, self.limited_resources, cpu="50m", memory="128Mi"),
         )
-        # Members that stop together with it take writes for some seconds more.
+        # If the members stop at the same time, they accept writes for a few more seconds. Keep archiving.
         container["lifecycle"] = {"preStop": {"exec": {"command": ["sleep", "4"]}}}
         container["ports"] = [{"name": "report", "containerPort": ARCHIVER_PORT, "protocol": "TCP"}]
         container["livenessProbe"] = {
@@ -196,7 +206,10 @@ class Archiver:
         return agent_pod(spec, container, volumes, self.backup.service_account)
 
     def _endpoints(self) -> list[str]:
-        """The archiver picks a follower, to spare the leader. Three members are enough to have one."""
+        """The URLs of the first three members and of the Service.
+
+        The archiver picks a Raft follower to keep load off the leader, and three members always include one.
+        """
         has_tls = self.spec.has_tls
         ordinals = range(3 if self.spec.replicas >= 3 else 0)
         members = [
@@ -205,7 +218,7 @@ class Archiver:
         return [*members, names.service_url(self.cluster, self.namespace, has_tls=has_tls)]
 
     def _scratch(self) -> Manifest:
-        """Where proofs restore. They need room for a snapshot file and a data directory."""
+        """The scratch volume for trial restores. It must hold both a snapshot file and a data directory."""
         if self.backup.proof_storage_class is None:
             return {"name": "scratch", "emptyDir": {}}
         claim = {

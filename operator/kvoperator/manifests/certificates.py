@@ -29,7 +29,7 @@ def server_names(spec: ClusterSpec, observed: Observed) -> tuple[str, ...]:
 
 
 def _as_stored(name: str) -> str:
-    """An IPv6 address can be written in several ways, and a certificate gives back only one."""
+    """Normalize an IPv6 address to the form in which it is read back from a certificate."""
     if ":" not in name:
         return name
     try:

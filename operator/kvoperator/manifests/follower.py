@@ -1,4 +1,4 @@
-"""The follower's StatefulSet, whose one pod runs `kvctl migrate`.
+"""The StatefulSet of the follower: the pod that replicates a source into a standby with `kvctl migrate`.
 
 A Deployment could run two followers at once. Each would take over from the other, and both would restart.
 """
@@ -34,7 +34,10 @@ from kvoperator.model.spec import ClusterSpec
 __all__ = ["TLS_OPTIONS", "Follower", "selector_labels"]
 
 TLS_OPTIONS: Final = {"ca.crt": "cacert", "tls.crt": "cert", "tls.key": "key"}
-"""kvctl's option for each key of a Secret. It reads the files for each connection, so renewals work."""
+"""kvctl's option for each key of a TLS Secret.
+
+kvctl rereads the files for each connection, so it picks up renewed certificates.
+"""
 
 _SOURCE_TLS_MOUNT: Final = "/etc/kvcluster/source-tls"
 _AUTHORITIES_MOUNT: Final = "/etc/kvcluster/authorities"
@@ -52,12 +55,15 @@ class Follower:
     spec: ClusterSpec
     follow: FollowSpec
     image: str
-    """That of the members, so an upgrade of the operator doesn't interrupt the calls that are passed on."""
+    """The members' image, so that an operator upgrade doesn't interrupt requests forwarded to the source."""
     source_tls_keys: Collection[str] = ()
     limited_resources: Collection[str] = ()
 
     def stateful_set(self, *, replicas: int, secrets_hash: str) -> Manifest:
-        """The operator replaces the pod when its hash changes. `follow.promote` doesn't change it."""
+        """The StatefulSet.
+
+        The operator replaces the pod when its spec hash changes. `follow.promote` is not part of that hash.
+        """
         name = follower_name(self.cluster)
         pod = self._pod()
         own = agent_labels("follower") | selector_labels(self.cluster)
@@ -90,7 +96,7 @@ class Follower:
             mounts.append({"name": name, "mountPath": folder, "readOnly": True})
 
         if follow.tls_secret is not None:
-            # Only these keys: the Secret of an authority also has that authority's key.
+            # Mount only these entries: a CA's Secret also holds the CA's private key.
             items = [{"key": key, "path": key} for key in self.source_tls_keys]
             secret = {"secretName": follow.tls_secret, "defaultMode": 0o440, "items": items}
             mount(_SOURCE_TLS_MOUNT, secret=secret)
@@ -128,7 +134,8 @@ class Follower:
         cluster = self.cluster
         namespace = "$(POD_NAMESPACE)"
         has_tls = self.spec.has_tls
-        # With managed authentication, the Service comes later. The first member names the others.
+        # Also list the first member, because with managed authentication the Service is created later. kvctl
+        # learns the other members from it.
         service = names.service_url(cluster, namespace, has_tls=has_tls)
         args = [f"--endpoints={service},{names.client_url(cluster, namespace, 0, has_tls=has_tls)}"]
         if not self.follow.passes_on:
@@ -140,11 +147,11 @@ class Follower:
     def _env(self) -> list[Manifest]:
         env = [field_env("POD_NAMESPACE", "metadata.namespace")]
         if (secret := self.follow.auth_secret) is not None:
-            # The users are copied, so kvctl logs in to both sides with this one.
+            # The source's users are replicated, so these credentials work on both clusters.
             env += secret_env(secret, {"KVCTL_FROM_USER": "username", "KVCTL_FROM_PASSWORD": "password"})
         elif self.spec.auth_secret is not None:
             env += secret_env(self.spec.auth_secret, {"KVCTL_USER": "username", "KVCTL_PASSWORD": "password"})
-        if self.follow.replace_copy_at is not None:  # an older image would refuse the option
+        if self.follow.replace_copy_at is not None:  # a variable, as older images reject the flag
             env.append({"name": "KVCTL_REPLACE_COPY_AT", "value": str(self.follow.replace_copy_at)})
         return env
 

@@ -16,7 +16,7 @@ __all__ = ["API_VERSION", "certificates"]
 
 API_VERSION: Final = "cert-manager.io/v1"
 _MIN_DURATION_S: Final = 3600
-"""cert-manager refuses less. A shorter lifetime only makes it renew earlier."""
+"""cert-manager's minimum duration. A shorter lifetime in the spec only brings the renewal forward."""
 
 
 def certificates(spec: ClusterSpec, observed: Observed) -> list[Manifest]:
@@ -54,7 +54,7 @@ def certificates(spec: ClusterSpec, observed: Observed) -> list[Manifest]:
         }
 
     assert tls.peer_host_name is not None
-    # Only the operator's has a common name, because members take that as the name of a user.
+    # Only the operator's certificate has a common name, because members treat the CN as a user name.
     return [
         certificate(tls.peer_secret, [*peer_names(observed), tls.peer_host_name]),
         certificate(tls.client_secret, server_names(spec, observed)),
@@ -63,7 +63,10 @@ def certificates(spec: ClusterSpec, observed: Observed) -> list[Manifest]:
 
 
 def _duration(seconds: int) -> str:
-    """As Go writes it. cert-manager's webhook stores this form, and another would look like drift."""
+    """Format a duration as Go does.
+
+    cert-manager's webhook stores this form, so any other would look like drift.
+    """
     hours = seconds // 3600
     minutes = seconds // 60 % 60
     return f"{hours}h" * bool(hours) + f"{minutes}m" * (seconds >= 60) + f"{seconds % 60}s"

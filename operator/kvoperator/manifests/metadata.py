@@ -1,4 +1,4 @@
-"""What all objects need: an owner reference, a hash of the applied manifest, and the search for drift."""
+"""Helpers for all manifests: owner references, the hash of the applied manifest, and drift detection."""
 
 import hashlib
 import json
@@ -60,7 +60,7 @@ def owner_reference(kind: str, name: str, uid: str) -> Manifest:
 
 
 def owned(cluster: str, namespace: str, uid: str, **given: object) -> Manifest:
-    """The metadata of a KVCluster's object. Its name and labels are the members', unless they are given."""
+    """Metadata for an object that a KVCluster owns. ``given`` overrides fields such as name and labels."""
     return {
         "name": cluster,
         "namespace": namespace,
@@ -75,7 +75,10 @@ def is_owned_by(obj: Mapping[str, Any], uid: str) -> bool:
 
 
 def owning_cluster(obj: Mapping[str, Any]) -> str | None:
-    """The KVCluster for which the operator has made the object. A restore may have dropped the owner."""
+    """The name of the object's KVCluster.
+
+    Falls back to the label, because a restore from a backup may have dropped the owner reference.
+    """
     metadata = obj["metadata"]
     owners = (owner for owner in metadata.get("ownerReferences") or () if owner.get("kind") == "KVCluster")
     return next((owner.get("name") for owner in owners), (metadata.get("labels") or {}).get(LABEL_CLUSTER))
@@ -105,9 +108,9 @@ def stamped(manifest: Manifest) -> Manifest:
 
 
 def with_common(manifest: Manifest, common: CommonMetadata) -> Manifest:
-    """The manifest with `spec.commonMetadata`, also in its pod template and that one's claims.
+    """Add `spec.commonMetadata` to the manifest, its pod template, and the template's ephemeral claims.
 
-    Call it after computing a pod's hash, so that a new label restarts nobody.
+    Call this after computing a pod's hash, so that a new label restarts no pod.
     """
     if not common:
         return manifest

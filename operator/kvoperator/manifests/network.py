@@ -16,11 +16,14 @@ __all__ = ["allow_list_policy", "marked", "mesh_rules", "network_policy", "opera
 
 _TUNNEL_PORT: Final = 15008
 _PROBE_SOURCE: Final = "169.254.7.127/32"
-"""Istio has an IPv6 address for this too, but some network plugins reject a whole policy that names one."""
+"""The source address of the kubelet's probes in Istio's ambient mode.
+
+Istio also has an IPv6 address for them, but some network plugins reject a whole policy that contains one.
+"""
 
 
 def mesh_rules(trusted: Sequence[Manifest], probe_port: int) -> list[Manifest]:
-    """For Istio's ambient mode, which tunnels connections, and gives the kubelet's probes another source.
+    """Ingress rules for Istio's ambient mode, which tunnels connections and rewrites the probes' source.
 
     The tunnel leads to every port of the pod, the peer port included. So clients are never ``trusted``.
     """
@@ -52,7 +55,7 @@ def allow_list_policy(
     *,
     has_readers: bool = False,
 ) -> Manifest:
-    """Let in only those on the list, and those that the cluster needs."""
+    """Admit only the allowed clients and scrapers, plus the members, the operator and its agents."""
     operator = operator_pods(operator_namespace)
     jobs = _pods({"app.kubernetes.io/name": names.SNAPSHOT_APP})
     members = _members(cluster, has_readers)
@@ -64,7 +67,7 @@ def allow_list_policy(
 
 
 def marked(policy: Manifest) -> Manifest:
-    """The policy with the annotation that tells it from a policy of version 0.1.0."""
+    """Add the annotation that distinguishes the policy from one that version 0.1.0 created."""
     metadata = {**policy["metadata"], "annotations": {ANNOTATION_RESPECT_POLICIES: "true"}}
     return stamped({**policy, "metadata": metadata})
 

@@ -1,4 +1,4 @@
-"""The readers' StatefulSet. Its pods are the voters' pods with other labels and a volume that ends with them.
+"""The StatefulSet of the readers (non-voting members): the voters' pods, relabeled, on ephemeral volumes.
 
 A reader has nothing that the voters lack. With a volume that never outlives its pod, no reader can start on
 data from before a recovery, and there is nothing to keep, resize or adopt.
@@ -21,7 +21,10 @@ _DRAIN_S: Final = 5
 def readers_stateful_set(
     voters: Manifest, *, replicas: int, image: str, size: str, spec_hash: str
 ) -> Manifest:
-    """``voters`` is the StatefulSet of a founded cluster, outside a recovery."""
+    """Derive the readers' StatefulSet from ``voters``, the voters' StatefulSet.
+
+    ``voters`` must be that of a bootstrapped cluster with no recovery in progress.
+    """
     cluster = voters["metadata"]["name"]
     manifest = deepcopy(voters)
     spec = manifest["spec"]
@@ -42,10 +45,10 @@ def readers_stateful_set(
     member["args"] = [arg + myself if arg.startswith("--initial-cluster=") else arg for arg in member["args"]]
     member["image"] = image
     member["lifecycle"] = delayed_stop(_DRAIN_S)
-    # The member waits for some seconds itself before it reports a lag.
+    # The probe can be strict, because the member itself waits a few seconds before it reports lag.
     member["readinessProbe"].update(periodSeconds=1, failureThreshold=2)
 
-    # Rules that keep voters apart are not for readers: with them, a reader would need a node of its own.
+    # Drop the rules that keep voters apart: with them, each reader would need a node of its own.
     pod.pop("topologySpreadConstraints", None)
     apart = {
         "labelSelector": {"matchLabels": reader_selector(cluster)},

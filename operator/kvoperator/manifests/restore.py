@@ -18,7 +18,11 @@ from kvoperator.model.standbys import Takeover, source_digest
 __all__ = ["Founder", "Restorer"]
 
 _HOLD_GRACE_S: Final = 3
-"""As a container's first process, `sleep` ignores SIGTERM. The agent needs this long to delete its work."""
+"""The termination grace period while a restore is being prepared.
+
+It is short because `sleep`, as PID 1 of the hold container, ignores SIGTERM. The agent needs this long to
+delete its partial work.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,11 +32,11 @@ class Restorer:
     containers: Sequence[Manifest] = ()
     volumes: Sequence[Manifest] = ()
     identity: BackupSpec | None = None
-    """The pod reaches the store as the archiver does."""
+    """If set, the pod uses the archiver's service account, labels and annotations to reach the backups."""
     step: Phase | None = None
 
     def finish(self, template: Manifest) -> Manifest:
-        """The template, with the settings that come before the user's."""
+        """Apply the restore's settings to the pod template, after the user's settings have been added."""
         pod = dict(template["spec"])
         labels = template["metadata"]["labels"]
         annotations = dict(template["metadata"]["annotations"])
@@ -49,12 +53,12 @@ class Restorer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Founder:
-    """The member that gets the restored data. The others copy it."""
+    """Builds the restore containers of the first member. The other members replicate its data."""
 
     spec: ClusterSpec
     image: str
     folder: str
-    """NAMESPACE/NAME."""
+    """The cluster's folder in the backup target: NAMESPACE/NAME."""
     name: str
     peer_url: str
     token: str
@@ -74,7 +78,8 @@ class Founder:
 
     def from_newest(self, backup: BackupSpec, *, had_data: bool) -> Restorer:
         place = below(backup.target, self.folder)
-        # It writes only an empty file. The member must start again even if the Secrets are gone.
+        # The agent needs write access, though only for one empty file. Take the read-only environment, whose
+        # Secrets are optional: the member must be able to restart after they are deleted.
         storage = replace(storage_of(place, is_read_only=False), env=storage_of(place, is_read_only=True).env)
         return Restorer([self._restore(storage, self._newest(backup, had_data))], storage.volumes, backup)
 
@@ -96,9 +101,9 @@ class Founder:
         storage = storage_of(below(backup.target, self.folder), is_read_only=False)
         # The same point may be restored twice, and each result needs its own cluster ID.
         prepare = replace(self, token=f"{self.token}/{progress.since_s}")._restore(storage, args)
-        # Added here, because `agent_container` keeps the kubelet from replacing variables.
+        # Appended here, because `agent_container` would escape the $(POD_NAME) reference.
         prepare["args"].append("--in-place=$(POD_NAME)")
-        # No member may run on the data once it is saved.
+        # The hold container blocks the member's start: no member may run on the old data once it is archived.
         hold = {**self._container(restore.HOLD_CONTAINER, "", ["3650d"]), "command": ["sleep"]}
         return Restorer([prepare, hold], storage.volumes, backup, progress.phase)
 
@@ -141,7 +146,8 @@ class Founder:
             env=env,
             mounts=[self.data_mount, *mounts],
             pull_policy=self.spec.image.pull_policy,
-            # A quota may refuse pods that name none. The member needs them later, so this costs nothing.
+            # A ResourceQuota may reject containers without resources. The pod reserves the same amounts for
+            # the member anyway, so this costs nothing.
             resources={key: dict(value) for key, value in self.spec.resources.items()},
         )
 

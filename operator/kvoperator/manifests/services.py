@@ -43,7 +43,8 @@ def client_service(
 ) -> Manifest:
     """Selects the voters and the readers. Kubernetes keeps a node port that it has chosen.
 
-    No selector can match both of them but not the learners. These stay out because they are never ready.
+    With readers, the selector also matches learners. Those get no traffic, because they are never ready. With
+    ``is_closed``, the Service selects no pod.
     """
     voters = {**names.selector_labels(cluster), names.LABEL_ROLE: Role.VOTER.value}
     selector = all_members_selector(cluster) if has_readers else voters
@@ -63,7 +64,10 @@ def client_service(
 
 
 def _client_port(spec: ClusterSpec) -> Manifest:
-    """With `tcp`, a mesh doesn't repeat a write that was answered with Unavailable, and may be applied."""
+    """The client port, whose appProtocol defaults to `tcp`.
+
+    This keeps a service mesh from retrying a write that failed with Unavailable but may have been applied.
+    """
     protocol = "tcp" if spec.service.app_protocol is None else spec.service.app_protocol
     return _port("client", names.CLIENT_PORT) | ({"appProtocol": protocol} if protocol else {})
 

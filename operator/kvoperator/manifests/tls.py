@@ -24,18 +24,18 @@ __all__ = [
 
 _FOLDER: Final = "/etc/kvcluster"
 _OPTIONAL: Final = "ETCD_CLIENT_CERT_OPTIONAL"
-"""Not a flag, because members of version 0.1.0 would refuse to start."""
+"""A variable, because members of version 0.1.0 would refuse to start with an unknown flag."""
 
 
 def wanted_transport(spec: ClusterSpec, cluster: str) -> Transport:
-    """What the spec asks for in the end."""
+    """The TLS settings that the spec asks for, as they will be once any change is complete."""
     tls = spec.tls
     if tls is None:
         if not spec.has_new_defaults:
             return Transport()
         peer = PortTls(secret=peer_secret(cluster), serves_plain=False, checks_certificate=True)
         return Transport(peer=peer, has_peer_tls=True)
-    # Members always know a managed authority, so that the operator and users can log in with certificates.
+    # Members always trust a managed CA, so that the operator and users can log in with certificates.
     is_managed = tls.managed is not None
     takes_passwords = spec.auth_secret is not None or not tls.requires_client_certificate
     client = PortTls(
@@ -52,7 +52,7 @@ def wanted_transport(spec: ClusterSpec, cluster: str) -> Transport:
 
 
 def transport_of(spec: ClusterSpec, cluster: str = "") -> Transport:
-    """What new pods get."""
+    """The TLS settings for new pods: the current step of a change, or else those in the spec."""
     return spec.transport or wanted_transport(spec, cluster)
 
 
@@ -127,7 +127,8 @@ def tls_args(transport: Transport) -> Iterator[str]:
     if peer.host_name:
         yield f"--peer-cert-allowed-hostname={peer.host_name}"
     if client.checks_certificate:
-        # Both or neither: a member that has only the authority would also ask clients for a certificate.
+        # Set both flags or neither: the CA file alone would already make a member ask for client
+        # certificates.
         yield f"--trusted-ca-file={_authority_file('client', client)}"
         yield "--client-cert-auth"
 

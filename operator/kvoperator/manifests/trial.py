@@ -19,7 +19,11 @@ TRIAL: Final = "trial"
 
 
 def trial_labels(cluster: str) -> dict[str, str]:
-    """The Job's labels. With the members' labels, their anti-affinity and Services would select its pod."""
+    """The Job's labels.
+
+    They differ from the members' labels, so that the members' Services and anti-affinity don't select its
+    pod.
+    """
     return {**agent_labels("volume-trial"), names.LABEL_CLUSTER: cluster}
 
 
@@ -39,7 +43,7 @@ def trial_job(cluster: Observed, spec: ClusterSpec, images: Images, size: str) -
     if spec.image.pull_policy:
         container["imagePullPolicy"] = spec.image.pull_policy
     volume = {"name": TRIAL, "ephemeral": {"volumeClaimTemplate": {"spec": claim}}}
-    # The members' account may have the pull secrets for their image, or a policy's consent.
+    # Use the members' service account: it may have their pull secrets, or be allowed by an admission policy.
     given_account = spec.pod.extras.service_account if spec.pod.extras else None
     pod = agent_pod(spec, container, [], given_account or cluster.account_name or cluster.name)
     pod |= {"restartPolicy": "OnFailure", "volumes": [volume]}
@@ -47,14 +51,14 @@ def trial_job(cluster: Observed, spec: ClusterSpec, images: Images, size: str) -
         pod["affinity"] = {"nodeAffinity": nodes}
     name = f"{cluster.name}-volume-trial"
     labels = trial_labels(cluster.name)
-    # The user's own anti-affinity may select the user's labels.
+    # With a custom affinity, omit the user's pod labels: its anti-affinity terms may select them.
     inherited = spec.pod.labels if spec.pod.affinity is None else {}
     metadata = {"labels": {**inherited, **labels}, "annotations": dict(spec.pod.annotations)}
     job = {
         "apiVersion": "batch/v1",
         "kind": "Job",
         "metadata": owned(cluster.name, cluster.namespace, cluster.uid, name=name, labels=labels),
-        # It never gives up: the cause may go away, and only a pod can say what the cause is.
+        # The Job retries forever: the cause of a failure may go away, and only a pod can report that cause.
         "spec": {"backoffLimit": 2**31 - 1, "template": {"metadata": metadata, "spec": pod}},
     }
     return with_common(stamped(job), spec.common_metadata)

@@ -73,21 +73,22 @@ class WorkloadInputs:
     claim_size: str
     storage_class: str | None
     claim_metadata: CommonMetadata | None = None
-    """What the present claim template has, because it can't be changed. None for a new StatefulSet."""
+    """The metadata of the existing claim template, which is immutable. None for a new StatefulSet."""
     ip_families: tuple[str, ...] = ("IPv4",)
     """Families of the pods' addresses: IPv4, IPv6 or both."""
     starts_together: bool = False
-    """In a new cluster, the other members wait for the founder."""
+    """All pods of a new cluster start at once, and wait for the first member to bootstrap it."""
     account_name: str = ""
     limited_resources: frozenset[str] = frozenset()
     restarted_at: str = ""
     awaited_role: str = ""
+    """Members reject the KVUsers' accounts until this role exists; see `cluster.plan.facts.access`."""
     forced_member: str = ""
     """During a recovery: the member that continues alone. No other member may start."""
     recovery_started_s: int = 0
     """When the recovery began. A member uses this to ignore a restored template of an earlier recovery."""
     detached_member: str = ""
-    """While a copy is detached: the member whose data the new cluster gets. No other member may start."""
+    """While a copied cluster is detached: the member whose data is kept. No other member may start."""
     restore: AgentStorage | None = None
     restore_sha256: str | None = None
     in_place: Progress | None = None
@@ -96,7 +97,7 @@ class WorkloadInputs:
     preferred_place: Mapping[str, str] | None = None
     """The `node` or `zone` that new pods prefer."""
     had_data: bool = False
-    """The KVCluster comes from a backup of one that was founded, so it must not begin empty."""
+    """The KVCluster object was restored from a backup of a bootstrapped one, so it must not start empty."""
 
     @property
     def transport(self) -> Transport:
@@ -109,7 +110,11 @@ def cluster_token(namespace: str, cluster: str, uid: str) -> str:
 
 
 def initial_cluster(inputs: WorkloadInputs) -> str:
-    """Value of ``--initial-cluster``. The founder lists only itself; later members need addresses to ask."""
+    """The value of ``--initial-cluster``.
+
+    A new cluster lists only its first member. Later, all possible members are listed, so that a joining
+    member finds a peer to ask.
+    """
     count = 1 if inputs.initial_state == STATE_NEW else names.MAX_MEMBERS
     pairs = [
         (
@@ -344,7 +349,8 @@ def _member_container(inputs: WorkloadInputs) -> Manifest:
     if inputs.starts_together:
         container["env"].append({"name": names.FOUNDER_VARIABLE, "value": names.pod_name(inputs.cluster, 0)})
     if spec.readers and inputs.initial_state == STATE_NEW:
-        # A new cluster has no upgrade to roll back, so its readers need not wait even if clients write first.
+        # Readers can join only once the feature level is raised, which is normally delayed to allow a
+        # rollback. A new cluster has no upgrade to roll back, so skip the delay even if clients write first.
         container["env"].append({"name": "ETCD_FEATURE_LEVEL_DELAY", "value": "0s"})
     if inputs.forced_member:
         # Not as a flag, because members of version 0.1.0 would refuse to start.
@@ -361,7 +367,7 @@ def _member_container(inputs: WorkloadInputs) -> Manifest:
 
 
 def delayed_stop(seconds: int) -> Manifest:
-    """A container's `lifecycle`. Not the action `sleep`, which Kubernetes 1.29 lacks."""
+    """A `lifecycle` whose preStop hook sleeps. It uses exec, as Kubernetes 1.29 lacks the `sleep` action."""
     return {"preStop": {"exec": {"command": ["sleep", str(seconds)]}}}
 
 
@@ -484,6 +490,6 @@ def _detach_container(inputs: WorkloadInputs) -> Manifest:
         pull_policy=inputs.spec.image.pull_policy,
         resources=_resources(inputs.spec),
     )
-    # Added here, because `agent_container` keeps the kubelet from replacing variables.
+    # Appended here, because `agent_container` would escape the $(POD_NAME) reference.
     container["args"].append("--name=$(POD_NAME)")
     return container

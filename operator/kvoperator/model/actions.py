@@ -2,6 +2,8 @@
 
 `needs_recheck` says which actions could do harm if the plan is out of date. Before such an action, the
 operator observes and plans a second time, and confirms its Lease. It acts only if both plans agree.
+
+A pass is one run of the reconcile loop. A lane is an independent area of work on a cluster, such as backups.
 """
 
 from collections.abc import Mapping
@@ -77,7 +79,7 @@ class PatchPod:
     labels: Mapping[str, str]
     annotations: Mapping[str, str]
     is_held: bool | None = None
-    """Whether the KVCluster is to be one of the pod's owners; None changes nothing."""
+    """True adds the KVCluster to the pod's owners, False removes it, and None changes nothing."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -181,11 +183,14 @@ class CreateJob:
 
 
 BriefAction = ApplyChild | PatchPod | PatchClaim
-"""One of many short steps. Each names the object's version or uid, so that the API server refuses it if the
-object was replaced."""
+"""Short steps that often come in a series.
+
+Each carries the object's resourceVersion or uid, so that the API server rejects it if the object was
+replaced.
+"""
 
 MembershipChange = AddLearner | PromoteMember | RemoveMember | UpdateMember | MoveLeader
-"""What the members carry out. The API server does everything else."""
+"""Actions that are sent to the members. All other actions go to the API server."""
 
 KubeAction = (
     ApplyChild
@@ -207,8 +212,9 @@ Action = KubeAction | MembershipChange
 def needs_recheck(action: Action) -> bool:
     match action:
         case ApplyChild():
-            # A new StatefulSet founds a cluster if there are no volumes. The client Service may lead to pods
-            # only when none can found one any more. The cache may lack the newest volumes, pods and status.
+            # A new StatefulSet bootstraps a cluster if there are no volumes. The client Service may route to
+            # pods only once none of them can bootstrap a cluster any more. Both depend on the latest volumes,
+            # pods and status, which the cache may lack.
             is_new = action.resource_version is None
             return action.kind is ChildKind.CLIENT_SERVICE or (
                 is_new and action.kind is ChildKind.STATEFUL_SET

@@ -1,6 +1,7 @@
-"""Advice is data: commands, and the outcome that each promises.
+"""Remedies: the commands that the operator suggests, each with the outcome that it promises.
 
-Messages and `status.advice` are made from the same `Remedy`. The simulated administrator runs its command.
+Condition messages and `status.advice` are built from the same `Remedy`. In tests, a simulated administrator
+runs its command.
 """
 
 from dataclasses import dataclass
@@ -30,7 +31,7 @@ class Remedy:
     command: str
     outcome: Outcome = Outcome.KEEPS_DATA
     plugin_command: str = ""
-    """The same with `kubectl kv`, which asks before it loses data."""
+    """The equivalent `kubectl kv` command, which asks for confirmation before it discards data."""
 
     def __str__(self) -> str:
         return f"{self.purpose}: {WITHOUT_PLUGIN.join(filter(None, (self.plugin_command, self.command)))}"
@@ -48,7 +49,7 @@ class Verdict(NamedTuple):
 
 
 def advise(reason: Reason, problem: str, *remedies: Remedy) -> Verdict:
-    """The remedies are alternatives. People run the first that they see, so it must be the safest."""
+    """A verdict with alternative remedies. Put the safest first: people run the first command they see."""
     return Verdict(reason, ". ".join([problem, *map(str, remedies)]), remedies)
 
 

@@ -1,4 +1,4 @@
-"""`spec.agents`: what a policy may demand of the pods of the archiver, the follower and snapshots."""
+"""`spec.agents`: pod settings for the archiver, the follower and snapshot Jobs, as policies may require."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field

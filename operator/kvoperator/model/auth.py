@@ -42,14 +42,15 @@ Permissions = Mapping[tuple[bytes, bytes], Access]
 
 def range_of_prefix(prefix: str) -> tuple[bytes, bytes]:
     start = prefix.encode()
-    # UTF-8 never has the byte 0xff, so the last byte can be raised.
+    # UTF-8 never contains 0xff, so the last byte can be incremented. In etcd, the range from \0 to \0 means
+    # all keys.
     return (start, start[:-1] + bytes([start[-1] + 1])) if start else (b"\0", b"\0")
 
 
 def add_permission(
     permissions: dict[tuple[bytes, bytes], Access], keys: tuple[bytes, bytes], access: Access
 ) -> None:
-    """A role has one access for each range, so two entries for the same range add up."""
+    """Add a permission. A role has one access type per range, so read and write merge into readwrite."""
     permissions[keys] = access if permissions.get(keys, access) == access else "readwrite"
 
 
@@ -59,7 +60,7 @@ def root_secret_name(cluster: str) -> str:
 
 
 def login_secret_name(cluster: str) -> str:
-    """The Secret with the password that root has. The operator needs it to set another one."""
+    """The Secret with root's current password. The operator logs in with it to set a new password."""
     return f"{cluster}-root-applied"
 
 

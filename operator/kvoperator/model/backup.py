@@ -1,4 +1,7 @@
-"""`spec.backup` of a KVCluster, and the names of the archiver, the pod that writes the backups."""
+"""`spec.backup` of a KVCluster, and the names of the archiver, the pod that writes the backups.
+
+A proof is a trial restore that verifies the backups.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -23,14 +26,15 @@ __all__ = [
 ARCHIVER_CONTAINER: Final = "archiver"
 ARCHIVER_PORT: Final = 2382
 LAST_PROOF: Final = "KVOPERATOR_LAST_PROOF"
+"""The archiver's environment variable with the time of the last proof."""
 MORE_AUTHORITIES: Final = "KVOPERATOR_AUTHORITIES"
-"""Environment variables of the archiver. The second is set while the members move to other certificates."""
+"""The archiver's environment variable with extra CAs to trust while the members change certificates."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupSpec:
     target: S3Object | VolumeFile
-    """The folder below which each cluster has its own."""
+    """The top folder. Each cluster has its own subfolder in it."""
     schedule: str
     time_zone: str = "UTC"
     is_continuous: bool = False
@@ -59,7 +63,7 @@ def read_backup(
     annotations: Mapping[str, str],
     resources: Mapping[str, Mapping[str, str]],
 ) -> BackupSpec:
-    """Read ``spec.backup``. The caller has read the fields that members have too."""
+    """Read ``spec.backup``. The caller has already parsed the pod's labels, annotations and resources."""
     retention, proof = reader.section("retention"), reader.section("proof")
     zone = reader.text("timeZone") or "UTC"
     try:
@@ -95,7 +99,7 @@ def _schedule(reader: Reader) -> str | None:
         return None
     expression = NICKNAMES.get(text, text)
     error = SpecError(reader.path("schedule"), text, "five cron fields that match a day, such as '0 3 * * *'")
-    # The library would take a sixth field for seconds.
+    # The cron library would interpret a sixth field as seconds.
     if len(expression.split()) != 5:
         raise error
     try:

@@ -1,4 +1,7 @@
-"""What the archiver tells the operator. Times are in milliseconds since 1970, and 0 means never."""
+"""What the archiver tells the operator. Times are in milliseconds since 1970, and 0 means never.
+
+The archiver is the pod that writes a cluster's backups. A proof is a trial restore that verifies the backups.
+"""
 
 from dataclasses import dataclass, field
 
@@ -14,7 +17,7 @@ class ArchiverReport:
     """The archiver serves these fields as a JSON object."""
 
     location: str = ""
-    """The archive's folder. It is empty, and so is all but ``errors``, until the archive has been listed."""
+    """The archive's folder. Until the archive has been listed, all fields except ``errors`` are unset."""
     generation: int = 1
     """The other fields describe this generation of the archive."""
     snapshots: int = 0
@@ -25,13 +28,13 @@ class ArchiverReport:
     latest_ms: int = 0
     latest_revision: int = 0
     gaps: list[list[int]] = field(default_factory=list)
-    """Start and end of each time in the window that can't be restored, although changes are archived."""
+    """With continuous archiving: the start and end of each interval that still can't be restored."""
     due_ms: int = 0
     proven_ms: int = 0
     unproven: list[tuple[int, int, str]] = field(default_factory=list)
-    """The first and the last of each run of revisions that no proof covers, and the reason."""
+    """Each range of revisions that no proof covers: first revision, last revision, and the reason."""
     lag_ms: int = 0
-    """The age of the oldest change that the archive may lack, if changes are archived."""
+    """With continuous archiving: the age of the oldest change that the archive may lack."""
     source_lag_ms: int = 0
     """How far a standby was behind its source at ``latest_ms``."""
     refusal: str = ""
@@ -39,7 +42,10 @@ class ArchiverReport:
     request: str = ""
     """The last request for a snapshot that was fulfilled."""
     other_archives: dict[str, str] = field(default_factory=dict)
-    """Name and description of each archive of the cluster's name that it doesn't continue, newest first."""
+    """Archives under the same cluster name that this cluster doesn't continue.
+
+    Maps each archive's name to its description, newest first.
+    """
     is_restored: bool = False
     predecessors: list[int] = field(default_factory=list)
     """The IDs of the clusters whose place this one has taken."""

@@ -1,4 +1,4 @@
-"""Recognizes why a pod or volume doesn't start from Kubernetes' messages, since its Events have no codes."""
+"""Finds out why a pod or volume doesn't start by matching Kubernetes' messages: Events have no codes."""
 
 import re
 from typing import Final
@@ -31,7 +31,7 @@ def pod_cause_in(text: str) -> Reason | None:
 
 
 def means_quota_exceeded(warning: str) -> bool:
-    """Whether a ResourceQuota has refused an object. The word alone may be part of the object's name."""
+    """Whether a ResourceQuota has refused an object. The word "quota" alone could be part of a name."""
     return re.search("(exceeded|failed|insufficient|status unknown for) quota", warning) is not None
 
 

@@ -1,7 +1,8 @@
 """`spec.commonMetadata`: the user's labels and annotations for every object of a cluster.
 
-Each object records what it has got in one annotation. So a later pass can remove a key that has left the
-spec, and leaves those of other programs alone. The keys are never part of a selector or of a pod's hash.
+One annotation on each object records which keys the operator has added. So the operator can later remove a
+key that was dropped from the spec, without touching the keys of other programs. The keys are never part of a
+selector or of a pod's hash.
 """
 
 import json
@@ -39,12 +40,15 @@ class CommonMetadata:
         return bool(self.labels or self.annotations)
 
     def added_to(self, metadata: _Json) -> dict[str, Any]:
-        """The metadata of a wanted object. Its own keys win."""
+        """Merge the common labels and annotations into ``metadata``, whose own keys take precedence."""
         added = {part: {**given, **metadata.get(part, {})} for part, given in self._parts().items() if given}
         return {**metadata, **added}
 
     def patch_for(self, live: _Json, own: _Json | None = None) -> dict[str, dict[str, str | None]]:
-        """The merge patch for an object's metadata; empty if it needs none. It spares the keys in ``own``."""
+        """The merge patch for an object's metadata; empty if none is needed.
+
+        Keys in ``own`` are left alone.
+        """
         patch = {}
         before = recorded_in(live)._parts()
         for part, given in self._parts().items():
@@ -76,7 +80,7 @@ def read_common_metadata(reader: Reader) -> CommonMetadata:
 
 
 def recorded_in(metadata: _Json) -> CommonMetadata:
-    """What an object with this metadata has got. A damaged record counts as none."""
+    """The common metadata last applied to an object, from its annotation. Empty if that is malformed."""
     text = (metadata.get("annotations") or {}).get(ANNOTATION_COMMON_METADATA)
     try:
         record = json.loads(text) if text else None

@@ -46,7 +46,7 @@ _PLAIN: Final = Trait(0)
 
 
 class ConditionType(StrEnum):
-    """The table of conditions: name, traits, and what True means. Ready shows the first problem in it."""
+    """All conditions: name, traits, and what True means. Ready reports the first problem in this order."""
 
     traits: Trait
     meaning: str

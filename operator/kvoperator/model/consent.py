@@ -1,6 +1,7 @@
-"""What the author of a resource may have the operator use.
+"""Consent: which Secrets, issuers and snapshot targets a custom resource may make the operator use.
 
-Kubernetes checks only the operator's rights, not the author's. So the resource's owner must agree.
+Kubernetes checks only the operator's permissions, not those of the resource's author. So the owner of
+whatever is used must agree, with an annotation or in the chart's values.
 """
 
 import re
@@ -35,7 +36,10 @@ class ConsentPolicy:
         return f"this works only until the operator's chart has consent.mode=Enforce: {problem}"
 
     def issuer_problem(self, namespace: str, issuer: IssuerRef) -> str:
-        """Empty if the issuer may be used. Only cert-manager's Issuer is known to serve one namespace."""
+        """Why the namespace may not use the issuer, or "".
+
+        Only cert-manager's kind Issuer needs no consent, because it is known to be namespaced.
+        """
         kind = issuer.kind if issuer.group == "cert-manager.io" else f"{issuer.kind}.{issuer.group}"
         entry = f"{kind}/{issuer.name}"
         if kind == "Issuer" or self.issuers & {f"{namespace}/{entry}", f"*/{entry}"}:
@@ -59,7 +63,7 @@ def consent_for_user(secret: _Json, user: str) -> MissingConsent | None:
 
 
 def consent_for_snapshot(cluster: _Json, spec: _Json) -> MissingConsent | None:
-    """What a KVSnapshot with this spec lacks. It may always do as the cluster's own backups do.
+    """The consent that this KVSnapshot spec lacks. The cluster's own backup settings need no consent.
 
     Raises:
         SpecError: a target is invalid.
@@ -106,7 +110,10 @@ def _target_entries(target: S3Object | VolumeFile) -> set[str]:
 
 
 def _pod_entries(owner: Reader) -> set[str]:
-    """Labels and annotations count too: they can give a pod a role in the cloud, or another container."""
+    """The consent entries for a pod template: its service account, labels and annotations.
+
+    Labels and annotations count because they can give a pod a cloud IAM role or inject a container.
+    """
     pod = owner.section("podTemplate")
     entries = {
         f"{kind}/{key}={value}"
@@ -119,5 +126,5 @@ def _pod_entries(owner: Reader) -> set[str]:
 
 
 def _escaped(text: str) -> str:
-    """With a comma in a field, an author could slip further entries into the advised command."""
+    """Percent-encode an entry, so that a comma in it can't inject entries into the suggested command."""
     return quote(text, safe="/:=")

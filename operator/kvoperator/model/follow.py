@@ -49,7 +49,7 @@ class Phase(StrEnum):
 
 
 class Stage(StrEnum):
-    """The state that the members agree on."""
+    """The standby's state as its members have agreed on it."""
 
     UNSUPPORTED = "unsupported"
     NONE = "none"
@@ -69,16 +69,22 @@ class FollowReport:
     lag_s: float = 0.0
     is_lag_known: bool = True
     synced_ms: int = 0
+    """The standby has all that the source had at this time, in ms since 1970; 0 if unknown."""
     spares_probes: bool = False
+    """The source's writes can be blocked without an alarm, so its health probes survive a switch."""
     has_rival: bool = False
+    """The source was fenced by another cluster's switch."""
     has_verdict: bool = False
+    """The follower has found that the source's history doesn't continue the standby's data."""
     staged_steps: int = 0
+    """The stored steps of a refill. In the stage FILLING, they are enough to complete the copy."""
     fence_id: int = 0
+    """The switch for which the source's writes may have been blocked, or 0."""
     is_auth_enabled: bool = False
     has_follower: bool = False
     problem: str = ""
     is_own_switch: bool = False
-    """An operator has asked for the switch, and not a person with kvctl."""
+    """The switch was requested by the operator, not by a person with kvctl."""
     switch_id: int = 0
     refusal: str = ""
     switched_revision: int = 0
@@ -92,6 +98,7 @@ class FollowReport:
 
     @property
     def has_own_data(self) -> bool:
+        # An empty store is at revision 1.
         return self.stage is Stage.NONE and (self.revision > 1 or self.is_auth_enabled)
 
 
@@ -101,9 +108,11 @@ class FollowSpec:
     tls_secret: str | None = None
     auth_secret: str | None = None
     passes_on: bool = True
+    """Forward writes and linearizable reads to the source."""
     max_pause_s: int | None = None
     skips_hash: bool = False
     replace_copy_at: int | None = None
+    """If the standby is at this revision, replace its data even if the source may be a different one."""
     promote: Promotion | None = None
     resources: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     labels: Mapping[str, str] = field(default_factory=dict)
@@ -124,12 +133,15 @@ def is_following(follow: FollowSpec | None, status: PreviousStatus) -> bool:
 
 
 def awaits_fill(follow: FollowSpec | None, status: PreviousStatus) -> bool:
-    """Whether the members refuse reads and snapshots. Only a cluster that is filled shows a lag."""
+    """Whether the fill is incomplete, so that the members refuse reads and snapshots.
+
+    The status has `lagSeconds` only after the fill.
+    """
     return is_following(follow, status) and "lagSeconds" not in status.sections.get("follow", {})
 
 
 def lag_at(section: Mapping[str, Any], now_s: float) -> int:
-    """The lag according to `status.follow`, which goes on growing between the updates."""
+    """The standby's lag in seconds at ``now_s``, extrapolated from the last `status.follow`."""
     since_s = from_timestamp(section.get("syncTime")) or now_s
     return max(int(section.get("lagSeconds", 0)), round(now_s - since_s))
 

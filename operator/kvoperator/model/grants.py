@@ -15,7 +15,7 @@ __all__ = ["Grant", "find_grant", "read_grants"]
 _PLACEHOLDER: Final = "{namespace}"
 _PREFIX: Final = re.compile(r"[\w./:@=+-]*(\{namespace\}[\w./:@=+-]*)?/", re.ASCII)
 _MAX_PREFIX_LENGTH: Final = 128
-"""With a namespace's name in it, the prefix must still fit into a quota's rule."""
+"""Leaves room for the namespace's name within the length limit of a quota rule's prefix."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,7 +41,10 @@ class Grant:
 
 
 def find_grant(grants: Sequence[Grant], namespace: str, labels: Mapping[str, str] | None) -> Grant | None:
-    """The grant that names the namespace, or else the first that selects its ``labels``, if it has any."""
+    """The grant that names the namespace, or else the first whose selector matches its ``labels``.
+
+    The result has the namespace filled into its prefix and quota. If ``labels`` is None, only names match.
+    """
     matching = [grant for grant in grants if grant.namespace == namespace]
     if labels is not None:
         matching += (grant for grant in grants if grant.namespace is None and selects(grant.selector, labels))

@@ -1,4 +1,4 @@
-"""Whether members compact their history when the quota nears: `spec.config.quotaCompaction`."""
+"""`spec.config.quotaCompaction`: whether members compact their history when they near the storage quota."""
 
 from dataclasses import dataclass
 

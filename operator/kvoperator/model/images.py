@@ -16,7 +16,8 @@ def node_image(image: ImageSpec, default: str) -> str:
     default_repository, default_tag, default_digest = _parts(default)
     repository = image.repository or default_repository
     version = image.version or default_tag
-    # A copy in another repository may have been built anew, so there the digest counts only without a tag.
+    # An image in another repository may have been rebuilt and have another digest. So use the default digest
+    # there only if there is no default tag.
     if image.version is None and default_digest and (repository == default_repository or not default_tag):
         version = f"@{default_digest}"
     return f"{repository}{'' if version.startswith('@') or not version else ':'}{version}"

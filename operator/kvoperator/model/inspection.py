@@ -35,7 +35,7 @@ class Inspection:
     findings: tuple[Finding, ...] = ()
     """The worst first."""
     expiries_s: Mapping[str, float] = field(default_factory=dict)
-    """By Secret: when its certificate, or an authority above it, expires."""
+    """By Secret name: when its certificate, or a CA in its chain, expires."""
     unreadable: tuple[str, ...] = ()
     """Secrets that the operator may not read, or whose certificates it can't decode."""
     awaited: tuple[str, ...] = ()

@@ -24,7 +24,7 @@ class ObservedJob:
     pod_message: str = ""
     """Why the agent has not started, such as a missing image or volume."""
     held_pod: tuple[str, str] | None = None
-    """Name and uid of a pod whose agent has ended, but which goes on because of a sidecar."""
+    """The name and uid of a pod whose agent has exited, but which a sidecar keeps running."""
 
     @property
     def has_ended(self) -> bool:

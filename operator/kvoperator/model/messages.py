@@ -6,13 +6,16 @@ from typing import Final
 __all__ = ["WITHOUT_PLUGIN", "for_plugin", "has_command", "shortened"]
 
 WITHOUT_PLUGIN: Final = ". Without the plugin: "
-"""Stands between a command of the plugin and the same request for kubectl alone."""
+"""Separates a `kubectl kv` command from its equivalent in plain kubectl."""
 _COMMAND: Final = re.compile(r"\b(?:kubectl|etcdctl|kvctl) .*?(?:\. |; |$)", re.MULTILINE)
 _MORE: Final = "(cut off)"
 
 
 def shortened(message: str, limit: int) -> str:
-    """A command stays whole, or is left out. Without its end, it may act on another object or namespace."""
+    """Truncate the message to ``limit`` characters, but never inside a command.
+
+    A truncated command might act on another object or namespace, so it is dropped whole.
+    """
     if len(message) <= limit:
         return message
     end = limit - len(_MORE) - 1
@@ -24,7 +27,7 @@ def shortened(message: str, limit: int) -> str:
 
 
 def for_plugin(message: str) -> str:
-    """Leave out the commands for people who don't have the plugin."""
+    """Remove the plain kubectl alternatives from a message that the plugin shows."""
     return re.sub(rf"{re.escape(WITHOUT_PLUGIN)}.*?(?=\. |; |$)", "", message)
 
 

@@ -23,9 +23,9 @@ OPERATED_LABELS: Final = {"app.kubernetes.io/name": ("kvcluster", SNAPSHOT_APP, 
 """Every object that the operator creates has this label with one of these values, and so do their pods."""
 
 FOUNDER_VARIABLE: Final = "ETCD_FOUNDER"
-"""In the environment of a new cluster's members: the one that the others wait for."""
+"""Environment variable of a new cluster's members: the member that bootstraps it while the others wait."""
 RECOVERY_TIME_VARIABLE: Final = "ETCD_FORCE_NEW_CLUSTER_TIME"
-"""During a recovery, in the members' environment: when it began."""
+"""Environment variable of the members during a recovery: when the recovery began."""
 ANNOTATION_KUBECTL_RESTART: Final = "kubectl.kubernetes.io/restartedAt"
 
 BACKUP_KEY: Final = "KV_BACKUP_KEY"
@@ -37,7 +37,7 @@ INITIAL_STATE: Final = "INITIAL_CLUSTER_STATE"
 """Environment variable that tells containers whether the cluster is ``new`` or ``existing``."""
 
 BACKUP_VOLUME: Final = "backup"
-"""The volume of a pod that holds snapshots. """
+"""The name of the pod volume that holds snapshots."""
 CONTAINER: Final = "kvnode"
 DETACH_CONTAINER: Final = "detach"
 CLIENT_PORT: Final = 2379

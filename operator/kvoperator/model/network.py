@@ -39,7 +39,7 @@ class NamespacePolicy:
     limits_egress: bool
     selects_all: bool
     opens_peer_port: bool
-    """It lets others than members connect to the peer port."""
+    """The policy lets non-members connect to the peer port."""
 
 
 def read_allow_list(reader: Reader) -> AllowList | None:
@@ -68,7 +68,7 @@ def as_stored(value: object) -> object:
 
 
 def member_labels(cluster: str, replicas: int, added: _Labels) -> list[_Labels]:
-    """The labels that the members' pods will have over time. A policy must count before they exist."""
+    """Every label set that a member's pod can have, so that policies can be matched before pods exist."""
     return [
         {
             **added,

@@ -1,4 +1,4 @@
-"""What a pass observes. It gathers all of this before it decides anything.
+"""The state that one reconcile pass observes. The pass gathers all of it before it decides anything.
 
 None means "unknown", never "bad". A member that did not answer is missing from ``statuses``. Only the kubelet
 can report a member as unhealthy, by an exit code or a container that doesn't run.
@@ -87,7 +87,7 @@ class ContainerExit:
     finished_s: float
     message: str = ""
     last_line: str = ""
-    """Of the whole termination message, which may be the end of the log."""
+    """The last line of the full termination message, which may be the tail of the log."""
     is_out_of_memory: bool = False
 
 
@@ -102,7 +102,7 @@ class ObservedPod:
     unlimited_request_bytes: int = 0
     """The member's memory request if it has no memory limit, or else 0."""
     placement: Mapping[str, object] = field(default_factory=dict)
-    """What its spec requires of a node."""
+    """The node constraints in the pod's spec."""
     node: str = ""
     zone: str = ""
     """Empty if it is unknown."""
@@ -116,19 +116,19 @@ class ObservedPod:
     """No StatefulSet owns it."""
     waiting_reason: str | None = None
     lacks_room: bool = False
-    """It has no node, because other pods are in its way."""
+    """The pod is unschedulable because of other pods: their resources, anti-affinity or topology spread."""
     last_exit: ContainerExit | None = None
     spec_hash: str | None = None
     quota: str | None = None
     awaited_role: str = ""
-    """See `cluster.plan.facts.access`."""
+    """The member rejects the KVUsers' accounts until this role exists; see `cluster.plan.facts.access`."""
     transport: Transport | None = None
     restarted_at: str | None = None
     """The time of the `kubectl rollout restart` in effect when the pod was created."""
     forced_member: str = ""
     """If the pod was created during a recovery: the only member that it allows to start."""
     detached_member: str = ""
-    """If the pod was created to detach a copy: the only member that it allows to start."""
+    """If the pod was created to detach a copied cluster: the only member that it allows to start."""
     is_copied: bool = False
     """The pod was made for another namespace."""
     is_tunnelled: bool = False
@@ -136,7 +136,7 @@ class ObservedPod:
     has_added_init_containers: bool = False
     """The pod has init containers that are not the operator's."""
     holds_backup: bool = False
-    """The pod has the volume from which its member was restored, or the archiver's identity."""
+    """The pod still mounts the backup volume of a restore, or uses the archiver's account or labels."""
     restore: RestoreRun = field(default_factory=RestoreRun)
     init_failure: str = ""
     """The agent's code for the failure of an init container, if it has one."""
@@ -156,7 +156,7 @@ class ObservedPod:
     """The kubelet has stopped reporting, or the pod still exists long after its deletion's grace period."""
     cause: Reason | None = None
     message: str = ""
-    """Why the pod doesn't serve, for people. Plans decide by ``cause``."""
+    """Why the pod doesn't serve, as text for people. Planners use ``cause`` instead."""
 
     @property
     def has_failed(self) -> bool:
@@ -180,7 +180,7 @@ class ObservedClaim:
     is_terminating: bool = False
     storage_class: str | None = None
     is_unprovisioned: bool = False
-    """It has no volume, and names no volume or snapshot from which it would get data."""
+    """The claim is unbound, and names no volume or snapshot from which it would get data."""
     requested_bytes: int = 0
     capacity_bytes: int = 0
     """The volume's size; 0 while it has none."""
@@ -197,15 +197,19 @@ class ObservedClaim:
     forced_member: str = ""
     """If a recovery has given this volume up: the member that continues alone."""
     has_followed: bool = False
+    """The volume's cluster is or was a standby."""
     home: str | None = None
-    """Where the members in its data are; see `cluster.plan.facts.origin`."""
+    """A hash of the namespace and cluster name in its data's peer URLs; see `cluster.plan.facts.origin`."""
     cluster_name: str | None = None
     """The KVCluster that its label names."""
     restore: Progress | None = None
 
     @property
     def granted_bytes(self) -> int:
-        """The request, as far as it is fulfilled."""
+        """The part of the request that is provisioned.
+
+        The capacity alone won't do: it can exceed the request.
+        """
         return min(self.requested_bytes, self.capacity_bytes)
 
 
@@ -219,7 +223,7 @@ class ObservedWorkload:
     claim_size: str
     """Storage size in the claim template. New claims start with it; it can't be changed."""
     claim_metadata: CommonMetadata = field(default_factory=CommonMetadata)
-    """What the claim template has of `spec.commonMetadata`."""
+    """The `spec.commonMetadata` that the claim template was created with."""
     image: str = ""
     """The members' image in the pod template."""
     placement: Mapping[str, object] = field(default_factory=dict)
@@ -234,7 +238,7 @@ class ObservedWorkload:
     has_init_containers: bool = False
     awaited_role: str = ""
     detached_member: str = ""
-    """While a copy is detached, the only member that the pod template allows to start."""
+    """While a copied cluster is detached, the only member that the pod template allows to start."""
     is_copied: bool = False
     """The pod template was made for another namespace."""
     transport: Transport | None = None
@@ -271,7 +275,7 @@ class Membership:
     members: tuple[MemberView, ...]
     """The voters and the learners."""
     readers: tuple[MemberView, ...] = ()
-    """Listed separately, so that no rule of the serial lane can take one for a learner."""
+    """Members that never vote. They are listed separately, so that no rule mistakes one for a learner."""
 
     @property
     def voters(self) -> tuple[MemberView, ...]:
@@ -299,7 +303,11 @@ class MemberStatus:
     is_fenced: bool = False
     """A standby has taken over, so all members refuse writes."""
     has_corrupt_alarm: bool = False
-    """A CORRUPT alarm names no member, so all refuse writes. Below feature level 2, a switch raises one."""
+    """A CORRUPT alarm without a member ID is active, so all members refuse writes.
+
+    Below feature level 2 (version 0.3.0), a standby that takes over raises this alarm to block its source's
+    writes.
+    """
     revision: int = 0
     data_bytes: int = 0
     """The size of its database, as it counts for the quota."""
@@ -362,12 +370,13 @@ class Observed:
     """All labels of each pod, including those that other programs have added."""
     policies: tuple[NamespacePolicy, ...] = ()
     limited_resources: frozenset[str] = frozenset()
-    """The resources on which a LimitRange of the namespace decides."""
+    """The resources for which a LimitRange in the namespace has bounds or defaults."""
     account_name: str = ""
     """The name of the operator's ServiceAccount for the members. Empty means the cluster's name."""
     operator_namespace: str = "kvcluster-system"
     claims: tuple[ObservedClaim, ...] = ()
     trial: ObservedTrial | None = None
+    """The Job that tests a volume of a new class or size."""
     membership: Membership | None = None
     statuses: Mapping[int, MemberStatus] = field(default_factory=dict)
     """The statuses, by ordinal of the pod that answered."""
@@ -377,7 +386,7 @@ class Observed:
     unresolved: frozenset[int] = frozenset()
     """The ordinals of running pods whose DNS names the operator can't resolve."""
     takeovers: tuple[Takeover, ...] = ()
-    """The promoted standbys of all sources: a cluster without volumes doesn't know its former ID."""
+    """All promoted standbys, whatever their source: a cluster without volumes doesn't know its former ID."""
     upgrade_facts: UpgradeFacts = field(default_factory=UpgradeFacts)
     snapshot_source: SnapshotSource | None = None
     tls: ObservedTls = field(default_factory=ObservedTls)

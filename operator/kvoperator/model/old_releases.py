@@ -69,7 +69,7 @@ def advice_before_0_3(message: str) -> Advice:
 
 
 def request_before_0_3(message: str) -> dict[str, str]:
-    """The annotation that an Event refuses, if the Event doesn't carry it."""
+    """Parse the refused annotation from an Event's message. Before 0.3.0, only the message named it."""
     name, _, value = message.partition(" ")[0].partition("=")
     return {name: value}
 
@@ -92,7 +92,10 @@ def can_wait_for_founder(member_image: str, agent_image: str) -> bool:
 
 
 def _is_older(member_image: str, version: tuple[int, int], agent_image: str) -> bool:
-    """Judge by the tag, for when no member runs. A tag without a version is new if it is the agent's."""
+    """Whether the members' image is older than ``version``, judged by its tag, as no member may be running.
+
+    A tag that isn't a version counts as current only if the agent's image has the same tag.
+    """
     tag = version_of(member_image)
     match = re.match(r"v?(\d+)\.(\d+)", tag)
     return (int(match[1]), int(match[2])) < version if match else tag != version_of(agent_image)
@@ -102,7 +105,10 @@ def _is_older(member_image: str, version: tuple[int, int], agent_image: str) -> 
 
 
 def age_annotations(is_new: bool, present: Mapping[str, str] | None = None) -> dict[str, str]:
-    """What `has_new_defaults` reads, for an object that has ``present``. An old cluster needs nothing."""
+    """The annotation that tells `has_new_defaults` which version's defaults apply.
+
+    An old cluster needs none, unless ``present``, the object's current annotations, has a value to overwrite.
+    """
     if is_new:
         return {names.ANNOTATION_DEFAULTS: _NEW}
     return {names.ANNOTATION_DEFAULTS: _OLD} if names.ANNOTATION_DEFAULTS in (present or {}) else {}
@@ -147,12 +153,12 @@ def has_open_policy(observed: Observed) -> bool:
 
 
 def has_serving_labels(observed: Observed) -> bool:
-    """Whether the client Service may select pods by that label. Those from before version 0.3.0 lack it."""
+    """Whether all pods have the serving label, so the Service can select on it. Pods before 0.3.0 lack it."""
     return all(pod.serving is not None for pod in (*observed.pods, *observed.readers.pods.values()))
 
 
 def is_lease_before_0_3(lease: _Json) -> bool:
-    """Whether an operator before version 0.3.0 has created the Lease. Those asked for no consent."""
+    """Whether an operator before 0.3.0 created the Lease. Those versions didn't check `model.consent`."""
     return names.ANNOTATION_INSTALLED_VERSION not in _annotations(lease)
 
 

@@ -1,4 +1,4 @@
-"""Where a snapshot's file is: on a volume or in a bucket. And the restore that reads one."""
+"""Backup locations (on a volume or in a bucket), and `spec.bootstrap.restore`, which reads from one."""
 
 import re
 from dataclasses import dataclass, replace
@@ -25,12 +25,12 @@ __all__ = [
 ]
 
 SCHEMES: Final = {"pvc": "pvc", "s3": "s3", "gcs": "gs", "azure": "az"}
-"""The fields that name a place, and how a location in each begins."""
+"""The URL scheme for each spec field that names a location."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class S3Bucket:
-    """A bucket of S3, or what another cloud has instead."""
+    """An S3 or GCS bucket, or an Azure container."""
 
     name: str
     scheme: str = "s3"
@@ -49,7 +49,7 @@ class S3Object:
     bucket: S3Bucket
     key: str
     key_secret: str | None = None
-    """Secret with the key of an encrypted file."""
+    """The Secret with the encryption key, if the file is encrypted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,7 +70,7 @@ class ArchiveSource:
     allows_earlier_users: bool = False
 
     def place(self, namespace: str, cluster: str) -> S3Object | VolumeFile:
-        """By default, a cluster continues from the backups of the one that had its name."""
+        """The archive's folder. It defaults to that of an earlier cluster with this namespace and name."""
         return below(self.target, self.folder or f"{namespace}/{cluster}")
 
 
@@ -113,7 +113,7 @@ def read_s3_bucket(reader: Reader, kind: str = "s3") -> S3Bucket:
 
 
 def below(place: S3Object | VolumeFile, path: str) -> S3Object | VolumeFile:
-    """The place at a path in the folder ``place``."""
+    """The location of ``path`` inside the folder ``place``."""
     top = place.key if isinstance(place, S3Object) else place.path
     path = "/".join(part for part in f"{top}/{path}".split("/") if part not in ("", "."))
     return replace(place, key=path) if isinstance(place, S3Object) else replace(place, path=path)
@@ -190,7 +190,11 @@ def read_time(reader: Reader, name: str) -> str | None:
 
 
 def _is_time(text: str) -> bool:
-    """`fromisoformat` alone reads ``14-05`` as an hour with a zone, and ``14.30`` as 0.3 s past the hour."""
+    """Whether the string is an unambiguous ISO 8601 time with a zone.
+
+    `fromisoformat` alone is too lenient: it reads ``14-05`` as an hour with a zone, and ``14.30`` as 0.3 s
+    past the hour.
+    """
     with_seconds = r"\d\d:?\d\d:?\d\d([.,]\d+)? ?(Z|[+-][\d:]+)"
     without_seconds = r"\d\d(:?\d\d)? ?(Z|\+[\d:]+|-\d\d:\d\d)|\d\d:?\d\d ?-\d{4}"
     if not re.fullmatch(rf"[\dW-]+[Tt _]({with_seconds}|{without_seconds})", text):

@@ -1,4 +1,7 @@
-"""Quotas for prefixes: what a KVCluster and its KVUsers ask for, and what the members have."""
+"""Quotas on key prefixes: the rules that a KVCluster and its KVUsers ask for, and those that are stored.
+
+A tenant is another namespace to which the cluster's `spec.grants` gives a key prefix.
+"""
 
 import re
 from collections.abc import Mapping
@@ -22,9 +25,12 @@ __all__ = [
 ]
 
 CLUSTER_OWNER: Final = "KVCluster"
-"""Without the cluster's name, so that a restored cluster or a standby takes the rules over."""
+"""The owner of the rules in a KVCluster's spec.
+
+It omits the cluster's name, so that a restored cluster or a standby adopts the rules.
+"""
 GRANT_OWNER: Final = "grant for "
-"""The tenant's namespace follows."""
+"""The owner of a grant's rule is this string plus the tenant's namespace."""
 _USER_OWNER: Final = "KVUser "
 _PATTERN: Final = re.compile(r"[^*]*(\*/)*")
 _MAX_PREFIX_BYTES: Final = 256
@@ -60,7 +66,7 @@ class QuotaRule:
         return self.prefix.count("*")
 
     def replaces(self, other: "QuotaRule") -> bool:
-        """Whether this rule is for one child of ``other``. The members then ignore ``other`` there."""
+        """Whether this rule overrides the wildcard rule ``other`` for one match, as /a/b/ does for /a/*/."""
         if self.depth or not other.depth or not self.prefix.startswith(other.base):
             return False
         return self.prefix.endswith("/") and self.prefix.count("/", len(other.base)) == other.depth
@@ -99,6 +105,7 @@ class QuotaCheck:
     """The cached listing of a cluster's rules. Listing needs a login, which costs a bcrypt hash."""
 
     basis: object = None
+    """The inputs at the time of the listing. If they change, the rules are listed again."""
     time_s: float = 0.0
     stored: StoredQuotas = field(default_factory=StoredQuotas)
     failure: str = ""
@@ -126,7 +133,11 @@ def read_limits(rule: Reader) -> tuple[int, int, int]:
 
 
 def read_user_quotas(user: Mapping[str, Any], granted: str) -> UserQuotas:
-    """An error here must not keep the KVUser's own passes from revoking a permission, so it isn't raised."""
+    """Parse a KVUser's quotas.
+
+    A spec error is returned in ``error`` instead of being raised, so that it can't keep the operator from
+    revoking the KVUser's permissions.
+    """
     metadata = user["metadata"]
     spec = Reader(user["spec"], "spec")
     quotas = UserQuotas(

@@ -1,7 +1,7 @@
 """The table of all reasons of conditions. `make reference` turns it into docs/reference/conditions.md.
 
-Users' scripts and alerts match these words, so a released one stays. In a remedy, NAME and NAMESPACE stand
-for the cluster's; `kubectl kv status` fills them in.
+Users' scripts and alerts match these names, so never rename a released one. In a remedy, `kubectl kv status`
+replaces NAME and NAMESPACE with the cluster's name and namespace.
 """
 
 from enum import StrEnum
@@ -327,5 +327,5 @@ _SEVERITIES: Final = {str(reason): reason.severity for reason in Reason}
 
 
 def severity_of(reason: str, default: Severity) -> Severity:
-    """A status may have a reason of another version, which gets ``default``."""
+    """The severity of a reason; ``default`` for an unknown one, as another operator version may write."""
     return _SEVERITIES.get(reason, default)

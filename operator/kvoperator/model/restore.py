@@ -1,4 +1,4 @@
-"""Restores of a cluster that exists: the request, its progress, and what the agent is told and answers."""
+"""Restores in place: the request, its progress, and the restore agent's inputs and results."""
 
 import json
 import re
@@ -34,15 +34,16 @@ __all__ = [
 
 RESTORE_CONTAINER: Final = "restore"
 HOLD_CONTAINER: Final = "restore-hold"
+"""The init container that sleeps, to keep the member from starting while a restore is prepared."""
 SWAP_CONTAINER: Final = "restore-swap"
 BEGINS_EMPTY: Final = "beginsEmpty"
 """In the agent's answer: `autoRestore` has found no archive."""
 ACCESS: Final = "KVOPERATOR_ACCESS"
-"""The variable with the `Access`. An agent of an older version would refuse an unknown flag."""
+"""The environment variable that holds the `Access`. An older agent would reject an unknown flag."""
 
 
 class Access(StrEnum):
-    """How the operator will get into the restored data. If it has only a certificate, the agent gets none."""
+    """How the operator will authenticate to the restored cluster. Unset if it uses only a certificate."""
 
     MANAGED = "managed"
     LOGIN = "login"
@@ -50,7 +51,7 @@ class Access(StrEnum):
 
 
 class Failure(StrEnum):
-    """The agent's errors that a program acts on."""
+    """The agent's error codes that the operator or the plugin acts on."""
 
     NEEDS_AUTH = "NeedsAuth"
     HAS_DATA = "HasData"
@@ -68,7 +69,10 @@ class Phase(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestoreRequest:
-    """With the cluster's ID and an expiry, a request that stays in Git or in a backup never runs again."""
+    """A request to restore in place.
+
+    The cluster ID and the expiry keep it from running again if it stays in Git or in a backup.
+    """
 
     cluster_id: str
     expires: str
@@ -104,7 +108,7 @@ class Progress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestoreRun:
-    """What a pod shows of a restore."""
+    """The state of a restore as observed on one pod."""
 
     step: str = ""
     is_running: bool = False
@@ -162,7 +166,7 @@ def parse_progress(text: str | None) -> Progress | None:
 
 
 def before_archive(backup: Mapping[str, Any], time: str | None, revision: int | None) -> str:
-    """The refusal of a point before the history that `status.backup` shows; otherwise empty."""
+    """An error message if the point is older than the archive in `status.backup`; otherwise ""."""
     if time and from_timestamp(time) + 1 < from_timestamp(backup.get("earliestTime")):  # the status rounds up
         return f"the archive begins later, at {backup['earliestTime']}"
     if revision and revision < backup.get("earliestRevision", 0):
@@ -171,9 +175,9 @@ def before_archive(backup: Mapping[str, Any], time: str | None, revision: int | 
 
 
 def in_gap(backup: Mapping[str, Any], time: str | None) -> str:
-    """The refusal of a time in a gap that `status.backup` shows; otherwise empty."""
+    """An error message if the time falls into a gap that `status.backup` lists; otherwise ""."""
     for gap in backup.get("gaps", ()):
-        # The ends are rounded outward, so the restore itself decides about their seconds.
+        # The gap's ends are rounded outward, so leave its first and last second for the restore to check.
         if from_timestamp(gap["from"]) + 1 <= from_timestamp(time) <= from_timestamp(gap["to"]) - 1:
             return f"that time is in a gap of the archive. Restore {gap['from']}, {gap['to']} or a revision"
     return ""

@@ -1,4 +1,4 @@
-"""What a cluster would survive, what it would lose, and how long the status' answers hold."""
+"""Which failures a cluster survives, which writes it could lose, and when its status becomes stale."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -13,17 +13,20 @@ __all__ = ["ALL_WRITES", "CONFIRM_S", "STALE_S", "UNKNOWN", "Survives", "bound_s
 CONFIRM_S: Final = 300.0
 """An unchanged status gets a new `checkTime` this often. Each write wakes all who watch KVClusters."""
 STALE_S: Final = CONFIRM_S + 120.0
-"""An older status proves nothing. The margin is for a busy operator, and for a change of its leader."""
+"""A status older than this is stale. The margin allows for a busy operator and for a leader failover."""
 UNKNOWN: Final = "Unknown"
 ALL_WRITES: Final = "All"
 
 _DAY_S: Final = 86400
 _BOUNDS_S: Final = (30, 60, 120, 300, 900, 3600, 3 * 3600, 6 * 3600, 12 * 3600)
-"""The archive of an idle cluster is up to 25 s old, so a smaller bound would keep changing."""
+"""The steps to which `bound_s` rounds up.
+
+They start at 30 s because an idle cluster's archive is up to 25 s old, so a lower bound would flap.
+"""
 
 
 class Survives(StrEnum):
-    """The largest unit of which the cluster can lose any one, and still take writes."""
+    """The largest failure domain whose loss still lets the cluster accept writes."""
 
     ZONE = "Zone"
     NODE = "Node"
@@ -31,7 +34,7 @@ class Survives(StrEnum):
 
 
 def unchecked(conditions: Iterable[Condition], why: str) -> tuple[Condition, ...]:
-    """Conditions of an earlier pass, with Unknown for the good news that may have ended since."""
+    """The previous conditions, with True changed to Unknown in those that have `Trait.EXPIRES`."""
     unknown = ConditionStatus.UNKNOWN.value
     reason = Reason.NOT_CHECKED.value
     return tuple(

@@ -28,7 +28,7 @@ class FollowStatus(TypedDict, total=False):
     revision: int
     sourceRevision: int
     lagSeconds: int
-    """Missing until the standby is filled; see `awaits_fill`."""
+    """Missing until the standby's initial copy is complete; see `follow.awaits_fill`."""
     syncTime: str
     checkTime: str
     switchGeneration: int
@@ -39,7 +39,7 @@ class QuotasStatus(TypedDict, total=False):
 
 
 class ReadersStatus(TypedDict, total=False):
-    """Only its presence counts: there may be readers to remove."""
+    """Later passes check only whether this section exists: if so, there may be readers to remove."""
 
 
 class RestoreStatus(TypedDict, total=False):

@@ -25,7 +25,7 @@ class ServiceSpec:
     annotations: Mapping[str, str] = field(default_factory=dict)
     labels: Mapping[str, str] = field(default_factory=dict)
     app_protocol: str | None = None
-    """None means the default. An empty one declares nothing, as in clusters from before version 0.5.0."""
+    """None means the default. An empty string sets no appProtocol, as in clusters from before 0.5.0."""
     node_port: int | None = None
     copied: Mapping[str, str | bool] = field(default_factory=dict)
     """Fields that go into the Service's spec as they are."""

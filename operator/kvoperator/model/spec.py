@@ -159,17 +159,17 @@ class ClusterSpec:
     upgrade: UpgradeSpec = field(default_factory=UpgradeSpec)
     is_paused: bool = False
     is_hibernated: bool = False
-    """No member runs. Lanes go on, but must not ask the members or report their absence as a fault."""
+    """No member runs. Reconciliation continues, but must not query members or report them as failed."""
     repair_mode: RepairMode = RepairMode.AUTOMATIC
     lost_node_timeout_s: float | None = None
     """How long a member's node may be lost before the member is replaced. None means forever."""
     progress_deadline_s: float = DEFAULT_PROGRESS_DEADLINE_S
     volume_quota_bytes: int | None = None
-    """Not a field of the resource: the quota that follows from the volumes. Its change restarts nobody."""
+    """Set by the planner: the storage quota derived from the volumes. Changing it restarts no member."""
     has_new_defaults: bool = False
-    """Not a field of the resource: the planner copies it from what it has observed."""
+    """Set by the planner: the cluster was created by version 0.2.0 or later, and gets its defaults."""
     transport: Transport | None = None
-    """Not a field either: the step that a change of TLS has reached."""
+    """Set by the planner: the TLS settings for the current step of a TLS change."""
 
     @property
     def has_tls(self) -> bool:

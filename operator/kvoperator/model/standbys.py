@@ -37,5 +37,8 @@ def _name(cluster: Mapping[str, Any]) -> str:
 
 
 def source_digest(cluster_id: int) -> str:
-    """Lets a pod recognize its own former cluster, without learning the IDs in other namespaces."""
+    """A hash of a cluster ID.
+
+    It lets a pod recognize its own former cluster without learning the IDs in other namespaces.
+    """
     return hashlib.sha256(b"%x" % cluster_id).hexdigest()[:16]

@@ -145,9 +145,9 @@ class ClusterStatus:
     writes_at_risk: str = ""
     voter_zones: int | None = None
     checked_s: float | None = None
-    """When the pass asked the members; None if it didn't. It alone causes no write of the status."""
+    """When the pass queried the members; None if it didn't. A new time alone triggers no status write."""
     why_empty: str = ""
-    """In the pass that records the founding: why `autoRestore` has restored nothing. Only for an Event."""
+    """Why `autoRestore` restored nothing. Set only when the bootstrap is recorded, and only for an Event."""
     sections: Mapping[str, Any] = field(default_factory=dict)
 
     def to_json(self) -> dict[str, object]:

@@ -16,7 +16,7 @@ class Method(StrEnum):
     """How volumes are replaced. Each edit begins with the first method."""
 
     SPARE = "Spare"
-    """A further member keeps the number of voters up."""
+    """A temporary extra member, the spare, keeps up the number of voters."""
     TRIAL = "Trial"
     """There is no room for a spare. A Job has to show that a new volume works."""
     IN_PLACE = "InPlace"
@@ -28,7 +28,7 @@ class StorageEdit:
     """Which fields were edited since the volumes were last as specified."""
 
     former_bytes: int | None = None
-    """If the size was edited: the largest one before."""
+    """If the size was edited: the largest size before the edit."""
     storage_class: str | None = None
     """If the class was edited: the one that the volumes must have. Empty for volumes without a class."""
     workload_uid: str = ""
@@ -43,7 +43,10 @@ class StorageRecord:
     size: str
     storage_class: str | None
     outgrown_bytes: tuple[int, ...] = ()
-    """Former sizes of the spec that a volume had already outgrown. Going back to one shrinks nothing."""
+    """Earlier values of `spec.storage.size` that a volume already exceeded.
+
+    Reverting to one of them shrinks no volume.
+    """
     edit: StorageEdit | None = None
 
     @property
@@ -78,7 +81,7 @@ class StorageRecord:
 def _parse_edit(fields: Mapping[str, str], seen_class: str | None) -> StorageEdit:
     return StorageEdit(
         former_bytes=int(parse_quantity(fields["formerSize"])) if "formerSize" in fields else None,
-        # Version 0.5.0 recorded no method, and took every edit for one of the class.
+        # Version 0.5.0 recorded no method, and treated every edit as a change of the storage class.
         storage_class=fields.get("storageClassName") if "method" in fields else seen_class,
         workload_uid=fields.get("statefulSetUID", ""),
         method=next((method for method in Method if method == fields.get("method")), Method.SPARE),

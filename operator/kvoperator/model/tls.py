@@ -39,18 +39,21 @@ class IssuerRef:
 
     @property
     def suffix(self) -> str:
-        """Ends the names of its Secrets. With Secrets of its own, members can move to it in steps."""
+        """The suffix of this issuer's Secret names.
+
+        Each issuer has separate Secrets, so that members can switch issuers step by step.
+        """
         return "-" + hashlib.sha256(f"{self.group}/{self.kind}/{self.name}".encode()).hexdigest()[:8]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ManagedTls:
     issuer: IssuerRef | None = None
-    """None if the operator has its own authorities."""
+    """None if the operator runs its own CAs."""
     lifetime_s: int = 90 * _DAY_S
     authority_lifetime_s: int = 3650 * _DAY_S
     authority_generation: int = 0
-    """A higher number asks for new authorities."""
+    """Raising this number rotates the CAs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,7 +70,7 @@ class TlsSpec:
     allows_plaintext: bool = False
     """The client port also serves clients without TLS."""
     overlap_s: int = DEFAULT_OVERLAP_S
-    """How long clients get to follow each step of a change."""
+    """How long clients get to adapt to each step of a TLS change."""
 
 
 def client_ca_secret(cluster: str) -> str:
@@ -97,7 +100,7 @@ def is_managed_secret(name: str, cluster: str) -> bool:
 
 
 def peer_host_name(cluster: str) -> str:
-    """All managed certificates of peers have this name, and no others."""
+    """The DNS name that all managed peer certificates contain, and no other certificates do."""
     return f"peer.{cluster}.kvcluster.internal"
 
 

@@ -1,4 +1,4 @@
-"""How members serve their client port and their peer port. During a change, this differs from the spec."""
+"""The TLS settings of the client port and the peer port. During a TLS change, they differ from the spec."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -14,12 +14,13 @@ class PortTls:
     """The Secret with the certificate; None without TLS."""
     serves_plain: bool = True
     authorities: str = ""
-    """While the port moves to another Secret: all authorities to trust, as PEM. Otherwise the Secret's."""
+    """While the port switches Secrets: all CAs to trust, as PEM. If empty, the Secret's ca.crt applies."""
     checks_certificate: bool = False
     is_certificate_optional: bool = False
     host_name: str | None = None
     """The name that a peer's certificate must have."""
     operator_secret: str | None = field(default=None, compare=False)
+    """The Secret with the client certificate that the operator presents."""
 
     @property
     def serves_tls(self) -> bool:
@@ -46,6 +47,9 @@ class ObservedTls:
     authorities: Mapping[str, str] = field(default_factory=dict)
     """The ca.crt of each Secret that the members use or are to use, if the operator may read it."""
     missing: frozenset[str] = frozenset()
-    """Those of the Secrets that don't exist or lack a key."""
+    """The Secrets that are needed, but don't exist or lack a key."""
     managed: frozenset[str] = frozenset()
-    """Those that the operator or its Certificates fill. A user's Secret can have the same name."""
+    """The Secrets that the operator or its Certificates fill.
+
+    The name alone doesn't tell, since a user's Secret can have the same name.
+    """

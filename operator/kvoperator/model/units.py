@@ -19,7 +19,7 @@ def unit_mistakes(path: str, quantities: Mapping[str, str]) -> Iterator[SpecErro
 
 
 def refuse_tiny_limits(resources: Mapping[str, Mapping[str, str]]) -> Mapping[str, Mapping[str, str]]:
-    """Return `spec.resources`, unless no container could run with it."""
+    """Return ``resources``. Raises SpecError for a limit such as 512m, with which no container can run."""
     for mistake in unit_mistakes("spec.resources.limits", resources.get("limits", {})):
         raise mistake
     return resources

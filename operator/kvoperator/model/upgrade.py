@@ -21,7 +21,7 @@ __all__ = [
 
 
 _FIRST_VERSIONS: Final = {0: (0, 0), 1: (0, 2), 2: (0, 3)}
-"""The first major and minor version that understands each feature level."""
+"""For each feature level, the first (major, minor) version that can read the data of such a cluster."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,7 +29,7 @@ class UpgradeSpec:
     snapshot_target: Mapping[str, object] | None = None
     """Becomes `spec.target` of a KVSnapshot."""
     forced_version: str | None = None
-    """The version to go to without checks, and without going back."""
+    """An upgrade to this version skips the checks and is never rolled back."""
 
 
 class UpgradePhase(StrEnum):
@@ -103,7 +103,10 @@ def parse_upgrade(reader: Reader) -> Upgrade | None:
 
 
 def may_be_downgrade(old_tag: str, new_tag: str) -> bool:
-    """Whether the feature level decides about this step. A tag without a version can't be judged."""
+    """Whether the new version may be older, so that the cluster's feature level must be checked.
+
+    False if the new tag isn't a version, because nothing can be checked then.
+    """
     old, new = _minor_version(old_tag), _minor_version(new_tag)
     return new is not None and (old is None or new < old)
 

@@ -1,7 +1,8 @@
-"""The names that a KVUser has in its cluster. They tell the operator's accounts from those of people.
+"""The user and role names of a KVUser. They distinguish the operator's accounts from hand-made ones.
 
-A tenant's names have its namespace and a slash in front. No KVUser can choose a name with a slash, so none
-can take the account of another namespace.
+A tenant is another namespace to which the cluster's `spec.grants` gives a key prefix. The names of its
+KVUsers begin with NAMESPACE/. No KVUser can choose a name with a slash, so none can take over an account of
+another namespace.
 """
 
 import hashlib
@@ -35,18 +36,18 @@ _ROLE: Final = re.compile(rf"kvuser:(?:([a-z0-9-]+)/)?([a-z0-9][a-z0-9.-]*)(?::(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Identity:
-    """The names in the cluster. Only the cluster can change."""
+    """A KVUser's names in its cluster. Only ``cluster`` can change during the KVUser's life."""
 
     cluster: str
     user: str
     role: str
-    """It also marks the user as the operator's, who creates it only while the user's name is free."""
+    """The role also marks the user as managed: the operator creates it only if the user name is unused."""
     tenant: str
     """The KVUser's namespace; empty if that is the cluster's."""
 
     @property
     def stand_in(self) -> str:
-        """A second user with the same role, which has a new password before the first one gets it."""
+        """A second user with the same role. During a rotation, it gets the new password first."""
         return f"{self.user}+next"
 
 
@@ -75,6 +76,7 @@ def identity_of(kvuser: Mapping[str, Any]) -> Identity:
         raise SpecError("spec.username" if reader.has("username") else "metadata.name", user, bound)
     reference = reader.section("clusterRef")
     cluster = reference.required_text("name")
+    # Mark the field as read, so that `refuse_others` accepts it.
     reference.text("namespace")
     reference.refuse_others()
     return _identity(cluster, tenant_of(kvuser), name, user)

@@ -102,10 +102,10 @@ def _set_default(values: dict[str, Any], path: list[str], value: object) -> None
 
 
 def _rename_image(spec: dict[str, Any]) -> None:
-    """Make the tag or the digest the version. As in v1alpha1, a digest takes precedence over a tag.
+    """Move `image.digest`, or else `image.tag`, to `version`.
 
-    Both also took precedence over the version. They still do over 0.1.0, the only version that a KVCluster
-    could have then, so that its members don't restart. A later version is what the user has set since.
+    In v1alpha1, both overrode `version`. They still override 0.1.0, the only version that existed then, so
+    that old clusters don't restart. Any later version was set by the user since, and wins.
     """
     image = spec.get("image")
     if isinstance(image, dict):
@@ -115,10 +115,11 @@ def _rename_image(spec: dict[str, Any]) -> None:
 
 
 def _drop_disabled_tls(spec: dict[str, Any]) -> None:
-    """Every KVCluster without TLS had ``{mode: Disabled, clientAuth: Require}``, by default.
+    """Remove a `tls` section that means "no TLS".
 
-    So a section with neither mode nor Secrets means the same. ``Disabled`` with Secrets contradicts itself,
-    and either guess could be wrong.
+    In v1alpha1, the section defaulted to ``{mode: Disabled, clientAuth: Require}``. So a section with neither
+    a mode nor Secrets also means no TLS. ``Disabled`` with Secrets is contradictory, and is rejected because
+    either guess could be wrong.
     """
     tls = spec.get("tls")
     if not isinstance(tls, dict):

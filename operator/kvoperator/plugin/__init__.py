@@ -18,7 +18,7 @@ def complete() -> None:
 
 
 def _run(args: list[str]) -> None:
-    # Without this, Ctrl-C during the imports would print a traceback.
+    # Import the app only after resetting SIGINT. Otherwise Ctrl-C during the imports prints a traceback.
     catches_interrupts = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if catches_interrupts:
         signal.signal(signal.SIGINT, signal.SIG_DFL)

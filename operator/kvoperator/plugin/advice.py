@@ -24,7 +24,7 @@ _INVERTED: Final = frozenset(kind for kind in ConditionType if Trait.INVERTED in
 _NEVER_BAD: Final = ("Progressing", "Hibernated")
 _NORMAL: Final = frozenset({"Hibernated", "Hibernating", "Promoted"})
 _REDUNDANT_REASONS: Final = (Reason.SINGLE_ZONE, Reason.TOO_FEW_VOTERS)
-"""The screen says what the cluster survives, and other conditions say why voters are missing."""
+"""Not listed as problems: the line "Survives" covers them, and other conditions explain missing voters."""
 
 
 class Problem(NamedTuple):
@@ -34,7 +34,10 @@ class Problem(NamedTuple):
 
 
 def with_context(message: str) -> str:
-    """Add the user's --context and --kubeconfig to commands. Another Kubernetes may have the same names."""
+    """Add the user's --context and --kubeconfig to the commands in a message.
+
+    Without them, a command could hit an object of the same name in another Kubernetes cluster.
+    """
     running = click.get_current_context(silent=True)
     chosen = running.meta.get(CHOSEN_KUBERNETES, {}) if running else {}
     options = "".join(f" {name} {shlex.quote(value)}" for name, value in chosen.items())

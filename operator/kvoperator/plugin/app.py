@@ -41,11 +41,11 @@ _OF_OTHER_CLUSTERS: Final = frozenset(
     {"endpoints", "user", "password", "ca_file", "cert_file", "key_file", "skips_verification"}
     | {"insecure_transport", "discovery_srv"}
 )
-"""kvctl's options whose variables the plugin ignores: the user has set them for some other cluster."""
+"""kvctl options whose environment variables are ignored, because the user set them for another cluster."""
 
 
 def _with_cluster_options(command: click.Command) -> click.Command:
-    """A copy that also takes -n and the like. kvctl's own tree stays as it is."""
+    """A copy of the command that also accepts -n, -c and so on. kvctl's own commands stay unchanged."""
     made = copy.copy(command)
     made.params = [*command.params, *cluster_options()]
     if isinstance(made, click.Group):

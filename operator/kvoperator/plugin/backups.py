@@ -54,7 +54,10 @@ def now(name: str | None, place: Json | None, snapshot_name: str | None, wait: W
 
 
 def _allow(cluster: Cluster, place: Json) -> None:
-    """Give the cluster's consent if the user may. Otherwise the KVSnapshot's status says what is missing."""
+    """Annotate the KVCluster to allow snapshots to this target.
+
+    If the user lacks the permission, the KVSnapshot's status will say what is missing.
+    """
     with suppress(SpecError, KubectlError):
         if missing := consent_for_snapshot(cluster.live, {"target": place}):
             cluster.annotate(ALLOW_SNAPSHOTS, missing.value)
@@ -100,7 +103,7 @@ def _into_archive(cluster: Cluster, wait: WaitOptions) -> None:
     problems = {cluster.condition("BackupReady").get("message")}
 
     def is_done(latest: Cluster) -> bool:
-        # If somebody else has asked meanwhile, their backup is later than this request, and answers it too.
+        # If somebody has requested another backup meanwhile, that later backup satisfies this request too.
         if latest.status("backup", "lastRequest") == (
             latest.annotation(names.ANNOTATION_BACKUP_NOW) or token
         ):
@@ -122,7 +125,7 @@ def _into_archive(cluster: Cluster, wait: WaitOptions) -> None:
 
 
 class _Backup(LazyGroup):
-    """Whatever isn't exactly the name of a subcommand belongs to ``now``."""
+    """A group that defaults to ``now`` unless the first argument is exactly a subcommand's name."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if not ctx.resilient_parsing and not self.make_parser(ctx).parse_args(list(args))[1]:

@@ -57,7 +57,7 @@ class Cluster:
         return condition_of(self.live, kind)
 
     def advice(self, kind: str) -> Advice:
-        """What the operator suggests. An older one says it only in the condition of this kind."""
+        """`status.advice`. For an operator before 0.3.0, it is parsed from the condition ``kind``."""
         if self.status("advice") or self.status("checkTime"):
             return self.status("advice") or Advice()
         return advice_before_0_3(self.condition(kind).get("message", ""))
@@ -106,6 +106,7 @@ class Cluster:
         return sorted(objects, key=lambda obj: obj["metadata"]["creationTimestamp"])
 
     def again(self) -> "Cluster":
+        """Read the KVCluster again. Raises CommandFailedError if it was deleted or recreated."""
         live = self.kubectl.find(CLUSTERS, self.name)
         if live is None or live["metadata"]["uid"] != self.live["metadata"]["uid"]:
             raise CommandFailedError(f"KVCluster {self} was deleted")

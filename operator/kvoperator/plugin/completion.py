@@ -1,4 +1,4 @@
-"""Shell completion. kubectl's own script asks the program ``kubectl_complete-kv`` about all after ``kv``."""
+"""Shell completion. kubectl's own script calls ``kubectl_complete-kv`` for the words after ``kv``."""
 
 from collections.abc import Sequence
 from typing import Final

@@ -66,7 +66,7 @@ def collect(session: ClusterSession) -> Json:
         for name in {**cluster.members, **pods}
     ]
     known_pods = None if "pods" in missing else pods
-    # If members were asked in vain, only an operator that is known to run can speak for them.
+    # If the members were queried but none answered, trust the status only if an operator is known to run.
     is_trusted = outdated is None and bool(has_operator or not answers)
     serves = _serves(cluster, known_pods, answers, trusts_status=is_trusted)
     doubts = [*filter(None, [outdated]), *_contradictions(cluster, known_pods, answers, serves=serves)]
@@ -140,7 +140,7 @@ def _is_closed(cluster: Cluster) -> bool:
 def _contradictions(
     cluster: Cluster, pods: dict[str, Json] | None, answers: dict[str, Json], *, serves: bool | None
 ) -> Iterator[Problem]:
-    """Where members and pods are worse than the status says."""
+    """Problems that the members and pods show, but that the status doesn't report yet."""
     if cluster.holds("Available") and serves is False:
         advice = "If this lasts, check that the operator runs."
         yield Problem("NoLeader", "no member has a leader, but the status doesn't say so yet", advice)

@@ -1,7 +1,7 @@
 """Port-forwards to the members.
 
 `kubectl port-forward` ends, or stops working, when its pod is replaced or a connection is reset. So clients
-connect to a local port that stays, and a new kubectl starts behind it whenever one is needed.
+connect to a stable local port, which relays to a kubectl process that is restarted whenever needed.
 """
 
 import contextlib
@@ -22,11 +22,17 @@ __all__ = ["Forwards"]
 _HOST: Final = "127.0.0.1"
 _START_S: Final = 30.0
 _STRAGGLER_S: Final = 2.0
-"""The wait for further forwards after the first one. Kubernetes needs 30 s to give up on a lost node."""
+"""How long to wait for the other forwards once the first is up.
+
+Kubernetes would take 30 s to give up on a lost node.
+"""
 _RETRY_S: Final = 1.0
 """The pause after a failed start, so that a client's retries don't flood the API server."""
 _SILENT_S: Final = 4.0
-"""A forward is replaced if a client gives up after so long without a byte. Less than the dial timeout."""
+"""Restart kubectl if a client disconnects after receiving nothing for this long.
+
+Must be less than the dial timeout.
+"""
 
 
 def _in_background(work: Callable[..., object], *arguments: object) -> None:
@@ -86,7 +92,7 @@ class _Forward:
         _in_background(self._accept)
 
     def open(self) -> _Process | None:
-        """The kubectl that forwards now. None if it doesn't start; `failure` then says why."""
+        """The running kubectl process, started if needed. None if it fails; `failure` then says why."""
         with self._lock:
             if self._process is not None and not self._process.is_stopped:
                 return self._process
@@ -119,13 +125,13 @@ class _Forward:
         with client, socket.socket() as member:
             process = self.open()
             if process is not None and not self._relay(client, member, process):
-                process.ended.wait(0.5)  # for its message
+                process.ended.wait(0.5)  # give kubectl time to print its error
                 self.failure = process.error and f"kubectl port-forward: {process.error}"
                 process.stop()
             _shut(client, socket.SHUT_RDWR)
 
     def _relay(self, client: socket.socket, member: socket.socket, process: _Process) -> bool:
-        """Copy both ways until one side closes. Return False if the forward seems to lead nowhere."""
+        """Relay both ways until one side closes. Return False if the port-forward seems to be dead."""
         begun_s = time.monotonic()
         has_left = threading.Event()
 
@@ -170,7 +176,7 @@ class Forwards:
         self._lock = threading.Lock()
 
     def start(self, pods: Sequence[str]) -> dict[str, str]:
-        """Start forwards side by side. Return why each pod has none yet; empty for those that have one."""
+        """Start the forwards concurrently. Return an error message for each pod, or "" if it is connected."""
         results = queue.SimpleQueue[tuple[str, object]]()
         for pod in pods:
             _in_background(lambda pod: results.put((pod, self._of_pod(pod).open())), pod)
@@ -203,7 +209,8 @@ class Forwards:
         if reader is not None and host == readers.reader_host(self._cluster, self._namespace, reader):
             return self._of_pod(readers.reader_name(self._cluster, reader))
         ordinal = names.ordinal_of_url(self._cluster, self._namespace, f"//{target}")
-        # A short name such as demo-0 may be a host near the user, for example the destination of a mirror.
+        # A short name such as demo-0 may be a host on the user's network, such as the destination of a
+        # mirror.
         if ordinal is None or f".{self._namespace}.svc" not in target:
             return None
         return self._of_pod(names.pod_name(self._cluster, ordinal))

@@ -13,7 +13,7 @@ __all__ = ["operator_runs", "why_outdated"]
 
 _LEASE_S: Final = 15.0
 _RENEWAL_S: Final = 3.0
-"""An operator renews its Lease every 2 s, or takes one that was given up."""
+"""Long enough to see the Lease change: operators renew it, or acquire a released one, every 2 s."""
 
 
 def operator_runs(cluster: Cluster) -> bool | None:

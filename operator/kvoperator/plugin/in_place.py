@@ -22,11 +22,11 @@ from kvoperator.plugin.waiting import WaitOptions, confirm, note, require_operat
 __all__ = ["restore_in_place"]
 
 _VALID_S: Final = 900
-"""Longer than an operator's restart, but too short for the restore to begin when nobody expects it."""
+"""How long a request stays valid: enough for an operator restart, but not for a surprise restore later."""
 
 
 def restore_in_place(cluster: Cluster, fields: Json, wait: WaitOptions, *, yes: bool, dry_run: bool) -> None:
-    """``fields`` has the request's fields that the user has chosen."""
+    """Request the restore and wait for it. ``fields`` are the request's fields that the user has chosen."""
     _check(cluster, fields)
     if dry_run:
         click.echo(f"{ANNOTATION_RESTORE}: '{_request(cluster, fields)}'")

@@ -1,4 +1,4 @@
-"""Runs the user's kubectl. Objects go to it through standard input, so no command line has a secret."""
+"""Runs the user's kubectl. Objects are sent on standard input, to keep secrets off the command line."""
 
 import json
 import re
@@ -20,7 +20,7 @@ SNAPSHOTS: Final = f"kvsnapshots.{VERSION}.{GROUP}"
 USERS: Final = f"kvusers.{VERSION}.{GROUP}"
 
 _SILENCE_S: Final = 3.0
-"""If kubectl takes longer, the user gets to see its messages: a login plugin may be waiting for an answer."""
+"""Show kubectl's stderr if it runs longer than this: a login plugin may be prompting the user."""
 _LOG_LINE: Final = re.compile(r"[EWI]\d{4} [\d:.]+ +\d+ \S+\] ")
 
 
@@ -54,7 +54,7 @@ class Kubectl:
         return replace(self, options={**self.options, "namespace": (namespace,)})
 
     def keep_context(self) -> None:
-        """Stay with the present context, even if the user switches to another one while a command runs."""
+        """Pin the current context, in case the user switches contexts while a command runs."""
         if "context" not in self.options:
             try:
                 self.options["context"] = (self.run("config", "current-context").strip(),)
@@ -98,7 +98,7 @@ class Kubectl:
         return next(iter(self.named(kind, name)), None)
 
     def named(self, kind: str, *names: str) -> list[Json]:
-        """Those of the objects that exist."""
+        """Get the objects with these names, skipping any that don't exist."""
         return (
             self._objects("get", "--output=json", "--ignore-not-found", "--", kind, *names) if names else []
         )
@@ -110,7 +110,7 @@ class Kubectl:
         return self._objects("create", "--filename=-", "--output=json", *options, stdin=manifest)[0]
 
     def patch(self, kind: str, live: Json, change: Json) -> Json:
-        """Change this very object, and not one that has taken its name meanwhile."""
+        """Merge-patch the object. The uid in the patch makes it fail if the object was recreated."""
         metadata = live["metadata"]
         patch = json.dumps({**change, "metadata": {**change.get("metadata", {}), "uid": metadata["uid"]}})
         return self._objects("patch", kind, metadata["name"], "--type=merge", "-p", patch, "--output=json")[0]

@@ -25,7 +25,7 @@ _RETRY_BY_HAND = "remove spec.follow.promote and set it again"
 
 
 def new_token() -> str:
-    """A value for an annotation that only has to change."""
+    """A fresh value for an annotation that triggers an action whenever it changes."""
     return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
@@ -56,7 +56,7 @@ def wake(name: str | None, wait: WaitOptions) -> None:
     require_operator(cluster, may_sleep=True)
     if cluster.spec.get("hibernated"):
         cluster.patch({"spec": {"hibernated": None}})
-    # The quorum is there before the client Service has a ready pod to send clients to.
+    # Also wait for a ready pod: the quorum forms before the client Service has an endpoint.
     if wait.for_cluster(
         cluster, lambda now: now.is_observed and now.holds("Available") and bool(now.status("readyReplicas"))
     ):

@@ -54,7 +54,7 @@ def operators_login(cluster: Cluster, side: PortTls, *, has_own_user: bool) -> L
         login = replace(login, authority=login.authority + b"\n" + side.authorities.encode())
     if not side.checks_certificate or (has_own_user and side.is_certificate_optional):
         return replace(login, certificate=b"", key=b"")
-    # A certificate works without a quorum and while the password changes; a password doesn't.
+    # Prefer the certificate: unlike a password, it works without a quorum and during a password change.
     return (
         replace(login, password="")
         if login.password and _has_common_name(login.certificate, login.user)
@@ -86,7 +86,7 @@ def _login(content: dict[str, bytes], keys: dict[str, str]) -> Login:
 
 
 def _has_common_name(certificate: bytes, user: str) -> bool:
-    """Whether members take the certificate's owner for this user."""
+    """Whether the certificate's common name is ``user``, so that it logs in as that user."""
     from cryptography import x509
 
     try:

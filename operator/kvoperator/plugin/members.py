@@ -21,7 +21,7 @@ __all__ = ["adopt", "detach", "recover", "replace"]
 
 
 def _cluster_of(member: str) -> tuple[Cluster, str]:
-    """The cluster whose name is part of the member's, and the member's name without ``pod/``."""
+    """Find the cluster from a member's pod name. Also return that name without ``pod/``."""
     match = re.fullmatch(r"(?:pods?/)?((.+)-(?:0|[1-9][0-9]*))", member)
     if match is None:
         raise click.UsageError(f"MEMBER is the name of a pod, such as demo-1, and not {member!r}")
@@ -44,7 +44,7 @@ def _no_member(cluster: Cluster, member: str) -> CommandFailedError:
 
 
 def _voter_of(member: str) -> tuple[Cluster, str]:
-    """Like `_cluster_of`, but refuses a reader, whose volume can't be continued from."""
+    """Like `_cluster_of`, but rejects a reader, because a cluster can't be rebuilt from its volume."""
     cluster, member = _cluster_of(member)
     if reader_ordinal(cluster.name, member) is not None:
         raise CommandFailedError(f"{member} is a reader, whose volume ends with its pod. Name a voter")
@@ -93,7 +93,7 @@ def replace(member: str, yes: bool, wait: WaitOptions) -> None:
 
 
 def _replace_reader(cluster: Cluster, member: str, wait: WaitOptions) -> None:
-    """A reader's volume and member end with its pod, so the operator needs no request."""
+    """Delete the reader's pod. Its volume and membership go with the pod, so no annotation is needed."""
     old_id = cluster.readers[member].get("id")
     cluster.kubectl.run("delete", "pod", member, "--ignore-not-found", "--wait=false")
 

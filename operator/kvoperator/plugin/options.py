@@ -76,7 +76,7 @@ def _for_kubectl(ctx: click.Context, param: click.Parameter, value: str | tuple[
 
 def _for_session(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
     if value == "":
-        # Perhaps a script's variable is unset. The default may be another cluster, or root.
+        # A script's variable may be unset. Using the default could pick another cluster, or log in as root.
         raise click.BadParameter("the name is empty")
     if value:
         setattr(ctx.ensure_object(ClusterSession), param.name or "", value)

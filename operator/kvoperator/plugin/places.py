@@ -22,7 +22,10 @@ _FIELDS: Final = {
 
 
 def with_place(flag: str, text: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
-    """Give a command the argument ``place``, which is None without ``flag``."""
+    """Add the URL option ``flag`` and the store options to a command.
+
+    The command receives them as one argument, ``place``, which is None if ``flag`` isn't given.
+    """
 
     def decorate(command: Callable[..., None]) -> Callable[..., None]:
         @click.option(flag, "url", metavar="URL", help=f"{text}: {_FORMS}.")

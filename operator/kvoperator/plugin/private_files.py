@@ -1,4 +1,4 @@
-"""Gives keys a path, which TLS libraries need, without leaving them on a disk."""
+"""Provides private keys as files, which TLS libraries need, without leaving them on disk."""
 
 import subprocess
 import sys
@@ -12,7 +12,10 @@ __all__ = ["in_temp_dir", "private_file"]
 
 
 def private_file(stack: ExitStack, content: bytes) -> str:
-    """The path of a file that is gone when ``stack`` closes or, except on Windows, the process is killed."""
+    """The path of a temporary file with this content.
+
+    The file disappears when ``stack`` closes. Except on Windows, it also disappears if the process is killed.
+    """
     if sys.platform == "darwin":
         return in_temp_dir(stack, content)
     return str(stack.enter_context(system.private_file(content)))

@@ -1,4 +1,4 @@
-"""Takes secrets, keys and values out of objects and logs. Of free text, only known parts stay."""
+"""Redacts secrets, keys and values from objects and logs. Only known parts of free text are kept."""
 
 import json
 import re
@@ -18,11 +18,11 @@ OWN_CONTAINERS: Final = frozenset(
     {names.CONTAINER, names.DETACH_CONTAINER, ARCHIVER_CONTAINER, FOLLOWER_CONTAINER}
     | {"restore", "snapshot", "operator", "trial"}
 )
-"""Other containers are the user's, so their commands and logs may have anything."""
+"""The operator's own containers. All others are the user's, whose commands and logs may hold secrets."""
 _FREE_TEXT: Final = frozenset({"httpHeaders", "exec", "volumeAttributes", "options"})
 """Fields of probes, hooks and volumes in which people put credentials."""
 _MIN_SECRET_LENGTH: Final = 6
-"""Shorter values, such as "true", are removed where they stand, but not searched for in other texts."""
+"""Shorter values, such as "true", are redacted in their own field, but not searched for in other strings."""
 
 _LOG_FIELDS: Final = frozenset(
     {"level", "ts", "time", "logger", "caller", "msg", "error", "method", "peer", "remote-addr", "checks"}
@@ -43,7 +43,7 @@ _PATTERNS: Final = (
 
 class Redactor:
     def __init__(self, clusters_and_users: Iterable[Json]) -> None:
-        """The variables and permissions in these objects are also removed wherever a message repeats them."""
+        """Collect these objects' env values and permission keys, to redact them from all messages too."""
         texts = {text for obj in clusters_and_users for text in _private_texts(obj.get("spec"))}
         self._known = sorted(
             (text for text in texts if len(text) >= _MIN_SECRET_LENGTH), key=len, reverse=True
@@ -57,7 +57,7 @@ class Redactor:
         return text
 
     def data(self, value: Any, field: str = "") -> Any:
-        """A copy of a Kubernetes object, or of the part that is in ``field``."""
+        """A redacted copy of a Kubernetes object, or of the value of its field ``field``."""
         if isinstance(value, str):
             return self.text(value)
         if field == "terminated" and "\n" in (at(value, "message") or "").strip():
@@ -73,7 +73,7 @@ class Redactor:
         }
 
     def log(self, text: str, *, about: str = "") -> str:
-        """The lines of a log. With ``about``, which is NAMESPACE/NAME, none about other objects."""
+        """Redact a log. With ``about`` (NAMESPACE/NAME), drop the lines about other objects."""
         kept = []
         left_out = 0
         for line in text.splitlines():

@@ -1,4 +1,4 @@
-"""report: a support bundle. It has no Secret, and nothing from the store."""
+"""report: a support bundle. It contains no Secrets, and none of the stored keys or values."""
 
 import io
 import json
@@ -133,7 +133,7 @@ class _Bundle:
         return [obj for obj in objects if _belongs_to(self._cluster, obj)]
 
     def _events(self, objects: list[Json]) -> list[Json]:
-        """By name, so that those about a pod's predecessors are there too."""
+        """The objects' Events. They are matched by name, not uid, to include earlier pods of that name."""
         wanted = {(obj["kind"], obj["metadata"]["name"]) for obj in objects}
         wanted |= {("Pod", name) for name in (*self._cluster.members, *self._cluster.readers)}
         events = self._read("events", partial(self._cluster.kubectl.all, "events"))
@@ -172,7 +172,10 @@ class _Bundle:
 
 
 def _belongs_to(cluster: Cluster, live: Json) -> bool:
-    """The pods that take backups or follow a source name their cluster in labels of their own."""
+    """Whether the object's labels name this cluster.
+
+    The archiver's and the follower's pods use the labels `backup-of` and `follower-of` for that.
+    """
     labels = at(live, "metadata", "labels") or {}
     return any(
         value == cluster.name and (label == names.LABEL_CLUSTER or label.endswith("-of"))

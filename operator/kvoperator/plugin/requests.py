@@ -15,7 +15,7 @@ from kvoperator.plugin.waiting import WaitOptions
 __all__ = ["request"]
 
 _ANSWER_S: Final = 30.0
-"""A request counts as dropped after this long without an annotation, an operation or an effect."""
+"""A request counts as dropped if its annotation is gone and no work has begun for this long."""
 
 
 def request(
@@ -29,7 +29,7 @@ def request(
 ) -> Cluster | None:
     """Return the cluster once the request is carried out; None with --no-wait.
 
-    ``has_begun`` tells that the operator works on the request, or has done so.
+    ``has_begun`` returns whether the operator has started on the request, or has finished it.
     """
     earlier = _refusals(cluster, annotation, value) if wait.is_on else {}
     cluster.annotate(annotation, value)
@@ -60,7 +60,7 @@ def request(
 
 
 def _refusals(cluster: Cluster, annotation: str, value: str) -> dict[str, str]:
-    """The messages, by the Events' uids."""
+    """The messages of the RequestRefused Events for this request, by Event uid."""
     selector = f"--field-selector=involvedObject.uid={cluster.live['metadata']['uid']},reason=RequestRefused"
     try:
         events = cluster.kubectl.all("events", selector)

@@ -29,9 +29,10 @@ def with_age(moment: str) -> str:
 
 
 def planned_archive(source: Cluster, point: Json, name: str | None) -> str | None:
-    """Ask the restore's own planner which history has the point; None if it can't be asked.
+    """The name of the archive that contains the point; None if that can't be determined.
 
-    It runs in the archiver's pod, which reaches the target. Raises CommandFailedError with its refusal.
+    This runs the restore planner in the archiver's pod, which can reach the backup target, and prints its
+    warnings. Raises CommandFailedError if the planner rejects the point.
     """
     pod = f"{archiver_name(source.name)}-0"
     answer = {}

@@ -24,7 +24,10 @@ from kvoperator.plugin.waiting import YES, WaitOptions, note, waits
 __all__ = ["restore"]
 
 _NOT_COPIED: Final = ("backup", "bootstrap", "follow", "hibernated", "paused", "service")
-"""With these, the new cluster would not start, or would compete with the old one for a volume or a name."""
+"""Spec fields that the new cluster doesn't inherit.
+
+With them, it would not start, or would compete with the old cluster for a volume or a name.
+"""
 _FAILURES: Final = frozenset(
     {"RestoreFailed", "InitFailed", "SnapshotMissing", "SpecInvalid", "NameTaken", "ForeignVolume"}
 )
@@ -140,7 +143,11 @@ def restore(
 
 
 def _folder_with(source: Cluster, point: Json) -> str | None:
-    """The point may be in a predecessor's archive. Without a plan, the restore searches all of them."""
+    """The archive folder that contains the point, which may be a predecessor's; None for the default.
+
+    If the planner can't be asked and the point predates the current archive, return the parent folder, so
+    that the restore searches all archives.
+    """
     if name := planned_archive(source, point, None):
         return f"{source}/{name}"
     return str(source) if before_archive(source.status("backup") or {}, point.get("time"), None) else None
@@ -202,7 +209,7 @@ def _snapshot_ref(snapshot: Json) -> Json:
 
 
 def _account(spec: Json) -> Json:
-    """The service account that wrote the backup probably has the role that reads it."""
+    """Reuse the service account that wrote the backup, since it can probably read it too."""
     name = at(spec, "podTemplate", "spec", "serviceAccountName")
     return {"serviceAccountName": name} if name else {}
 
@@ -226,7 +233,7 @@ def _settings(source: Cluster | None) -> Json:
 
 
 class _RestoreWatcher:
-    """Follows the restore of a new cluster."""
+    """Polls a new cluster's restore, prints its log, and sets `spec.auth.managed` if the backup needs it."""
 
     def __init__(self) -> None:
         self._printed_lines: set[str] = set()
@@ -251,7 +258,10 @@ class _RestoreWatcher:
         return cluster.is_settled
 
     def _relay_log(self, cluster: Cluster) -> None:
-        """Only the agent can read the archive. It logs the point's age before it begins, and its doubts."""
+        """Print new lines of the restore agent's log.
+
+        Only the agent can read the archive, so only its log has the restore point's age and any warnings.
+        """
         with suppress(KubectlError):
             log = cluster.kubectl.run("logs", names.pod_name(cluster.name, 0), "-c", RESTORE_CONTAINER)
             for line in log.splitlines():

@@ -178,7 +178,7 @@ def _table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> Iterator
 
 
 def _cut(text: str, width: int) -> str:
-    """Keep both ends: the names of pods differ at the end, and those of nodes often at the start."""
+    """Shorten in the middle: pod names differ at the end, and node names often at the start."""
     head = (width - 2) // 2
     return text if len(text) <= width else f"{text[:head]}..{text[head + 2 - width :]}"
 

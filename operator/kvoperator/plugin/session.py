@@ -38,7 +38,7 @@ class ClusterSession(Session):
     _forwards: Forwards | None = None
 
     def choose(self, name: str | None) -> Cluster:
-        """The cluster of a command that has its name as an argument."""
+        """Select the cluster by a command's CLUSTER argument, which must agree with -c."""
         if name and self.kvcluster not in (None, name):
             raise click.UsageError(f"two clusters are named: {name} and {self.kvcluster}")
         self.kvcluster = name or self.kvcluster
@@ -99,7 +99,7 @@ class ClusterSession(Session):
         running = [name for name in wanted if at(pods.get(name), "status", "phase") == "Running"]
         if not running:
             raise CommandFailedError(_why_none_runs(cluster, wanted))
-        # The pods tell how they serve. While TLS is being changed, the spec doesn't.
+        # Take the TLS settings from the pods: during a TLS change, they differ from the spec.
         sides = {name: transport.client for name, pod in pods.items() if (transport := transport_in(pod))}
         usual = next((sides[name] for name in running if name in sides and sides[name].serves_tls), PortTls())
         self._log_in(usual)
@@ -108,7 +108,7 @@ class ClusterSession(Session):
         failures = forwards.start(running)
         if all(failures.values()):
             raise CommandFailedError(f"can't reach {running[0]}: {failures[running[0]]}")
-        # Clients use the first endpoint until it fails.
+        # Put reachable, ready members first: clients use the first endpoint until it fails.
         wanted.sort(key=lambda name: bool(failures.get(name, True)) or not is_pod_ready(pods[name]))
         self.endpoints = tuple(
             names.client_url(

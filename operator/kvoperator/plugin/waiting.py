@@ -1,4 +1,4 @@
-"""The commands that change a cluster ask first, wait for the operator, and report the result."""
+"""Helpers for commands that change a cluster: confirm, wait for the operator, and report the result."""
 
 import sys
 from collections.abc import Callable
@@ -34,7 +34,7 @@ def note(text: str) -> None:
 
 
 def confirm(cluster: Cluster, consequence: str, *, yes: bool) -> None:
-    """The user types the cluster's name, which is harder to do by habit than typing y."""
+    """Ask the user to type the cluster's name, which is harder to do by habit than typing y."""
     context = "".join(f" in context {name}" for name in cluster.kubectl.options.get("context", ()))
     note(f"KVCluster {cluster}{context}: {consequence}")
     if yes:
@@ -49,7 +49,11 @@ def confirm(cluster: Cluster, consequence: str, *, yes: bool) -> None:
 
 
 def require_operator(cluster: Cluster, *, may_sleep: bool = False) -> None:
-    """Refuse a request that would wait, and take effect at some later time when nobody expects it."""
+    """Raise CommandFailedError if the cluster's state keeps the operator from acting on a request now.
+
+    The request would otherwise take effect later, when nobody expects it. ``may_sleep`` accepts a hibernated
+    cluster.
+    """
     if cluster.live["metadata"].get("deletionTimestamp"):
         raise CommandFailedError(f"{cluster} is being deleted")
     if cluster.spec.get("paused"):
@@ -70,9 +74,10 @@ class WaitOptions:
     timeout_s: float
 
     def until(self, poll: Callable[[], tuple[bool, str]], *, afterwards: str) -> bool:
-        """Repeat ``poll``, which returns whether the work is done, and its state. False with --no-wait.
+        """Call ``poll`` until the work is done, and return True. With --no-wait, return False at once.
 
-        ``afterwards`` is for a user who stops waiting.
+        ``poll`` returns whether the work is done, and a progress message. ``afterwards`` is the hint to print
+        if the wait ends early.
         """
         if not self.is_on:
             click.echo(f"Requested. {with_context(afterwards)}")
@@ -105,7 +110,10 @@ class WaitOptions:
     def for_cluster(
         self, cluster: Cluster, is_done: Callable[[Cluster], bool], hint: str = ""
     ) -> Cluster | None:
-        """Return the cluster once ``is_done``, which raises CommandFailedError if the work has failed."""
+        """Poll the cluster until ``is_done``, and return it; None with --no-wait.
+
+        ``is_done`` raises CommandFailedError if the work has failed.
+        """
         latest = cluster
 
         def poll() -> tuple[bool, str]:

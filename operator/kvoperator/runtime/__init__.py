@@ -1,1 +1,1 @@
-"""The process: its settings, its Lease, and the loops that run the passes."""
+"""The operator's process: its settings, leader election, and the reconcile loops."""

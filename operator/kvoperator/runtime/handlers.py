@@ -1,6 +1,6 @@
 """The kopf handlers. Each event of a KVCluster, KVSnapshot or KVUser reaches the operator through them.
 
-A handler stores the object in the cache, which starts the passes unless the operator has only set a status.
+A handler stores the object in the cache. That triggers a reconcile, except for the operator's status writes.
 
 The handlers make no decisions. kopf's daemons and deletion handlers aren't used, because they put a finalizer
 on every KVCluster. Without an operator, nobody could then delete one.
@@ -23,7 +23,7 @@ def configure(settings: kopf.OperatorSettings) -> None:
     """Configure kopf."""
     # kopf removes this finalizer from objects that don't seem to need it, so it must not be the operator's.
     settings.persistence.finalizer = f"{GROUP}/unused"
-    # By default, kopf kills the process ten minutes after it has failed, even if it runs again by then.
+    # By default, kopf kills the process ten minutes after kopf has failed, even if it was restarted since.
     settings.process.ultimate_exiting_timeout = None
     settings.peering.standalone = True
     # The operator posts its own Events. kopf would also post its log lines as Events.

@@ -1,4 +1,4 @@
-"""Runs the passes while this process leads: one loop for each object, woken by events and timers."""
+"""The leader's reconcile loops: one per object, woken by events and timers. A pass is one iteration."""
 
 import asyncio
 import contextlib
@@ -64,7 +64,7 @@ class _Loops:
                 if delay_s is not None:
                     await _wait(wake, delay_s)
                 elif not wake.is_set():
-                    # After an event in the meantime, there may be a new object with this name.
+                    # Exit only if no event arrived during the pass: the object may have been recreated.
                     break
         finally:
             del self._wake[key], self._tasks[key]
@@ -132,7 +132,7 @@ class Runtime:
                 delay_s = await reconciler.run_pass(*key)
             finally:
                 del self._running_since[slots, key]
-        # If this pass had to wait for others, make the next one later.
+        # Back off under load: wait at least as long as this pass had to queue for a slot.
         return None if delay_s is None else max(delay_s, begun_s - queued_s)
 
     async def _guarded(self, reconciler: Reconciler, slots: asyncio.Semaphore, key: Key) -> float | None:

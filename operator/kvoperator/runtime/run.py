@@ -29,7 +29,10 @@ logger = logging.getLogger(__name__)
 EXIT_LOST = 1
 
 _LANE_WAIT_S = 1.0
-"""Enough for a lane's requests if all is well, including a login."""
+"""How long a reconcile pass waits for its lanes (independent areas of work, such as backups).
+
+This is normally enough for a lane's requests, including a login.
+"""
 
 
 def _exit_now(reason: str) -> None:
@@ -92,11 +95,11 @@ async def run(settings: Settings) -> int:
             settings.http_port,
             metrics.registry,
             is_alive=lambda: not runtime.is_stuck,
-            # A standby counts as ready, since it can take over at any moment.
+            # An operator that waits for the Lease counts as ready, since it can take over at any moment.
             is_ready=lambda: is_serving,
         )
         stack.push_async_callback(site.cleanup)
-        # If the cache ended, the operator would continue with copies that get older and older.
+        # If either task ended unnoticed, the operator would act on an ever staler cache.
         _keep_running(stack, cache.run(), "the cache ended")
         _keep_running(stack, watches.run(), "the watches ended")
         if not await _until_stopped(cache.wait_until_filled(), stop):

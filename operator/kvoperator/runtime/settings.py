@@ -42,6 +42,7 @@ class Settings:
     allowed_issuers: frozenset[str] = frozenset()
 
     def consent(self, *, is_upgraded: bool) -> ConsentPolicy:
+        """The consent policy. Auto enforces it unless the operator was upgraded from before 0.3.0."""
         is_enforced = not is_upgraded if self.consent_mode == "Auto" else self.consent_mode == "Enforce"
         return ConsentPolicy(is_enforced=is_enforced, issuers=self.allowed_issuers)
 

@@ -1,8 +1,8 @@
-"""Keeps kopf's watches running, and makes up for what they can miss.
+"""Keeps kopf's watches running, and makes up for events that they miss.
 
-kopf ends after most errors on a watch. It doesn't report objects that were deleted while a watch was
-interrupted, and after Kubernetes was restored from a backup it waits for a version that no longer exists. So
-the objects are also listed now and then, and kopf is started again if it has fallen silent.
+kopf exits after most watch errors. It doesn't report objects that were deleted while a watch was interrupted,
+and after Kubernetes was restored from a backup it waits for a resourceVersion that no longer exists. So the
+objects are also relisted periodically, and kopf is restarted if it has missed changes.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 
 _RESTART_S: Final = 2.0
 _DELIVERY_S: Final = 5.0
-"""kopf gets this long to report what a list has shown."""
+"""How long kopf has to deliver a change that a relist has found, before it is restarted."""
 _RELIST_S: Final = 60.0
 
 
@@ -46,7 +46,7 @@ class Watches:
             await asyncio.sleep(_RESTART_S)
 
     async def _relist(self) -> set[str | None]:
-        """Return the namespaces that the operator may read. Any other would end kopf."""
+        """Relist all objects, and return the readable namespaces. Watching any other would make kopf exit."""
         self.cache.was_interrupted.clear()
         feeds = self.cache.handled
         for (resource, _), feed in feeds.items():

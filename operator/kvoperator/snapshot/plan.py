@@ -48,7 +48,7 @@ class ObservedSnapshot:
     agent_image: str
     cluster: SnapshotCluster | None
     cluster_problem: str = ""
-    """Why the cluster can't be copied yet."""
+    """Why no snapshot of the cluster can be taken yet."""
     job_problem: str = ""
     """Why the Job can't be created yet."""
     job: ObservedJob | None = None
@@ -191,7 +191,7 @@ def _artifact(spec: SnapshotSpec, observed: ObservedSnapshot, job: ObservedJob) 
     if size is None or sha256 is None or revision is None:
         return None
     return Artifact(
-        # Ask the Job and not the spec: an operator of another version may have created it.
+        # Take the location from the Job, not the spec: another operator version may have created the Job.
         uri=uri_of(job.target, spec.pvc_claim),
         bytes=size,
         sha256=sha256,

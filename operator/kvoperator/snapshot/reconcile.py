@@ -129,7 +129,10 @@ class SnapshotReconciler:
         return self._consent().explain(missing.message) if missing else ""
 
     async def _release(self, namespace: str, job: ObservedJob | None, *, is_retried: bool = False) -> None:
-        """End a pod that only a sidecar keeps running. If its Job stays, the Job starts another pod."""
+        """Stop a pod whose agent has exited, but which a sidecar keeps running.
+
+        With ``is_retried``, delete only the pod, so that the Job starts another. Otherwise delete the Job.
+        """
         if job is None or not job.is_owned or job.held_pod is None:
             return
         resource, (name, uid) = (PODS, job.held_pod) if is_retried else (JOBS, (job.name, job.uid))
@@ -138,8 +141,9 @@ class SnapshotReconciler:
             await self._cache.delete(resource, namespace, name, uid=uid)
 
     async def _bounded(self, namespace: str) -> frozenset[str]:
+        """The resources for which a LimitRange sets a minimum or a ratio."""
         ranges: list[Manifest] = []
-        with contextlib.suppress(KubeRefusedError):  # The operator's rights may be older than the operator.
+        with contextlib.suppress(KubeRefusedError):  # the RBAC rules may be from an older release
             ranges = await self._kube.list(LIMIT_RANGES, namespace)
         limits = [limit for limit_range in ranges for limit in limit_range["spec"].get("limits") or ()]
         bounds = (limit.get(bound) or () for limit in limits for bound in ("min", "maxLimitRequestRatio"))

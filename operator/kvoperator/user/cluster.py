@@ -46,7 +46,10 @@ class UserCluster:
         return names.service_url(self.name, self.namespace, has_tls=self.spec.has_tls)
 
     def needs_secret(self, name: str) -> bool:
-        """Whether the cluster uses this Secret beside the KVUser, or will with managed TLS or logins."""
+        """Whether the cluster reserves this Secret name in the KVUser's namespace.
+
+        This includes the names that it would use with managed TLS or managed authentication.
+        """
         if self.grant is not None:
             return False
         cluster, spec = self.name, self.spec
@@ -116,7 +119,7 @@ async def find_cluster(tools: Tools, user: Manifest, identity: Identity) -> User
 
 
 async def _present_spec(tools: Tools, cluster: Manifest) -> ClusterSpec:
-    """The spec, and how the members serve clients at this step of a change of TLS."""
+    """The cluster's spec, with ``transport`` set to the current step of any TLS change."""
     spec = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"])
     now_s = tools.clock()
     observed = await observe_objects(tools.cache, cluster, tools.default_images, now_s)
@@ -126,7 +129,7 @@ async def _present_spec(tools: Tools, cluster: Manifest) -> ClusterSpec:
 
 
 async def read_accounts(accounts: AccountsApi, identity: Identity) -> Accounts:
-    """The role and the users, without trying a password."""
+    """Read the KVUser's role, its user, and the stand-in user for rotations. No password is checked."""
     user, stand_in = [await accounts.roles_of(name) for name in (identity.user, identity.stand_in)]
     return Accounts(
         permissions=await accounts.permissions_of(identity.role),

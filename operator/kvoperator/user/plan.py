@@ -1,4 +1,4 @@
-"""The differences between a KVUser and what the cluster has.
+"""Plans the changes that make the cluster's users and role match a KVUser.
 
 A user has only one password, and pods see a changed Secret a minute or more late. If they can't log in with a
 certificate meanwhile, a stand-in user gets the new password first, and the Secret names the stand-in. The
@@ -18,12 +18,12 @@ __all__ = ["Account", "Accounts", "is_foreign", "plan_accounts"]
 class Account:
     roles: frozenset[str]
     has_password: bool = False
-    """It has the wanted password."""
+    """The account's password is the wanted one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Accounts:
-    """What the cluster has of one KVUser. None stands for what doesn't exist."""
+    """One KVUser's role permissions and users in the cluster. Each is None if it doesn't exist."""
 
     permissions: auth.Permissions | None
     user: Account | None
@@ -31,7 +31,10 @@ class Accounts:
 
 
 def is_foreign(existing: Accounts, *, was_created: bool) -> bool:
-    """Whether somebody else has made a user of this name. ``was_created`` is what the status says."""
+    """Whether somebody else created a user of this name.
+
+    ``was_created`` is True if the KVUser's status says that the operator created its account in this cluster.
+    """
     return (
         existing.permissions is None and not was_created and (existing.user or existing.stand_in) is not None
     )
@@ -42,8 +45,9 @@ def plan_accounts(
 ) -> list[auth.AuthChange]:
     """The changes, in the order in which to make them.
 
-    With ``is_takeover``, the users are those of an earlier KVUser of this name. They are made anew unless
-    they have the right password: no other change takes a password away, or gives a user its first one.
+    With ``is_takeover``, the existing users belong to an earlier KVUser of this name. They are recreated
+    unless they have the right password, because that is the only way to remove a password, or to give one to
+    a passwordless user.
     """
     identity = spec.identity
     present = existing.permissions or {}
@@ -68,7 +72,8 @@ def plan_accounts(
         if account is None:
             changes.append(auth.AddUser(name, password))
         elif password is not None and not account.has_password and not is_kept:
-            # Revoke first: the password is refused if somebody has added the user again without one.
+            # Revoke other roles first: SetPassword fails if somebody has recreated the user without a
+            # password.
             changes += (auth.RevokeRole(name, other) for other in sorted(roles - {role}))
             roles &= {role}
             changes.append(auth.SetPassword(name, password))

@@ -11,7 +11,10 @@ __all__ = ["refresh_mounts"]
 
 
 async def refresh_mounts(tools: Tools, secret: Manifest) -> None:
-    """A kubelet updates a pod's volumes when the pod changes, and otherwise only after a minute or more."""
+    """Annotate each pod that mounts the Secret.
+
+    A kubelet updates a pod's volumes when the pod changes, and otherwise only after a minute or more.
+    """
     metadata = secret["metadata"]
     patch = {"metadata": {"annotations": {ANNOTATION_SECRET_VERSION: metadata["resourceVersion"]}}}
     for pod in await tools.kube.list(PODS, metadata["namespace"]):

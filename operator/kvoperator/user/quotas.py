@@ -1,4 +1,7 @@
-"""What became of a KVUser's quotas. The cluster's lane `quotas` sets them, because rules can conflict."""
+"""Reads the state of a KVUser's quotas from the KVCluster's status.
+
+`cluster.lanes.quotas` sets all quotas in one place, because their rules can conflict.
+"""
 
 from typing import Final
 

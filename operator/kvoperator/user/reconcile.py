@@ -1,4 +1,4 @@
-"""One pass over one KVUser. After its deletion, the cluster's lane `users` removes the account."""
+"""Reconciles one KVUser. After a KVUser is deleted, `cluster.lanes.users` removes its account."""
 
 import asyncio
 from contextlib import suppress
@@ -21,7 +21,7 @@ from kvoperator.user.sync import UserSync
 __all__ = ["UserReconciler"]
 
 _POLL_S: Final = 10.0
-"""No watch reports changes to Secrets, or to the users in a cluster."""
+"""The operator has to poll: no watch reports changes to Secrets, or to the users in a cluster."""
 _RETRY_S: Final = 2.0
 _RETRY_CONFLICT_S: Final = 0.2
 
@@ -30,6 +30,7 @@ _RETRY_CONFLICT_S: Final = 0.2
 class _Memory:
     uid: str
     checked: object = None
+    """`UserSync.checked` from the last pass."""
     renewed_s: float = 0.0
 
 
@@ -70,7 +71,7 @@ class UserReconciler:
                     with suppress(BlockedError):  # the status shows the obstacle instead
                         await sync.renew_certificate()
                 raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {cluster.name} {cluster.obstacle}")
-            # Of two KVUsers with the same user name, only one may find the name free.
+            # Serialize KVUsers with the same user name, so that only one of them finds the name unused.
             async with self._locks.setdefault((namespace, cluster.name, spec.identity.user), asyncio.Lock()):
                 try:
                     await sync.run()
@@ -90,7 +91,7 @@ class UserReconciler:
         return _RETRY_S if reason in (Reason.CLUSTER_NOT_READY, Reason.QUOTA_PENDING) else _POLL_S
 
     async def _remove_finalizer(self, user: Manifest) -> None:
-        """Version 0.2.0 set one. Without an operator, it blocks the deletion of the namespace."""
+        """Remove the finalizer of version 0.2.0. Without an operator, it blocks deleting the namespace."""
         metadata = user["metadata"]
         if FINALIZER in (present := metadata.get("finalizers") or []):
             finalizers = [finalizer for finalizer in present if finalizer != FINALIZER]

@@ -22,14 +22,14 @@ _FILES: Final = {"ETCDCTL_CACERT": "authority", "ETCDCTL_CERT": "certificate", "
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SecretNotes:
-    """The operator's state for a KVUser. It is in the Secret, because more people may read the status."""
+    """The operator's state for a KVUser. It is kept in the Secret, which fewer can read than the status."""
 
     keys: Mapping[str, str] = field(default_factory=dict)
-    """The names of the keys, so that their values survive a renaming."""
+    """The `spec.secret.keys` that the Secret was written with, so that values survive renaming a key."""
     applied: str = ""
-    """Digest of the password that the user was last given. It tells a drift from a new password."""
+    """Digest of the password last set. It tells a change in the cluster from a change in the Secret."""
     pending: str = ""
-    """Digest of the password that only the stand-in has so far."""
+    """During a rotation: digest of the new password, which only the stand-in user has; see `user.plan`."""
     pending_until_s: int = 0
 
 
@@ -56,7 +56,10 @@ def values_of(secret: Manifest | None, spec: UserSpec) -> dict[str, bytes]:
 
 
 def is_own(secret: Manifest, user: Manifest) -> bool:
-    """Whether the operator has made it for this KVUser. After a restore from a backup, the uids differ."""
+    """Whether the operator created the Secret for this KVUser.
+
+    The owner is matched by name, because uids change in a restore from a backup.
+    """
     metadata = secret["metadata"]
     owners = [owner for owner in metadata.get("ownerReferences") or () if owner.get("controller")]
     if owners:
@@ -82,6 +85,7 @@ def user_secret(
     for variable, name in _FILES.items():
         if name in values:
             content[variable] = f"{spec.mount_path}/{spec.keys[name]}".encode()
+    # A user from another namespace is confined to its prefix, so tell kvclient where it may store receipts.
     writable = [key for (key, end), access in spec.permissions.items() if end and access == "readwrite"]
     if spec.identity.tenant and (prefix := min(writable, default=b"").strip(b"\0")):
         content[RECEIPTS_ENTRY] = prefix

@@ -1,4 +1,8 @@
-"""Reads the Secrets that a KVUser refers to. Its author may have no right to them, so they need consent."""
+"""Reads the Secrets that a KVUser refers to.
+
+The KVUser's author may have no access to them, so each Secret must allow the use with an annotation (its
+consent).
+"""
 
 from dataclasses import dataclass
 
@@ -24,7 +28,10 @@ class SecretReader:
     """Names a Secret that was used without consent."""
 
     async def read(self, name: str) -> dict[str, bytes]:
-        """The content of a Secret that the KVUser names. No consent reveals a cluster's own credentials."""
+        """The content of a Secret that the KVUser names.
+
+        A cluster's own credentials are refused even with consent.
+        """
         secret = await self.tools.kube.get(SECRETS, self.kvuser["metadata"]["namespace"], name)
         is_managed = secret and has_labels(secret, {"app.kubernetes.io/managed-by": names.FIELD_MANAGER})
         if is_managed or self.cluster.needs_secret(name):

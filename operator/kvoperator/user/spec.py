@@ -38,7 +38,7 @@ class UserSpec:
     keys: Mapping[str, str]
     mount_path: str
     exceeds_grant: bool = False
-    """The KVUser asks for more than ``permissions``."""
+    """The KVUser asks for keys outside its grant. ``permissions`` has only the granted part."""
 
 
 def parse_user_spec(user: Mapping[str, Any]) -> UserSpec:
@@ -78,7 +78,7 @@ def parse_user_spec(user: Mapping[str, Any]) -> UserSpec:
 
 
 def within_grant(user: Mapping[str, Any], spec: UserSpec, grant: Grant) -> UserSpec:
-    """A tenant gets the granted part of what it asks for, and by default its whole prefix."""
+    """Limit a KVUser from another namespace to its granted prefix. By default, it gets the whole prefix."""
     if user["spec"].get("permissions") is None:
         return replace(spec, permissions={range_of_prefix(grant.prefix): "readwrite"})
     confined = grant.confine(spec.permissions)

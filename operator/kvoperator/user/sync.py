@@ -41,7 +41,10 @@ class UserSync:
     spec: UserSpec
     cluster: UserCluster
     checked: object
-    """Stands for the state in which the cluster last needed no change. It saves logins, which are costly."""
+    """The inputs at the last check that found nothing to change.
+
+    While they stay the same, the check and its costly logins are skipped.
+    """
     _sources: SecretReader = field(init=False)
 
     def __post_init__(self) -> None:
@@ -112,7 +115,7 @@ class UserSync:
 
     @property
     def _is_moving(self) -> bool:
-        """Whether the Secret has led to another cluster until now."""
+        """Whether the KVUser is moving to this cluster: its status still names another one."""
         return (self.user.get("status") or {}).get("cluster") not in (None, self.cluster.name)
 
     async def renew_certificate(self) -> None:
@@ -143,7 +146,7 @@ class UserSync:
         if status.cluster_id != cluster.cluster_id:
             message = f"another cluster answers at the addresses of KVCluster {cluster.name}"
             raise BlockedError(Reason.CLUSTER_NOT_READY, message)
-        if cluster.grant is not None and not status.is_enabled:  # a certificate would open all keys
+        if cluster.grant is not None and not status.is_enabled:  # a certificate would unlock all keys
             message = (
                 f"ask the owner of KVCluster {cluster.namespace}/{cluster.name} to set its spec.auth.managed"
             )
@@ -207,7 +210,8 @@ class UserSync:
         # In another cluster, such as a restored one, no application relies on the old password.
         is_new = bool(is_refused) and was_created and digest != notes.applied
         if is_refused and was_created and not is_new:
-            # Record it first: if the answer to the reset is lost, no later pass finds a drift.
+            # Record the drift first: if the reset succeeds but its response is lost, no later pass can detect
+            # it.
             message = f"somebody has changed the password of {identity.user} in the cluster; resetting it"
             fields = {"lastPasswordReset": to_timestamp(now_s)}
             self.user = await write_status(self.tools, self.user, Reason.PASSWORD_DRIFTED, message, fields)

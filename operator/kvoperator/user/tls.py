@@ -1,4 +1,4 @@
-"""The authority and the client certificate in a KVUser's Secret."""
+"""The CA certificate and the client certificate in a KVUser's Secret."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -21,7 +21,7 @@ __all__ = ["UserTls", "user_tls"]
 class UserTls:
     values: Mapping[str, bytes] = field(default_factory=dict, repr=False)
     names_user: bool = False
-    """The certificate is known to log the user in."""
+    """The certificate is known to authenticate as this user, by its common name."""
     problem: str = ""
     """Why the application needs a certificate and gets none."""
 
@@ -80,14 +80,15 @@ async def user_tls(sources: SecretReader, spec: UserSpec, before: Mapping[str, b
         sources.require_consent(signer)  # other servers may trust this authority too
     name = "" if spec.is_certificate_anonymous else user
     lifetime_s = ((cluster.spec.tls and cluster.spec.tls.managed) or ManagedTls()).lifetime_s
-    # The operator's own certificate moves to a new authority only when all members trust that.
+    # During a CA rotation, keep the old certificate until the operator's own is from the new CA. That happens
+    # only once all members trust the new CA.
     may_wait = is_trusted and not is_issued_by(of_operator.get("tls.crt", b""), authority.certificate)
     if (
         facts is None
         or facts.common_name != name
         or not (may_wait or is_issued_by(pair.certificate, authority.certificate))
         or facts.lifetime_s > lifetime_s + 1
-        # No certificate outlives its authority, so renewing the last one would gain nothing.
+        # No certificate outlives its CA, so don't renew one that already expires together with the CA.
         or (now_s >= facts.renewal_s and facts.expires_s < issuer.expires_s)
     ):
         pair = issue(authority, name, now_s=now_s, lifetime_s=lifetime_s)

@@ -2,6 +2,10 @@
 
 The cluster's mode chooses the rules of the serial lane; see `modes.table`. A plan needs nothing from earlier
 passes except the status and the marks on objects, so an operator that was killed at any point can continue.
+
+A pass is one run of the reconcile loop. A lane is an independent area of work on a cluster, such as backups.
+The serial lane changes members, pods and volumes, one step at a time. Marks are the operator's labels and
+annotations.
 """
 
 from collections.abc import Collection, Mapping
@@ -51,8 +55,9 @@ class Plan:
     changes: Mapping[str, Change[Any]]
     """The change of each other lane that has one."""
     admits_lanes: bool
+    """False if the other lanes may make no changes in this pass, for example while the cluster is paused."""
     is_brief: bool
-    """The pass takes only short steps, which need nothing in the status."""
+    """All actions of the pass are short steps that don't need the status to be written first."""
     status: ClusterStatus
     reason: Reason
     message: str
@@ -110,7 +115,10 @@ def plan(
 def _choose_changes(
     context: Context, proposals: Mapping[str, Proposal[Any]], attempts: Mapping[str, Attempts]
 ) -> tuple[dict[str, Change[Any]], list[str]]:
-    """The first change of each lane outside its backoff, and the work that keeps the cluster from Ready."""
+    """Pick each lane's first change that isn't in backoff.
+
+    Also return descriptions of the pending work that keeps the cluster from being Ready.
+    """
     changes = dict[str, Change[Any]]()
     work = []
     for lane, proposal in proposals.items():
@@ -140,7 +148,7 @@ def _decide(context: Context) -> Decision:
     admits_lanes = decision is None or decision.admits_lanes
     decision = evidence.hold_back(context, decision or _first(row.rules, context) or SETTLED)
     if decision.action is not None and context.is_backing_off(decision.action):
-        # The rule can't do without this step.
+        # The rule depends on this action, so wait for its backoff to end.
         decision = replace(decision, action=None, requeue_after_s=REQUEUE_WAITING_S)
     return replace(decision, admits_lanes=admits_lanes)
 
@@ -172,7 +180,8 @@ def context_of(
     observed = replace(observed, status=corrected_status(spec, observed, now_s))
     view = view_of(observed)
     mode = mode_of(spec, observed, view)
-    # The role's name depends on when the cluster became unavailable, and waking resets that time.
+    # This must come before `with_new_deadlines`: the awaited role's name (see `facts.access`) depends on when
+    # the cluster became unavailable, and waking from hibernation resets that time.
     awaited_role = access.role_to_await(spec, observed)
     if mode is not Mode.HIBERNATED:
         observed = hibernated.with_new_deadlines(spec, observed, now_s)

@@ -1,4 +1,7 @@
-"""The commands that the operator advises. Each names the namespace: another may have the same names."""
+"""The commands that the operator suggests to users.
+
+Each includes the namespace, because another namespace may have objects with the same names.
+"""
 
 import json
 from collections.abc import Mapping
@@ -53,7 +56,7 @@ def by_recreating(observed: Observed, purpose: str, outcome: Outcome) -> Remedy:
 
 
 def fresh_start(spec: ClusterSpec) -> tuple[str, Outcome]:
-    """The purpose and the outcome of founding a cluster with this spec on new volumes."""
+    """The purpose and outcome for a Remedy that bootstraps a cluster with this spec on new volumes."""
     if spec.follow is not None:
         return "To copy the source again", Outcome.COPIES_SOURCE
     if spec.restore is not None:

@@ -1,4 +1,4 @@
-"""Derives the members' StatefulSet from the spec and from what the cluster is going through."""
+"""Derives the members' StatefulSet from the spec and from any operation in progress."""
 
 from collections.abc import Mapping
 from dataclasses import replace
@@ -34,10 +34,13 @@ def wanted_workload(
     restarted_at: str,
     awaited_role: str,
 ) -> Manifest:
-    """An existing StatefulSet keeps its number of pods and its claim template. Other rules change those."""
+    """The StatefulSet to apply.
+
+    An existing one keeps its replica count and its claim template, which other rules change.
+    """
     workload = observed.workload
     source, sha256 = _restore_source(spec, observed)
-    # Use the current agent: the one that the cluster was created with may lack commands and fixes.
+    # Use the operator's current agent image: the cluster's original one may lack commands and fixes.
     pod_images = replace(images, agent=observed.default_images.agent)
     starts_together = initial_state == STATE_NEW and past.starts_together(spec, pod_images)
     first_replicas = spec.replicas if starts_together else past.initial_replicas(observed, view)
@@ -71,13 +74,13 @@ def wanted_workload(
 
 
 def _starting_again(inputs: WorkloadInputs, observed: Observed) -> WorkloadInputs:
-    """What a restore in place or the detaching of a copy changes in the StatefulSet."""
+    """Adjust the inputs during a restore in place, or while a copied cluster is being detached."""
     workload = observed.workload
     images = inputs.images
     if (progress := observed.active_restore) is not None:
         inputs = replace(inputs, replicas=workload.replicas if workload else 0, in_place=progress)
     elif restoring.has_leftover_copy(observed):
-        # Clean up with the member's image. Perhaps the restore has failed for lack of the agent's.
+        # Clean up with the member's image: the restore may have failed because the agent's image is missing.
         cleaner = replace(images, agent=node_image(inputs.spec.image, images.node))
         inputs = replace(inputs, images=cleaner, in_place=observed.last_restore)
     if (chosen := copy.chosen_claim(observed)) is None:

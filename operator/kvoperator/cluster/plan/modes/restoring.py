@@ -45,7 +45,7 @@ _STEPS: Final = SurvivorSteps(Reason.RESTORING, _WHY, forces_lost_pods=False)
 
 
 def has_leftover_copy(observed: Observed) -> bool:
-    """Whether a restore was given up, and the first pod has yet to be replaced by one that cleans up."""
+    """Whether a restore has failed, and no new first pod has cleaned up its partly restored data yet."""
     last = observed.last_restore
     pod = observed.pod(0)
     workload = observed.workload
@@ -88,6 +88,7 @@ def _record(
     result: Mapping[str, Any] | None = None,
     marks: Mapping[str, str] | None = None,
 ) -> Decision:
+    """Enter ``phase`` by recording it on the first volume claim. ``marks`` are extra annotations."""
     claim = context.observed.claim(0)
     assert claim is not None
     progress = replace(progress, phase=phase, since_s=int(context.now_s), result=result or progress.result)
@@ -97,7 +98,11 @@ def _record(
 
 
 def _failure(context: Context, progress: Progress) -> Mapping[str, Any] | None:
-    """Why the restore is given up. Without volumes there is nothing to go back to, so it is tried again."""
+    """The error with which to abort the restore, or None to continue.
+
+    An automatic restore (one without a request) has no old data to fall back on. So it keeps retrying, unless
+    a volume turns out to hold data or `spec.backup` no longer asks for it.
+    """
     observed, backup = context.observed, context.spec.backup
     runs = {pod.ordinal: pod.restore for pod in observed.pods if pod.restore.step == progress.phase}
     if backup is None or not (progress.request or backup.has_auto_restore):
@@ -112,7 +117,10 @@ def _failure(context: Context, progress: Progress) -> Mapping[str, Any] | None:
 
 
 def _why_give_up(context: Context) -> str:
-    """A pod on a lost node neither serves nor stops. Give up, so that the other members serve again."""
+    """Why the restore can't finish, or "".
+
+    A pod on a lost node neither serves nor stops. Aborting lets the other members serve again.
+    """
     if any(claim.is_terminating for claim in context.observed.claims):
         return "a volume claim was deleted"
     lost = [pod.name for pod in context.observed.pods if pod.is_node_lost]
@@ -120,7 +128,11 @@ def _why_give_up(context: Context) -> str:
 
 
 def _why_late(context: Context, progress: Progress) -> str:
-    """If the bare quorum fails, clients need the members that were stopped, so don't wait long for it."""
+    """The error message if the current phase has timed out, or "".
+
+    If the bare quorum fails during Gathering, the timeout is only START_S, because clients then need the
+    members that were stopped.
+    """
     observed = context.observed
     is_down = progress.phase is Phase.GATHERING and context.view.membership is None
     is_late = context.now_s - progress.since_s > context.spec.progress_deadline_s
@@ -132,7 +144,10 @@ def _why_late(context: Context, progress: Progress) -> str:
 
 
 def _run_pods(context: Context, count: int, step: Phase | None = None) -> Decision | None:
-    """None once there are no pods but the first ``count``, made for ``step`` if that is given."""
+    """The next step toward running only the first ``count`` pods; None once that is done.
+
+    If ``step`` is given, pods that were created for another phase are replaced.
+    """
     unfit = [
         pod for pod in context.observed.pods if pod.is_terminating or step not in (None, pod.restore.step)
     ]
@@ -179,7 +194,8 @@ def _swap(context: Context, progress: Progress) -> Decision:
     name = context.pod_name(0)
     first, *others = observed.claims
     answers = view.membership is not None and hex_id(view.membership.cluster_id) == progress.new_id
-    # A member that answers takes writes. If its claim was deleted, only new members can save those.
+    # Once the restored member answers, it accepts writes. So go on even if its claim was deleted: only
+    # replication to new members can save those writes.
     if first.is_terminating and not answers:
         return wait(f"volume claim {first.name} was deleted, so the other volumes are kept")
     if decision := _run_pods(context, 1, Phase.SWAPPING):
@@ -196,7 +212,10 @@ def _swap(context: Context, progress: Progress) -> Decision:
 
 
 def delete_leftover_pods(context: Context) -> Decision | None:
-    """No member starts in a pod of a restore that has failed, or that `kubectl rollout undo` brought back."""
+    """Delete pods that are stuck in the init containers of a restore that has ended.
+
+    A failed restore leaves such pods behind, and `kubectl rollout undo` can bring them back.
+    """
     for pod in pods.restartable(context):
         is_stuck = pod.restore.step == Phase.PREPARING or (
             pod.restore.step and pod.cause is Reason.INIT_FAILED

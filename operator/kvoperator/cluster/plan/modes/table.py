@@ -1,4 +1,8 @@
-"""What runs in each mode. The first rule that finds something to do or to wait for decides."""
+"""The rules for each mode of a cluster, in order. The first rule that acts or waits decides the pass.
+
+A lane is an independent area of work on a cluster, such as backups. These rules form the serial lane, which
+changes members, pods and volumes.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -30,10 +34,14 @@ Rule = Callable[[Context], Decision | None]
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ModeRules:
     gates: tuple[Rule, ...]
-    """While one of these decides, the other lanes make no changes, unless it sets `admits_lanes`."""
+    """Preconditions, checked before ``rules``.
+
+    While a gate returns a decision, the other lanes make no changes, unless that decision sets
+    `admits_lanes`.
+    """
     rules: tuple[Rule, ...] = ()
     stops: tuple[Literal["readers", "backup", "follow"], ...] = ()
-    """The lanes that stop their pods."""
+    """The lanes that stop their pods in this mode."""
 
 
 SETTLED: Final = Decision(
@@ -45,12 +53,15 @@ SETTLED: Final = Decision(
 
 
 def _mark_unless_ready(context: Context) -> Decision | None:
-    """Mark a standby's volumes early, since it may never settle. A Ready one waits, so it stays Ready."""
+    """Annotate a standby's volume claims early, since it may never reach the last rule.
+
+    A standby that is Ready leaves this to `_mark_for_later`, which keeps it Ready.
+    """
     return None if context.observed.was_ready else marks.mark_standby(context)
 
 
 def _mark_for_later(context: Context) -> Decision | None:
-    """Only a later KVCluster needs these marks, so the cluster is as specified without them."""
+    """Annotate volume claims while still reporting Reconciled: only a future KVCluster needs these marks."""
     marking = marks.mark_homes(context) or marks.mark_standby(context)
     return marking and replace(SETTLED, action=marking.action, requeue_after_s=marking.requeue_after_s)
 

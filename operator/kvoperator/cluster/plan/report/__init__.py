@@ -1,1 +1,1 @@
-"""The status that a pass writes."""
+"""Computes the KVCluster's status for each reconcile pass."""

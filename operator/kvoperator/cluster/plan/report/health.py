@@ -105,7 +105,7 @@ def _planned_stop(context: Context, decision: Decision, *, is_available: bool) -
 
 
 def _planned_start(context: Context, decision: Decision) -> Verdict | None:
-    """Why no quorum answers yet, if the members wake or the only one restarts."""
+    """The verdict if the quorum is expected to be missing: after hibernation, or a sole member's restart."""
     status = context.observed.status
     ordinals = list(status.member_ids)
     are_starting = bool(ordinals) and all(_is_starting(context, ordinal) for ordinal in ordinals)
@@ -142,8 +142,9 @@ def _available(context: Context, decision: Decision) -> ConditionState:
     if context.mode is Mode.RECOVERING and observed.status.cluster_id is None and view.membership is None:
         return False, Verdict(Reason.QUORUM_LOST, decision.message, decision.remedies)
     has_service = ChildKind.CLIENT_SERVICE in observed.children
-    # Members may answer before there is a client Service. But a Service that waits for authentication never
-    # comes without a quorum, and must not hide that the quorum is lost.
+    # Members may answer before the client Service exists, which still counts as bootstrapping. Without a
+    # quorum it doesn't count: a Service that waits for authentication would then never be created, and would
+    # hide the loss of the quorum.
     if observed.status.cluster_id is None or (not has_service and view.membership is not None):
         # A new pod's name needs some seconds to appear in DNS.
         is_early = observed.unresolved and not is_founder_silent(context)
@@ -177,7 +178,7 @@ def _without_quorum(context: Context) -> ConditionState:
 
 
 def _why_stopped(context: Context) -> str:
-    """What keeps members from running. Lost nodes come first, because a long text is cut."""
+    """Why members aren't running. Lost nodes come first, because a long message is truncated."""
     observed = context.observed
     lost = []
     others = []
@@ -285,12 +286,13 @@ def _is_starting(context: Context, ordinal: int) -> bool:
     if not (is_restarted or _was_waking(context)):
         return False
     if pod is None:
+        # `unavailable_s` is 0 while the cluster is available.
         return not obstacle and (is_restarted or 0 < context.unavailable_s < START_S)
     if pod.is_node_lost or pod.has_failed:
         return False
     if pod.is_terminating:
         return is_restarted
     if pod.is_running:
-        # After a crash, the start of the container says nothing about how long the member has tried.
+        # Each crash resets the container's start time, so after a crash count from the pod's creation.
         return context.now_s - max(pod.created_s, 0 if pod.last_exit else pod.started_s) < START_S
     return is_transient(obstacle) and context.now_s - pod.created_s < deadline_s

@@ -1,7 +1,8 @@
 """The condition Ready, whose reason `kubectl get` shows. It is computed here and nowhere else.
 
-For example, the symptom is MembersUnhealthy, which says nothing about the cause. A pod has ImagePullFailed,
-so Ready gets that reason. Without a symptom, the conditions of features decide, in the order of their table.
+Ready prefers a specific cause to a generic symptom. For example, if the symptom is MembersUnhealthy and a pod
+has ImagePullFailed, Ready gets the reason ImagePullFailed. If the members show no symptom, the conditions of
+features such as storage and backups decide, in the order of `ConditionType`.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -23,7 +24,7 @@ __all__ = ["judge_ready"]
 
 _RANKS: Final = {str(kind): rank for rank, kind in enumerate(ConditionType)}
 _ISSUERS: Final = (ConditionType.CERTIFICATES_ISSUED, ConditionType.ISSUER_READY)
-"""These conditions say why a certificate that can't work is not replaced."""
+"""These conditions explain why an unusable certificate hasn't been reissued."""
 _GENERIC_REASONS: Final = frozenset(
     {
         Reason.BOOTSTRAPPING,
@@ -39,16 +40,22 @@ _GENERIC_REASONS: Final = frozenset(
         Reason.UNREACHABLE,
     }
 )
-"""These say what doesn't happen, but not why."""
+"""Reasons that name a symptom but not its cause."""
 _GRACE_S: Final = 10.0
 """A new pod normally waits some seconds for its volume and its Secrets, and may need two tries to join."""
 _PLATFORM_LIMITS: Final = (Reason.SINGLE_NODE, Reason.SHARED_ZONE, Reason.OTHER_STORAGE_CLASS)
-"""These may be all that the platform offers, so they are fine. But AllGood would promise too much."""
+"""These count as fine, since the platform may offer nothing better.
+
+Ready still shows them, because AllGood would promise too much.
+"""
 _NEVER_NORMAL: Final = (Reason.IMAGE_PULL_FAILED, Reason.INIT_FAILED, Reason.CONTAINER_FAILED)
 
 
 def judge_ready(context: Context, health: ClusterHealth, features: Iterable[Condition]) -> ConditionState:
-    """``features`` are the other conditions that count. Their traits say how."""
+    """Compute Ready from the members' health and the other conditions, ``features``.
+
+    Each condition's `Trait` flags say how it affects Ready.
+    """
     if health.symptom is not None and health.is_explained:
         return False, health.symptom
     ranked = sorted(features, key=lambda feature: _RANKS.get(feature.type, len(_RANKS)))
@@ -68,7 +75,11 @@ def judge_ready(context: Context, health: ClusterHealth, features: Iterable[Cond
 
 
 def _reported_reason(context: Context, health: ClusterHealth, symptom: str, cause: str) -> str:
-    """The cause, unless it is only in progress and would hide a problem that Degraded doesn't show."""
+    """Choose Ready's reason, which is normally the cause.
+
+    If the cause is merely "in progress" and Degraded isn't True, it could hide a problem. Then report the
+    symptom if that is a problem, or DeadlineExceeded if a pod has been pending for too long.
+    """
     if health.conditions[ConditionType.DEGRADED][0] is True or _is_problem(cause):
         return cause
     if _is_problem(symptom):
@@ -96,7 +107,11 @@ def _verdict(feature: Condition) -> Verdict:
 
 
 def _warnings(context: Context, ranked: Sequence[Condition]) -> Iterator[Verdict]:
-    """Problems come first. Among equals, what is known comes before doubts, and the placement last."""
+    """The warnings that Ready can show while it is True, most important first.
+
+    Problems come first. Within each group, False conditions come before Unknown ones, and member placement
+    comes last.
+    """
     for feature in sorted(
         ranked,
         key=lambda condition: (
@@ -118,7 +133,11 @@ def _certificate_causes(context: Context, unmet: Sequence[Condition]) -> list[Ve
 
 
 def _pod_and_lane_causes(context: Context, unmet: Sequence[Condition]) -> list[Verdict]:
-    """A lane may know why a Secret is missing, or why a member doesn't answer."""
+    """Possible causes from the pods and from the unmet conditions, best explanation first.
+
+    The conditions outrank SecretMissing and Unreachable: a lane (an area of work, such as certificates) may
+    know why a Secret is missing or a member doesn't answer.
+    """
     of_pods = [*_object_causes(context), *_member_causes(context)]
     of_pods.sort(key=lambda cause: not _is_problem(cause.reason))
     certain = [cause for cause in of_pods if cause.reason not in (Reason.SECRET_MISSING, Reason.UNREACHABLE)]
@@ -135,7 +154,7 @@ def _with_cause(symptom: Verdict, causes: Sequence[Verdict]) -> Verdict:
 
 
 def _is_lasting(context: Context, problem: Condition) -> bool:
-    """Whether a lane's condition is more than a normal step, or a result of the members' absence."""
+    """Whether an unmet condition can be a cause: it has lasted, and is no normal step or side effect."""
     is_result = problem.type in (ConditionType.READERS_READY, ConditionType.STORAGE_READY)
     is_normal = is_result or problem.reason in (*_GENERIC_REASONS, Reason.PENDING)
     return not is_normal and context.unmet_for_s(problem.type) >= _GRACE_S

@@ -33,7 +33,7 @@ def restore_verdict(context: Context, decision: Decision) -> Verdict:
     if progress is None or progress.phase is not Phase.SWAPPING or not _is_stuck(context, progress):
         has_failed = any(pod.has_failed for pod in observed.pods if pod.restore.step)
         return decision.verdict._replace(reason=Reason.RESTORE_FAILED) if has_failed else decision.verdict
-    # Only a person may give up now: the restored member may have taken writes, or may still run.
+    # Only a person may abort now: the restored member may have accepted writes, or may still run.
     former = [claim for claim in observed.claims[1:] if claim.member_id and not claim.is_terminating]
     name = context.pod_name(0)
     claim = observed.claims[0].name
@@ -86,6 +86,7 @@ def _bootstrap_section(observed: Observed, before: Mapping[str, Any]) -> Mapping
 
 
 def why_empty(context: Context, decision: Decision) -> str:
+    """Why `autoRestore` restored nothing. Non-empty only in the pass that first records the cluster ID."""
     first = context.observed.pod(0)
     if first is None or context.observed.status.cluster_id is not None or decision.cluster_id is None:
         return ""

@@ -19,7 +19,7 @@ __all__ = ["memory_conditions", "redundancy_conditions", "survives", "voter_zone
 
 
 class _FailureDomain(NamedTuple):
-    """What can fail as a whole."""
+    """A unit that can fail as a whole (a node or a zone), with the condition that reports on it."""
 
     kind: ConditionType
     name: str
@@ -100,7 +100,10 @@ def _judge(context: Context, unit: _FailureDomain) -> Verdict:
 
 
 def memory_conditions(context: Context) -> Iterator[Condition]:
-    """The worst warning of any member. It has no exact figures, which would change in every pass."""
+    """Yield MemorySufficient=False for the worst memory warning of any member, if there is one.
+
+    The message has only rounded figures, because exact ones would change the status in every pass.
+    """
     observed = context.observed
     for code in (ReasonCode.MEMORY_FULL, ReasonCode.MEMORY_LOW):
         for ordinal, status in sorted(observed.statuses.items()):
@@ -120,7 +123,7 @@ def memory_conditions(context: Context) -> Iterator[Condition]:
                 f"{pod.name} has outgrown its memory request of {quantity_text(pod.unlimited_request_bytes)}"
                 " and has no limit, so a node that runs short of memory evicts it first"
             )
-            # Two to four times as much, so that the advice rarely changes.
+            # Suggest a power of two that is 2 to 4 times the usage, so that the advice rarely changes.
             enough = {"memory": quantity_text(max(2 << used_bytes.bit_length(), 2 * _MEMORY_STEP))}
             patch = {"resources": {"requests": enough, "limits": enough}}
             remedy = by_patch(observed, "Raise the request, and set a limit", patch)
@@ -142,7 +145,7 @@ def voter_zones(context: Context) -> int | None:
 
 
 def writes_at_risk(context: Context, backup: Mapping[str, Any], lane_conditions: Sequence[Condition]) -> str:
-    """``backup`` is the section of the status."""
+    """The value of `status.writesAtRisk`. ``backup`` is `status.backup`."""
     if context.spec.backup is None or backup.get("snapshots") == 0:
         return ALL_WRITES
     is_checked = any(

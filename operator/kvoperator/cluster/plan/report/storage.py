@@ -21,7 +21,7 @@ _STORAGE_REASONS = frozenset({Reason.FOREIGN_VOLUME, Reason.RETAINED_VOLUME, Rea
 def storage_ready(context: Context, decision: Decision) -> Condition:
     verdict = _judge(context, decision)
     if verdict.reason is Reason.RESIZING and _is_suspended(context):
-        # The later change to False starts the time that a volume may take to grow.
+        # Report Unknown for now: the resize deadline counts from when the condition becomes False.
         message = "the volumes will be changed once the cluster is neither paused nor hibernated"
         return context.condition(
             ConditionType.STORAGE_READY, ConditionStatus.UNKNOWN, verdict.reason, message
@@ -91,7 +91,7 @@ def _settled_verdict(context: Context, claims: Sequence[ObservedClaim]) -> Verdi
 
 
 def _with_advice(observed: Observed, problem: str) -> str:
-    """Add the command that helps with the two usual causes."""
+    """Append a helpful command if the cause is a ResourceQuota or a missing storage class."""
     if "must specify" in problem:
         return (
             f"{problem}. Set these in spec.resources: kubectl edit kvcluster {observed.name} "
@@ -116,14 +116,14 @@ def _growing(context: Context, claim: ObservedClaim) -> Verdict:
     is_fixed = means_not_expandable(claim.resize_refusal)
     if is_fixed:
         problem += ". After the next edit of spec.storage.size, the operator replaces such volumes"
-    # Whatever has refused the size itself would refuse a new volume too.
+    # If the size itself was refused, a new volume would be refused too, so suggest no replacement.
     if spec.replicas > 1 and (is_fixed or not (claim.resize_refusal or claim.is_growth_infeasible)):
         purpose = f"If its class can make a new volume of {wanted}, replace the member"
         remedies.append(by_request(observed, purpose, ANNOTATION_REPLACE_MEMBER, claim.ordinal))
     if claim.granted_bytes < spec.storage_bytes:
         patch = {"storage": {"size": size}}
         if (spec.config.quota_bytes or 0) > claim.granted_bytes:
-            patch["config"] = {"quota": size}  # a larger one would make the spec invalid
+            patch["config"] = {"quota": size}  # a larger quota would make the spec invalid
         remedies.append(by_patch(observed, "To keep the present size", patch))
     problem = f"volume claim {claim.name} can't grow from {size} to {wanted}: {problem}"
     return advise(Reason.RESIZE_FAILED, problem, *remedies)

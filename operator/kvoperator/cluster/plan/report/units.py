@@ -1,4 +1,7 @@
-"""Warns of sizes with the wrong unit. Members run with these, so the operator must go on repairing them."""
+"""Warns about sizes with a wrong unit, such as 512m for 512Mi.
+
+Members can run with these sizes, so they don't make the spec invalid, which would stop all repairs.
+"""
 
 from kvoperator.model.conditions import Condition, ConditionType, Reason, condition
 from kvoperator.model.spec import ClusterSpec

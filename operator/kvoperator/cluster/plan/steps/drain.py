@@ -18,7 +18,10 @@ from kvoperator.model.status import Operation
 __all__ = ["drain", "end_drains", "end_stuck_drains"]
 
 _MAX_DRAIN_S: Final = 30
-"""A policy that refuses the label delays a removal this long at most. No voter stays out for longer."""
+"""The longest that a drain may delay a removal, or keep a voter out of the Service.
+
+The delay arises if an admission policy rejects the label change.
+"""
 
 
 def drain(context: Context, ordinal: int, *, reason: Reason, operation: Operation) -> Decision | None:
@@ -34,6 +37,7 @@ def drain(context: Context, ordinal: int, *, reason: Reason, operation: Operatio
             if _drained_for_s(context, pod) < DRAIN_S
             else None
         )
+    # Any value but SERVING takes the pod out of the Service. A timestamp also records since when.
     action = _label(pod, str(ceil(context.now_s)))
     step_started_s = operation.deadline_s - context.spec.progress_deadline_s
     is_late = context.now_s - step_started_s >= _MAX_DRAIN_S
@@ -55,7 +59,10 @@ def end_drains(context: Context, after_s: float = 0) -> Decision | None:
 
 
 def end_stuck_drains(context: Context) -> Decision | None:
-    """Put a pod back whose removal takes too long. If other voters have failed, clients need it."""
+    """Put a pod back into the Service if its removal takes too long.
+
+    If other voters have failed, clients need this one.
+    """
     return end_drains(context, _MAX_DRAIN_S)
 
 

@@ -29,7 +29,8 @@ def label_pods(context: Context) -> Decision | None:
             annotations = _existing_annotations(context)
         if pod.quota != str(context.spec.volume_quota_bytes):
             annotations |= quota_annotations(context.spec)
-        # While the StatefulSet is replaced, a pod needs another owner, or it would outlive a deleted cluster.
+        # While the StatefulSet is replaced, the KVCluster "holds" the pod, that is, becomes its owner.
+        # Otherwise the pod would outlive a deleted cluster.
         needs_owner = is_replacing or (pod.is_held and pod.is_orphan)
         is_held = None if needs_owner == pod.is_held else needs_owner
         if labels or annotations or is_held is not None:
@@ -105,7 +106,10 @@ def home_mark(claim: ObservedClaim, home: str) -> PatchClaim:
 
 
 def mark_homes(context: Context) -> Decision | None:
-    """Mark the volumes of this cluster's members as belonging here."""
+    """Mark the members' volumes with their home: a hash of the cluster's namespace and name.
+
+    `facts.origin` uses the mark to detect volumes that were copied elsewhere.
+    """
     home = home_of(context.observed)
     for claim in context.own_claims:
         is_unmarked = (

@@ -58,7 +58,10 @@ def delete_stuck_outdated_pods(context: Context) -> Decision | None:
 
 
 def _has_corrected_restore(context: Context, pod: ObservedPod) -> bool:
-    """The source of a restore is not in the spec's hash, so compare the pod with the template."""
+    """Whether the pod's restore is stuck or has failed, and its settings have been changed since.
+
+    The spec's hash doesn't cover the restore's source, so this compares the pod with the template.
+    """
     workload = context.observed.workload
     # If the member has run, the restore is over, even if the kubelet no longer shows its result.
     has_begun = pod.restore.is_running or bool(pod.restore.result) or pod.last_exit is not None
@@ -83,7 +86,7 @@ def restartable(context: Context) -> list[ObservedPod]:
 
 
 def wait_for_pods(context: Context, pods: Sequence[ObservedPod], reason: Reason) -> Decision:
-    """Wait until the pods have stopped. On a lost node, only a person can know that."""
+    """Wait until the pods have stopped. Only a person can confirm that for a pod on a lost node."""
     left = (pod.name + (" (its node doesn't report)" if pod.is_node_lost else "") for pod in pods)
     message = f"waiting for pods to stop: {', '.join(left)}"
     if lost := " ".join(pod.name for pod in pods if pod.is_node_lost):

@@ -1,10 +1,10 @@
-"""Starting again from one member, as a recovery, the detaching of a copy and a restore in place all do.
+"""Rebuilds a cluster from one member, for a recovery, a restore in place, or detaching a copied cluster.
 
 1. `run_only` stops the pods, and then starts the survivor. Its flags or an init container prepare its volume.
 2. `discard` deletes the other volumes, but only while the survivor serves.
 3. The mode ends, and the usual rules grow the cluster to ``spec.replicas``.
 
-Each mode has its own preconditions, and its own marks for the progress.
+Each of these modes has its own preconditions, and records its progress in its own annotations.
 """
 
 from collections.abc import Sequence
@@ -31,7 +31,7 @@ class SurvivorSteps:
     reason: Reason
     why: str
     forces_lost_pods: bool
-    """Delete a pod on a lost node by force. It may still run, so the user must have given up its member."""
+    """Force-delete pods on lost nodes. They may still run, so the user must have given up their members."""
 
     def scale(self, context: Context, count: int) -> Decision | None:
         workload = context.observed.workload
@@ -77,9 +77,11 @@ def _serves(context: Context, ordinal: int) -> bool:
 
 
 def with_data(context: Context, claims: Sequence[ObservedClaim]) -> list[ObservedClaim]:
-    """Leave out deleted claims, and the blank ones that the StatefulSet makes for pods below the survivor.
+    """The claims that may hold data.
 
-    A claim from before the operation isn't blank just because somebody has removed its marks.
+    This excludes deleted claims, and the blank ones that the StatefulSet creates for ordinals below the
+    survivor's. A claim older than the operation never counts as blank: somebody may have removed its
+    annotations.
     """
     began_s = context.operation.started_s if context.operation else 0
     blank = [claim for claim in claims if context.volume(claim).is_fresh and claim.created_s >= began_s]
@@ -87,7 +89,7 @@ def with_data(context: Context, claims: Sequence[ObservedClaim]) -> list[Observe
 
 
 def other_choice(observed: Observed, annotation: str, chosen: int) -> list[Remedy]:
-    """The request that names another survivor, if another member has left a volume."""
+    """A remedy that suggests another member as the survivor, if another volume holds data."""
     others = [claim for claim in observed.claims if claim.ordinal != chosen and not claim.is_terminating]
     used = [claim.ordinal for claim in with_content(Content.DATA, others, observed)]
     used.sort(key=lambda ordinal: ordinal < chosen)  # wrap around, so that every member gets offered

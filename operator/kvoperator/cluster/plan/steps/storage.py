@@ -1,6 +1,6 @@
 """The first steps after an edit of `spec.storage`: the template for new claims, then growth in place.
 
-`modes.serving.new_volumes` replaces the volumes that can't get there this way.
+Volumes that can't be resized in place are replaced by `modes.serving.new_volumes`.
 """
 
 from kvoperator.cluster.plan.decision import Context, Decision, act

@@ -34,7 +34,8 @@ def delete_volume(context: Context, claim: ObservedClaim, why: str, reason: Reas
             f"kubectl describe pvc {claim.name} -n {observed.namespace}"
         )
         return wait(message, reason=reason)
-    # The request to detach a copy gives up its other volumes, although they have the original's marks.
+    # A request to detach a copied cluster permits deleting its other volumes, although they are still marked
+    # as the original cluster's.
     if not context.volume(claim).may_be_deleted and context.mode is not Mode.COPY:
         problem = f"volume claim {claim.name} is in the way, and is not marked as this cluster's"
         remedy = by_deleting(observed, "If its data is not needed", f"pvc {claim.name}")

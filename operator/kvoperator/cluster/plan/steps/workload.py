@@ -15,7 +15,7 @@ def apply_workload(context: Context) -> Decision | None:
     observed = context.observed
     for kind in _needed_by_pods(context):
         if kind not in observed.children:
-            return wait(f"applying {kind}: missing")  # the lane `children` creates it
+            return wait(f"applying {kind}: missing")  # `lanes.children` creates it
     tls = context.spec.tls
     is_issued_here = tls is None or (tls.managed is not None and tls.managed.issuer is None)
     if observed.workload is None and not observed.pods and is_issued_here and observed.tls.missing:
@@ -30,9 +30,9 @@ def apply_workload(context: Context) -> Decision | None:
 
 
 def _needed_by_pods(context: Context) -> Iterator[ChildKind]:
-    # Without it, Kubernetes creates no pod, so a restarted member would not come back.
+    # Without the ServiceAccount, Kubernetes creates no pod, so a restarted member would not come back.
     yield ChildKind.SERVICE_ACCOUNT
-    # It gives the members their names, and the pod template its address families.
+    # The headless Service provides the members' DNS names, and the IP families for the pod template.
     yield ChildKind.HEADLESS_SERVICE
     # The first pods must not start with an open peer port.
     observed = context.observed

@@ -1,1 +1,1 @@
-"""The rules for a cluster that has been founded, and should serve."""
+"""The rules for a cluster that has been bootstrapped and should be serving."""

@@ -1,4 +1,8 @@
-"""Adding and removing members: one membership change at a time."""
+"""Adding and removing members: one membership change at a time.
+
+The target size, `storage.member_count`, is `spec.replicas` plus the spare, if there is one. The spare is a
+temporary extra member that keeps up the voter count while volumes are replaced.
+"""
 
 from dataclasses import replace
 from typing import Final
@@ -156,6 +160,7 @@ def _bring_up(context: Context, ordinal: int, member: MemberView) -> Decision:
 
 
 def _is_tied_to_bad_node(context: Context, ordinal: int) -> bool:
+    # A claim that is still unprovisioned (Content.NOTHING) ties the pod to no node.
     pod, claim = context.observed.pod(ordinal), context.observed.claim(ordinal)
     has_volume = claim is None or context.volume(claim).content is not Content.NOTHING
     return pod is not None and (pod.is_node_lost or (pod.waiting_reason == "Unschedulable" and has_volume))
@@ -172,6 +177,10 @@ def _with_bad_volume(context: Context, operation: Operation) -> Operation:
 
 
 def _why_unusable(context: Context, claim: ObservedClaim, since_s: float) -> str:
+    """Why a learner that has never started needs a new volume, or "".
+
+    Container exits before ``since_s`` are ignored: they belong to the previous member.
+    """
     pod = context.observed.pod(claim.ordinal)
     if why := context.storage.outdated.get(claim.ordinal):
         return why
@@ -185,7 +194,7 @@ def _why_unusable(context: Context, claim: ObservedClaim, since_s: float) -> str
 
 
 def _awaits_former_volume(context: Context, claim: ObservedClaim) -> bool:
-    """Whether an unbound claim from an earlier template has failed, or is larger than new ones."""
+    """Whether an unbound claim from an older claim template fails to provision, or is too large."""
     workload = context.observed.workload
     if workload is None or context.volume(claim).content is not Content.NOTHING:
         return False
@@ -194,7 +203,10 @@ def _awaits_former_volume(context: Context, claim: ObservedClaim) -> bool:
 
 
 def _skip_back_off(pod: ObservedPod | None, operation: Operation) -> Decision | None:
-    """Recreate a pod whose container failed as the former member. The kubelet would wait for minutes."""
+    """Recreate a pod that is in CrashLoopBackOff because of the previous member's failures.
+
+    Otherwise the kubelet would wait for minutes before it starts the new member.
+    """
     if pod is None or pod.is_running or pod.is_terminating:
         return None
     if pod.waiting_reason != "CrashLoopBackOff" or pod.created_s >= operation.started_s:
@@ -275,7 +287,7 @@ def stop_leftover_pods(context: Context) -> Decision | None:
     if workload.replicas > needed:
         ordinal = workload.replicas - 1
         operation = continue_operation(context, OperationType.SCALE_IN, ordinal, Step.STOP_POD)
-        # Don't name them all: somebody may have scaled the StatefulSet to a million.
+        # Don't list every surplus pod: somebody may have scaled the StatefulSet to a million.
         gone = context.pod_name(needed) + (" or above" if workload.replicas > needed + 1 else "")
         members = ", ".join(hex_id(member_id) for member_id in context.view.member_ids)
         action = scale_to(context, needed, f"no member runs in {gone}; the members are {members}")
@@ -285,7 +297,7 @@ def stop_leftover_pods(context: Context) -> Decision | None:
     for pod in context.observed.pods:
         if pod.ordinal >= workload.replicas:
             operation = continue_operation(context, OperationType.SCALE_IN, pod.ordinal, Step.STOP_POD)
-            # The StatefulSet stops no pod while it fails to create another one.
+            # Delete the pod directly: a StatefulSet doesn't scale down while it fails to create another pod.
             if pod.is_node_lost or not pod.is_terminating:
                 why = "its node is lost" if pod.is_node_lost else "no member runs in it"
                 deletion = DeletePod(name=pod.name, uid=pod.uid, why=why, is_forced=pod.is_node_lost)
@@ -310,7 +322,7 @@ def delete_leftover_volumes(context: Context) -> Decision | None:
 
 def _is_retained(context: Context, claim: ObservedClaim) -> bool:
     storage, workload = context.storage, context.observed.workload
-    # A spare that has given way must be able to come back.
+    # Don't retain the volume of a spare that was removed early: it would block the spare's return.
     is_of_spare = claim.ordinal == context.spec.replicas and any(n < claim.ordinal for n in storage.outdated)
     is_recent = workload is not None and claim.created_s >= workload.created_s
     volume = context.volume(claim)

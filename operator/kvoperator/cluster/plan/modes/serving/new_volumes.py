@@ -1,7 +1,7 @@
-"""Moving the members to volumes of another class or size, by the steps of scaling and repair.
+"""Replaces the members' volumes with ones of another class or size, using the scaling and repair steps.
 
-1. A volume of the new kind must work before any member is touched. The cluster grows by a spare member on
-   one. If there is no room for a spare, a Job tries such a volume instead.
+1. Before any member is touched, a volume of the new kind must work. A temporary extra member, the spare,
+   joins on such a volume. If there is no room for a spare, a trial Job tests the volume instead.
 2. Each member with an outdated volume is replaced, while all others are healthy voters. So when a volume is
    deleted, `spec.replicas` voters have all data, or one fewer without a spare.
 3. The spare is removed.
@@ -30,7 +30,7 @@ __all__ = ["dismiss_spare", "end_trial", "free_node", "replace_outdated", "run_t
 
 
 def free_node(context: Context) -> Decision | None:
-    """Take the node from a spare that was scheduled ahead of an evicted member. This needs no quorum."""
+    """Delete the spare's pod if it may have taken the node of an evicted member. This needs no quorum."""
     observed, count = context.observed, context.spec.replicas
     spare, claim = observed.pod(count), observed.claim(count)
     if context.storage.method is None or spare is None or claim is None:
@@ -77,7 +77,7 @@ def _wanted_trial(context: Context) -> Manifest | None:
 
 
 def end_trial(context: Context) -> Decision | None:
-    """Delete a Job that has passed or is outdated. Its volume goes with its pod."""
+    """Delete the trial Job once it has passed or is outdated. Its volume is deleted with its pod."""
     if (trial := context.observed.trial) is None:
         return None
     wanted = _wanted_trial(context)
@@ -116,7 +116,8 @@ def replace_outdated(context: Context) -> Decision | None:
         return member_id in view.healthy_ids, member_id == view.leader_id, -ordinal
 
     ordinal = min(ordinals, key=order)
-    # Without a spare, a member that is only away keeps its copy: its successor might find no node.
+    # Without a spare, don't discard the data of a member that is only temporarily down: its replacement might
+    # find no node.
     pod = context.observed.pod(ordinal)
     may_be_down = (
         storage.method is not Method.IN_PLACE

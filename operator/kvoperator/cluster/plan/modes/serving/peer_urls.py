@@ -1,4 +1,7 @@
-"""The serial lane's rules for a change of TLS. `transport` chooses the steps, and `rollout` takes them."""
+"""Updates the members' peer URLs during a TLS change, and waits between the steps of that change.
+
+`transport` chooses each step, and `rollout` restarts the pods for it.
+"""
 
 from dataclasses import replace
 
@@ -13,7 +16,7 @@ __all__ = ["change_scheme", "wait_for_next_step"]
 
 
 def change_scheme(context: Context) -> Decision | None:
-    """Move the members' peer URLs to http or https, as soon as all pods serve that."""
+    """Switch each member's peer URL between http and https, once all pods serve the new scheme."""
     present = present_transports(context.observed)
     for ordinal, member in context.view.by_ordinal.items():
         name, url = context.pod_name(ordinal), context.peer_url(ordinal)
@@ -28,7 +31,7 @@ def change_scheme(context: Context) -> Decision | None:
 def wait_for_next_step(context: Context) -> Decision | None:
     pending = transport_of(context.spec, context.observed.name).pending
     if pending and (problem := foreign_member_problem(context)):
-        # Its peer URL may hold up the change.
+        # The peer URL of a member outside this cluster's pods may be what blocks the change.
         return replace(
             problem, message=f"{pending}; {problem.message}", reason=Reason.ROLLING_OUT, operation=None
         )

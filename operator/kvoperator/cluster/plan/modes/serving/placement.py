@@ -1,4 +1,4 @@
-"""Whether a new member should get another volume, because an empty one ties it to a bad place."""
+"""Detects an empty volume that would pin a new member to another member's node or zone."""
 
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.model.observed import ObservedClaim, ObservedPod
@@ -8,16 +8,17 @@ __all__ = ["shares_node", "was_placed_too_early"]
 
 
 def shares_node(context: Context, ordinal: int) -> bool:
-    """Whether the pod runs beside another member, although the spec prefers separate nodes."""
+    """Whether the pod shares a node with another member, although the spec prefers separate nodes."""
     pod = context.observed.pod(ordinal)
     return pod is not None and any(other.node == pod.node for other in _to_avoid(context, ordinal))
 
 
 def was_placed_too_early(context: Context, claim: ObservedClaim) -> bool:
-    """Whether the volume may be in the node or zone of a member whose pod the scheduler couldn't see yet.
+    """Whether the volume may share a node or zone with a member whose pod was created after it.
 
-    A StatefulSet creates lower pods first, so after a recovery they come before the survivor's. A volume that
-    is made later never counts. So the operator doesn't keep trying where there is no better place.
+    A StatefulSet creates pods in ordinal order. After a recovery, the lower pods are therefore scheduled
+    before the surviving member's pod exists, and anti-affinity can't keep them apart. A volume created after
+    that pod never counts, so the operator doesn't retry forever if there is no better place.
     """
     pod = context.observed.pod(claim.ordinal)
     return any(

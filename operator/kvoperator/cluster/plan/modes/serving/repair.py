@@ -101,6 +101,7 @@ def take_replace_request(context: Context) -> Decision | None:
 
 
 def _why_needed(context: Context, member: MemberView) -> str:
+    """Why the member must not be replaced now, or ""."""
     if len(context.view.voter_ids) == 1 and not member.is_learner:
         return "it is the only voter"
     trial = context.observed.trial
@@ -186,7 +187,7 @@ def remove_to_replace(
             context,
             OperationType.REPLACE,
             fault.ordinal,
-            # Keep the step REQUESTED until the member is out: only the request says that it must go.
+            # Keep the step REQUESTED until the member is removed: nothing else records the request.
             Step.REQUESTED if is_requested else Step.REMOVE_MEMBER,
             member_id=member.id,
             message=fault.why,
@@ -214,7 +215,10 @@ def remove_to_replace(
 
 
 def place_again(context: Context) -> Decision | None:
-    """Discard the empty volume of the next member if it is badly placed. `grow` continues from there."""
+    """Discard the next member's empty volume if it may be on another member's node or in its zone.
+
+    `membership.grow` then adds the member on a new volume.
+    """
     missing = next((n for n in range(context.spec.replicas) if n not in context.view.by_ordinal), None)
     claim = None if missing is None else context.observed.claim(missing)
     begun = context.operation

@@ -1,7 +1,7 @@
-"""Changing the members' image: check, take a snapshot, roll out, and go back if a member fails with it.
+"""Changes the members' image: check, take a snapshot, roll out, and roll back if a member fails.
 
 Until the rollout begins, and again after it has failed, all rules get a spec with the old image. So a pod
-that restarts for another reason keeps its version, and going back is an ordinary rollout.
+that restarts for another reason keeps its version, and a rollback is an ordinary rollout.
 """
 
 from collections.abc import Sequence
@@ -71,7 +71,7 @@ def current_upgrade(spec: ClusterSpec, observed: Observed, images: Images) -> Up
         return _new_upgrade(observed, wanted, wanted_hash, attempt)
     has_gone_back = known.has_failed and workload is not None and workload.image == known.old_image
     if has_gone_back and _working_image(observed) == wanted:
-        # Going back doesn't help, and all members that serve have the wanted image.
+        # The rollback doesn't work, and all members that serve have the wanted image. So roll forward.
         return Upgrade(old_image=wanted, new_image=wanted, attempt=attempt, phase=UpgradePhase.ROLLING_OUT)
     is_applied = workload is not None and workload.spec_hash == wanted_hash
     return _continued(spec, known, wanted, attempt, is_applied=is_applied)
@@ -85,7 +85,7 @@ def _new_upgrade(observed: Observed, wanted: str, wanted_hash: str, attempt: str
         return Upgrade(old_image=working, new_image=wanted, attempt=attempt, phase=UpgradePhase.ROLLING_OUT)
     if workload is None or workload.image in ("", wanted):
         return None
-    # If the hash is right, somebody else has changed the template's image.
+    # The spec's hash is unchanged, so somebody has edited the template's image. That is no upgrade.
     if wanted_hash in (workload.spec_hash, *(pod.spec_hash for pod in observed.pods)):
         return None
     return Upgrade(old_image=working or workload.image, new_image=wanted, attempt=attempt)
@@ -94,10 +94,15 @@ def _new_upgrade(observed: Observed, wanted: str, wanted_hash: str, attempt: str
 def _continued(
     spec: ClusterSpec, known: Upgrade, wanted: str, attempt: str, *, is_applied: bool
 ) -> Upgrade | None:
-    """For example, after a failed upgrade from 1 to 2: wanting 1 ends it, 2 keeps it, and 3 begins anew."""
+    """Adapt the upgrade recorded in the status (``known``) to the image that the spec now asks for.
+
+    For example, after a failed upgrade from version 1 to 2: asking for 1 ends the upgrade, 2 leaves it
+    failed, and 3 starts a new one.
+    """
     fresh = Upgrade(old_image=known.old_image, new_image=wanted, attempt=attempt)
     if known.phase is UpgradePhase.ROLLING_OUT:
-        # A correction in the middle of a rollout needs no second snapshot, and can't wait for good health.
+        # If the version is corrected during a rollout, take no second snapshot and don't wait for healthy
+        # members. Only a possible downgrade to a third version is checked again.
         is_checked = wanted in (known.old_image, known.new_image) or not _needs_level(fresh)
         return replace(known, new_image=wanted, attempt=attempt) if is_checked else fresh
     if wanted == known.old_image:
@@ -111,7 +116,7 @@ def _continued(
 
 
 def _working_image(observed: Observed) -> str:
-    """The image of all ready pods, if the template has another one with which no pod runs."""
+    """The image that all ready pods share, if every pod with the template's image is broken; else ""."""
     tried = [pod for pod in observed.pods if observed.workload and pod.image == observed.workload.image]
     ready = {pod.image for pod in observed.pods if pod.is_ready and pod.is_running}
     return ready.pop() if len(ready) == 1 and tried and all(map(_is_broken, tried)) else ""
@@ -134,7 +139,8 @@ def watch(context: Context) -> Decision | None:
             if problem := _why_failed(context, pod):
                 return _enter(context, replace(upgrade, phase=UpgradePhase.ROLLED_BACK, message=problem))
     if context.view.membership is not None:
-        # A new member that can't start with the old image would keep the lane from ever reaching `prepare`.
+        # If a learner can't start with the old image, `promote_learner` waits forever, and the later rule
+        # `prepare` never runs. So call it from here.
         learners = (
             context.observed.pod(n) for n, member in context.view.by_ordinal.items() if member.is_learner
         )
@@ -144,7 +150,7 @@ def watch(context: Context) -> Decision | None:
 
 
 def unblock_recovery(context: Context) -> Decision | None:
-    """An upgrade waits for a recovery, unless the chosen member can't serve with its image."""
+    """Let an upgrade proceed during a recovery if the surviving member can't serve with its image."""
     upgrade, operation = context.upgrade, context.operation
     if upgrade is None or operation is None:
         return None
@@ -155,7 +161,7 @@ def unblock_recovery(context: Context) -> Decision | None:
 
 
 def _without_quorum(context: Context, upgrade: Upgrade, pods: Sequence[ObservedPod]) -> Decision | None:
-    """Let the wanted image reach ``pods``, if their present one may be the cause."""
+    """Roll the wanted image out to ``pods`` without a quorum, if their image may have caused the outage."""
     if upgrade.phase in (UpgradePhase.CHECKING, UpgradePhase.SNAPSHOTTING):
         if _is_forced(context.spec, upgrade) or any(map(_is_broken, pods)):
             message = "without a quorum, nothing was checked and no snapshot was taken"
@@ -229,8 +235,8 @@ def _take_snapshot(context: Context, upgrade: Upgrade) -> Decision | None:
     facts = context.observed.upgrade_facts
     name = upgrade.snapshot
     if upgrade.phase is UpgradePhase.CHECKING:
-        # The status gets the name first, so that a restarted operator takes no second snapshot.
-        # With the longest name of a cluster, this is the longest name that a KVSnapshot may have.
+        # Don't lengthen the suffix: with the longest cluster name, this name is at a KVSnapshot's limit. It
+        # goes into the status first, so that a restarted operator takes no second snapshot.
         name = f"{observed.name}-up-{int(context.now_s):x}"
         return _enter(context, replace(upgrade, phase=UpgradePhase.SNAPSHOTTING, snapshot=name))
     if facts.snapshot_phase is None:
@@ -246,7 +252,7 @@ def _take_snapshot(context: Context, upgrade: Upgrade) -> Decision | None:
 
 
 def _why_failed(context: Context, pod: ObservedPod) -> str:
-    """Why this pod shows that the new image doesn't work; empty if it doesn't show that."""
+    """The evidence from this pod that the new image doesn't work, or ""."""
     view = context.view
     age_s = context.now_s - pod.created_s
     member = view.by_ordinal.get(pod.ordinal)
@@ -267,7 +273,7 @@ def _is_late(context: Context, pod: ObservedPod) -> bool:
     operation, deadline_s = context.operation, context.spec.progress_deadline_s
     if pod.unready_since_s is not None:
         return context.now_s - pod.unready_since_s >= deadline_s
-    # A member that is ready may still not serve. It is to blame only if all others do.
+    # A pod can be ready while its member doesn't serve. Blame it only if all other members serve.
     member = context.view.by_ordinal.get(pod.ordinal)
     return (
         operation is not None
@@ -279,7 +285,7 @@ def _is_late(context: Context, pod: ObservedPod) -> bool:
 
 
 def _replace_hung_pod(context: Context, upgrade: Upgrade, pods: Sequence[ObservedPod]) -> Decision | None:
-    """Without a quorum there is no rollout, and a member that runs but doesn't serve would stay for good."""
+    """Delete a pod that runs a bad image and doesn't serve. Without a quorum, no rollout would do that."""
     wanted = node_image(context.spec.image, context.images.node)
     good_versions = (version_of(upgrade.old_image), version_of(wanted))
     is_forced = _is_forced(context.spec, upgrade)
@@ -335,4 +341,5 @@ def _is_forced(spec: ClusterSpec, upgrade: Upgrade) -> bool:
 
 
 def _needs_level(upgrade: Upgrade) -> bool:
+    """Whether this may be a downgrade, so that the feature level of the stored data must be checked."""
     return may_be_downgrade(version_of(upgrade.old_image), version_of(upgrade.new_image))
