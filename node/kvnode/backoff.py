@@ -1,4 +1,4 @@
-"""Pauses that grow between attempts.  This is not in ``base``, which the client's wheel lacks."""
+"""Exponential backoff.  Clients use it too, so it can't be in ``base``, which their wheel lacks."""
 
 __all__ = ["Backoff"]
 

@@ -1,9 +1,9 @@
 """Uses a checkout's compiled modules instead of their Python sources.
 
-A wheel has its compiled modules where Python looks for them.  In a checkout they would hide every later
-edit, so ``setup.py compile`` puts them into ``build/compiled``, with the hashes of their sources and of all
-that they import.  They are used only while these files are unchanged.  Stamps (a file's time and size) make
-that check faster.
+A wheel has its compiled modules where Python looks for them.  In a checkout they would shadow every later
+edit.  So ``setup.py compile`` puts them into ``build/compiled``, with the hashes of their sources and of
+everything that those import.  They are used only while these files are unchanged.  A file whose *stamp*
+(mtime and size) is unchanged need not be hashed.
 """
 
 import os
@@ -48,7 +48,7 @@ def use_compiled() -> None:
         return
     try:
         text = (directory / "sources.json").read_bytes()
-        import json  # only now, because every client imports this module
+        import json  # imported late, because every client imports this module
 
         listed = json.loads(text)
         stamps = listed.get("stamps", {})

@@ -1,8 +1,8 @@
-"""Chooses the descriptor pool of ``kvnode.pb``, so that two kinds of programs work.
+"""Chooses the descriptor pool of ``kvnode.pb``, so that it coexists with other generated protobuf code.
 
-A user's generated code that imports our .proto files needs our messages in protobuf's default pool.  Another
-etcd client defines the same names there, and a pool takes each name only once.  So the first to come gets the
-default pool, and the second gets another one.
+A user's generated code that imports our .proto files needs our messages in protobuf's default pool.  But
+other etcd clients define the same names there, and a pool accepts each name only once.  So the library that
+is imported first gets the default pool, and the second gets a separate one.
 """
 
 from collections.abc import Callable
@@ -23,7 +23,8 @@ def choose_pool() -> DescriptorPool:
     """Return the pool for our messages.  Call this only once."""
     default = Default()
     is_taken = any(_has(default.FindMessageTypeByName, name) for name in _SIGNS_OF_ANOTHER_CLIENT)
-    # In pure Python, which python-etcd3 needs, a file can import the files of another pool.
+    # protobuf's pure Python implementation, which python-etcd3 needs, lets a file import from another pool.
+    # So there we never need the default pool.
     if is_taken or api_implementation.Type() == "python":
         return DescriptorPool()
     _divert_later_clients(default)

@@ -1,7 +1,7 @@
 """Builds the classes of ``kvnode.pb``.
 
-protoc's code would fail after another etcd client was imported.  It would also refuse every protobuf that is
-older than protoc.
+This replaces the code that protoc generates, which fails if another etcd client was imported first, and
+refuses any protobuf runtime that is older than protoc.
 """
 
 from typing import Any, Final
@@ -35,7 +35,7 @@ def define(module: dict[str, Any], serialized_file: bytes) -> None:
 
 
 def takes_stream(method: Any) -> bool:
-    """Old versions of protobuf tell this only through a module that is slow to import."""
+    """Whether a method is client-streaming.  Old versions of protobuf need a slow import to tell."""
     if not hasattr(method, "client_streaming"):
         from google.protobuf.descriptor_pb2 import MethodDescriptorProto
 
@@ -46,7 +46,7 @@ def takes_stream(method: Any) -> bool:
 
 
 def is_repeated(field: Any) -> bool:
-    """Old versions of protobuf have only ``label``, and new ones only ``is_repeated``."""
+    """Whether a field is repeated.  Old protobuf versions have only ``label``, new ones ``is_repeated``."""
     try:
         return bool(field.is_repeated)
     except AttributeError:

@@ -1,4 +1,8 @@
-"""Lets a coroutine use an admission ``Window`` like a semaphore."""
+"""Lets a coroutine use an admission ``Window`` like a semaphore.
+
+A window limits how much work of one kind is in flight, and queues further requests.  A ``Flow`` is one
+connection of a client.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -64,10 +64,11 @@ class Streams:
         is_finite: bool = False,
         needs_data: bool = True,
     ) -> Rpc:
-        """Add the checks that all streams share to a handler, and let ``Streams`` end it.
+        """Wrap a handler in the checks that all streams share, and let ``Streams`` end its calls.
 
-        A stopping member finishes a stream that ``is_finite``, such as a list.  One that ``needs_data`` is
-        refused while the cluster is being filled.
+        A stream that ``is_finite`` ends by itself, like a streamed range (a *list*), so a stopping member
+        lets it finish.  A stream that ``needs_data`` is refused until the member has loaded a snapshot that
+        it is receiving, or the cluster has finished copying another cluster.
         """
 
         async def serve(call: StreamCall) -> None:
@@ -81,7 +82,7 @@ class Streams:
             if is_finite:
                 self._finite.add(task)
             try:
-                # Lists count their work themselves, by key.
+                # Charge the stream's CPU time to its client.  Lists do that themselves, by key.
                 await (
                     handler(call)
                     if is_finite
@@ -102,7 +103,7 @@ class Streams:
         return Rpc(StreamMethod(path, serve, kind), policy)
 
     def series(self, path: str, handler: UnaryHandler, policy: Policy) -> Rpc:
-        """Return a method whose messages are answered one by one, in their order."""
+        """Return a streaming method that answers each message with the unary ``handler``, in order."""
 
         def open_series(call: Call) -> UnaryHandler:
             self._check(call)
@@ -123,7 +124,7 @@ class Streams:
         return partial(self._end, [task])
 
     def close(self) -> None:
-        """End every stream but the lists, so that clients continue at another member.  Idempotent."""
+        """End all streams but the finite ones, so that clients move to another member.  Idempotent."""
         if self._gate.is_stopping:
             return
         self._gate.is_stopping = True
@@ -163,7 +164,7 @@ class Streams:
         self._end([task for task, needs_leader in self._open.items() if needs_leader], NoLeaderError())
 
     def _end(self, tasks: Sequence[asyncio.Task[object]], error: KvError) -> None:
-        """End streams, in several turns if there are thousands."""
+        """End streams.  Thousands of them are spread over several iterations of the event loop."""
         turn = self._turn
         for position, task in enumerate(tasks):
             if turn.is_over():

@@ -10,7 +10,8 @@ from kvnode.status import StatusCode
 
 __all__ = ["AwaitedCall", "WrappedCall"]
 
-#: Parts of a larger answer are joined in a thread: that takes 2 ms for each MiB, and doesn't need the GIL.
+#: The parts of an answer above this size are joined in a thread.  Joining takes 2 ms per MiB, and doesn't
+#: need the GIL.
 THREAD_BYTES: Final = 4 * 2**20
 
 _Wrapped = TypeVar("_Wrapped", bound=Call)
@@ -80,7 +81,8 @@ class AwaitedCall(WrappedCall[Call]):
     def fail(self, code: StatusCode, message: str) -> None:
         if not self.answer.done():
             self.answer.set_exception(RpcError(code, message))
-            self.answer.exception()  # asyncio would log it if the coroutine was cancelled just now
+            # Mark the exception as retrieved, or asyncio logs it if the coroutine was just cancelled.
+            self.answer.exception()
 
     def on_cancel(self, callback: Callable[[], object]) -> None:
         if self.answer.cancelled():

@@ -12,6 +12,7 @@ __all__ = ["UNKNOWN_MEMBER", "Alarms"]
 #: The member ID of a CORRUPT alarm if it is unknown which member's data is wrong.
 UNKNOWN_MEMBER = 0
 
+#: An alarm's key is a prefix byte, the member ID (8 bytes), and the alarm type.
 _TYPE_OFFSET: Final = 9
 
 
@@ -20,7 +21,7 @@ class Alarms:
 
     def __init__(self, raised: set[tuple[int, int]] | None = None) -> None:
         self._raised = raised or set()
-        #: How often this process has raised or cleared one.
+        #: How many times this process has raised or cleared an alarm.
         self.changes = 0
 
     @classmethod
@@ -59,7 +60,7 @@ class Alarms:
         return [pair for pair in self if alarm in (AlarmType.NONE, pair[1])]
 
     def activate(self, member_id: int, alarm: int, batch: WriteBatch) -> None:
-        """Raise a checked alarm, in memory and in ``batch``."""
+        """Raise an alarm that has passed ``check_alarm``, in memory and in ``batch``."""
         self.changes += (member_id, alarm) not in self._raised
         self._raised.add((member_id, alarm))
         batch.put(alarm_key(member_id, alarm), b"")

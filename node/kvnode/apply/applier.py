@@ -6,6 +6,9 @@ the applied index go into one write batch: after a crash the log is replayed fro
 
 Every command of an entry is either applied or refused, and all members decide alike.  Only two kinds of
 errors leave this module: those of the storage, which stop the member, and ``BrokenCommandError``.
+
+Long work is a generator of *steps*, between which the event loop runs (``base.steps``).  FOLLOW commands
+replicate another cluster into this one (``following``).
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -56,11 +59,11 @@ from kvnode.storage.errors import StorageCorruptError, StorageError
 
 __all__ = ["STEP_S", "AppliedBatch", "Applier", "ApplyResult", "BrokenCommandError"]
 
-#: A batch with more operations or bytes is written in another thread: 50,000 operations take 40 ms.
+#: A batch that exceeds either limit is written in another thread: 50,000 operations take 40 ms.
 LARGE_BATCH: Final = 10_000
 LARGE_BATCH_BYTES: Final = 8 * 2**20
-#: Commands are applied in steps of this many seconds, though the first one may take longer.  That is far more
-#: than a batch of small writes takes, so only a member that is behind pauses for them.
+#: A step ends after this many seconds, though it always runs at least one command.  A batch of small writes
+#: takes far less, so only a member that is catching up needs several steps for them.
 STEP_S: Final = 0.02
 #: Errors that no command causes: the disk or the machine failed, and the member must stop.
 _FATAL: Final = (StorageError, OSError, MemoryError)
@@ -134,7 +137,8 @@ class Applier:
     ) -> None:
         self.engine = engine
         try:
-            self.features = ClusterLevel(engine)  # first: a higher level may have unknown records
+            # Read first, because a state with a higher feature level may have unknown records.
+            self.features = ClusterLevel(engine)
             self.store = Store(engine, operations, saved_index, check_memory)
             self.lessor = Lessor.open(engine, self.store.leases, check_memory)
             self._cluster = ClusterCommands(engine, self.store, self.features)
@@ -229,8 +233,8 @@ class Applier:
     ) -> Steps[AppliedBatch]:
         """Apply committed entries in order, and skip those that were applied before.
 
-        There are several steps only if the commands take long.  Nobody sees anything of ``entries`` before
-        the last step, and if the process ends earlier, the log is replayed.
+        There are several steps only if the commands take long.  The changes become visible only with the last
+        step.  If the process ends before that, the log is replayed.
 
         Args:
             entries: as raft hands them out, without gaps.
@@ -257,10 +261,13 @@ class Applier:
         for entry in entries:
             if entry.index <= index:
                 continue
+            # ``batch_bytes`` adds a fixed cost for each change, so it also limits batches of tiny changes.
             if 0 < limit_bytes <= max(store.retained_bytes - before_bytes, store.batch_bytes // 4):
                 break
             if limit_bytes and store.has_unsealed:
-                break  # watchers read these changes from disk, so no compaction may come first
+                # A large deletion has written its tombstones ahead of the batch.  Watchers read them from
+                # disk, so end the batch before a later entry can compact them.
+                break
             if entry.term != term:
                 self.history.begin_term(store.writer_revision, batch)
             index = self._index = entry.index
@@ -287,7 +294,9 @@ class Applier:
                 if saving is not None:
                     yield from saving
             if index % CHECKPOINT_ENTRIES == 0:
+                # Record the rolling hash at fixed indexes, where members can compare it.
                 store.checkpoint(index)
+        # The remaining tombstones of a large deletion must be written before the batch.
         if ahead := store.write_ahead(is_last=True):
             yield from self._pause(ahead)
         changes = store.complete(index, term)
@@ -344,14 +353,14 @@ class Applier:
         return stop
 
     def _pause(self, work: Step = None) -> Steps[None]:
-        """End a step, and begin the next one after ``work``."""
+        """End a step.  Before the next one, a thread runs ``work``, or writes tombstones that are due."""
         yield work or self.store.write_ahead(is_last=False)
         self.store.operations.stopwatch.resume()
         self._step_until_s = self.store.operations.clock() + STEP_S
         self._is_step_over = False
 
     def _in_steps(self, steps: Steps[ApplyResult | None]) -> ApplyResult | None:
-        """Take a command's first step.  Most commands have no other; ``_finish_command`` takes the rest."""
+        """Run a command's first step.  Most commands end there; ``_finish_command`` continues the others."""
         try:
             self._first_work = next(steps)
         except StopIteration as done:
@@ -363,8 +372,8 @@ class Applier:
     def _commands(self, data: bytes, position: int, results: list[tuple[int, ApplyResult]]) -> int:
         """Apply an entry's commands from ``position`` on.
 
-        Returns where to go on: at the end of the entry, earlier if the step is over, or at a command that is
-        now ``_unfinished``.
+        Returns the offset at which to continue.  That is the end of the entry, unless the step's time is up
+        or the command at that offset is now ``_unfinished``.
         """
         # decode_commands inlined, as this loop runs for every write on every member.
         handlers = self._handlers
@@ -388,6 +397,7 @@ class Applier:
             position = keys.command_end = start + length
             wants_answer = is_local(request_id)
             if quotas.has_rates:
+                # Recent writes that other members proposed count against this member's rate limits too.
                 quotas.is_remote = not wants_answer and self.history.times.time_ms > quotas.recent_ms
             try:
                 handler = handlers.get(kind)
@@ -410,7 +420,7 @@ class Applier:
                 results.append((request_id, result))
             if kind == as_user and length > AS_USER_KIND_OFFSET and position <= end:
                 kind = data[start + AS_USER_KIND_OFFSET]  # count the command inside
-            # Compiled, the first two tests are much faster than the last.
+            # The first two tests are shortcuts: in compiled code, they are much faster than the last.
             succeeded = result is None or isinstance(result, Written) or not isinstance(result, KvError)
             operations.applied(kind, succeeded, ended_s - begun_s)
             if ended_s > until_s:
@@ -440,6 +450,7 @@ class Applier:
     def _gate(
         self, kind: int, handler: Callable[[bytes, bool], ApplyResult | None]
     ) -> Callable[[bytes, bool], ApplyResult | None]:
+        """Wrap a handler in ``_if_allowed`` if its command needs a feature level or changes users."""
         is_gated = kind in COMMAND_LEVELS or kind in CHANGING_USERS
         return partial(self._if_allowed, kind, handler) if is_gated else handler
 
@@ -450,6 +461,11 @@ class Applier:
         payload: bytes,
         wants_answer: bool,
     ) -> ApplyResult | None:
+        """Run a handler if the feature level allows it, and record any change of users in the history.
+
+        Users and quotas can't be changed while this cluster follows another one, or is *fenced*: its writes
+        are blocked so that another cluster can take over.  A fenced cluster can still revoke access.
+        """
         if not self.features.allows(kind):
             return LevelTooLowError()
         if kind not in CHANGING_USERS and kind not in CHANGING_QUOTAS:

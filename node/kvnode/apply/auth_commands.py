@@ -46,8 +46,8 @@ _Handler: TypeAlias = Callable[[bytes, bool], _Result]
 CHANGING_USERS: Final = frozenset(
     kind for kind in CommandKind if kind.name.startswith(("AUTH_", "USER_", "ROLE_"))
 )
-#: Those that only take access away.  A cluster that is fenced, so that a standby can take over, accepts them,
-#: because its data can still be read.
+#: The commands that only revoke access.  A fenced cluster, whose writes are blocked so that a standby can
+#: take over, still accepts them, because its data can still be read.
 REVOKING_ACCESS: Final = frozenset(
     (
         CommandKind.USER_DELETE,
@@ -87,8 +87,9 @@ class AuthCommands:
     refuse it if it touches data.  While auth is off, it costs nothing.
 
     Commands that only members propose (lease expiries, checkpoints) need no user.  Alarms and compactions
-    come from clients too, so members propose them as ``MEMBER``: a command without a user may come from a
-    client of a member that has not yet applied AUTH_ENABLE.
+    come from clients too, so members propose their own as the caller ``MEMBER``.  A missing user would not
+    prove that a member is the author: a member that has not yet applied AUTH_ENABLE proposes its clients'
+    commands without a user.
 
     Args:
         auth: the users and roles.
@@ -156,7 +157,7 @@ class AuthCommands:
         self.events = []
 
     def replace(self, source: AuthStore) -> None:
-        """Take the users and roles of a source that this cluster follows."""
+        """Replace the users and roles with those of the cluster that this one replicates."""
         auth = self._auth
         for name in auth.user_names():
             old, new = auth.user(name), source.user(name)

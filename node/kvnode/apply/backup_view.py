@@ -1,8 +1,11 @@
-"""The state as a backup has it: without the cluster's source, its feature level and the usage of its quotas.
+"""Presents the state as it is written to a backup.
 
-A restored cluster is a new one, which must take writes and needs a history of its own.  So the history in a
-backup has ended.  A restore can't make these changes itself, because it may be that of version 0.1.0.  They
-would take effect only after an upgrade, on one member after another.
+A backup leaves out the replication state (``following``), the feature level and the usage of quotas.
+
+A restored cluster is a new cluster, which must accept writes and needs a history (a timeline of revisions
+with its own ID).  So the history in a backup is marked as ended.  These edits can't be left to the restore,
+because version 0.1.0 may do the restoring.  They would then take effect only after an upgrade, at a different
+time on each member.
 """
 
 from collections.abc import Callable, Iterator
@@ -30,7 +33,10 @@ class _Edits(dict[bytes, bytes | None]):
 
 
 class BackupView:
-    """The records of a view as a backup has them, in order.  ``scan`` replaces the view's ``iterate``."""
+    """Iterates over a view's records in key order, edited for a backup.
+
+    If ``scan`` is given, it is called instead of ``view.iterate``.
+    """
 
     def __init__(
         self, view: ReadView, scan: Callable[[], Iterator[tuple[bytes, bytes]]] | None = None

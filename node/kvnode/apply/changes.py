@@ -25,7 +25,7 @@ __all__ = [
     "encode_records",
 ]
 
-#: The TTL of a lease that had ended before anybody could ask for its TTL.
+#: The TTL assumed for a lease that was revoked or expired before the reader could look up its TTL.
 UNKNOWN_TTL_S: Final = 60
 
 _CHANGE: Final = struct.Struct(">BqqI")
@@ -39,7 +39,7 @@ class Kind(IntEnum):
 
     #: The events of one revision.
     EVENTS = 1
-    #: Leases that were granted, or with a TTL of 0, that have ended.
+    #: Leases that were granted or have ended.  An ended lease has a TTL of 0.
     LEASES = 2
     #: All leases that exist.
     ALL_LEASES = 3
@@ -51,7 +51,7 @@ class Kind(IntEnum):
     HASH = 6
     #: No data.  Everything that the cluster had written by this time came earlier in the stream.
     PROGRESS = 7
-    #: All rules of quotas, as `QuotaRules`.  A cluster needs feature level 2 to take them.
+    #: All quota rules, as ``QuotaRules``.  A cluster accepts them from feature level 2 on (see ``levels``).
     QUOTAS = 8
 
 
@@ -61,7 +61,7 @@ class Change(NamedTuple):
     kind: Kind
     #: The cluster's revision after this change.  Only EVENTS raise it.
     revision: int
-    #: When the reader saw the change, since 1970.
+    #: When the reader saw the change, in Unix time.
     time_ms: int
     data: bytes = b""
 

@@ -1,9 +1,9 @@
 """Checks of requests that need nothing but the request.
 
-A request is checked before it is proposed, so that an invalid one costs no log entry, and again when it is
-applied, because the log may contain anything.  Two rules make all members decide alike when they apply it:
-limits that are a member's own flag (``max_ops``) don't apply there, and no check may become stricter than in
-versions that still run or whose entries are still in a log.
+A request is checked before it is proposed, so that an invalid one costs no log entry.  It is checked again
+when it is applied, because the log may contain anything.  All members must then decide alike, which takes two
+rules.  First, limits that come from a member's own flags (``max_ops``) are not enforced at apply time.
+Second, no check may become stricter than in versions that still run, or whose entries are still in a log.
 """
 
 from bisect import bisect_left, bisect_right
@@ -54,12 +54,13 @@ UNLIMITED_OPS: Final = 2**32
 #: A transaction may have this many times ``max_ops`` comparisons and operations, in all levels and branches
 #: together.  etcd limits only each level, so 57 KB can contain thousands of operations there.
 NESTED_FACTOR: Final = 16
-#: Smaller transactions are parsed without counting their fields first: that takes at most 6 ms.
+#: Transactions up to this size parse within 6 ms, so their fields need not be counted first.
 _LARGE_BYTES: Final = 64 * 1024
 
 _TXN: Final = 0
 _OP: Final = 1
-#: The fields of a TxnRequest, then of a RequestOp, that contain one of these two messages: by tag, which one.
+#: For TxnRequest (``_TXN``) and RequestOp (``_OP``): maps the tag of each field that nests one of these two
+#: messages to the nested message's type.
 _NESTED: Final[tuple[dict[int, int], ...]] = ({0x12: _OP, 0x1A: _OP}, {0x22: _TXN})
 
 
@@ -150,7 +151,7 @@ def check_txn_size(payload: bytes, max_ops: int) -> None:
             elif wire_type in (1, 5):
                 position += 8 if wire_type == 1 else 4
             else:
-                # A group says nowhere how long it is, so the fields after it could not be counted.
+                # A protobuf group has no length prefix, so the fields after it could not be counted.
                 raise DecodeError(f"a field has the wire type {wire_type}")
     except IndexError:
         # The payload is truncated, and parsing it will fail.
@@ -189,7 +190,7 @@ def _branch_cost(ops: Sequence[RequestOp]) -> int:
 
 
 def _check_parts(request: TxnRequest, max_ops: int, room: int) -> int:
-    """Check each part of a transaction by itself; return what is left of ``room`` for other transactions."""
+    """Check each comparison and operation.  ``room`` is how many are still allowed; return what is left."""
     success, failure = request.success, request.failure
     ops = max(len(request.compare), len(success), len(failure))
     room -= len(request.compare) + len(success) + len(failure)

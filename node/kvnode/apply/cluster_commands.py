@@ -1,4 +1,4 @@
-"""Applies the commands that concern the cluster and not its keys: members, alarms, version and level."""
+"""Applies the cluster-wide commands: membership, alarms, cluster version and feature level."""
 
 from collections.abc import Callable
 from typing import TypeAlias
@@ -80,7 +80,8 @@ class ClusterCommands:
         self.has_no_space = False
         #: Whether no majority is known to have the right data, so that all writes are refused.
         self.is_corrupt = False
-        #: Whether only FOLLOW commands may change keys, leases and users.
+        #: Whether this cluster replicates another one, or is fenced so that another one can take over.  Only
+        #: FOLLOW commands may then change keys, leases and users (see ``following``).
         self.is_following_or_fenced = False
         #: ``is_corrupt`` or ``is_following_or_fenced``.
         self.refuses_writes = False
@@ -165,6 +166,10 @@ class ClusterCommands:
         results: list[tuple[int, _Result]],
         accepted: list[ConfChange],
     ) -> None:
+        """Apply a membership change, and append it to ``accepted`` unless it is refused.
+
+        If this member proposed the change, append the response or the error to ``results``.
+        """
         try:
             change = decode_conf_change(data)
             described = decode_member_change(change)

@@ -1,7 +1,7 @@
 """The version of the cluster as a whole, and its downgrade, if one is in progress.
 
-Both are replicated, as in etcd, so all members report the same.  The numbers are versions of the etcd API
-that is served.  The data format doesn't depend on them.  They follow etcd's rules so that its upgrade and
+Both are replicated, as in etcd, so all members report the same values.  The numbers are versions of the etcd
+API that is served, and don't affect the data format.  They follow etcd's rules so that its upgrade and
 downgrade procedures, and programs that check the version, keep working.
 """
 

@@ -89,7 +89,7 @@ class CommandKind(IntEnum):
     QUOTA_DELETE = 18
     """QuotaDeleteRequest"""
     QUOTA_COUNT = 19
-    """How many more keys to count for new rules, in decimal digits (see ``quotas.ledger``)"""
+    """How many more keys to count for new quota rules, in decimal digits (see ``quotas.ledger``)"""
     AS_USER = 20
     """Another command on behalf of a user, whose permissions are checked at apply (see ``encode_as_user``)"""
     AUTH_ENABLE = 21

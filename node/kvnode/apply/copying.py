@@ -1,9 +1,10 @@
-"""Writes another cluster's records and changes into the state, at their own revisions.
+"""Writes another cluster's records and changes into the state, at their original revisions.
 
 That cluster is the *source*.  A *fill* loads its snapshot, and a stream of changes follows.  A *refill*
 catches up from a newer snapshot, if the source has compacted changes that this cluster still lacks.
 
-Each method checks a revision before it changes anything of it, so a refusal leaves only whole revisions.
+Each method validates a whole revision before it writes any of it, so a refusal never leaves a partial
+revision.
 """
 
 import struct
@@ -35,7 +36,8 @@ from kvnode.storage.keyspace import ROLE_PREFIX, USER_PREFIX, split_revision_key
 
 __all__ = ["Copying", "DivergedError"]
 
-#: Leaves room for the versions and changes of users that follow, in signed 64-bit numbers.
+#: The limit for a copied key version or auth revision.  It leaves room for later increments in a signed
+#: 64-bit number.
 _MAX_NUMBER: Final = 1 << 62
 #: Deletions that the source has compacted away get sub-revisions from here on, after all real ones.
 _SYNTHETIC_SUB: Final = (MAX_SUB + 1) // 2
@@ -76,14 +78,14 @@ class Copying:
         self._work = 0
 
     def _pause_if_due(self) -> Sequence[None]:
-        """Count a key or lease.  Return what to yield from: the end of a step, once in a while."""
+        """Count one key or lease of work.  ``yield from`` the result, which ends the step when it is full."""
         self._work += 1
         return () if self._work % RECORDS_PER_STEP else (None,)
 
     def _decoded(self, data: bytes) -> list[Change]:
         with _malformed("changes"):
             changes = list(decode_changes([data]))
-        # Older members refuse all of the changes if they don't know one.
+        # Older members refuse the whole command if one change has an unknown kind, so this one must too.
         if self._features.level < HISTORY_LEVEL and any(change.kind is Kind.QUOTAS for change in changes):
             raise MalformedCommandError(f"quotas below feature level {HISTORY_LEVEL}")
         return changes
@@ -91,12 +93,12 @@ class Copying:
     # A snapshot.
 
     def forget_usage(self, batch: WriteBatch) -> Steps[None]:
-        """Have the quotas counted again after the fill, because its records bypass the ledger."""
+        """Drop the quotas' usage, to recount it after the fill: copied records bypass the accounting."""
         ledger = self._quotas.ledger
         return ledger.forget(ledger.table.in_order(), batch)
 
     def users(self, data: bytes) -> None:
-        """Take the users before the records, so that those are never unprotected."""
+        """Copy the users at the start of a fill, so that the copied keys are never unprotected."""
         changes = self._decoded(data)
         if [change.kind for change in changes] != [Kind.USERS]:
             raise MalformedCommandError("other changes than users during a fill")
@@ -111,7 +113,11 @@ class Copying:
     def refill(self, data: bytes, kept: bytes, *, must_have_kept: bool) -> Steps[None]:
         """Add the records of the next revision, and delete the older keys that a new snapshot lacks.
 
-        The source has compacted their deletions.  They get the next revision, which ends up compacted too.
+        The source has compacted away the deletions of those keys.  Here they get the next revision, which
+        ends up compacted too.
+
+        ``kept`` lists the (main, sub) revisions of the older versions that the snapshot still has.  With
+        ``must_have_kept``, all of them must be live here.
         """
         store = self._store
         main = self._store.writer_revision + 1
@@ -146,7 +152,7 @@ class Copying:
         store.commit()
 
     def end_fill(self, revision: int, data: bytes, batch: WriteBatch) -> Steps[None]:
-        """Go to the snapshot's revision, and take its leases, users and compact revision."""
+        """Advance to the snapshot's revision, and copy its leases, users and compact revision."""
         store = self._store
         changes = self._decoded(data)
         if not store.writer_revision <= revision <= MAX_COPIED_REVISION:
@@ -164,6 +170,7 @@ class Copying:
             refusal: ApplyError | None = error
         else:
             refusal = None
+        # Attach the keys to their leases again, even after a refusal.
         for key, lease_id in list(store.leases.items()):
             self._ensure_lease(lease_id, batch)
             self._lessor.attach(key, lease_id)
@@ -268,7 +275,7 @@ class Copying:
                 if ttl_s:
                     lessor.grant(lease_id, ttl_s, batch)
             elif not ttl_s:
-                if not lease.keys:  # otherwise they would never expire
+                if not lease.keys:  # keys without their lease would never expire
                     lessor.revoke(lease_id, batch)
             elif ttl_s != lease.ttl_s:
                 lease.ttl_s = ttl_s

@@ -49,7 +49,8 @@ _MESSAGES: Final[Mapping[CommandKind, type[Message]]] = {
     CommandKind.ROLE_REVOKE_PERMISSION: pb.AuthRoleRevokePermissionRequest,
 }
 _SECRET_FIELDS: Final = ("password", "hashedPassword")
-#: Two with formats of their own, and all whose message has a secret field.
+#: The commands whose payload may contain a secret: two that ``_content`` handles specially, and all whose
+#: message has a secret field.
 _SECRET_KINDS: Final = {CommandKind.AUTHENTICATE, CommandKind.FOLLOW} | {
     kind
     for kind, message in _MESSAGES.items()

@@ -168,7 +168,7 @@ class MemberNotLearnerError(ApplyError):
 
 
 class ReaderPromotionError(ApplyError):
-    """A tool that knows only etcd has taken a reader for a learner."""
+    """Promotion of a reader, which is a permanent learner. etcd's tools can't tell the two apart."""
 
     code = StatusCode.FAILED_PRECONDITION
     text = "a reader never votes and can't be promoted; remove it and add a voter"

@@ -25,9 +25,9 @@ def apply_again(
 ) -> tuple[Applier, AppliedBatch]:
     """Apply entries again after one of their commands has failed with ``fault``, and skip it if necessary.
 
-    The engine still has the state before ``entries``, so the state is read again from there.  Then the
-    entries are applied without building responses, in case only that failed.  A command that fails again is
-    skipped.  All members skip the same commands, because without responses they all run the same code.
+    The engine still has the state before ``entries``, so the state is reloaded from there.  Then the entries
+    are applied without building responses, in case the bug is only in that part.  A command that fails again
+    is skipped.  All members skip the same commands, because without responses they all run the same code.
 
     Returns:
         The new state machine, and the result of applying the entries.  Callers that wait for a command of
@@ -56,8 +56,8 @@ def apply_again(
 def _without(entry: Entry, fault: BrokenCommandError) -> Entry:
     if entry.kind is EntryKind.CONF_CHANGE:
         return entry._replace(kind=EntryKind.NORMAL, data=b"")
-    # No command has kind 0, so it is refused.  The data must keep its length, because the state refers to
-    # values in the log by their offset.
+    # Overwrite the command's kind with 0, which is unknown and so refused.  The data must keep its length,
+    # because the state refers to values in the log by their offset.
     data = entry.data[: fault.start] + b"\0" + entry.data[fault.start + 1 :]
     return entry._replace(data=data)
 

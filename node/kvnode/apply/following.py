@@ -8,6 +8,9 @@ stops the source's writes, and this cluster takes over.
 current attempt.  So neither a second replicator nor a delayed request applies anything twice.
 
 The cluster's revision is the replicator's position, so a step with changes writes nothing else.
+
+A *refill* catches up from a newer snapshot.  Its steps can be *staged*: stored first, and applied later
+(``staged_refill``).
 """
 
 from typing import Final
@@ -41,7 +44,7 @@ __all__ = [
     "read_state",
 ]
 
-#: Has the ``FollowState``.  The keys of the parts of a large request begin with it.
+#: The key of the stored ``FollowState``.  A large request arrives in parts, whose keys have this prefix too.
 FOLLOW_KEY: Final = meta_key("follow")
 _PART_PREFIX: Final = FOLLOW_KEY + b"/"
 _STAGED_PREFIX: Final = FOLLOW_KEY + b"-staged/"
@@ -49,12 +52,12 @@ _STAGED_PREFIX: Final = FOLLOW_KEY + b"-staged/"
 _MAX_PARTS_BYTES: Final = 1 << 30
 _MAX_TEXT_CHARACTERS: Final = 2000
 _ACTIVE_PHASES: Final = (FollowState.FILLING, FollowState.FOLLOWING)
-#: The steps that a cluster takes as another one's source.
+#: The steps that a cluster receives when it is the source of another cluster.
 FENCE_STEPS: Final = (FollowRequest.STOP_WRITES, FollowRequest.RESUME_WRITES)
 
 
 class FollowingError(ApplyError):
-    """A cluster that follows makes no change of its own."""
+    """A cluster that follows a source refuses all other writes."""
 
     code = StatusCode.FAILED_PRECONDITION
     text = "this cluster follows another one; make the change there, or after `kvctl migrate switch`"
@@ -68,7 +71,7 @@ class FillingError(ApplyError):
 
 
 class FollowRefusedError(ApplyError):
-    """A step that would be refused again."""
+    """A step was refused, and retrying it won't help."""
 
     code = StatusCode.FAILED_PRECONDITION
     prefix = ""
@@ -101,7 +104,7 @@ class Following:
         self.state = FollowState()
         #: Whether the cluster is being filled or follows.
         self.is_on = self.is_filling = False
-        #: Whether a batch has written records of a snapshot, which are no events.  ``State`` resets it.
+        #: Whether a batch has written snapshot records, which produce no watch events.  ``State`` resets it.
         self.has_filled = False
         self._guard_writes()
         self.end()
@@ -116,7 +119,10 @@ class Following:
 
     @property
     def has_level_2(self) -> bool:
-        """Below feature level 2, newer steps and fields must change nothing, as on older members."""
+        """Whether the cluster has feature level 2 (see ``levels``).
+
+        Below it, the steps and fields that level 2 added must change nothing, as on older members.
+        """
         return self._cluster.features.level >= HISTORY_LEVEL
 
     @property
@@ -138,7 +144,7 @@ class Following:
 
     @property
     def is_whole(self) -> bool:
-        """False while a source fills this cluster.  A backup would look complete then."""
+        """False during a fill, when a backup would look complete but lack data."""
         return not self.is_filling and self.writer_phase != FollowState.FILLING
 
     @property
@@ -148,7 +154,7 @@ class Following:
 
     @property
     def writer_is_fenced(self) -> bool:
-        """Whether a switch has stopped this cluster, including the changes of the open batch."""
+        """Whether a switch has blocked this cluster's writes, including the changes of the open batch."""
         return self._state.fenced_by != 0
 
     def refusal(self) -> ApplyError:
@@ -196,7 +202,7 @@ class Following:
         elif state.phase == FollowState.NONE:
             raise FollowRefusedError("this cluster follows no source")
         elif state.phase == FollowState.SWITCHED:
-            return  # the response says so
+            return  # the response reports the phase
         elif request.step == FollowRequest.ASK_SWITCH:
             self._check_filled()
             if not state.switch_id:
@@ -244,13 +250,14 @@ class Following:
             self._record_progress(request)
         else:
             yield from self._data_step(request, batch)
-            if request.step in FILL_STEPS:  # the stored steps no longer fit the copy
+            if request.step in FILL_STEPS:  # the data has changed, so any staged steps no longer apply
                 self._staged.clear(batch)
 
     def _unstage(self, attempt: int, batch: WriteBatch) -> Steps[None]:
         state = self._state
         if state.staged_steps:
-            # Only the replicator knows that it has stored all steps.
+            # Only the current replicator may begin to apply staged steps, because only it knows that all of
+            # them are stored.
             if state.phase == FollowState.FOLLOWING and attempt != state.attempt:
                 raise _StaleStepError
             yield from self._data_step(self._staged.first(), batch)
@@ -331,14 +338,17 @@ class Following:
             state.source_revision = request.source_revision or state.source_revision
 
     def _fence(self, request: FollowRequest) -> None:
+        """Block or unblock this cluster's writes.  A fence belongs to the switch that has set it."""
         state, owner = self._state, request.switch_id
         if request.step == FollowRequest.RESUME_WRITES:
+            # Remember the switch, so that its delayed STOP_WRITES can't set the fence again.
             state.lifted_id = owner
             if state.fenced_by == owner:
                 state.fenced_by, state.replaced_by = 0, ""
         elif state.fenced_by not in (0, owner):
             raise FollowRefusedError(f"the source was already switched to {state.replaced_by}")
-        elif self._cluster.alarms.corrupt_members:  # perhaps the fence of an older replicator
+        # Older replicators fence with a CORRUPT alarm, so this may be another switch's fence.
+        elif self._cluster.alarms.corrupt_members:
             raise FollowRefusedError("the source has a CORRUPT alarm")
         elif state.phase in _ACTIVE_PHASES:
             raise FollowRefusedError(f"the source itself follows {state.source}")

@@ -1,7 +1,7 @@
 """Computes the memory that the state needs, and how much a command would add.
 
-The constants hold for dictionaries that have just grown, and include what it takes to delete everything.
-``tests/kvnode/apply/test_footprint.py`` compares them with real allocations.
+The constants assume the worst case, dictionaries that have just been resized.  They include the memory needed
+to delete everything.  ``tests/kvnode/apply/test_footprint.py`` compares them with real allocations.
 """
 
 import zlib
@@ -24,15 +24,15 @@ from kvnode.storage.seal import read_seal
 
 __all__ = ["Footprint", "Growth", "Part", "estimate_bytes", "footprint_of", "growth_of", "held_bytes"]
 
-#: These are in addition to the bytes of the key or name.
+#: The memory of each key, leased key and quota account, in addition to the bytes of its key or prefix.
 KEY_BYTES: Final = 38
 #: This part of ``KEY_BYTES`` is kept free.  A deletion needs it for its event, or for wider revision numbers.
 _DELETION_BYTES: Final = 8
 LEASED_KEY_BYTES: Final = 180
 ACCOUNT_BYTES: Final = 250
-#: On a compiled leader, which any voter may become.  Uncompiled, a lease takes up to 32 bytes more.
+#: The memory of a lease on the leader, which any voter may become.  Without mypyc, it is up to 32 bytes more.
 LEASE_BYTES: Final = 315
-#: ``estimate_bytes`` remembers one key in this many.
+#: ``estimate_bytes`` samples one key in this many.
 _SAMPLE: Final = 64
 _ADDING_ACCESS: Final = frozenset(
     (
@@ -109,7 +109,7 @@ def estimate_bytes(engine: Engine) -> int:
 
 
 def growth_of(applier: Applier, intent: Intent) -> list[Growth]:
-    """Return about what a command adds.  Deleting adds nothing."""
+    """Estimate the memory that a command adds.  Deletions add none."""
     if intent.kind is CommandKind.LEASE_GRANT:
         grant = LeaseGrantRequest.FromString(intent.payload)
         return [Growth(Part.LEASE, b"%d" % grant.ID, LEASE_BYTES, grant.TTL)]

@@ -22,7 +22,7 @@ from kvnode.storage.snapshots import SnapshotHeader
 
 __all__ = ["MAX_TIME_MS", "History", "move_branch", "parse_stamp", "read_lineage"]
 
-#: Clients get the whole lineage, with about 15 bytes for a term and 20 for a change of users.
+#: Caps on the lineage, which clients get in full: about 15 bytes per term, and 20 per change of users.
 MAX_TERMS = 1000
 MAX_USERS_CHANGES = 100
 #: The end of the year 9999.
@@ -40,10 +40,10 @@ def parse_stamp(payload: bytes) -> LeaderStamp:
 
 
 class History:
-    """The replicated lineage and times of one state.  ``revision`` is always the store's current one.
+    """The replicated lineage and revision times.  Pass the store's current revision as ``revision``.
 
-    Below its feature level, a cluster may have an ended history from a backup.  Nothing changes that one,
-    because members of older versions wouldn't do the same.
+    A cluster below ``levels.HISTORY_LEVEL`` may have an ended history from a backup.  That record must stay
+    unchanged, because members of older versions would not make the same change.
     """
 
     def __init__(self, view: ReadView) -> None:
@@ -86,6 +86,7 @@ class History:
         """Record a new leader, so that no write before its first stamp gets the last leader's ID or time."""
         if self.is_open:
             terms = self._record.lineage.terms
+            # Drop the previous term if it wrote no revision.
             if terms[-1].first_revision > revision:
                 del terms[-1]
             terms.add(first_revision=revision + 1)
@@ -130,7 +131,7 @@ def read_lineage(head: Mapping[bytes, bytes], header: SnapshotHeader) -> Lineage
 
 
 def move_branch(head: MutableMapping[bytes, bytes], header: SnapshotHeader, revision: int) -> None:
-    """Record in a backup's records that its history is replayed up to ``revision``."""
+    """Edit a backup's ``head`` records: after a replay, the next history branches off at ``revision``."""
     if (lineage := read_lineage(head, header)) is not None:
         record = HistoryRecord(lineage=lineage, cluster_id=header.cluster_id, end_revision=revision)
         head[_KEY] = record.SerializeToString()

@@ -29,7 +29,10 @@ class HistoryCommands:
         self._cluster_id = cluster_id
 
     def record_auth_change(self, auth_revision: int, was_enabled: bool, batch: WriteBatch) -> None:
-        """Tell the history if users have changed.  Turning auth on doesn't raise the auth revision."""
+        """Record in the history if the auth state differs from these earlier values.
+
+        ``was_enabled`` is needed because turning auth on doesn't raise the auth revision.
+        """
         if self._auth.revision != auth_revision or self._auth.is_enabled != was_enabled:
             self._history.users_changed(self._store.writer_revision, self._auth.revision, batch)
 
@@ -44,12 +47,13 @@ class HistoryCommands:
         if following.writer_phase != phase:
             history.end(revision, batch)
             if phase == FollowState.NONE and following.has_level_2:
-                # This cluster takes over the source's revisions, so the times at which it was empty are void.
+                # This cluster adopts the source's revisions, so drop the times recorded while it was empty.
                 history.times.forget_runs(batch)
         history.compacted(store.writer_compact_revision, batch)
         return result
 
     def stamp(self, payload: bytes, batch: WriteBatch) -> Message:
+        """Record the leader's time.  Also begin a history if none is open, or give a new term its ID."""
         stamp = parse_stamp(payload)
         history = self._history
         phase = self._following.writer_phase

@@ -1,4 +1,4 @@
-"""Describes what a write may do, once, for all checks on its way to the log."""
+"""Summarizes a write once, for all the checks that it must pass before it is proposed."""
 
 from kvnode.apply.commands import CommandKind
 from kvnode.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
@@ -7,9 +7,9 @@ __all__ = ["Intent", "intent_of"]
 
 
 class Intent:
-    """A checked command.  Of a transaction, all branches count, because nobody knows yet which will run.
+    """The summary of a valid command.  All branches of a transaction count, because any of them may run.
 
-    It keeps no parsed request, which would double the memory of a write that waits.
+    It doesn't keep the parsed request, which would double the memory of a queued write.
 
     Args:
         puts: The keys that it puts.
@@ -21,7 +21,8 @@ class Intent:
         self.puts = puts
         #: All keys that it puts, reads or deletes.  A range counts with its first key.
         self.keys = puts
-        #: Whether ``apply.updates`` has recognized it.  It then has no long key, ``copies`` or ``deletions``.
+        #: Whether the fast path in ``apply.updates`` has recognized the command.  If so, it has no key above
+        #: ``LONG_KEY_BYTES``, no ``copies`` and no ``deletions``.
         self.is_plain = False
         #: Whether some put has a lease.
         self.has_lease = False
@@ -31,7 +32,7 @@ class Intent:
         self.deletions: tuple[tuple[bytes, bytes, bool], ...] = ()
         #: Whether it compares, reads or deletes a range.
         self.has_ranges = False
-        #: Whether its answer may have pairs.
+        #: Whether its response may contain key-value pairs.
         self.has_pairs = False
 
     def as_txn(self) -> TxnRequest:

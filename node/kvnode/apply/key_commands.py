@@ -63,13 +63,16 @@ from kvnode.storage.values.files import LARGE_BYTES
 __all__ = ["ApplyResult", "KeyCommands"]
 
 ApplyResult: TypeAlias = Message | Written | LateRanges | KvError
-#: Responses stay in memory until their batch ends.  Once the ranges in a batch have used up its room, each
-#: further transaction reads only this much at once, and the rest afterwards.
+#: Responses stay in memory until their batch ends.  Once a batch has used up its memory for responses, each
+#: further transaction reads only this many bytes while it is applied.  ``LateRanges`` reads the rest later.
 MIN_RESPONSE_BYTES: Final = 32 * 1024
 
 
 class KeyCommands:
-    """``in_steps`` takes the first step of a command that may be long, and leaves the rest to the applier."""
+    """The handlers for keys and leases.
+
+    ``in_steps`` runs the first step of a command that may be long, and leaves the others to the applier.
+    """
 
     def __init__(
         self,
@@ -115,6 +118,7 @@ class KeyCommands:
     def _put(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         if self._cluster.refuses_writes or self._cluster.has_no_space:
             return self._alarm_error()
+        # The fast path, without protobuf parsing.  ``key`` is empty unless this is a plain put.
         key, value_at = read_put(payload)
         if len(key) > 0 and (not self._quotas.is_on or self._limits.has_room(key, 1, len(payload))):
             self._set(key, payload, value_at, len(payload), 0)
@@ -157,6 +161,7 @@ class KeyCommands:
     def _txn(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         if self._cluster.refuses_writes:
             return self._alarm_error()
+        # Two fast paths, for simple updates and deletions (see ``updates``).  Anything else is parsed.
         update = None if self._cluster.has_no_space else read_puts(payload, UNLIMITED_OPS)
         if (
             update is not None
@@ -180,7 +185,7 @@ class KeyCommands:
         return self._in_steps(self._txn_steps(request, wants_answer))
 
     def _has_room(self, keys: list[bytes], payload: bytes) -> bool:
-        """Whether a request that puts these keys is too far from all quotas to need an exact check."""
+        """Whether putting these keys stays so far below all quotas that no exact check is needed."""
         return not self._quotas.is_on or all(
             self._limits.has_room(key, len(keys), len(payload)) for key in keys
         )
@@ -196,8 +201,9 @@ class KeyCommands:
         return Written(revision, len(update.keys)) if wants_answer else None
 
     def _set(self, key: bytes, payload: bytes, start: int, stop: int, lease: int) -> None:
-        """Put the value that is between two places of the payload."""
+        """Put the value ``payload[start:stop]``."""
         if stop - start >= LARGE_BYTES:
+            # Tell the engine where the log entry has the value, so that it can refer to it without a search.
             self._batch.expect_value(self.command_end - len(payload) + start)
         self._writer.set(key, payload[start:stop], lease)
 
@@ -261,7 +267,7 @@ class KeyCommands:
         for lease_id in lease_ids:
             if lease_id not in self._lessor:
                 continue  # already revoked, by a client or an earlier entry
-            # In the same order on all members.
+            # Sorted, so that all members delete the keys in the same order.
             keys = yield from sort_in_steps(self._lessor.revoke(lease_id, self._batch))
             yield from self._writer.delete(keys)
             store.operations.leases_revoked += 1
@@ -279,6 +285,7 @@ class KeyCommands:
         return ResponseHeader(revision=self._store.writer_revision)
 
     def _alarm_error(self) -> KvError:
+        """Return why writes are refused: an alarm, or replication (see ``following``)."""
         if self._cluster.is_corrupt:
             return CorruptClusterError()
         return self._following.refusal() if self._cluster.is_following_or_fenced else NoSpaceError()

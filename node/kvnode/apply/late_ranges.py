@@ -1,7 +1,7 @@
 """Reads the long ranges of a transaction after it was applied, so that other writes don't wait for them.
 
-The same goes for ranges for which its batch has no memory.
-The store keeps every version, so a range can later be read as it was at its place in the transaction.
+Ranges that exceed the batch's memory for responses are deferred too.  The store keeps every version, so a
+range can later be read as it was at its place in the transaction.
 """
 
 from typing import Final
@@ -16,9 +16,10 @@ from kvnode.read.txn import MAX_RESPONSE_BYTES, RangeReader, RangesTooLargeError
 
 __all__ = ["LateRanges"]
 
-#: Larger parts of a range are added to the response one per step, which takes a few milliseconds.
+#: Merging a part above this size into the response takes a few milliseconds, so it ends the step.
 PARSED_BYTES: Final = 256 * 1024
-#: A range is read, copied into the response, and serialized.  For the last two, protobuf doubles its buffers.
+#: A range takes this many times its size in memory: once when it is read, and twice each when protobuf copies
+#: it into the response and serializes it, because protobuf doubles its buffers.
 _COPIES: Final = 5
 
 
@@ -32,15 +33,16 @@ class LateRanges:
         self.response = TxnResponse()
         self.reader = RangeReader(store, room_bytes)
         self.view = StoreView(store, is_writer=True)
-        #: Each with its place in the response, and the number of changes that came before it.
+        #: The deferred ranges: the request, its place in the response, and the number of changes that the
+        #: transaction had made before it.
         self.missing: list[tuple[RangeRequest, RangeResponse, int]] = []
         #: How many more keys may be read while the transaction is applied.
         self._keys_left = range_read.STEP_KEYS
         self._changes = 0
-        #: What the ranges may return, and whether one has exceeded that while the transaction was applied.
+        #: The size limit for all ranges, and whether they have hit it while the transaction was applied.
         self._limit_bytes = room_bytes
         self._is_full = False
-        #: The rest of the response, mostly previous pairs.
+        #: The size of the rest of the response, mostly ``prev_kv`` pairs.
         self._previous_bytes = 0
 
     @property
@@ -89,7 +91,7 @@ class LateRanges:
             self._previous_bytes = self.response.ByteSize() - self.held_bytes
 
     def steps(self, limit_bytes: int = MAX_RESPONSE_BYTES) -> Steps[None]:
-        """Complete the response.  Raises ``KvError`` above the limit, or as ``StoreView.check``."""
+        """Read the deferred ranges.  Raises ``KvError`` above the limit, or if ``StoreView.check`` fails."""
         view = self.view
         self.reader.room_bytes += limit_bytes - self._limit_bytes
         self._limit_bytes = limit_bytes

@@ -6,9 +6,11 @@ above the cluster's level, whether it knows the command or not.  A member stops 
 above its own.  So no member ever skips a command that others apply.
 
 To add a kind of command, raise ``FEATURE_LEVEL`` and list the kind in ``COMMAND_LEVELS``.  A known command
-that gets a new meaning needs a new kind.  The tools of 0.1.0 restore a snapshot of any level.  So backups
-have no level, and only records that older members ignore (``backup_view``).  A level whose records those
-must understand has to raise the version of snapshots.
+that gets a new meaning needs a new kind.
+
+The tools of 0.1.0 restore a snapshot of any level.  So backups store no level, and their newer records must
+be safe for older members to ignore (``backup_view``).  If a level adds records that can't be ignored, it must
+also raise the version of the snapshot format.
 """
 
 import struct

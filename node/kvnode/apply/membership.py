@@ -57,7 +57,7 @@ class MemberRecord(NamedTuple):
     client_urls: tuple[str, ...]
     #: It doesn't vote.  True for readers too, because Raft treats them as learners.
     is_learner: bool
-    #: A learner that stays one, and serves all requests.
+    #: A *reader* is a permanent learner that serves all kinds of requests.
     is_reader: bool = False
 
     def encode(self) -> bytes:
@@ -327,7 +327,7 @@ def write_members(batch: WriteBatch, cluster_id: int, members: Sequence[MemberRe
 
 
 def _reader_field(is_reader: bool) -> dict[str, bool]:
-    # Left out for other members, whose bytes must stay as version 0.1.0 writes them.
+    # The field is omitted for non-readers, whose encoding must stay as version 0.1.0 writes it.
     return {"is_reader": True} if is_reader else {}
 
 

@@ -51,7 +51,7 @@ class Permissions:
             auth.check_read(caller, request.key, request.range_end)
 
     def check_txn(self, caller: Caller, request: TxnRequest) -> None:
-        """Comparing needs read permission; each operation of either branch needs what it needs by itself."""
+        """Comparing needs read permission.  Operations need the same permissions as outside a transaction."""
         self._check_txn(caller, request, set())
 
     def check_encoded_put(self, caller: Caller, payload: bytes) -> None:
@@ -83,7 +83,7 @@ class Permissions:
             if which == "request_range":
                 self.check_range(caller, op.request_range)
             elif which == "request_put":
-                # Each lease only once, because its check may look at all of its keys.
+                # Check each lease only once, because the check may scan all of its keys.
                 put = op.request_put
                 self.check_put(caller, put, leases)
                 leases.add(put.lease)
@@ -99,7 +99,8 @@ class Permissions:
         lease = self._lessor.get(lease_id)
         if lease is None:
             return
-        # Each put and renewal comes here, so many keys are checked only once.
+        # This runs for every put with the lease and every renewal.  So a lease with many keys (a set, not a
+        # tuple) caches the check that they have passed.
         check = self._auth.write_check(caller) if isinstance(lease.keys, set) else None
         if check is None or check != lease.passed_check:
             self._auth.check_write_keys(caller, lease.keys, (lease.first_key, lease.last_key))

@@ -1,9 +1,9 @@
-"""Stores the leader's timestamps, each with the store's revision when it was applied: its base.
+"""Stores the leader's timestamps.  A stamp's *base* is the store's revision when it was applied.
 
 A meta record for each stamp would make all tables of LevelDB overlap (see ``storage.seal``).  So a new stamp
-is a record among the revisions, which names the base of the stamp before it.  This chain leads back to the
-anchor, a meta record.  From time to time the chain is packed into a block, and its last stamp becomes the
-anchor.  Only the chain and the blocks' keys are in memory.
+is stored among the revisions, and points to the base of the previous stamp.  This linked list, the *chain*,
+leads back to the *anchor*, a stamp in a meta record.  From time to time the chain is packed into one record,
+a *block*, and its last stamp becomes the anchor.  Only the chain and the blocks' keys are in memory.
 """
 
 import struct
@@ -32,7 +32,7 @@ __all__ = ["StampStore", "StoredStamp", "Writes"]
 
 #: A busy cluster writes a block every 17 minutes, less often than Kubernetes compacts.
 BLOCK_STAMPS = 1024
-#: In the search for the last stamp, a seek skips revisions with more changes than this.
+#: The backward scan for the last stamp seeks past any revision with more changes than this.
 _SCANNED_CHANGES: Final = 100
 _ANCHOR_KEY: Final = meta_key("history/anchor")
 _BLOCK_PREFIX: Final = meta_key("history/block/")
@@ -67,7 +67,7 @@ class StampStore:
         self.chain = self._read_chain()
 
     def add(self, stamp: StoredStamp, batch: Writes) -> None:
-        """Append a stamp.  It replaces the last one if no revision has followed that."""
+        """Append a stamp.  It replaces the previous stamp if no revision was written in between."""
         chain = self.chain
         if chain and chain[-1].base == stamp.base:
             chain.pop()
@@ -78,7 +78,7 @@ class StampStore:
             self._move_anchor(batch)
 
     def close(self, revision: int, batch: Writes) -> None:
-        """Pack the whole chain, whose last stamp holds up to ``revision``."""
+        """Pack the whole chain into a block.  Its last stamp covers the revisions up to ``revision``."""
         self._put_block([stamp for stamp in self.chain if stamp.base < revision], batch)
         self.chain = []
         batch.delete(_ANCHOR_KEY)
@@ -131,7 +131,7 @@ class StampStore:
         return [anchor, *reversed(later)]
 
     def _last_base(self, anchor_base: int) -> int:
-        """Find the end of the chain.  Only the writes of one second come after it."""
+        """Scan backwards for the newest stamp's base.  At most one second of writes follows that stamp."""
         stop = prefix_end(REVISION_PREFIX)
         while True:
             for key, _ in self._view.iterate(seal_key(anchor_base), stop, reverse=True, include_value=False):

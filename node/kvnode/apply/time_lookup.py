@@ -23,7 +23,7 @@ def whole_second(time_ms: int) -> int:
 
 
 class TimeLookup:
-    """Reads a time map while no batch is open.  It is valid until the next one."""
+    """Reads a time map between write batches.  It is valid only until the next batch begins."""
 
     def __init__(self, times: TimeMap, revision: int, compact_revision: int) -> None:
         self._times = times
@@ -33,7 +33,7 @@ class TimeLookup:
         self._overlaps = overlaps(times.runs, self._runs)
 
     def revision_at(self, time_ms: int) -> int | Hole:
-        """Return the last revision before a whole second that has begun."""
+        """Return the last revision before ``time_ms``, which must be a whole second, not in the future."""
         if (overlap := self._overlap_at(time_ms)) is None:
             return self._find(time_ms)
         hole = Hole(reason=Hole.WRONG_CLOCK)
@@ -96,7 +96,7 @@ class TimeLookup:
         return next(self._times.stamps.since(revision)).time_ms
 
     def _search(self, run: ClockRun, time_ms: int) -> int:
-        """Return the run's last revision before a time, or any compacted one if that is compacted."""
+        """Return the run's last revision before a time.  A result below the compact revision is inexact."""
         end = self._end(run)
         base = min(max(run.base_revision, self._compact_revision - 1), end)
         return base + bisect_left(range(base + 1, end + 1), time_ms, key=self._time_of)
@@ -111,7 +111,7 @@ class TimeLookup:
         return self._times.runs[bounds[after] + 1 : bounds[after + 1]]
 
     def _is_unbroken(self, after: int) -> bool:
-        """Whether the store is known to have stayed as the previous run has left it."""
+        """Whether the store is known to be unchanged since the end of the previous trusted run."""
         previous = self._runs[after - 1]
         if after == len(self._runs):
             return not previous.end_revision

@@ -1,8 +1,8 @@
 """Records when revisions were made, and decides which of these times to trust.
 
-The leaders' timestamps are grouped into runs: one leader with a clock that nobody has set.  Times never go
-back within a run. If they go back between runs, a clock was wrong.  All stamps are kept, because only a later
-leader may show which clock that was.
+The leaders' timestamps are grouped into *runs*.  A run ends when the leader changes or its clock is set.
+Times never go back within a run.  If they go back between runs, a clock was wrong.  All stamps are kept,
+because only a later leader may show which clock that was.
 
 A small step back, as NTP makes, costs only the overlap.  If one run lasts from 09:00:00 to 12:00:02 and the
 next begins at 12:00:00, both are trusted except for those two seconds.  If the next begins at 11:00:00, one
@@ -20,13 +20,15 @@ from kvnode.storage.keyspace import meta_key
 
 __all__ = ["SKEW_MS", "TimeMap", "overlaps", "trusted_runs"]
 
-#: Clocks that differ by at most this much agree.  The time then stands still instead of going back.
+#: Clocks that differ by at most this much count as agreeing.  The recorded time then stands still instead of
+#: going back.
 SKEW_MS: Final = 1000
-#: The largest small step.  The times before such a step may be wrong by as much.
+#: A step back of up to this size counts as small.  The times before it may be wrong by as much.
 _MAX_STEP_MS: Final = 60_000 + SKEW_MS
-#: The times of older runs are forgotten.  Each election rewrites the list, with about 30 bytes for a run.
+#: Only this many runs are kept, because each election rewrites the list, with about 30 bytes per run.
 MAX_RUNS = 1000
-#: A time that went back by an hour has returned, if it is later found within 6 minutes of where it had been.
+#: A leap forward undoes a step back if it lands within this fraction of the step from the original time:
+#: within 6 minutes, for a step of an hour.
 _RETURN_SHARE: Final = 0.1
 _RUNS_KEY: Final = meta_key("history/runs")
 
@@ -90,12 +92,12 @@ class TimeMap:
 
 
 def trusted_runs(runs: Sequence[ClockRun]) -> list[int]:
-    """Return the numbers of the runs whose clocks are not in doubt.  They begin in the order of time.
+    """Return the indexes of the runs whose clocks are not in doubt.  Their start times ascend.
 
-    When the time goes far back, the earlier clock counts as wrong, so it can't spoil later times.  But if
-    the time then leaps forward as far, the runs in between may have been behind.  That is certain if the leap
-    was a clock being set, or returns to where the time had been.  Otherwise the cluster may only have been
-    idle, and neither side is trusted.
+    When the time goes far back, the earlier clock counts as wrong, so it can't spoil later times.  But if the
+    time then leaps forward as far, the runs in between may have had the wrong clock instead.  That is certain
+    if a clock was set at the leap, or if the leap lands near the time before the step back.  Otherwise the
+    cluster may only have been idle, and the runs on both sides of the step back are in doubt.
     """
     trusted: list[int] = []
     number = 0
@@ -116,7 +118,7 @@ def trusted_runs(runs: Sequence[ClockRun]) -> list[int]:
 
 
 def overlaps(runs: Sequence[ClockRun], trusted: Sequence[ClockRun]) -> list[tuple[int, int]]:
-    """Return the first and last time of each period that a small step has repeated, in order and apart."""
+    """Return the periods that small steps back have repeated, as sorted, disjoint (first, last) times."""
     steps = sorted(
         (later.first_ms if later.clock_was_set else max(former.first_ms, later.first_ms), former.last_ms)
         for former, later in (*pairwise(runs), *pairwise(trusted))
@@ -137,7 +139,11 @@ def _contradicts(former: ClockRun, first_ms: int) -> bool:
 
 
 def _leap_after(runs: Sequence[ClockRun], number: int, reached_ms: int) -> int | None:
-    """If run ``number`` begins long before ``reached_ms``: the first run beyond, if one leap gets there."""
+    """Find the leap forward that undoes a large step back, from ``reached_ms`` to run ``number``.
+
+    Return the index of the first later run that begins at or after ``reached_ms``, if the gap before it is
+    about as large as the step, or larger.  Otherwise return None.
+    """
     back_ms = reached_ms - runs[number].first_ms
     if back_ms > _MAX_STEP_MS:
         for later in range(number + 1, len(runs)):

@@ -27,7 +27,7 @@ MAX_COMPARED_KEYS: Final = 100_000
 def check_comparisons(store: Store, request: TxnRequest) -> None:
     """Raise TooManyOpsError if the comparisons of a request cover too many keys.
 
-    For the member that proposes it: when it is applied, every member does all comparisons.
+    The proposing member checks this, because at apply time every member must do all comparisons.
     """
     compared = sum(
         store.index.count(compare.key, stop_of(compare.range_end))

@@ -19,7 +19,7 @@ _SECOND: Final = 0x12
 _THIRD: Final = 0x1A
 #: The tag of ``lease`` in a PutRequest.
 _LEASE: Final = 0x18
-#: In a Compare: the tag of ``target``, and three of its values.  Their numbers are in fields 4, 5 and 6.
+#: In a Compare: the tag of ``target``, and three of its values.  The operand is in field ``4 + target``.
 _TARGET: Final = 0x10
 _VERSION: Final = 0
 _CREATE: Final = 1
@@ -30,7 +30,11 @@ _SERIALIZABLE: Final = b"\x38\x01"
 
 
 class Update:
-    """A transaction that puts different keys or deletes one, perhaps if a key has a revision or version."""
+    """A transaction that puts distinct keys or deletes one key.
+
+    It may have one condition: that the version, create revision or mod revision (``target``) of
+    ``compared_key`` equals ``number``.
+    """
 
     __slots__ = ("compared_key", "keys", "lease", "number", "target", "value_bounds")
 
@@ -40,7 +44,7 @@ class Update:
         self.target = _VERSION
         self.number = 0
         self.keys: list[bytes] = []
-        #: The lease of all keys, or 0.  It may not exist.
+        #: The lease of all keys, or 0.  The caller must check that it exists.
         self.lease = 0
         #: Where each key's value begins and ends in the payload: two numbers for each key.
         self.value_bounds: list[int] = []
@@ -93,7 +97,8 @@ def read_puts(payload: bytes, max_ops: int) -> Update | None:
         if len(keys) >= max_ops or (keys and lease != update.lease):
             return None
         update.lease = lease
-        keys.append(update.compared_key if key == update.compared_key else key)  # to hash it only once
+        # Reuse the compared key's object, so that Python hashes it only once.
+        keys.append(update.compared_key if key == update.compared_key else key)
         update.value_bounds.append(value_at)
         update.value_bounds.append(value_end)
     if not keys or (len(keys) > 1 and len(set(keys)) < len(keys)):
@@ -114,7 +119,7 @@ def read_deletion(payload: bytes) -> Update | None:
 
 
 def _read_comparison(payload: bytes, update: Update) -> int:
-    """Fill in the comparison, if any.  Return where it ends, or a place past the end if it is unusual."""
+    """Fill in the comparison, if any.  Return its end offset, which is past the payload if unrecognized."""
     size = len(payload)
     if not size or payload[0] != _FIRST:
         return 0
@@ -130,7 +135,7 @@ def _read_comparison(payload: bytes, update: Update) -> int:
 
 
 def _is_rest_a_read(payload: bytes, at: int, key: bytes) -> bool:
-    """Whether a transaction ends at ``at``, or after a branch ``failure`` that only reads ``key``."""
+    """Whether the payload from ``at`` on is empty, or a ``failure`` branch that only reads ``key``."""
     size = len(payload)
     if at >= size:
         return at == size
@@ -141,7 +146,7 @@ def _is_rest_a_read(payload: bytes, at: int, key: bytes) -> bool:
 
 
 def _pair(payload: bytes, start: int) -> tuple[bytes, int, int]:
-    """Return a PutRequest's key unless it is long, and where its value begins and ends."""
+    """Return a PutRequest's key (empty if it is too long), and where its value begins and ends."""
     key_at, key_end = _field(payload, start, _FIRST)  # PutRequest.key
     value_at, end = _field(payload, key_end, _SECOND)  # PutRequest.value
     return payload[key_at:key_end] if key_end - key_at <= LONG_KEY_BYTES else b"", value_at, end

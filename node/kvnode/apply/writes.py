@@ -48,7 +48,7 @@ class KeyWriter:
         return KeyNotFoundError() if needs_key and not self._store.index.latest(request.key) else None
 
     def fetch_kept_value(self, request: PutRequest) -> Steps[None]:
-        """Take these steps before a ``put`` with ``ignore_value``, so that it doesn't wait for the disk."""
+        """Prefetch the value that a put with ``ignore_value`` keeps, so that ``put`` needs no disk read."""
         kept = self._store.index.latest(request.key)
         if kept and not self._store.record(kept, may_wait=False):
             yield self._store.prefetch([kept])
@@ -108,6 +108,8 @@ class KeyWriter:
                 versions = [(start, packed)] if packed else []
             if response is not None and request.prev_kv:
                 for _, packed in versions:
+                    # If memory is short or the record isn't cached, the pair is a stub without a key, which
+                    # is filled in when the response is sent.  All pairs after a stub must be stubs too.
                     pair = store.previous_pair(packed, has_stub)
                     has_stub = not pair.key
                     response.prev_kvs.append(pair)
@@ -131,7 +133,7 @@ class KeyWriter:
         return True
 
     def delete(self, keys: Sequence[bytes]) -> Steps[None]:
-        """Delete existing keys that are in order, in steps."""
+        """Delete keys, in steps.  They must exist and be sorted."""
         for step, some in enumerate(slices_of(keys, RECORDS_PER_STEP)):
             if step:
                 yield None

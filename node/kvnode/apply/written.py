@@ -1,7 +1,7 @@
 """The answer to a write that only puts keys or deletes one, without protobuf's objects.
 
-Such an answer says nothing but a revision.  Building, serializing and freeing it as a message would take a
-tenth of a put's time, and more for a transaction.
+Such an answer carries only a revision.  Building, serializing and freeing it as a message would take a tenth
+of a put's time, and more for a transaction.
 """
 
 from google.protobuf.message import Message
@@ -28,7 +28,7 @@ class Written:
     def encoded(self, header: bytes) -> bytes:
         """Return the serialized response.  ``header`` is its first field, with tag and length."""
         if self.is_deletion:
-            # DeleteRangeResponse.deleted is 1.  Before it, TxnResponse.responses and response_delete_range.
+            # DeleteRangeResponse.deleted = 1, nested in response_delete_range in TxnResponse.responses.
             done = encode_header(self.revision) + b"\x10\x01"
             return b"%b%b\x1a%b\x1a%b%b" % (header, SUCCEEDED, varint(len(done) + 2), varint(len(done)), done)
         if not self.txn_puts:
@@ -40,7 +40,7 @@ class Written:
 
 
 def as_message(response: Message | Written | LateRanges) -> Message:
-    """Return any response as a message, without a pause.  Its header has only the revision."""
+    """Return any response as a message, reading deferred ranges now.  The header has only the revision."""
     if isinstance(response, LateRanges):
         finish(response.steps())
         return response.response

@@ -108,7 +108,7 @@ class NoPasswordUserError(AuthError):
 
 
 class CertificateOnlyError(AuthError):
-    """A user who can only use a certificate can't get a password.  etcd reports success, and drops it."""
+    """A certificate-only user can't get a password. etcd reports success, but drops the password."""
 
     code = StatusCode.FAILED_PRECONDITION
     text = "the user was added without a password and can't get one; delete the user and add it again"
@@ -117,7 +117,7 @@ class CertificateOnlyError(AuthError):
 class LoginNeededError(AuthError):
     """Ends a stream that needs a new token.
 
-    The code makes clients open the stream again.  So those with the password continue where they were.
+    UNAVAILABLE makes clients reopen the stream, so a client that knows the password logs in and resumes.
     """
 
     code = StatusCode.UNAVAILABLE

@@ -55,7 +55,7 @@ class User(NamedTuple):
         return ROOT in self.roles
 
     def password_id(self) -> str:
-        """Return a text that changes whenever the password is set, even to the same one.
+        """Return a string that changes whenever the password is set, even to the same password.
 
         It is no help in guessing the password, because that needs the hash's 128 bits of salt.
         """

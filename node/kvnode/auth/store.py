@@ -70,12 +70,12 @@ class AuthStore:
         self.memory_bytes = sum(map(_bytes_of, self._users.values()))
         self.memory_bytes += sum(map(_bytes_of, self._roles.values()))
         self.revision = revision
-        #: Unlike the revision, this also rises at ``enable``, and when a source's users replace ours.
+        #: Counts changes.  Unlike the revision, it also rises at ``enable``, and at every ``replace``.
         self.change_count = 0
         self.is_enabled = is_enabled
         self._password_ids = {name: user.password_id() for name, user in self._users.items()}
-        #: Each user has had its password at least since this revision.  It isn't stored, so members differ,
-        #: and applying must not depend on it.
+        #: By user, an auth revision since which the password is unchanged.  It isn't stored and differs
+        #: between members, so applying entries must not depend on it.
         self._password_revisions = dict.fromkeys(self._users, revision)
         #: Cache by user; cleared by every change.
         self._allowed: dict[str, _Allowed] = {}
@@ -143,7 +143,7 @@ class AuthStore:
     def check_read_keys(self, caller: Caller, keys: Collection[bytes], span: Span | None = None) -> None:
         """Run ``check_read`` for each key.  Without keys, any caller is allowed.
 
-        ``span`` are two keys with all the others between them, if the caller knows such.
+        ``span`` is a lower and an upper bound of the keys, both inclusive.  Passing it saves a scan.
         """
         self._check_keys(caller, keys, span, is_write=False)
 
@@ -152,7 +152,10 @@ class AuthStore:
         self._check_keys(caller, keys, span, is_write=True)
 
     def write_check(self, caller: Caller) -> Callable[[bytes], bool] | None:
-        """Return what checks the caller's keys, or None for root.  Equal results allow the same keys."""
+        """Return a predicate for the keys that the caller may write, or None for root.
+
+        Predicates that compare equal allow the same keys.
+        """
         allowed = self._allowed_to(caller)
         return None if allowed is None else allowed.write.covers
 
@@ -269,6 +272,7 @@ class AuthStore:
         self.is_enabled = source.is_enabled
         if source.is_enabled:
             batch.put(ENABLED_KEY, b"\1")
+        # ``_changed`` adds the 1 again.
         self.revision = source.revision - 1
         self._changed(batch)
 

@@ -27,16 +27,16 @@ from kvnode.storage.snapshots import SnapshotWriter
 
 __all__ = ["FinalState", "detach", "final_state"]
 
-#: A file with the token, written last into the new directory.  It keeps a second call from starting over.
+#: A marker file that contains the token.  It is written last, and keeps a second call from starting over.
 _DONE: Final = "detached"
 #: Log bytes to apply at a time.
 _PAGE_BYTES: Final = 1 << 20
 
 
 def detach(path: Path, *, name: str, peer_url: str, token: str) -> Identity:
-    """Make the data in ``path`` that of a new cluster, unless an earlier call with this token has done so.
+    """Turn the data in ``path`` into a new cluster, unless a call with this token has already done so.
 
-    The file system needs room for the data a second time.
+    The file system needs room for a second copy of the data.
 
     Raises:
         StorageError: There is no data, or it is damaged, in use, or of a removed member.
@@ -94,13 +94,14 @@ class FinalState:
         self.header = read_snapshot_header(applier.engine, identity.member_id)
         self.auth = applier.auth
         self.is_following = following.is_on
-        #: A switch to a standby has stopped all writes.  Below feature level 2, a CORRUPT alarm does that.
+        #: Whether a switch to a standby cluster has blocked all writes.  Below feature level 2 (see
+        #: ``apply.levels``), a switch blocks them with a CORRUPT alarm.
         self.is_fenced = bool(following.state.fenced_by) or (applier.is_corrupt and not following.has_level_2)
 
 
 @contextmanager
 def final_state(path: Path) -> Iterator[FinalState]:
-    """Yield a copy of a stopped member's state, with its whole log applied.  The member can start again."""
+    """Yield a copy of a stopped member's state, with its whole log applied.  The original stays usable."""
     engines = DiskEngines()
     scratch = path.with_name(f"{path.name}.inspected")
     shutil.rmtree(scratch, ignore_errors=True)

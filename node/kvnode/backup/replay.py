@@ -41,7 +41,7 @@ Record = tuple[bytes, bytes]
 #: A lease's TTL and its remaining time, as the lessor stores them.
 _LEASE: Final = struct.Struct(">qq")
 _CHUNK_BYTES: Final = 1 << 20
-#: The engine syncs its large values once for each batch.
+#: Batches are large, because the engine syncs its files of large values once per batch.
 _BATCH_BYTES: Final = 8 << 20
 #: What Python needs for a record besides its bytes.
 _RECORD_BYTES: Final = 150
@@ -74,13 +74,13 @@ class Replay:
         snapshot: Its bytes.
         changes: Yields the changes; those that the snapshot has are skipped.  It is called twice, because
             leases and users precede all revisions in a snapshot.
-        origin: A text that differs between snapshots, and is the same wherever one is read.
+        origin: A string that identifies the snapshot.  It must be the same on every member that reads it.
 
     Raises:
         SnapshotError: The snapshot is damaged, or the changes skip a revision.
     """
 
-    #: A restore asks each kind of snapshot for these.
+    #: Always empty.  ``restore`` expects this attribute on every kind of snapshot.
     warnings: tuple[str, ...] = ()
 
     def __init__(
@@ -127,13 +127,13 @@ class Replay:
         return {key: value for key, value in self._head.items() if is_about_users(key)}
 
     def replace_users(self, records: dict[bytes, bytes]) -> None:
-        """Take these records about users and roles, unless they are older than the present ones."""
+        """Replace the records of users and roles, unless the new ones have a lower auth revision."""
         if auth_state(records)[0] >= auth_state(self._head)[0]:
             self._drop_records(is_about_users)
             self._head.update(records)
 
     def replace_quotas(self, data: bytes) -> None:
-        """Take these ``QuotaRules``, unless they are older than the present ones."""
+        """Replace the quota rules with these encoded ``QuotaRules``, unless they are older."""
         if (
             QuotaRules.FromString(data).version
             >= QuotaRules.FromString(self._head.get(RULES_KEY, b"")).version
@@ -141,12 +141,12 @@ class Replay:
             self._head[RULES_KEY] = data
 
     def sha256(self) -> str:
-        """Return a digest that tells results apart, and is known before their records are read."""
+        """Return a digest that identifies the result, without reading its revisions."""
         known = self._origin, self.header.encode(), self.time_ms, sorted(self._head.items())
         return hashlib.sha256(repr(known).encode()).hexdigest()
 
     def load(self, engine: Engine) -> None:
-        """Write the records to an empty engine, without syncing it.  After an error, it has part of them."""
+        """Write the records to an empty engine, without syncing it.  An error leaves it partly filled."""
         with ThreadPoolExecutor(1) as pool:
             writing = pool.submit(lambda: None)
             batch, size_bytes = [], 0

@@ -78,7 +78,7 @@ def restore(
 
     Args:
         snapshot: The file, or another source, in our format or etcd's.  It is read twice: its checksum is
-            part of the new IDs.  Of another source in etcd's format, ``data_dir``'s disk holds a copy.
+            part of the new IDs.  A stream in etcd's format is first copied to ``data_dir``'s disk.
         data_dir: Must be empty or not exist.  After a failure, it is as it was before.
         engines: Creates the databases (``engines.DiskEngines()``).
         name: The member that will use the directory; one of ``initial_cluster``.
@@ -129,7 +129,8 @@ def restore(
         def fill(engine: Engine) -> None:
             opened.load(engine)
             batch = engine.batch()
-            # A backup needs neither of the next two steps, but the state of a copied volume does.
+            # End the history and drop the quotas' usage.  In a backup that is done already, but not in the
+            # state of a copied volume.
             History(engine).end(opened.header.revision, batch)
             for key, _ in engine.iterate(USAGE_KEY, prefix_end(USAGE_KEY), include_value=False):
                 batch.delete(key)  # the quotas' usage needs versions that ``mark_compacted`` would drop
@@ -172,6 +173,7 @@ def _create_directory(
             directory.begin_restore()
             with closing(directory.create(identity, genesis(voters), fill)) as opened:
                 if ClusterLevel(opened.state_engine).level:
+                    # Keep version 0.1.0 out: it would skip the commands of higher feature levels.
                     directory.shut_out_level_0()
             directory.end_restore()
         except BaseException:

@@ -11,14 +11,14 @@ __all__ = ["Beat", "on_beat"]
 
 #: A tick that is late by more than this fraction of its interval moves all later ones.
 LATE_FRACTION: Final = 0.1
-#: A long delay ends on every nth tick, where n ticks are at most this fraction of the delay.  So long timers
-#: also expire together with each other.
+#: A long delay is rounded to a multiple of n ticks, where n ticks are at most this fraction of the delay.  So
+#: long timers also expire together with each other.
 GRANULARITY_FRACTION: Final = 0.1
 _ATTRIBUTE: Final = "kvnode_beat"
 
 
 class Beat:
-    """The times of one member's ticks.  ``on_beat`` follows the newest one of the running event loop."""
+    """The schedule of one member's ticks.  ``on_beat`` uses the event loop's newest ``Beat``."""
 
     def __init__(self, interval_s: float) -> None:
         loop = asyncio.get_running_loop()

@@ -1,6 +1,6 @@
 """The histogram that metrics use.
 
-This module is below all layers, like the wire messages, so that pure code can count too.
+This module is in the lowest layer, like the wire messages, so that code without I/O can record metrics too.
 """
 
 from collections.abc import Sequence

@@ -8,12 +8,12 @@ __all__ = ["shrunk"]
 KeyT = TypeVar("KeyT")
 ValueT = TypeVar("ValueT")
 
-#: A dictionary that has just grown takes up to 120 bytes an item.
+#: Above this many bytes per item, a dictionary is sparse.  Right after a resize, it takes up to 120.
 _SPARSE_BYTES: Final = 200
 _SMALL_BYTES: Final = 2**16
 
 
 def shrunk(items: dict[KeyT, ValueT]) -> dict[KeyT, ValueT]:
-    """Return a smaller copy if most places are unused, or else the dictionary itself."""
+    """Return a smaller copy if most slots are unused, or else the dictionary itself."""
     is_sparse = sys.getsizeof(items) > _SMALL_BYTES + _SPARSE_BYTES * len(items)
     return dict(items) if is_sparse else items

@@ -23,7 +23,7 @@ def permission_advice(error: BaseException | None) -> str:
     if status.st_uid == os.geteuid():
         advice = f"Allow it with `chmod u+rwX {name}`; with SELinux, check its label too (Docker's `:z`)"
     else:
-        # No command for this, because the obstacle may be a folder of the system, such as /var/lib.
+        # Don't suggest ``chown`` on the obstacle itself: it may be a system directory, such as /var/lib.
         advice = (
             f"Use a path that belongs to {user} (`chown -R {user} PATH`; in Kubernetes, fsGroup), or run as"
             f" the owner (`docker run --user {owner}`)"

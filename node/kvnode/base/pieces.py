@@ -9,7 +9,7 @@ _SMALL_BYTES: Final = 4096
 
 
 def add_piece(pieces: MutableSequence[bytes], piece: bytes) -> None:
-    """Append a piece to a list that has at least one.
+    """Append a piece to a list, which must not be empty.
 
     Small pieces are joined at once: each object needs extra memory, and a sender may send single bytes.
     """

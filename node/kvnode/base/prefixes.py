@@ -1,4 +1,4 @@
-"""Groups keys by their first folders."""
+"""Groups keys by their first path segments."""
 
 from typing import Final
 
@@ -10,7 +10,7 @@ _DOT: Final = 0x2E
 
 
 def prefix_of(key: bytes) -> bytes:
-    """Return a key's first two folders, or three if the second has a dot: ``/registry/GROUP/PLURAL/``."""
+    """Return a key's first two segments, or three if the second has a dot: ``/registry/GROUP/PLURAL/``."""
     # Compiled, this loop is faster than calls of ``find``.
     end, folders, has_dot = 0, 0, False
     for at in range(min(len(key), PREFIX_BYTES)):

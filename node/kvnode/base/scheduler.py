@@ -3,9 +3,9 @@
 Long work is a generator that yields about once a millisecond (see ``steps``).  A turn is one iteration of
 the event loop.
 
-A turn takes requests for at most ``TURN_S`` (see ``turn``).  All long work together then gets half as much
-time as everything else has taken since the last turn, so it slows a busy member by at most a third.  The
-priorities divide that time by their weights, and work of one priority takes steps in rotation.  So nothing
+In each turn, requests are accepted for at most ``TURN_S`` (see ``turn``).  All long work together then gets
+half as much time as everything else has taken since the last turn, so it slows a busy member by at most a
+third.  The priorities share that time by weight, and work of equal priority runs round-robin, so nothing
 starves.
 """
 
@@ -25,7 +25,8 @@ from kvnode.base.turn import TURN_S, Turn
 
 __all__ = ["MIN_S", "Priority", "Scheduler", "Waits", "Work", "settle", "this_scheduler"]
 
-#: Long work gets at least this much of a turn.  A write takes about six turns, and waits this long in each.
+#: Long work gets at least this many seconds per turn.  A write takes about six turns, and is delayed by this
+#: much in each.
 MIN_S: Final = 0.001
 
 ResultT = TypeVar("ResultT")
@@ -64,7 +65,7 @@ class Work:
         self.done: Callable[[Any], None] | None = done
         self.thread = thread
         self.is_running = False
-        #: Gets the CPU time of each step, in microseconds.
+        #: Called with the CPU time of each step, in microseconds.
         self.charge: Callable[[int], None] | None = None
 
     def cancel(self) -> None:
@@ -99,7 +100,7 @@ class Scheduler:
         self._reserved_s = self._pause_at_s = 0.0
         #: The CPU time of all upkeep so far.
         self.upkeep_us = 0
-        #: Gets the CPU time of the coroutine that is running; see ``charged``.
+        #: Called with the CPU time of the running coroutine; see ``charged``.
         self._charge: Callable[[int], None] | None = None
         #: Called before each turn of long work.
         self.on_turn: Callable[[], object] = lambda: None
@@ -135,7 +136,10 @@ class Scheduler:
     def charged(
         self, call: Awaitable[ResultT], charge: Callable[[int], None]
     ) -> Generator[Any, None, ResultT]:
-        """Await ``call``, and tell ``charge`` the microseconds of CPU time that it takes, also in ``run``."""
+        """Await ``call``, and report its CPU time to ``charge``, in microseconds.
+
+        This includes the steps that it passes to ``run``.
+        """
         steps = call.__await__()
         resume = steps.__next__
         while True:
@@ -154,7 +158,7 @@ class Scheduler:
                 yield awaited
             except BaseException as error:
                 resume = partial(steps.throw, error)
-            del awaited  # it may hold the error, whose traceback holds this frame
+            del awaited  # breaks a cycle: the future may hold the error, whose traceback holds this frame
 
     async def run(
         self, steps: Waits[ResultT], priority: Priority, *, thread: Thread | None = None, after: Step = None
@@ -169,7 +173,10 @@ class Scheduler:
             work.cancel()
 
     async def pause(self, priority: Priority = Priority.CLIENT) -> None:
-        """End a step of a coroutine, which can't be ``Steps`` because it also waits for its client."""
+        """Let other work run if the calling coroutine has used up its time slice.
+
+        This is for long work that can't be a ``Steps`` generator, because it also awaits its client.
+        """
         if self._clock() >= self._pause_at_s:
             reserved_s = await self.run(self._reserve_time(), priority)
             self._pause_at_s = self._clock() + reserved_s
@@ -185,7 +192,7 @@ class Scheduler:
         """Queue the next step, once the call or future that the last one has yielded is done."""
         if step is None:
             priority = work.priority
-            # A priority that was idle must not make up for that.
+            # A priority earns no credit while it is idle.
             self._used_s[priority] = max(self._used_s[priority], self._last_used_s)
             self._queues[priority].append(work)
             if self._stopped_s is None:
@@ -245,7 +252,7 @@ class Scheduler:
 
 
 def this_scheduler() -> Scheduler:
-    """Return the scheduler of the running event loop.  The time that it divides belongs to that loop."""
+    """Return the scheduler of the running event loop, and create it at first use."""
     attributes = vars(asyncio.get_running_loop())
     if "kvnode_scheduler" not in attributes:
         attributes["kvnode_scheduler"] = Scheduler(time.perf_counter)

@@ -28,8 +28,8 @@ RECORDS_PER_STEP = 200
 #: A step also ends once its keys have this many bytes, because a single key may be as large as a request.
 STEP_KEY_BYTES: Final = 2**20
 
-#: A step that reads records ends after this time, however few it has read.  It may have waited for LevelDB's
-#: tables, or for a file system that can't tell what is cached.
+#: A step that reads records ends after this time, however few it has read.  A read can block on LevelDB's
+#: tables, or on a file system that can't report whether data is in the page cache.
 MAX_STEP_S: Final = 0.01
 
 ResultT = TypeVar("ResultT")
@@ -70,7 +70,7 @@ def finish(steps: Steps[ResultT]) -> ResultT:
 
 
 def slices_of(keys: Iterable[bytes], limit: int) -> Iterator[list[bytes]]:
-    """Yield the keys for one step after another, at most ``limit`` at a time."""
+    """Split keys into one list per step, each limited to ``limit`` keys and about ``STEP_KEY_BYTES``."""
     batch: list[bytes] = []
     size_bytes = 0
     for key in keys:
@@ -84,7 +84,7 @@ def slices_of(keys: Iterable[bytes], limit: int) -> Iterator[list[bytes]]:
 
 
 def one_by_one(items: Iterable[ResultT]) -> Iterator[ResultT]:
-    """Let other threads run during a long compiled loop, which would never release the GIL."""
+    """Wrap items in an interpreted generator, so that a long compiled loop over them releases the GIL."""
     return (item for item in items)
 
 

@@ -5,7 +5,7 @@ from typing import Final
 
 __all__ = ["Stopwatch"]
 
-#: Shorter commands keep their estimate, because reading the CPU clock is a system call.
+#: Faster commands are charged by estimate and not measured, because reading the CPU clock is a system call.
 MEASURED_S: Final = 0.0002
 
 
@@ -34,7 +34,7 @@ class Stopwatch:
         self._cpu_s = self.cpu_clock()
 
     def count(self, request_id: int, is_local: bool, size_bytes: int, took_s: float) -> None:
-        """Count a command, or its first step.  ``took_s`` includes the time of other processes."""
+        """Count a command, or its first step.  ``took_s`` is wall-clock time, an upper bound for CPU time."""
         if not is_local:
             self.other_commands += 1
             self.other_bytes += size_bytes

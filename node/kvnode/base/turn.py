@@ -38,8 +38,8 @@ class Turn:
         self._clock = clock
         #: When clients first asked for anything in this turn, or None if they haven't yet.
         self._begun_s: float | None = None
-        #: The work of connections, and the tasks that wait.  They alternate in going first, so that a call
-        #: that was accepted doesn't wait behind a thousand connections again.
+        #: Two queues: postponed work of connections, and tasks that wait in ``next``.  They alternate in
+        #: going first, so that an accepted call doesn't wait behind a thousand connections again.
         self._postponed: deque[Callable[[], None]] = deque()
         self._waiting: deque[Callable[[], None]] = deque()
         self._is_postponed_first = False
@@ -59,7 +59,7 @@ class Turn:
             self._begun_s -= cost_s
 
     def postpone(self, work: Callable[[], None]) -> None:
-        """Call ``work`` in a later turn, after ``is_over`` has returned True."""
+        """Call ``work`` in a later turn.  Use this only after ``is_over`` has returned True."""
         self._postponed.append(work)
 
     async def next(self) -> None:

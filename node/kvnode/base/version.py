@@ -1,4 +1,4 @@
-"""The version that clients are told.
+"""The etcd version that is reported to clients.
 
 It is the etcd release whose API is served, because clients choose features by it.  kubeadm requires at least
 3.5.24, and kube-apiserver requests progress notifications from 3.5.13 on.  RangeStream doesn't depend on it:

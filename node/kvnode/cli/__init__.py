@@ -18,13 +18,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: os._exit(0))
     if os.getpid() == 1:
-        # It inherits the children of probes that were killed.  This makes the kernel reap them.
+        # PID 1 inherits the orphans of killed probes.  Ignoring SIGCHLD makes the kernel reap them.
         signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-    # Objects made during the start are kept, and scanning them repeatedly takes a tenth of the start's time.
-    # garbage.Collector takes over when the member runs.
+    # Objects created at startup stay alive, and collecting garbage among them takes a tenth of the startup
+    # time. garbage.Collector takes over when the member runs.
     gc.disable()
     try:
-        # Imported only now, because these imports make most of these objects.
+        # Imported after ``gc.disable``, because the imports create most of those objects.
         from kvnode.storage.leveldb.binding import require_leveldb
 
         require_leveldb()

@@ -3,8 +3,8 @@
 By default, glibc returns the memory of a large answer to the kernel at once.  The next answer then takes a
 page fault for every 4 KiB, which costs more than reading its data.
 
-All threads also share one heap.  Otherwise the event loop couldn't reuse the memory of the keys that another
-thread has loaded.
+This module also makes all threads share one malloc arena.  Otherwise the event loop couldn't reuse the memory
+of the keys that another thread has loaded.
 """
 
 from typing import Final
@@ -13,7 +13,7 @@ from kvnode.system import tune_allocator
 
 __all__ = ["keep_freed_memory"]
 
-#: Enough for a page of 500 large objects.
+#: Enough for one page of a paginated list, with 500 large objects.
 KEPT_BYTES: Final = 32 << 20
 #: A larger block is always returned to the kernel.
 BLOCK_BYTES: Final = 16 << 20

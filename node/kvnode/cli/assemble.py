@@ -46,7 +46,7 @@ def assemble(line: CommandLine, program: str = "kvnode") -> NodeConfig:
 
 
 def _refuse_unsupported(line: CommandLine) -> None:
-    """Refuse other ways to find a cluster.  As in etcd, they don't matter to a member that has data."""
+    """Refuse the discovery and proxy flags.  As in etcd, a member that has data ignores them."""
     for name, source in line.sources.items():
         if FLAGS[name].treatment is Treatment.REFUSED and line.values[name] and not has_data(line):
             reason = (
@@ -58,7 +58,7 @@ def _refuse_unsupported(line: CommandLine) -> None:
 
 
 def _initial_cluster(line: CommandLine, values: dict[str, Any]) -> dict[str, tuple[str, ...]]:
-    """Return the initial members.  As in etcd, a wrong list stops only a member without data."""
+    """Return the initial members.  As in etcd, an invalid list is fatal only for a member without data."""
     own = {values["name"]: tuple(sorted(values["initial_advertise_peer_urls"]))}
     if "initial-cluster" not in line.sources:
         return own
@@ -85,7 +85,10 @@ def _source(line: CommandLine, flag: str) -> str:
 
 
 def _find_advertised_urls(line: CommandLine, values: dict[str, Any]) -> None:
-    """If a member listens on 0.0.0.0 and advertises nothing else, advertise its most likely address."""
+    """If a member listens on 0.0.0.0 and advertises nothing else, advertise its most likely address.
+
+    Raises ``FlagError`` if --listen-client-urls is given without --advertise-client-urls.
+    """
     if (
         "listen-client-urls" in line.sources
         and "advertise-client-urls" not in line.sources

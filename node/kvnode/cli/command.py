@@ -87,7 +87,7 @@ def _run_member(config: NodeConfig, environment: Mapping[str, str], *, interacti
     if config.rpc is RpcTransport.GRPCIO:
         _configure_grpcio(config)
 
-    # Before the next steps, which create files in the data directory, and need etcd's ports.
+    # Import first: the next steps create files in the data directory, and need etcd's ports.
     try:
         import_etcd_data(config)
     except Exception as error:
@@ -95,7 +95,7 @@ def _run_member(config: NodeConfig, environment: Mapping[str, str], *, interacti
 
     raise_descriptor_limit()
 
-    # Done before the slow imports below, so that clients wait instead of being refused.
+    # Listen before the slow imports below, so that clients wait instead of being refused.
     opened: dict[Url, list[socket.socket]] = {}
     ports = [url.port for _, urls in _urls(config) for url in listeners(urls)]
     for flag, urls in _urls(config):

@@ -16,7 +16,8 @@ class ConfigFileError(Exception):
     """The file can't be used; the message is a complete sentence."""
 
 
-#: A key in a section about certificates stands for the flag <the section's prefix><the key's name below>.
+#: Maps each TLS section to a flag prefix.  A key in the section sets the flag ``prefix +
+#: _SECURITY_KEYS[key]``.
 _SECURITY_SECTIONS = {"client-transport-security": "", "peer-transport-security": "peer-"}
 _SECURITY_KEYS = {
     "cert-file": "cert-file",
@@ -31,7 +32,7 @@ _SECURITY_KEYS = {
     "skip-client-san-verification": "skip-client-san-verification",
     "crl-file": "crl-file",
 }
-#: Exceptions from that rule.
+#: Exceptions to that rule, in the section for clients.
 _SECURITY_FLAGS = {
     "cert-allowed-hostname": "client-cert-allowed-hostname",
     "cert-allowed-cn": "client-cert-allowed-cn",
@@ -99,7 +100,7 @@ def _section(path: str, key: str, value: object) -> Iterator[tuple[str, object]]
     if not isinstance(value, dict):
         raise ConfigFileError(f"{key} in the configuration file {path} must be a section")
     entries = [(str(name), entry) for name, entry in value.items() if entry is not None]
-    # If a key is there in two spellings, the usual one comes last and counts.
+    # If a key occurs in two spellings, the lowercase one is sorted last and wins.
     return ((name.lower(), entry) for name, entry in sorted(entries, key=lambda pair: pair[0].islower()))
 
 

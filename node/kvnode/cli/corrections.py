@@ -16,7 +16,7 @@ _EMPTY_MEANS_DEFAULT = frozenset(
         *("log-format", "log-level", "log-rotation-config-json", "metrics"),
     }
 )
-#: For most of these flags, the values out of bounds are 0 and the negative numbers.
+#: A value out of bounds means the default.  For most of these flags, that is 0 or a negative number.
 _DEFAULT_IF_OUT_OF_BOUNDS = frozenset(
     {
         *("snapshot-count", "max-txn-ops", "max-request-bytes", "max-concurrent-streams", "bcrypt-cost"),

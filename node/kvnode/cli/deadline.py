@@ -10,8 +10,8 @@ __all__ = ["EXIT_WITHIN_S", "ExitDeadline"]
 
 logger = logging.getLogger(__name__)
 
-#: Counted from the first signal, without the time for lists.  A member should stop within 1.5 s, and the exit
-#: itself takes some time.
+#: Counted from the first signal, not including the time for requests that may return many keys.  A member
+#: should stop within 1.5 s, and the exit itself takes some time.
 EXIT_WITHIN_S = 1.3
 
 

@@ -1,4 +1,4 @@
-"""Starts a member on etcd's data directory, or tells the user how to move the data."""
+"""Starts a member on etcd's data directory, or tells the user how to migrate the data."""
 
 import os
 import shlex
@@ -31,12 +31,12 @@ def import_etcd_data(config: NodeConfig) -> None:
 
 
 def _path_on_same_volume(folder: Path, name: str, volumes: Volumes) -> str:
-    """Return a new path on the volume of ``folder``: beside it, or inside it if it is the whole volume."""
+    """Return a new path on the volume of ``folder``: beside it, or inside it if it is the mount point."""
     return f"{folder.absolute()}{'/' if folder.resolve() in volumes.mounts else '-'}{name}"
 
 
 def _moving_advice(config: NodeConfig) -> str:
-    """Return the commands for this member's flags."""
+    """Return instructions for migrating etcd's data, with commands that match this member's flags."""
     old = config.data_dir
     folders = {"data-dir": old, "wal-dir": config.wal_dir}
     volumes = read_volumes()
@@ -45,7 +45,7 @@ def _moving_advice(config: NodeConfig) -> str:
         for flag, folder in folders.items()
         if folder
     ]
-    # Two containers share only their volumes.
+    # In an image, the snapshot must be on a volume: etcd's container and ours share nothing else.
     snapshot = (
         _path_on_same_volume(old, "snapshot", volumes) if os.environ.get(IMAGE_VARIABLE) else "etcd.snapshot"
     )

@@ -81,7 +81,7 @@ _REFUSED = ("discovery", "discovery-token", "discovery-endpoints", "discovery-sr
 
 #: Prefix of some flags in etcd 3.5, which 3.6 has dropped.
 _EXPERIMENTAL = "experimental-"
-#: One of these flags is spelled differently in files.
+#: One experimental flag is spelled differently in configuration files.
 _ALIASES = {"experimental-snapshot-catch-up-entries": "snapshot-catchup-entries"}
 
 

@@ -43,14 +43,15 @@ class CommandLine(NamedTuple):
     config_file: str = ""
     #: Keys of the file that name no flag.
     unknown_keys: Sequence[str] = ()
-    #: Flags and variables that are ignored because of the file, or variables because of their flags.
+    #: Flags and variables that the configuration file overrides, or variables that a flag overrides.
     overridden: Sequence[str] = ()
     #: A sentence for each value that was replaced because it is out of bounds.
     corrected: Sequence[str] = ()
     root_password: str = ""
     #: Whether this is the image ``kvcluster-etcd``.
     replaces_etcd: bool = False
-    #: Why a new cluster would refuse Bitnami's variables, which this member ignores.
+    #: Set if this member ignores Bitnami's variables for protecting data: the error that they would cause in
+    #: a new cluster.
     unprotected: str = ""
 
 

@@ -15,12 +15,12 @@ __all__ = ["Collector"]
 
 #: After a full collection that takes more processor time than this, whatever is left is frozen.
 LONG_PAUSE_S: Final = 0.01
-#: How many new containers may exist before the collector visits them.  With the default of 700, it would
-#: visit those of a thousand requests while they are still in use.
+#: The threshold of the youngest generation.  With the default of 700, the collector would scan the objects of
+#: a thousand requests while they are still in use.
 YOUNG_CONTAINERS: Final = 10_000
 #: The thresholds of the two older generations.  With the default of 10, the middle one would reach 120,000
 #: containers while the log grows, and collecting them takes up to 80 ms.  Full collections stay as rare as by
-#: default, because 3 x 43 is about 12 x 11.
+#: default: one per 3 x 43 collections, instead of one per 12 x 11.
 OLDER_THRESHOLDS: Final = (1, 42)
 
 
@@ -39,7 +39,7 @@ class Collector:
         self._threshold = gc.get_threshold()
 
     def start(self) -> None:
-        """Freeze all objects that exist now, and turn the collector on, which is off during the start."""
+        """Freeze all existing objects, and enable the collector, which is off during startup."""
         gc.freeze()
         gc.enable()
         self._visited_count = 0

@@ -52,8 +52,9 @@ T = TypeVar("T")
 
 logger = logging.getLogger("kvnode")
 
-#: A thread asks for the GIL after waiting this long, and the wait begins anew whenever the main thread drops
-#: the GIL for a moment.  With Python's 5 ms, a flood of reads kept the log's thread waiting for 100 ms.
+#: A thread asks for the GIL after waiting this long, and the wait restarts whenever the main thread releases
+#: the GIL for a moment.  With Python's default of 5 ms, a flood of reads starves the Raft log's thread for
+#: 100 ms.
 SWITCH_INTERVAL_S = 0.0005
 #: The event loop's pool has a thread for each core, and this many more for calls that wait for the disk.
 WAITING_THREADS = 8
@@ -62,7 +63,8 @@ MAX_THREADS = 32
 #: How long accepted calls may take to finish once the member is told to stop.  During this time, leadership
 #: is transferred.
 STOP_GRACE_S = 0.6
-#: How long lists may take (etcd's default).  The member must be gone before Docker kills it, after 10 s.
+#: How long lists (requests that may return many keys) may take to finish at a stop; etcd's default.  The
+#: member must exit before Docker kills it, after 10 s.
 STOP_LISTS_S = 7.0
 
 
@@ -95,7 +97,8 @@ async def run_node(
     grpc = _rpc_server(config, http, opened)
     scripts = EtcdScripts(config)
     try:
-        # Before opening the data, because a port in use is the most common mistake, and does no harm yet.
+        # Listen before opening the data: a port in use is the most common mistake, and failing now is
+        # harmless.
         await _listen(config, http, grpc)
         member = await _unless_stopped(start_member(config, memory, scripts), stop)
         if member is None:
@@ -249,7 +252,7 @@ async def _serve(
 async def _send_away(
     member: Member, services: Services, grpc: RpcServer, http: HttpServer, within_s: float
 ) -> None:
-    """Disconnect clients before this member is removed.  If that fails, serve them again after a timeout."""
+    """Disconnect clients before this member is removed.  If it stays, serve them again after a timeout."""
     services.end_long_calls()
     await asyncio.gather(
         grpc.send_clients_away(within_s / 2, within_s, member.config.request_timeout_s),
@@ -280,6 +283,7 @@ def _gateway(
 
 
 async def _unless_stopped(starting: Coroutine[Any, Any, T], stop: asyncio.Event) -> T | None:
+    """Return the result of ``starting``.  If ``stop`` is set first, cancel it and return None."""
     stopped = asyncio.ensure_future(stop.wait())
     task = asyncio.get_running_loop().create_task(starting)
     try:

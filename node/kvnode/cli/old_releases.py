@@ -1,4 +1,4 @@
-"""Finds a member's data if version 0.1.0 read its name or its directories in another way.
+"""Finds a member's data if version 0.1.0 parsed its name or its directory settings differently.
 
 That version read ``name: 010`` as 8, so it kept the data in ``8.kvnode``.  It also ignored keys with capital
 letters, and took an empty ``--data-dir`` for the current directory.  Without this module, such a member would
@@ -31,7 +31,7 @@ def has_data(line: CommandLine) -> bool:
 
 
 def keep_legacy_paths(line: CommandLine) -> CommandLine:
-    """Return ``line`` with the former values, if they differ and only they lead to the member's data."""
+    """Return ``line`` with the values as 0.1.0 parsed them, if only those lead to the member's data."""
     if has_data(line):
         return line
     former = _former_file_values(line.config_file) if line.config_file else _former_flag_values(line)
@@ -58,7 +58,7 @@ def _former_file_values(path: str) -> dict[str, str]:
         # Only a regular file can be read twice.
         content = yaml.safe_load(Path(path).read_text(encoding="utf-8")) if Path(path).is_file() else None
     except Exception:
-        return {}  # that version refused the file
+        return {}  # 0.1.0 would have refused this file too
     if not isinstance(content, dict):
         return {}
     former = {}

@@ -55,7 +55,7 @@ class Treatment(Enum):
 
 
 class Flag(NamedTuple):
-    """One flag.  Values are texts, as a user writes them."""
+    """One flag.  Its default and bounds are strings, as a user writes them."""
 
     name: str
     #: Shown in the help, and used if nothing else sets a value.

@@ -86,7 +86,7 @@ class NodeConfig:
         "", "More URLs that serve /metrics, /health, /livez and /readyz."
     )
     heartbeat_interval_ms: int = flag("100", "Milliseconds between the leader's heartbeats.", at_least="1")
-    """Length of a tick.  About the round trip between members."""
+    """The length of a Raft tick.  It should be about the round-trip time between members."""
     election_timeout_ms: int = flag(
         "1000",
         "Milliseconds that a member waits for a heartbeat before it starts an election.",
@@ -121,7 +121,7 @@ class NodeConfig:
         "Refuse writes when fewer bytes are free. 0 means never, -1 a tenth of the disk (at most 128 MiB).",
         _reserve,
     )
-    """Deletions and compactions need space before they free any."""
+    """The reserve exists because deletions and compactions need space before they free any."""
     etcd_db_file: DbFileMode = flag(
         "auto",
         "Keep a copy of the data in member/snap/db, for scripts that were written for etcd: always, never,"
@@ -194,7 +194,7 @@ class NodeConfig:
         "All initial members and their peer URLs: name=url,name=url.",
         parse_initial_cluster,
     )
-    """A member that joins a cluster asks them for the member list."""
+    """A member that joins a cluster asks these members for the current member list."""
     initial_cluster_state: InitialClusterState = flag("new", "new to create a cluster, existing to join one.")
     founder: str = flag(
         "",
@@ -378,11 +378,11 @@ class NodeConfig:
         "false", "Acknowledge writes before they are on disk. A crash can lose data."
     )
     root_password: str = dataclasses.field(default="", repr=False)
-    """``ETCD_ROOT_PASSWORD``.  It is no flag, because flags are logged, and other users can read them."""
+    """``ETCD_ROOT_PASSWORD``.  It is not a flag, because flags are logged and visible to other users."""
     replaces_etcd: bool = False
-    """In the image ``kvcluster-etcd``, that password also applies to a cluster that exists already."""
+    """Whether the image is ``kvcluster-etcd``, where ``root_password`` also applies to existing clusters."""
     runs_as_etcd: bool = False
-    """The image is ``kvcluster-etcd``, or the program's name is ``etcd``.  So scripts for etcd may run."""
+    """Whether to expect scripts for etcd: the image is ``kvcluster-etcd``, or the program is ``etcd``."""
     unprotected: str = ""
     """Why Bitnami's variables can't be honoured.  Only the members of an old cluster start anyway."""
 
@@ -396,7 +396,7 @@ class NodeConfig:
 
     @property
     def is_operated(self) -> bool:
-        """Whether the operator runs this member: it names the members' Service as their domain."""
+        """Whether the operator runs this member.  It sets --peer-domain to the members' Service."""
         return self.peer_domain.endswith(".svc") and not self.runs_as_etcd
 
     @property
@@ -450,7 +450,7 @@ class NodeConfig:
 
     @property
     def log_rotation(self) -> LogRotation | None:
-        """For the one file among ``log_outputs``, or None if it may grow without limit."""
+        """The rotation settings of the log file, or None if it may grow without limit."""
         return self.log_rotation_config_json if self.enable_log_rotation else None
 
     @property
@@ -516,7 +516,7 @@ class NodeConfig:
                 f"must be a list that names this member, {self.name!r}", "initial_cluster", given
             )
         if self.election_timeout_ms < 5 * self.heartbeat_interval_ms:
-            # So that one lost packet doesn't cost a leader.
+            # Otherwise one lost heartbeat could start an election.
             raise ConfigError(
                 f"must be at least 5 times --heartbeat-interval ({self.heartbeat_interval_ms} ms)",
                 "election_timeout_ms",

@@ -168,7 +168,7 @@ class TlsConfig:
     client_cert_auth: bool = False
     """Refuse callers without a certificate from ``trusted_ca_file``."""
     is_certificate_optional: bool = False
-    """Accept callers that show no certificate.  One that is shown must still be valid."""
+    """Accept callers without a certificate.  If a caller presents one, it must still be valid."""
     client_cert_file: Path | None = None
     """Presented when this member itself connects.  The default is ``cert_file``."""
     client_key_file: Path | None = None
@@ -222,7 +222,7 @@ def parse_auto_compaction(mode: CompactionMode, retention: str) -> AutoCompactio
         # For compatibility, a number without a unit means hours.
         keep: float = int(retention) * 3600.0 if is_number else parse_duration_s(retention)
     elif retention.endswith(("h", "m", "s")):
-        # etcd keeps a revision for each nanosecond, which in practice means all of them.
+        # etcd reads a duration's nanoseconds as the number of revisions, which in practice keeps all.
         keep = round(parse_duration_s(retention) * 1e9)
     else:
         keep = int(retention) if is_number else parse_int(retention)

@@ -1,4 +1,4 @@
-"""URLs to listen on or to be reached at, read as etcd's flags take them."""
+"""Parses listen and advertise URLs in the format of etcd's flags."""
 
 import contextlib
 import re
@@ -22,7 +22,7 @@ _HOST = re.compile(r"[\w.-]*|[0-9A-Fa-f:.]+(%[A-Za-z0-9._~-]+)?")
 
 
 class Url(NamedTuple):
-    """A URL to listen on or to be reached at; ``str()`` gives the text it was read from."""
+    """A listen or advertise URL; ``str()`` gives the original string."""
 
     scheme: str
     #: Host name or address; for ``unix`` and ``unixs`` the socket's path, and port is 0.
@@ -94,7 +94,7 @@ def parse_url(text: str, *, listen: bool = False) -> Url:
 
 
 def normalized(urls: Iterable[str]) -> frozenset[str]:
-    """Return the URLs in one spelling, to compare them.  It doesn't resolve names."""
+    """Return the URLs in canonical form, for comparing.  Host names are not resolved."""
     return frozenset(map(_normalized, urls))
 
 
@@ -139,7 +139,7 @@ def parse_listen_urls(text: str) -> tuple[Url, ...]:
 
 
 def parse_advertised_urls(text: str) -> tuple[str, ...]:
-    """Like `parse_urls`, but return the URLs as texts, sorted, as the membership stores them."""
+    """Like ``parse_urls``, but return sorted strings, as the membership stores them."""
     return tuple(sorted(map(str, parse_urls(text))))
 
 

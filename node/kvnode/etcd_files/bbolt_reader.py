@@ -26,9 +26,9 @@ __all__ = ["BboltReader"]
 
 #: Every branch has two children or more, so no real tree is nearly this deep.
 _MAX_DEPTH: Final = 40
-#: A leaf has up to four large values, and etcd advises against requests above 10 MiB.
+#: A sanity limit.  A leaf has up to four large values, and etcd advises against requests above 10 MiB.
 _MAX_NODE_BYTES: Final = 1 << 28
-#: etcd has ten.
+#: A sanity limit: etcd has ten buckets.
 _MAX_BUCKETS: Final = 1000
 
 
@@ -45,7 +45,7 @@ class BboltReader:
         self.meta = meta
         if size_bytes < meta.size_bytes:
             raise SnapshotError(name, f"it ends too early, after {size_bytes} of {meta.size_bytes} bytes")
-        #: bbolt removes empty leaves, but its repair tool leaves them in place of damaged ones.
+        #: bbolt removes empty leaves, but its repair tool replaces damaged leaves with empty ones.
         self.allows_empty_leaves = False
 
     def buckets(self) -> dict[bytes, bytes]:
@@ -71,8 +71,8 @@ class BboltReader:
     def right_edge(self, root: int) -> tuple[list[list[Child]], list[tuple[bytes, bytes]]]:
         """Return what ``BboltWriter.tree`` needs to append to a tree.  Each branch must fit into one page.
 
-        These are the nodes to the left of the last path, and the pairs of the last leaf.  A large leaf counts
-        among the nodes instead, so that it isn't written again.
+        The result has the nodes to the left of the rightmost path, by level, and the pairs of the last leaf.
+        If that leaf is large, it is returned as one of the nodes instead, so that it isn't rewritten.
         """
         seen = bytearray(self.meta.page_count // 8 + 1)
         edge: list[list[Child]] = []
@@ -144,7 +144,7 @@ class BboltReader:
         if page + more >= self.meta.page_count or needed > room:
             raise self._damaged(page, "has a wrong length")
         if more and kind == LEAF and count:
-            # The last element must confirm the length, so that one wrong number costs no memory.
+            # Take the length from the last element, so that a corrupt overflow count can't cause a huge read.
             last_at = needed - LEAF_ELEMENT.size
             element = data[last_at:needed] if needed <= len(data) else self.read(at + last_at, 16)
             needed = max(needed, last_at + sum(LEAF_ELEMENT.unpack(element)[1:]))

@@ -23,7 +23,7 @@ __all__ = ["PAGE_BYTES", "BboltWriter"]
 
 Pair = tuple[bytes, bytes]
 
-#: What etcd uses on most machines.
+#: The page size that etcd uses on most machines.
 PAGE_BYTES: Final = 4096
 #: Children of a branch.  The last branch of a level may have one more, which still fits into a page.
 _CHILDREN: Final = 118
@@ -61,7 +61,10 @@ class BboltWriter:
         yield from self.end(roots)
 
     def tree(self, pairs: Iterable[Pair], edge: Iterable[list[Child]] = ()) -> Generator[bytes, None, int]:
-        """Write a bucket, and return its root.  It begins with the nodes of ``edge``, lowest level first."""
+        """Write a bucket, and return its root page.
+
+        ``edge`` has existing nodes that precede ``pairs`` in the tree, lowest level first.
+        """
         self._levels = []
         for level, nodes in reversed(list(enumerate(edge))):
             for key, page in nodes:
@@ -92,7 +95,7 @@ class BboltWriter:
             self._levels.append([])
         nodes = self._levels[level]
         nodes.append((key, page))
-        # Two stay behind, because bbolt panics when it rebalances below a branch with a single child.
+        # Keep two nodes for the next branch: bbolt panics when it rebalances below a branch with one child.
         if len(nodes) == _CHILDREN + 2:
             self._add(level + 1, nodes[0][0], self._branch(nodes[:_CHILDREN]))
             del nodes[:_CHILDREN]
@@ -141,7 +144,7 @@ class BboltWriter:
 def _leaves(pairs: Iterable[Pair]) -> Iterator[tuple[list[Pair], int]]:
     """Divide pairs into leaves, each with its size.
 
-    A leaf grows by further pages until at most an eighth of it is unused.  Otherwise values of a little over
+    A leaf grows by overflow pages until at most an eighth of it is unused.  Otherwise values of a little over
     2 KiB would double the size of the file, which counts against etcd's quota.
     """
     leaf: list[Pair] = []

@@ -1,4 +1,4 @@
-"""Writes an open snapshot of either kind in either format."""
+"""Converts a snapshot between kvcluster's format and etcd's."""
 
 import hashlib
 from collections.abc import Iterable, Iterator
@@ -19,7 +19,7 @@ def convert(snapshot: OwnSnapshot | EtcdSnapshot, *, to_etcd: bool) -> Iterator[
     Raises:
         SnapshotError: The snapshot is damaged.
     """
-    snapshot.sha256()  # checks all of it first, in little memory
+    snapshot.sha256()  # verifies the whole snapshot first, which needs little memory
     pieces: Iterable[bytes]
     if to_etcd:
         pieces = export(snapshot.header, snapshot.records, snapshot.records, _PIECE_BYTES)

@@ -45,7 +45,9 @@ def export(
     records: Callable[[], Iterable[Record]],
     piece_bytes: int,
 ) -> Iterator[bytes]:
-    """Yield the database in pieces, without a SHA-256.  They are empty until its length is known.
+    """Yield the database in pieces, without a SHA-256.
+
+    A first pass over ``sketch`` computes the length of the file, and yields only empty pieces.
 
     Args:
         sketch: Yields the same as ``records``, but only the lengths of the revisions' values matter.
@@ -107,7 +109,7 @@ def named_pairs(records: Iterable[Record]) -> Iterator[Record]:
 
 
 class Revisions:
-    """The buckets ``key`` and ``meta``.  ``last_revision`` is that of the file's last pair so far."""
+    """Builds the buckets ``key`` and ``meta``.  ``last_revision`` is the newest revision written so far."""
 
     def __init__(self, revision: int, compact_revision: int, last_revision: int = FIRST_REVISION) -> None:
         self._revision = revision
@@ -122,7 +124,8 @@ class Revisions:
                 yield last, value
         self.last_revision = int.from_bytes(last[:8], "big")
         if self._revision > max(self.last_revision, self._compact_revision):
-            # etcd stores no current revision.  Its own tool raises it with such a record, too.
+            # etcd derives the current revision from the last record.  So add an empty record to raise it, as
+            # etcdutl's --bump-revision does.
             self.last_revision = self._revision
             yield revision_bytes(self._revision), b""
 
@@ -133,8 +136,8 @@ class Revisions:
         """
         scheduled = self._compact_revision
         if scheduled > self.last_revision:
-            # Older versions take the current revision from this mark, but not from the scheduled one.  The
-            # compacted records then stay until the next compaction.
+            # Older versions of etcd take the current revision from the finished compaction, but not from the
+            # scheduled one.  So mark it as finished.  Its records then stay until the next compaction.
             finished = scheduled
         marks = ((FINISHED, finished), (SCHEDULED, scheduled))
         return [(key, revision_bytes(mark)) for key, mark in marks if mark != NEVER_COMPACTED]

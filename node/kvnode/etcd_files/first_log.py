@@ -18,7 +18,7 @@ __all__ = ["FirstLog", "read_first_log"]
 
 _METADATA, _ENTRY, _STATE, _CRC, _SNAPSHOT = range(1, 6)
 _FIRST_FILE: Final = f"{0:016x}-{0:016x}.wal"
-#: The records of a restore take about 200 bytes for each member.  The file is filled up to 64 MB with zeros.
+#: The records of a restore take about 200 bytes per member.  The rest of the 64 MB file is zero padding.
 _READ_BYTES: Final = 1 << 20
 
 
@@ -52,7 +52,7 @@ def read_first_log(folder: Path) -> FirstLog | None:
 
 
 def _records(data: bytes) -> Iterator[tuple[int, dict[int, Any]]]:
-    """Yield kind and fields of each record.  A record follows its length, and is padded to 8 bytes."""
+    """Yield the kind and fields of each record.  Records are length-prefixed, and padded to 8 bytes."""
     at = crc = 0
     while size := int.from_bytes(data[at : at + 7], "little"):
         record = _fields(data[at + 8 : at + 8 + size])

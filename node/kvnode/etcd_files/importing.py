@@ -1,7 +1,7 @@
 """Reads etcd's snapshot as the records of a member's state (see ``storage.keyspace``).
 
-Every record is checked, because the SHA-256 only proves that the file arrived as etcd sent it.  A member that
-starts on the result must not be the one to find the damage.
+Every record is checked, because the SHA-256 only proves that the file arrived as etcd sent it.  Damage must
+be found now, and not when a member starts on the result.
 """
 
 import hashlib
@@ -47,8 +47,8 @@ Record = tuple[bytes, bytes]
 _READ_BYTES: Final = 1 << 20
 #: Each write to the engine has about this many bytes.
 _BATCH_BYTES: Final = 1 << 20
-#: A revision's key is ``<main>_<sub>``.  Read as one number, these of its bits never vary: the sign of main,
-#: the separator, and the unused bits of sub.
+#: A revision's key is ``<main>_<sub>``, 17 bytes.  Read as one number, it has these constant bits: the sign
+#: of main, the separator, and the unused bits of sub.
 _FIXED_BITS: Final = 1 << 135 | (1 << 72) - 1 - MAX_SUB
 _SEPARATOR: Final = ord("_") << 64
 _KNOWN_VERSIONS: Final = ("", "3.0", "3.1", "3.2", "3.3", "3.4", "3.5", "3.6", "3.7")
@@ -64,22 +64,25 @@ class EtcdSnapshot:
     def __init__(self, name: str, descriptor: int, size_bytes: int, *, checks_hash: bool = True) -> None:
         self._name = name
         self._file = BboltReader(name, descriptor, size_bytes)
+        # Pages are multiples of 512 bytes, so any remainder should be the SHA-256.
         extra_bytes = size_bytes % 512
         if extra_bytes not in (0, DIGEST_BYTES) and checks_hash:
             problem = f"{extra_bytes} bytes follow the database, where a SHA-256 has {DIGEST_BYTES}"
             raise SnapshotError(name, f"it ends too early or too late: {problem}")
-        #: Without the SHA-256 at the end, like ``sha256``.
+        #: The size of the database, without the SHA-256 at the end.
         self.size_bytes = size_bytes - extra_bytes
         self._sha256 = self._hash()
         digest = self._file.read(self.size_bytes, extra_bytes)
         self._is_verified = digest.hex() == self._sha256
         if digest and checks_hash and not self._is_verified:
             raise SnapshotError(name, "it is damaged: the SHA-256 at the end does not match")
-        self._file.allows_empty_leaves = self._is_verified  # then a running etcd has sent them
+        # Empty leaves hint at damage, unless the SHA-256 shows that a running etcd has sent them.
+        self._file.allows_empty_leaves = self._is_verified
         self._buckets = self._file.buckets()
         if not {b"key", b"meta"} <= self._buckets.keys():
             raise SnapshotError(name, "it is a bbolt database, but not one of etcd")
-        # A damaged name must not lose all leases, or turn authentication off.
+        # An unknown bucket together with a missing one suggests a damaged name.  Ignoring it could lose all
+        # leases, or turn authentication off.
         if self._buckets.keys() - set(BUCKETS) and (missing := set(BUCKETS) - self._buckets.keys()):
             raise self._damaged(f"the bucket {min(missing).decode()}")
         self._finished = self._compaction_mark(FINISHED)
@@ -117,7 +120,7 @@ class EtcdSnapshot:
         return self._sha256
 
     def records(self) -> Iterator[Record]:
-        """Yield all records in key order: leases, meta values, users, roles, revisions, and a seal."""
+        """Yield all records in key order: leases, meta values, users, roles, revisions, commit record."""
         return chain.from_iterable(self._record_groups())
 
     def load(self, engine: Engine) -> None:
@@ -143,7 +146,7 @@ class EtcdSnapshot:
         return crc, count
 
     def live_keys(self) -> int:
-        """Return the total that etcdutl 3.6 prints."""
+        """Return the number of live keys, which etcdutl 3.6 prints as the total."""
         keys: set[bytes] = set()
         for revision, value in self._pairs(b"key"):
             is_deletion = revision[17:] == b"t"
@@ -168,7 +171,7 @@ class EtcdSnapshot:
                 yield [(prefix + key, value)]
         for leaf in self._file.leaves(self._buckets[b"key"]):
             yield self._revisions(leaf)
-        # etcd may be running on a bare database.
+        # Without a valid SHA-256, this may be the database of a running etcd, so check that it is unchanged.
         if not self._is_verified and self._hash() != self._sha256:
             raise SnapshotError(self._name, "it changed while it was read")
         revision = self.header.revision
@@ -226,7 +229,8 @@ class EtcdSnapshot:
             records.append((ENABLED_KEY, is_enabled))
         if any(revision):
             records.append((REVISION_KEY, revision))
-        # etcd adds this index to a file that it uses, and keeps our bucket without updating it.
+        # Skip our own bucket if etcd has used the file, which adds ``consistent_index``: etcd keeps the
+        # bucket without updating it.
         if self._is_verified and not self._get(b"meta", b"consistent_index"):
             records += [record for record in self._pairs(OWN_BUCKET) if record[0].startswith(OWN_PREFIXES)]
         return sorted(records)

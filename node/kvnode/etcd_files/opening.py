@@ -26,7 +26,7 @@ from kvnode.storage.snapshots import (
 __all__ = ["PACKED", "EtcdSnapshot", "OwnSnapshot", "open_snapshot"]
 
 _READ_BYTES: Final = 1 << 20
-#: How backup scripts and distributions of Kubernetes pack snapshots.
+#: The magic numbers of formats in which backup scripts and Kubernetes distributions compress snapshots.
 PACKED: Final = {b"\x1f\x8b": "gzip", b"PK\3\4": "zip", b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zXZ": "xz"}
 
 
@@ -55,7 +55,7 @@ class OwnSnapshot:
 
     @cached_property
     def summary(self) -> SnapshotSummary:
-        """The result of checking all of it."""
+        """The result of verifying the whole snapshot."""
         return verify(self)
 
     def sha256(self) -> str:
@@ -68,7 +68,7 @@ class OwnSnapshot:
         reader.finish()
 
     def load(self, engine: Engine) -> None:
-        # Check first, because that needs little memory whatever the file says.
+        # Verify before loading, because verifying needs little memory even if the file is corrupt.
         if self.sha256() != load(self, engine).sha256:
             raise SnapshotError(str(self), "it changed while it was read")
 
@@ -81,7 +81,7 @@ def open_snapshot(
 
     Args:
         scratch: etcd's format can't be read from front to back.  If it isn't in a local file, it is copied
-            to a file without a name in this directory.
+            to an anonymous temporary file in this directory.
         checks_hash: See ``EtcdSnapshot``.
 
     Raises:

@@ -26,7 +26,7 @@ __all__ = [
     "newest_meta",
 ]
 
-#: Page number, kind, number of elements, number of further pages.
+#: Page number, kind, number of elements, number of overflow pages.
 HEADER: Final = struct.Struct("<QHHI")
 BRANCH: Final = 0x01
 LEAF: Final = 0x02
@@ -66,7 +66,7 @@ class Meta(NamedTuple):
         return self.page_count * self.page_bytes
 
     def encode(self, page: int) -> bytes:
-        """Return meta page 0 or 1 of a file without a free list, which bbolt rebuilds when it opens it."""
+        """Return meta page 0 or 1.  It names no free list, so bbolt rebuilds that when it opens the file."""
         numbers = (self.root, 0, _NO_FREE_LIST, self.page_count, self.transaction)
         fields = _FIELDS.pack(_MAGIC, _FORMAT, self.page_bytes, 0, *numbers)
         return (HEADER.pack(page, _META, 0, 0) + fields + _checksum(fields)).ljust(self.page_bytes, b"\0")
@@ -78,7 +78,7 @@ def has_magic(start: bytes) -> bool:
 
 
 def newest_meta(start: bytes) -> Meta | None:
-    """Return the meta page that counts, or None if both are damaged."""
+    """Return the valid meta page with the latest transaction, or None if both are damaged."""
     if first := _meta_at(start, 0):
         return max(first, _meta_at(start, first.page_bytes) or first)
     return next(filter(None, (_meta_at(start, at) for at in _PAGE_SIZES)), None)

@@ -70,10 +70,10 @@ def encode_lease(lease_id: int, ttl_s: int, remaining_s: int) -> bytes:
 
 
 def decode_lease(data: bytes) -> tuple[int, int, int]:
-    """Return ID, TTL and remaining time, without sign.
+    """Return ID, TTL and remaining time, as unsigned numbers.
 
     Raises:
-        ValueError: The message has more than numbers, or is incomplete.
+        ValueError: The message is too long or incomplete, or has a field that is not a varint.
     """
     if len(data) > 100:
         raise ValueError("too long")

@@ -3,6 +3,10 @@
 It appends each change to the file.  From time to time it writes a new file without the compacted revisions,
 and renames it over the old one.  After any error the file stays as it is, whole but outdated, and the job
 tries again.  No error stops the member.
+
+The file is a copy of the data in etcd's format, for scripts that were written for etcd.  A ``Mirror`` writes
+one such file, and its ``Feed`` supplies the changes.  A ``Run`` numbers the member's starts and stops, by
+which an old copy of the file is recognized (``run_count``).
 """
 
 from __future__ import annotations
@@ -34,14 +38,14 @@ if TYPE_CHECKING:
 
 __all__ = ["DbFileJob"]
 
-#: Between two transactions, as in etcd.
+#: The pause between two transactions, as in etcd.
 PAUSE_S: Final = 0.1
 #: How often an idle member checks the file.
 POLL_INTERVAL_S: Final = 1.0
 #: If a transaction takes longer, the file counts as behind.
 MAX_LAG_S: Final = 10.0
 MAX_BACKOFF_S: Final = 60.0
-#: The file has no checksums, so it is rewritten this long after a restart, and then once a day.
+#: The file has no checksums to reveal damage, so it is rewritten this long after a restart, and then daily.
 FIRST_REWRITE_S: Final = 600.0
 REWRITE_INTERVAL_S: Final = 86_400.0
 
@@ -53,12 +57,12 @@ class FileState(Enum):
     STARTING = auto()
     #: The file gets each change.  A new one may be growing beside it.
     CURRENT = auto()
-    #: The file lacks changes, or is missing.  The log has the reason.
+    #: The file lacks changes, or is missing.  A warning in the member's log gives the reason.
     BEHIND = auto()
 
 
 class _BlockedError(Exception):
-    """No write was begun, so it is cheap to try again."""
+    """The file can't be written now.  No write has begun, so retrying is cheap."""
 
 
 class DbFileJob:
@@ -133,7 +137,7 @@ class DbFileJob:
             await wait_for_event(self._is_awaited, on_beat(pause_s))
 
     async def _open(self) -> Feed:
-        """Continue the file at a start.  After an error, prefer a new one: the old one may be the cause."""
+        """At startup, resume the file.  After an error, which the file may have caused, prefer a new one."""
         self._require_data()
         is_intact = await self._check_file()
         has_room = await self._has_room_for_new_file()
@@ -173,7 +177,7 @@ class DbFileJob:
                     retry_at_s = self._loop.time() + backoff.take_s()
 
     async def _rewrite(self, old: Feed | None) -> Feed:
-        """Write a new file, and give it the name.  Until then, the old one gets all changes too."""
+        """Write a new file, and rename it over the old one.  Until then, keep updating the old file too."""
         if not await self._has_room_for_new_file():
             raise _BlockedError(f"{NO_SPACE} for a new file")
         new = self._new_feed()
@@ -201,7 +205,8 @@ class DbFileJob:
         await self._thread.run(feed.mirror.check)
         if await self._write(feed):
             self._enter(FileState.CURRENT)
-        if request is self._caught_up:  # A later request needs another transaction.
+        # A ``catch_up`` call that came during the write needs another transaction.
+        if request is self._caught_up:
             self._answer(True)
         await wait_for_event(self._is_awaited, PAUSE_S)
         await wait_for_event(self._wakeup, on_beat(POLL_INTERVAL_S))
@@ -221,7 +226,7 @@ class DbFileJob:
         return self._loop.time() < late_s
 
     def _is_oversized(self, feed: Feed) -> bool:
-        """Whether the file has more garbage than the disk has to spare.  Then it must shrink or stop.
+        """Whether the file's garbage exceeds the disk's spare space, so it must be rewritten or stop growing.
 
         Otherwise it would take the space that each compaction frees, and that the member soon needs again.
         """
@@ -251,7 +256,7 @@ class DbFileJob:
         return spare_bytes(*free_and_reserve_bytes(self._path.parent, self._member.config), is_new=is_new)
 
     def _remove_if_damaged(self) -> None:
-        """No job may copy a damaged file over a good backup."""
+        """Remove a damaged file, so that no backup job copies it over a good backup."""
         if is_old_placeholder(self._path) or check_database(self._member.paths, self._identity):
             return
         if os.path.lexists(self._path):

@@ -1,7 +1,7 @@
-"""Brings the changes of a running member into one ``Mirror``.
+"""Feeds a running member's changes to a ``Mirror``, which writes ``member/snap/db`` in etcd's format.
 
-An update reads from a snapshot of the state, and the next one needs all revisions since then.  Both delay
-compactions, so a long update fails as soon as the member needs one.
+An update reads from a snapshot of the state, and the next update needs all revisions since then.  Both delay
+compactions, so a long update is abandoned as soon as the member needs to compact.
 """
 
 import sys
@@ -23,9 +23,9 @@ from kvnode.storage.errors import StorageClosedError
 
 __all__ = ["CompactionNeededError", "Feed"]
 
-#: After this time, the thread turns to the other file.
+#: A time slice of the thread, which writes both the old and the new file during a rewrite.
 _SLICE_S: Final = 0.02
-#: An update may always take this long.
+#: An update is never abandoned before it has run this long.
 _SHORT_S: Final = 0.5
 #: Even a compaction that isn't urgent waits no longer than this.
 _MAX_HOLD_S: Final = 10.0
@@ -36,7 +36,10 @@ class CompactionNeededError(Exception):
 
 
 class Feed:
-    """Until ``close``, compactions leave the revisions that the file lacks.  Only ``thread`` writes it."""
+    """Updates one file, which only ``thread`` writes.
+
+    Until ``close``, it keeps compactions from deleting the revisions that the file still lacks.
+    """
 
     def __init__(self, mirror: Mirror, state: State, memory: StateBudget, thread: StorageThread) -> None:
         self.mirror = mirror
@@ -53,13 +56,14 @@ class Feed:
         self._lessor.on_change.append(self._leases.add)
         #: The ``_version`` of the last update.
         self._written: tuple[int, int, int] | None = None
-        #: An update has begun and not ended.  If it has failed, only ``close`` may follow.
+        #: True during an update, and after a failed one.  After a failure, only ``close`` may be called.
         self.is_broken = False
 
     @property
     def needs_new_file(self) -> bool:
         was_defragmented = self._state.defragment_count > self._defragment_count
-        # It is better to wait until a compaction ends, but on a busy member it may never end.
+        # Tolerate more garbage during a compaction, because a rewrite is better done afterwards.  Don't
+        # simply wait: on a busy member, compacting may never end.
         factor = 2 if self._store.is_compacting else 1
         return was_defragmented or self.mirror.is_wasteful(factor * self._store.retained_bytes)
 
@@ -78,6 +82,7 @@ class Feed:
         await self.update()
 
     async def write_run(self, run: Run) -> None:
+        """Write and sync all changes, with the number of this start or stop (see ``run_count``)."""
         self.mirror.set_run(run)
         for _ in range(2):  # into both meta pages, in case one gets damaged
             await self.update(is_forced=True)
@@ -105,7 +110,8 @@ class Feed:
                 while await self._thread.run(partial(_take_slice, steps)):
                     check()
             else:
-                # New records are in memory.  A thread would wait for the GIL at each, and fall behind.
+                # Run on the event loop, because recent records are in memory.  A thread would wait for the
+                # GIL at each record, and fall behind.
                 await this_scheduler().run(_checked(steps, check), Priority.CLIENT, thread=self._thread.run)
         finally:
             self._afterwards(steps.close, view.close)
@@ -155,7 +161,7 @@ def _checked(steps: Steps[None], check: Callable[[], None]) -> Steps[None]:
 
 
 def _take_slice(steps: Steps[None]) -> bool:
-    """Return whether steps remain."""
+    """Run steps for ``_SLICE_S``, and return whether any remain."""
     until_s = time.monotonic() + _SLICE_S
     for step in steps:
         if step is not None:

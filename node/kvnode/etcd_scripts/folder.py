@@ -28,11 +28,13 @@ __all__ = [
     "set_imported_aside",
 ]
 
-#: ``importing`` writes it.  Beside it, every version takes an unknown log for writes of etcd.
+#: The marker file of ``importing``.  While it exists, every version of kvnode treats an unknown write-ahead
+#: log as a sign that etcd has written here.
 IMPORT_NOTE: Final = "member/imported-by-kvnode"
 #: An empty file beside a missing database, so that ``--etcd-db-file=auto`` still writes one after a restart.
 _PENDING: Final = "db.pending"
-#: The text of the log's placeholder.  Version 0.5.0 also made links of this name beside the database.
+#: The content of the placeholder for etcd's write-ahead log.  Version 0.5.0 also created links with this name
+#: beside the database.
 _ADVICE: Final = "no-backup-use-snapshot-save"
 
 
@@ -59,7 +61,10 @@ def make_member_folder(paths: DataPaths) -> None:
 
 
 def set_imported_aside(data_dir: Path, wal_dir: Path | None) -> None:
-    """Rename etcd's outdated files, whose copy would pass every check.  Each step is safe for 0.4.0."""
+    """Rename etcd's files after their import: they are outdated, but a backup of them would look valid.
+
+    Version 0.4.0 can still use the directory after each step.
+    """
     if not (note := data_dir / IMPORT_NOTE).exists():
         return
     if (database := data_dir / DATABASE).exists():
@@ -79,7 +84,8 @@ def keeps_database(database: Path) -> bool:
 def is_old_placeholder(database: Path) -> bool:
     """Whether 0.5.0 has left a link or a short text in place of the database.
 
-    It stays until a whole file replaces it, or an upgrade would make a start script wipe the member.
+    The placeholder stays until a complete database replaces it.  Otherwise a start script would find no
+    database after an upgrade, and wipe the member.
     """
     return os.path.lexists(database) and database.lstat().st_size > 0 and not has_content(database)
 
@@ -89,8 +95,9 @@ def mark_pending(database: Path) -> None:
 
 
 def put_database(staged: Path, database: Path) -> None:
-    """Replace the database with a synced file, in one step."""
-    if has_content(database):  # A backup job may have been given access.
+    """Atomically replace the database with a synced file."""
+    # Keep the mode and owner, which may give a backup job access.
+    if has_content(database):
         with suppress(OSError):
             shutil.copymode(database, staged)
             os.chown(staged, database.stat().st_uid, database.stat().st_gid)

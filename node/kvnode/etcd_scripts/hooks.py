@@ -1,4 +1,4 @@
-"""The steps that a member takes for etcd's scripts when it starts and stops."""
+"""Startup and shutdown hooks that maintain the files which scripts for etcd expect in ``member``."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
 __all__ = ["EtcdScripts"]
 
-#: How long a start and a stop wait for ``member/snap/db`` to catch up.
+#: How long startup and shutdown wait for ``member/snap/db`` to catch up.
 WAIT_S: Final = 5.0
-#: A start waits longer if the file is missing, because a script may wipe a member that restarts without it.
+#: Startup waits longer if the file is missing, because a script may wipe a member that restarts without it.
 FIRST_WAIT_S: Final = 60.0
 _SPACE_ADVICE: Final = (
     f" (if no script needs {DATABASE}, a restart with --etcd-db-file=never frees its space)"
@@ -61,7 +61,7 @@ class EtcdScripts:
 
     @contextmanager
     def explaining_errors(self) -> Iterator[None]:
-        """Add advice to the errors of a start that a backup job or the file may have caused."""
+        """Add advice to startup errors that a backup job or ``member/snap/db`` may have caused."""
         try:
             yield
         except StorageFullError as error:
@@ -79,7 +79,7 @@ class EtcdScripts:
             raise type(error)(error.path, f"{error.detail}. {advice}") from error
 
     def check(self, paths: DataPaths, identity: Identity) -> None:
-        """Refuse files that a script has put in, and free the space that opening the data may need."""
+        """Refuse foreign files in the folder ``member``, and free disk space for opening the data."""
         check_folder(paths, identity)
         with suppress(OSError):  # ``start`` reports a folder that can't be written.
             self._database.with_suffix(TEMPORARY_SUFFIX).unlink(missing_ok=True)
@@ -125,11 +125,14 @@ class EtcdScripts:
             folder.remove_database(self._database)
 
     async def _count_run(self, paths: DataPaths, timeout_s: float) -> None:
-        """A run counts only once the database has it.  Otherwise that file would look like an old copy."""
+        """Count this start or stop (see ``run_count``).
+
+        The database must get the new count first, or it would look like an old copy.
+        """
         run = next_run(paths)
         if self._job is not None:
             if await self._job.catch_up(run, timeout_s):
                 record_run(paths, run)
-        # A folder with the data in it needs only the directory's ID, which the first run has recorded.
+        # If the data are inside ``member``, only the directory's ID is needed, which the first run records.
         elif not os.path.lexists(self._database) and not os.path.exists(paths.root / HOME / RUN_COUNT):
             record_run(paths, run)

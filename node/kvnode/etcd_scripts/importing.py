@@ -1,8 +1,9 @@
 """Makes a member's data from what ``etcdutl snapshot restore`` has put into its data directory.
 
-The data are built in a folder of their own.  Then a note is written beside etcd's files, and the data are
-moved up.  After a crash, the note tells whether to begin again or to finish the move.  A later restore is
-noticed too: it replaces either etcd's folder with the note, or the database that the note describes.
+The data are built in a staging directory.  Then a marker file, the *note*, is written beside etcd's files,
+and the data are moved up into the data directory.  After a crash, the note tells whether to start over or to
+finish the move.  A later restore is noticed too: it either removes the note along with etcd's folder, or
+replaces the database that the note describes.
 """
 
 import hashlib
@@ -36,7 +37,8 @@ _STAGE: Final = "importing"
 _HEAD_BYTES: Final = 128 << 10
 #: The buckets that are the same on all members.
 _CONTENT: Final = frozenset({b"auth", b"authRoles", b"authUsers", b"key", b"lease"})
-#: The note gets this modification time, 2000-01-01.  If it has another, a copy has reset all files' times.
+#: The note's mtime is set to 2000-01-01.  Any other mtime shows that the files were copied without their
+#: times.
 _NOTE_TIME_S: Final = 946_684_800
 
 
@@ -46,7 +48,7 @@ class UsedByEtcdError(Exception):
 
 class _RestoredDatabase(EtcdSnapshot):
     def sha256(self) -> str:
-        """Hash the content: the new IDs follow from this, and the pages differ from member to member.
+        """Hash the content, not the pages: all members must derive the same new IDs, but their pages differ.
 
         The IDs are needed before the first record is loaded.  So this takes the pairs as they are stored, and
         only `load` decodes and checks them.
@@ -84,7 +86,8 @@ def import_restored(data_dir: Path, wal_dir: Path | None) -> None:
         return
     if first_log is None:
         raise UsedByEtcdError
-    was_nested = is_own_link(data_dir / IDENTITY)  # Only the folder was replaced, so the layout stays.
+    # A leftover link shows that the earlier data were inside the folder ``member``.  Keep that layout.
+    was_nested = is_own_link(data_dir / IDENTITY)
     with DataDirectory(data_dir, DiskEngines()) as directory:
         if not note.exists():
             if any(data_dir.glob("state-*")) or any(data_dir.glob("log/*")):
@@ -134,7 +137,8 @@ def _build(stage: Path, database: Path, first_log: FirstLog) -> None:
         except BlockingIOError as error:
             raise UsedByEtcdError from error
         snapshot = _RestoredDatabase(str(database), file.fileno(), os.fstat(file.fileno()).st_size)
-        if snapshot.applied_index() != len(first_log.peer_urls):  # etcd ran with its log elsewhere
+        # A restore writes one entry per member.  Any other index means that etcd ran with its log elsewhere.
+        if snapshot.applied_index() != len(first_log.peer_urls):
             raise UsedByEtcdError
         log.warning("importing revision %d from %s", snapshot.header.revision, database)
         shutil.rmtree(stage, ignore_errors=True)
@@ -150,7 +154,7 @@ def _build(stage: Path, database: Path, first_log: FirstLog) -> None:
 
 def _move_up(stage: Path) -> None:
     (stage / "lock").unlink(missing_ok=True)
-    (stage.parent / RUN_COUNT).unlink(missing_ok=True)  # of earlier data
+    (stage.parent / RUN_COUNT).unlink(missing_ok=True)  # it belongs to the earlier data
     # The identity goes last, because it says that a directory is complete.
     for path in sorted(stage.iterdir(), key=lambda path: path.name == "identity.json"):
         path.rename(stage.parent / path.name)

@@ -1,4 +1,4 @@
-"""A database in etcd's format that follows a member's state, for jobs that copy ``member/snap/db``.
+"""Keeps a copy of a member's state in etcd's format, for jobs that back up ``member/snap/db``.
 
 A transaction appends its pages, syncs them, and then writes a meta page.  No page is used again.  So the file
 is valid after a power cut, and so is a copy that reads it from front to back while it changes.
@@ -51,7 +51,7 @@ _STEP_BYTES: Final = 32 << 10
 _WRITE_BYTES: Final = 1 << 20
 #: Syncing more at once would delay the Raft log's syncs.
 _SYNC_BYTES: Final = 8 << 20
-#: Less garbage is not worth a new file.
+#: A file with less garbage than this is not worth rewriting.
 _GARBAGE_BYTES: Final = 16 << 20
 #: Two segments of the Raft log.
 _MIN_RESERVE_BYTES: Final = 32 << 20
@@ -67,11 +67,16 @@ def spare_bytes(free_bytes: int, reserve_bytes: int, *, is_new: bool) -> int:
 
 def needed_bytes(retained_bytes: int, key_count: int) -> int:
     """Estimate the size of a new file."""
+    # Up to an eighth of each leaf is unused (see ``bbolt_writer``), and each key has a header in its leaf.
     return _with_margin(retained_bytes * 9 // 8 + 20 * key_count)
 
 
 def _with_margin(size_bytes: int) -> int:
-    """The file is longer than its pages, because ``tar`` and uploads take the length before they read."""
+    """Add padding of a quarter of the size, between 4 and 64 MiB.
+
+    ``tar`` and uploads take the file's length before they read it.  Pages that are appended in between must
+    lie within that length.
+    """
     return size_bytes + (min(max(size_bytes >> 22, 4), 64) << 20)
 
 
@@ -79,7 +84,7 @@ class Mirror:
     """Writes one file.  Begin with ``create`` or ``resume``.  After an error, only ``close`` it.
 
     Args:
-        room_bytes: Gets whether the file is new, and returns by how much it may still grow.
+        room_bytes: Returns by how much the file may still grow.  Its argument is whether the file is new.
     """
 
     def __init__(
@@ -100,7 +105,7 @@ class Mirror:
         self._file_bytes = self._revision_bytes = 0
 
     def create(self) -> None:
-        """Begin a new file, which gets its name from ``publish``."""
+        """Begin a new file under a temporary name; ``publish`` renames it."""
         self._staged.unlink(missing_ok=True)
         self._descriptor = os.open(self._staged, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
         self._is_staged = True
@@ -113,6 +118,7 @@ class Mirror:
         self._file_bytes = os.fstat(self._descriptor).st_size
         reader = self._reader()
         found = read_position(reader)
+        # The first two fields are the cluster ID and the member ID.
         if found is None or found[:2] != self.position[:2]:
             return False
         self._roots = {name: BUCKET.unpack_from(bucket)[0] for name, bucket in reader.buckets().items()}
@@ -125,7 +131,7 @@ class Mirror:
         return True
 
     def is_past_of(self, view: ReadView) -> bool:
-        """Whether a state has had this file's revisions, and still has all later ones."""
+        """Whether this file is an earlier state of ``view``, and no revision since then was compacted."""
         position = self.position
         seal = seal_at(view, position.revision)
         if seal is None or read_mark(view, COMPACT_KEY) > position.revision:
@@ -137,17 +143,18 @@ class Mirror:
         return self._meta.size_bytes > (retained_bytes + self.position.overhead_bytes) * 1.5 + _GARBAGE_BYTES
 
     def garbage_exceeds(self, limit_bytes: int, retained_bytes: int) -> bool:
+        # Up to an eighth of each leaf is unused even in a new file.
         useful_bytes = retained_bytes * 9 // 8 + self.position.overhead_bytes
         return self._meta.size_bytes - useful_bytes > max(limit_bytes, _GARBAGE_BYTES)
 
     def set_run(self, run: Run) -> None:
-        """The next ``update`` writes it."""
+        """Set the count of starts and stops (see ``run_count``) that the next ``update`` writes."""
         self.position = self.position._replace(directory_id=run.directory_id, run_number=run.number)
 
     def update(
         self, view: ReadView, leases: Collection[bytes] | None = None, *, has_new_users: bool = True
     ) -> Steps[None]:
-        """Add one transaction.  All work on the file is in the calls that this yields.
+        """Add one transaction.  All file I/O is in the yielded calls, so that a thread can run it.
 
         Args:
             view: Has all revisions since the last update.
@@ -269,7 +276,7 @@ class Mirror:
             self._synced_bytes = end
 
     def _grow(self, size_bytes: int) -> None:
-        """Leave no hole, because ``cp`` would skip it even if it is filled meanwhile."""
+        """Extend the file without making it sparse: ``cp`` skips a hole even if it is filled meanwhile."""
         if self._room_bytes(self._is_staged) < size_bytes - self._file_bytes:
             raise OSError(errno.ENOSPC, NO_SPACE)
         allocate(self._descriptor, size_bytes, self._file_bytes)
@@ -280,6 +287,7 @@ class Mirror:
         self.sync()
         self.check()
         meta = Meta(self.position.transaction, PAGE_BYTES, page_count - 1, page_count)
+        # Transactions alternate between the two meta pages.  A new file needs both.
         for transaction in (meta.transaction,) if self._meta.root else (1, 2):
             page = transaction % 2
             encoded = meta._replace(transaction=transaction).encode(page)

@@ -42,7 +42,8 @@ def prepare_upgraded(data_dir: str) -> None:
             if has_content(data.path / DATABASE) or not (states := data.paths.states()):
                 return
             mark_pending(data.path / DATABASE)
-            # Only the member may open the state after a crash, because only its flags say where the log is.
+            # Work on a copy.  After a crash only the member may open the state, because only its flags say
+            # where the Raft log is.
             scratch = data.path / "state-copy.tmp"
             shutil.rmtree(scratch, ignore_errors=True)
             try:
@@ -67,7 +68,8 @@ def _write_db_file(data: DataDirectory, state_path: Path, warn: Warn) -> None:
 
     def room_bytes(is_new: bool) -> int:
         usage = shutil.disk_usage(path.parent)
-        if has_content(path):  # The old file gives its space back before the member needs any.
+        # No reserve is needed: replacing the old file frees its space before the member starts.
+        if has_content(path):
             return usage.free
         return spare_bytes(usage.free, default_reserve_bytes(usage.total), is_new=is_new)
 

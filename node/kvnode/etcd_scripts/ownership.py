@@ -1,6 +1,7 @@
 """Tells a member's own ``member/snap/db`` from one that somebody has put there, hoping to restore it.
 
-A member takes no data from that file.  So it neither starts as if it had, nor overwrites the file.
+A member never reads data from that file.  If the file is foreign, the member refuses to start, so that nobody
+believes it was restored, and it never overwrites the file.
 """
 
 import os
@@ -27,21 +28,22 @@ from kvnode.storage.snapshots import MAGIC
 
 __all__ = ["SIGNATURE", "Position", "check_database", "check_folder", "read_position"]
 
-#: Ends both meta pages, so that even a damaged file is recognized.  Other programs drop it.
+#: Written at the end of both meta pages, so that even a damaged file is recognized as ours.  Other programs
+#: drop it when they write these pages.
 SIGNATURE: Final = b"kvnode can write this file again"
 _KEY: Final = b"position"
 _POSITION: Final = struct.Struct(">QQ10q")
 
 
 class Position(NamedTuple):
-    """Whose data a database has, and up to where."""
+    """Which member's data a database has, and up to which revision."""
 
     cluster_id: int
     member_id: int
-    #: These two are a ``Run``.
+    #: These two identify the member's last start or stop; see ``run_count``.
     directory_id: int = 0
     run_number: int = 0
-    #: These three are from the state's seal; see ``storage.seal``.
+    #: These three are from the commit record of the state's last write batch; see ``storage.seal``.
     revision: int = 0
     hashed_since: int = 0
     rolling_hash: int = 0
@@ -49,7 +51,7 @@ class Position(NamedTuple):
     last_revision: int = FIRST_REVISION
     #: The compact revision whose deletions were done when the file was begun.
     compacted_revision: int = NEVER_COMPACTED
-    #: By how much the new file was larger than its revisions.
+    #: The file's size minus the size of its revisions, when it was first written.
     overhead_bytes: int = 0
     #: If these two differ from the file's, another program has changed it.
     transaction: int = 1
@@ -81,7 +83,7 @@ def _with_checksum(data: bytes) -> bytes:
 
 
 def check_folder(paths: DataPaths, identity: Identity) -> None:
-    """Raise ``DataDirectoryForeignError`` if the folder ``member`` has files of another member or time."""
+    """Raise ``DataDirectoryForeignError`` if the folder ``member`` has foreign or outdated files."""
     is_own = is_own_folder(paths)
     if is_own and has_etcd_log(paths.root):
         raise DataDirectoryForeignError(

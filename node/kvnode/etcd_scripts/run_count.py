@@ -1,8 +1,11 @@
-"""Notices that a copy was put in place of ``member/snap/db``, or of a folder ``member`` without data.
+"""Detects that ``member/snap/db`` or the folder ``member`` was replaced with a copy.
 
-That restores nothing, so the member must not start as if it had.  Each start and stop is counted in the file,
-then in that folder, and then beside the data.  Neither a crash nor a copy of the whole directory leaves the
-first two counts behind the last, unless the member starts or stops during the copy.
+Such a copy restores nothing, unless the folder contains the member's real data.  So the member must not start
+as if it had been restored.
+
+Each start and stop increments a counter that is written to three places in order: the database file, the
+folder, and beside the real data.  If one of the first two is behind the third, it is an old copy.  Neither a
+crash nor copying the whole data directory can cause that, unless the member starts or stops during the copy.
 """
 
 import os
@@ -25,7 +28,7 @@ _FOLDER_COUNT: Final = f"member/wal/{RUN_COUNT}"
 class Run(NamedTuple):
     """Identifies one start or stop of a member."""
 
-    #: Random, because a member that is founded again with the same flags has the same IDs.
+    #: Random, because a member that is bootstrapped again with the same flags gets the same IDs.
     directory_id: int = 0
     number: int = 0
 
@@ -36,7 +39,7 @@ def next_run(paths: DataPaths) -> Run:
 
 
 def record_run(paths: DataPaths, run: Run) -> None:
-    """Call this once the database, if there is one, has the run and is synced."""
+    """Write the counter files.  If ``member/snap/db`` exists, ``run`` must already be synced to it."""
     with suppress(OSError, DataDirectoryForeignError):  # The disk is full, or the folder was replaced.
         refuse_other_folder(paths)
         if paths.is_nested:

@@ -41,12 +41,12 @@ REVOKE_RETRY_S: Final = 3.0
 #: granted over hours don't all expire at the same moment.
 EXPIRIES_PER_S: Final = 1000
 
-#: A lease's remaining time is logged after this time without a renewal.  The value is etcd's.
+#: A lease's remaining time is written to the Raft log after this time without a renewal, as in etcd.
 CHECKPOINT_INTERVAL_S: Final = 300.0
 
 #: A lease has up to this many keys in a tuple, because even an empty set takes 216 bytes.
 _FEW_KEYS: Final = 8
-#: A set never shrinks, so it is copied once it takes this much for each key.
+#: A set never shrinks by itself, so it is rebuilt once it takes this many bytes per key.
 _SPARSE_SET_BYTES: Final = 200
 #: ``first_key`` and ``last_key`` are cut to this size once their key is detached, to free its memory.
 _BOUND_BYTES: Final = 256
@@ -79,9 +79,9 @@ class Lease:
         self.remaining_s = remaining_s
         self.expiry_s: float | None = None
         self.keys: set[bytes] | tuple[bytes, ...] = ()
-        #: All keys are between these two, which may have been detached.
+        #: Inclusive bounds of the attached keys.  The bounds themselves may no longer be attached.
         self.first_key = self.last_key = b""
-        #: A check of permissions that all keys are known to pass.
+        #: Caches a permission check that all attached keys have passed; see ``apply.permissions``.
         self.passed_check: Callable[[bytes], bool] | None = None
 
 
@@ -100,7 +100,8 @@ class Lessor:
         self.key_bytes = 0
         #: Whether this member runs the lease clocks.
         self.is_primary = False
-        #: Leases granted since the last call that passed the time.  Their TTL starts at the next such call.
+        #: Leases granted since the last call with a ``now_s`` argument.  Their TTL starts at the next such
+        #: call.
         self._fresh: list[Lease] = []
         #: The time at that call.
         self._now_s = 0.0
@@ -111,7 +112,7 @@ class Lessor:
         self._checkpoints: Deadlines[Lease] = Deadlines()
         #: How many checkpoints of each lease were proposed and not applied yet.
         self._checkpointing: dict[int, int] = {}
-        #: Each gets the key of every record that is written or deleted.
+        #: Callbacks that get the database key of every lease record that is written or deleted.
         self.on_change: list[Callable[[bytes], None]] = []
 
     @classmethod
@@ -159,7 +160,7 @@ class Lessor:
         return finish(self.leases_in_steps())
 
     def leases_in_steps(self) -> Steps[list[int]]:
-        """Return ``leases`` in steps, because sorting 100,000 takes 0.2 s; they may change in between."""
+        """Like ``leases``, in steps: sorting 100,000 takes 0.2 s.  Leases may change between the steps."""
         now_s = self._now_s if self.is_primary else math.inf
         leases = list(self._leases.values())
         ordered = yield from sort_in_steps(leases, partial(_expiry_and_id, now_s))
@@ -203,7 +204,8 @@ class Lessor:
         batch.delete(self._notify_change(lease_id))
         keys = self._take_keys(lease)
         lease.expiry_s = None
-        # Otherwise revoked leases would stay in memory for as long as their TTL.
+        # Purge revoked leases from the queues once they exceed about an eighth of the live ones.  Otherwise
+        # they would stay in memory for as long as their TTL.
         if max(len(self._expiries), len(self._checkpoints)) > len(self._leases) * 9 // 8 + ITEMS_PER_STEP:
             self._expiries.keep_only(_has_clock)
             self._checkpoints.keep_only(_has_clock)
@@ -329,8 +331,8 @@ class Lessor:
     def renew(self, lease_id: int, now_s: float) -> int:
         """Restart a lease's TTL and return it; 0 if the lease is gone or has expired.
 
-        If ``has_checkpoint``, the caller must log a checkpoint of 0 before it reports the TTL to the client.
-        Otherwise the next leader would start with the old remaining time.
+        If ``has_checkpoint``, the caller must commit a checkpoint of 0 before it reports the TTL to the
+        client.  Otherwise the next leader would start with the old remaining time.
 
         Raises:
             NotPrimaryError: ask the leader.
@@ -372,10 +374,11 @@ class Lessor:
         return due
 
     def checkpoints(self, now_s: float, lease_ids: Iterable[int] | None = None) -> list[tuple[int, int]]:
-        """Return checkpoints, as ``checkpoints_due``, of all or some leases with less than their TTL left.
+        """Like ``checkpoints_due``, for every lease (or each of ``lease_ids``) with less than its TTL left.
 
-        For a leader that hands over leadership.  Propose them at once: a checkpoint with an old remaining
-        time, logged after a renewal, would let the next leader expire the lease too early.
+        A leader calls this before it transfers leadership.  Propose the checkpoints at once: if one reached
+        the Raft log after a renewal, its stale remaining time would let the next leader expire the lease too
+        early.
         """
         if not self.is_primary:
             return []
@@ -444,6 +447,7 @@ class Lessor:
         batch.put(self._notify_change(lease.id), _VALUE.pack(lease.ttl_s, lease.remaining_s))
 
     def _notify_change(self, lease_id: int) -> bytes:
+        """Call the ``on_change`` callbacks, and return the lease's database key."""
         key = lease_key(lease_id & _UINT64_MASK)
         for listener in self.on_change:
             listener(key)

@@ -34,7 +34,7 @@ from kvnode.server.memory.plan import ceilings_for
 
 __all__ = ["AuditLog", "AuditRecord", "describe", "encode_record"]
 
-#: The most records in the queue, and their size if the memory plan allows it.
+#: The queue's limits, in records and in bytes.  A member with little memory uses a lower byte limit.
 LIMIT_COUNT: Final = 50_000
 LIMIT_BYTES: Final = 64 * 2**20
 #: The memory of a record besides its request.
@@ -46,7 +46,7 @@ RETRY_S: Final = 1.0
 #: How long a process that ends waits for the last records.
 CLOSE_S: Final = 1.0
 
-#: Longest header of an answer.
+#: The maximum size of an encoded response header.
 HEADER_BYTES: Final = 64
 
 _to_json: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
@@ -251,7 +251,7 @@ def encode_record(record: AuditRecord, logged: Container[str]) -> bytes:
 
 
 def describe(message: Message, logged: Container[str]) -> dict[str, Any]:
-    """Return what a request is about; bytes become text, with escapes for all but printable ASCII."""
+    """Return a request's ``logged`` fields.  Bytes become strings, with all but printable ASCII escaped."""
     fields: dict[str, Any] = {}
     for field, value in message.ListFields():
         if field.name not in logged:

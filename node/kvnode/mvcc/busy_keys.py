@@ -30,10 +30,10 @@ MAX_BYTES: Final = 16 * 2**20
 #: Smaller records are cached with their value.  Larger ones are cached in their stored form, unless their key
 #: is written very often.
 _SMALL_BYTES: Final = 2048
-#: The memory of a busy key and of another record besides their bytes, in dictionaries that have just grown.
+#: The memory overhead of a busy key, and of any other record, right after their dictionary was resized.
 _BUSY_OVERHEAD_BYTES: Final = 340
 _OTHER_OVERHEAD_BYTES: Final = 170
-#: A key is idle once ``limit_bytes`` times this factor were written or read since its last update.
+#: A key is idle once this many times ``limit_bytes`` has passed through the cache since its last update.
 _IDLE_FACTOR: Final = 16
 #: Evict up to this many records at once, because finding a dictionary's first item is slow after deletions.
 _EVICTION_BATCH: Final = 256
@@ -80,7 +80,7 @@ class BusyKeys:
         return self._busy_bytes + self._other_bytes + self.journal.memory_bytes
 
     def resize(self, limit_bytes: int) -> None:
-        """Set the limit that the next ``trim`` will keep."""
+        """Set the limit that the next ``trim`` will enforce."""
         self.limit_bytes = min(limit_bytes, MAX_BYTES)
         self.journal.resize(self.limit_bytes // 4)
 
@@ -165,7 +165,7 @@ class BusyKeys:
             return
         # Free a little more than necessary, so that the next batches need not evict.
         while self.memory_bytes > limit_bytes - limit_bytes // 64:
-            # Other records go first, but they keep an eighth of the cache, and outlast idle keys.
+            # Evict other records first, unless they are down to an eighth of the cache or a busy key is idle.
             if self._busy and (self._other_bytes <= limit_bytes // 8 or self._has_idle_key()):
                 for cache_key in _oldest(self._busy):
                     busy = self._busy.pop(cache_key)

@@ -1,10 +1,13 @@
 """Deletes the records that the compact revision has made unreadable.
 
 Applying a compaction only moves the compact revision.  Each member then deletes the records in slices, at its
-own pace, and waits for readers that still need them.  It walks the changes in the ``journal``, and reads only
-those from the engine that the journal lacks.
+own pace, and waits for readers that still need them.  It finds the changes in the ``journal``, an in-memory
+list of recent writes, and reads from the engine only where the journal has gaps.
 
 It also deletes the *trailers* of old revisions: seals, which end a write batch, and stamps with the time.
+
+A *packed* revision is main revision, sub-revision and a deletion bit in one integer.  An *outline* is a
+record without its value, if that is large and stored outside LevelDB.
 """
 
 from typing import Final
@@ -42,7 +45,7 @@ __all__ = [
 COMPACT_KEY: Final = meta_key("compact_revision")
 COMPACTED_KEY: Final = meta_key("compacted_revision")
 
-#: How many bytes of records compactions have deleted in all, as an unsigned 64-bit number.  A start needs it
+#: The total bytes of records that compactions have deleted, as an unsigned 64-bit number.  Startup needs it
 #: to compute the size of the retained records from a saved index.
 DROPPED_KEY: Final = meta_key("dropped_bytes")
 
@@ -72,6 +75,8 @@ class _Slice:
         #: How many more records it may check.
         self.records_left = records_left
         self.current_revision = current_revision
+        #: The engine may have rewritten records up to this revision, so the journal's sizes for them are
+        #: stale.
         self.moved_revision = moved_revision
         #: Unreadable versions from before the start of the walk, whose sizes only the engine knows.
         self.earlier: list[int] = []
@@ -90,7 +95,8 @@ class Compactor:
         #: The compact revision of the running or last compaction.  Records of older revisions may be gone.
         self.intact_revision = read_mark(engine, COMPACT_KEY)
         self.held: set[Hold] = set()
-        #: The compact revision that waits for holds.  New holds can't be older, so it never starves.
+        #: The next target, which waits for older holds to be released.  New holds can't be older, so the
+        #: compaction never starves.
         self._awaited_revision = self.intact_revision
         #: Where the running compaction continues, as a packed revision, and where it began.
         self._cursor = self._start = max(0, self.compacted_revision) << MAIN_SHIFT
@@ -129,7 +135,7 @@ class Compactor:
         is_done = cursor >= stop
         if is_done:
             work.batch.put(COMPACTED_KEY, encode_mark(target))
-            # Not after the target: a deletion exactly there is kept now, and removed by the next compaction.
+            # The next compaction starts at the target, not after it, to remove the tombstones kept there.
             cursor = max(target, 0) << MAIN_SHIFT
         work.batch.put(DROPPED_KEY, self.dropped_bytes.to_bytes(8, "big"))
         self._engine.write(work.batch, sync=False)
@@ -153,7 +159,7 @@ class Compactor:
         return stop
 
     def _walk_page(self, work: _Slice, page: Page, stop: int) -> int:
-        """Like ``_walk_engine``, for the rest of a page.  No later walk gets the same entries again."""
+        """Like ``_walk_engine``, for the rest of a journal page.  It consumes the entries."""
         while page.cursor < len(page.keys):
             packed = page.packed
             if packed >= stop or work.records_left <= 0:
@@ -169,6 +175,7 @@ class Compactor:
         return page.stop or stop
 
     def _check_trailer(self, work: _Slice, kind: int, revision: int) -> None:
+        """Delete a stamp below the compact revision, or any seal but the newest."""
         work.records_left -= 1
         if revision < (self.intact_revision if kind == STAMP else work.current_revision):
             db_key = stamp_key(revision) if kind == STAMP else seal_key(revision)
@@ -202,8 +209,8 @@ class Compactor:
     def _prune(self, work: _Slice, key: bytes, change: int, replaced_sizes: int) -> int:
         """Remove a key's unreadable versions from the index.  Return the newest of them, or 0.
 
-        This deletes those before the start of the walk.  The walk deletes the others when it reaches them, or
-        did so before a restart.
+        Only records from before the walk's starting point are deleted here.  The walk deletes the others when
+        it reaches them, or did so before a restart.
         """
         unreadable = self._index.prune(key, self.intact_revision)
         count = len(unreadable)

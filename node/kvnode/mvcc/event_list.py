@@ -14,12 +14,12 @@ __all__ = ["EventList"]
 
 #: This many events are compressed together, which takes about half a millisecond.
 _CHUNK_EVENTS: Final = 1024
-#: The memory of an event that isn't compressed yet: two integers, and their places in lists.
+#: The memory of an event that isn't compressed yet: two integers, and their list slots.
 _OPEN_BYTES: Final = 80
 
 
 class EventList:
-    """For each event, its packed revision, and that of the previous pair or 0."""
+    """Two packed revisions (see ``revision``) per event: its own, and that of its ``prev_kv`` or 0."""
 
     def __init__(self) -> None:
         self._chunks: list[bytes] = []

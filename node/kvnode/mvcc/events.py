@@ -25,7 +25,7 @@ __all__ = [
 
 #: Memory of an event besides its pairs.
 EVENT_BYTES: Final = 250
-#: An event keeps its encoding with the previous pair only below this size, because it doubles the memory.
+#: An event caches its encoding with ``prev_kv`` only below this size, because caching doubles its memory.
 _KEPT_BYTES: Final = 4096
 
 
@@ -57,7 +57,7 @@ class Change:
 
 
 class StoredChanges:
-    """The changes of a revision that are too many for memory.
+    """The changes of a revision that has too many to keep in memory, so they are read from disk.
 
     They can be read once its batch has ended.  Deletions come without ``previous``.
     """
@@ -138,7 +138,7 @@ class EventBatch:
         #: The same events in smaller batches that are encoded already; empty if there are few events.
         self._parts = parts
         self._encoded: bytes | None = None
-        #: Only in a batch that leaves its events on disk, and so has no ``events``.
+        #: The events' revisions, if the batch leaves their records on disk.  ``events`` is empty then.
         self.versions: EventList | None = None
 
     def __len__(self) -> int:

@@ -51,7 +51,8 @@ class RevisionHash:
         self.compact_revision = store.compact_revision
         stop = revision_key(self.revision + 1, 0)
         records = store.engine.scan(REVISION_PREFIX, stop)
-        # The iterator keeps the records only once it has begun, and the first step may be much later.
+        # Read one record now: the iterator pins its snapshot only once it has started, and the first step may
+        # run much later.
         self._records = chain(list(islice(records, 1)), records)
 
     def steps(self, step_records: int = RECORDS_PER_STEP) -> Steps[int]:
@@ -67,6 +68,7 @@ class RevisionHash:
         return finish(self.steps())
 
     def _hashed_key(self, db_key: bytes, record: bytes) -> bytes:
+        """Return a record's key in etcd's layout, or an empty key if the record isn't part of the hash."""
         # The index knows what is readable at `revision` only until that is compacted.
         if self._store.compact_revision > self.revision:
             raise CompactedError
@@ -98,7 +100,7 @@ def _hash(
     seed: bytes,
     step_records: int,
 ) -> Steps[int]:
-    """Hash each record after its ``hashed_key``.  Leave it out if that is empty."""
+    """Hash each record, preceded by its ``hashed_key``.  Skip records for which that key is empty."""
     value: int = google_crc32c.value(seed)
     timer = StepTimer(store.operations.clock)
     work = 0

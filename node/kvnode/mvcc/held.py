@@ -14,7 +14,7 @@ class MemoryAccount(Protocol):
 
 
 class HeldEvents:
-    """Charges each object once, however many watchers wait for it.  Without an account, all fits."""
+    """Charges each object once, however many watchers wait for it.  Without an account, there is no limit."""
 
     def __init__(self, account: MemoryAccount | None = None) -> None:
         self._account = account

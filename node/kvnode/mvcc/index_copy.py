@@ -1,8 +1,8 @@
 """A copy of the index, from which a member starts without reading every value.
 
-The index of keys is only in memory.  To rebuild it from the records, a start has to read all of them with
-their values, which takes minutes with tens of gigabytes.  So members save the index from time to time, and a
-start reads only the records after the saved revision.
+The index of keys is only in memory.  Rebuilding it means reading all records with their values, which takes
+minutes with tens of gigabytes.  So members save the index from time to time, and at startup read only the
+records after the saved revision.
 
 The copy is made in pieces, while the store goes on changing.  It shows every key as of the revision at which
 copying began.  If the key has changed since, the copy lacks its version number and create revision.
@@ -29,7 +29,7 @@ __all__ = ["FirstPiece", "KeysPiece", "decode_first", "decode_keys", "encode_fir
 #: All numbers here are in the machine's own byte order.  A copy from a machine with another one fails the
 #: check of the format.
 _FORMAT: Final = 0x6B76_0002
-#: For a store that has reached ``WIDE_REVISION``: each number of a history takes two of 64 bits.
+#: The format from ``WIDE_REVISION`` on, where each number in a key's history takes two 64-bit words.
 _WIDE_FORMAT: Final = 0x6B76_0003
 _FIRST: Final = struct.Struct("=IQQQQI")
 _KEYS: Final = struct.Struct("=IIII")
@@ -51,13 +51,14 @@ class KeysPiece(NamedTuple):
     """The keys of a range."""
 
     blocks: list[bytes]
-    #: Keys with a history, deleted keys, and keys that are in the blocks but not in the copy.
+    #: The keys that the blocks don't fully describe: keys with a history (several versions), deleted keys,
+    #: and keys that were created after copying began.
     keys: list[bytes]
-    #: How many of ``numbers`` are the history of each key; 0 if the key isn't in the copy.
+    #: For each of ``keys``, the length of its history in ``numbers``; 0 if the key isn't part of the copy.
     counts: MutableSequence[int]
     numbers: MutableSequence[int]
     leased: list[bytes]
-    #: The lease of each.
+    #: The lease ID of each key in ``leased``.
     leases: MutableSequence[int]
 
 
@@ -73,7 +74,7 @@ def decode_first(data: bytes) -> FirstPiece:
     """Return what ``encode_first`` was given.
 
     Raises:
-        ValueError, struct.error: It is something else.
+        ValueError, struct.error: The data is malformed, or has another format.
     """
     form, revision, retained_bytes, dropped_bytes, complete_since, count = _FIRST.unpack_from(data)
     if form != _format_at(revision):
@@ -105,7 +106,7 @@ def decode_keys(data: bytes, revision: int) -> KeysPiece:
     """Return what ``encode_keys`` was given.
 
     Raises:
-        ValueError, struct.error: It is something else.
+        ValueError, struct.error: The data is malformed.
     """
     blocks, keys, numbers, leased = _KEYS.unpack_from(data)
     at = _KEYS.size

@@ -24,7 +24,7 @@ __all__ = ["NEW_KEY", "SEAL", "STAMP", "Journal", "Page", "outline_bytes_of", "p
 SEAL: Final = 1
 STAMP: Final = 2
 _TRAILER_LIMIT: Final = 4
-#: In place of the replaced record's sizes: the index had nothing on the key.
+#: A special value for ``replaced_sizes``: the key was not in the index, so no record was replaced.
 NEW_KEY: Final = 1
 
 #: Not ``Final``, so that tests can have short pages.
@@ -64,7 +64,7 @@ class Page:
 
     def __init__(self, numbers: list[int]) -> None:
         self.keys: list[bytes] = []
-        #: Three for each change: its packed revision, its sizes, and the replaced sizes with the trailers.
+        #: Three numbers per change: its packed revision, its sizes, and the replaced sizes with the trailers.
         #: The open page has a list, which is faster to fill.  A closed page has an array, which is smaller.
         self.numbers: Sequence[int] = numbers
         #: The position of the first entry that no compaction has handled.
@@ -116,7 +116,7 @@ class Journal:
         self.memory_bytes += size_bytes
 
     def skip(self, packed: int) -> None:
-        """Leave out the store's next changes, of which ``packed`` is the first."""
+        """Close the open page before the change ``packed``.  Changes that aren't added then form a gap."""
         if self._open is not None:
             self._open.stop = packed
             self._open.numbers = array("Q", self._open_numbers)

@@ -9,8 +9,9 @@ A block is a ``bytes`` object with the *records* of some keys::
     offsets                 4 bytes for each record, in order of key: where it begins after the offsets
     records                 packed revision, create revision and version, length of the key, key
 
-The first two numbers have 64 bits.  If they need more, the record is *wide*: the highest bit of the length is
-set, and 32 more bits of each follow the key.
+A record begins with two 64-bit numbers: the packed revision (see ``revision``), and the create revision
+combined with the version.  If they need more bits, the record is *wide*: the highest bit of the length is
+set, and 32 more bits of each number follow the key.
 
 A change replaces the whole block, so blocks can be saved and read while keys change.  A new record goes to
 the end, because moving the others would take longer.
@@ -31,8 +32,9 @@ __all__ = ["KeyBlocks", "KeyMeta", "UnloadedBlocks", "items_of"]
 #: Packed revision, create revision and version; zeroes for a key that isn't there.
 KeyMeta: TypeAlias = tuple[int, int, int]
 
-#: A block with more keys is split; at most 64.  Larger blocks make new keys slower, smaller ones need more
-#: memory.  Not ``Final``, so that tests can have small blocks.
+#: A block with more keys is split.  The limit is 64, because a hint has 6 bits for the position.  Larger
+#: blocks make inserts slower, smaller ones need more memory.  Not ``Final``, so that tests can have small
+#: blocks.
 BLOCK_KEYS = 48
 #: A block with more bytes is split too, unless it has only one key.
 _BLOCK_BYTES: Final = 32_768
@@ -41,7 +43,7 @@ GROUP_BLOCKS = 512
 #: Number of hints in a group.  Each says where a key with its hash was last found: ``block << 6 | position``.
 #: Without them, a look-up would miss the CPU's cache about twenty times.  They take up to 10 bytes a key.
 _HINTS: Final = 1 << 16
-#: Fewer keys than this are added to a block, or removed from it, faster one by one than by rebuilding it.
+#: To add or remove at least this many keys, rebuilding the block is faster than changing it key by key.
 _REBUILT_KEYS: Final = 4
 
 _VERSION_BITS: Final = MAIN_SHIFT
@@ -86,8 +88,9 @@ class KeyBlocks:
         #: The first key of each group, except for the first group.
         self._first_keys = [b""]
         self._count = self._record_bytes = 0
-        #: The key that ``meta`` has last missed, unless keys have come or gone since, and its block and
-        #: position.  A transaction often checks that a key is missing, and then adds it.
+        #: The last key that ``meta`` didn't find, and where to insert it (``block * 256 + position``).
+        #: Adding or removing any key resets it.  A transaction often checks that a key is missing, and then
+        #: adds it.
         self._missed: bytes | None = None
         self._missed_at = 0
 
@@ -97,8 +100,8 @@ class KeyBlocks:
     def memory_bytes(self, long_key_bytes: int = 0) -> int:
         """Estimate the memory of all blocks.
 
-        Each block's first key is held twice.  The estimate takes it for a key of average size, unless long
-        keys (``long_key_bytes``) add up to more: most of those are the first of their block.
+        Each block's first key is held twice.  The estimate assumes that these keys have average size.  If the
+        long keys (``long_key_bytes``) add up to more, it uses their size, because most of them begin a block.
         """
         if not self._count:
             return 0
@@ -195,7 +198,7 @@ class KeyBlocks:
         return _number(block, at, 0)
 
     def remove_many(self, keys: list[bytes]) -> list[int]:
-        """``remove`` keys that are in order.  This rebuilds each block once, not once per key."""
+        """``remove`` sorted keys.  This rebuilds each block once, not once per key."""
         found: list[int] = []
         while len(found) < len(keys):
             group_at, block_at = self._place(keys[len(found)])
@@ -219,7 +222,7 @@ class KeyBlocks:
         return found
 
     def add_many(self, keys: list[bytes], metas: list[KeyMeta]) -> None:
-        """Add new keys that are in order.  This rebuilds each block once, not once per key."""
+        """Add new keys, which must be sorted.  This rebuilds each block once, not once per key."""
         self._missed = None
         done = 0
         while done < len(keys):
@@ -327,7 +330,7 @@ class KeyBlocks:
                 yield block if high - low == block[0] else _pack(_records(block, low, high))
 
     def append(self, block: bytes) -> None:
-        """Add a block of ``blocks``, whose keys are above all others."""
+        """Add a block that ``blocks`` has yielded.  Its keys must sort after all existing keys."""
         self._missed = None
         first = _key(block, 0)
         group = self._groups[-1]
@@ -398,7 +401,7 @@ class KeyBlocks:
 
 
 class UnloadedBlocks(KeyBlocks):
-    """Replaces blocks that were freed, so that no reader takes them for empty."""
+    """Stands in for freed blocks, so that reads fail instead of seeing an empty index."""
 
     def meta(self, key: bytes) -> KeyMeta:
         raise UnloadedError
@@ -413,7 +416,7 @@ class UnloadedBlocks(KeyBlocks):
 
 
 def _middle(size: int, added_at: int) -> int:
-    """Return where to split.  Keys often come in order, and then halves would never be filled."""
+    """Return where to split: at the end after an append, or ascending keys would leave blocks half empty."""
     return size - 1 if added_at == size - 1 else size // 2
 
 

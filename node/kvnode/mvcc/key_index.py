@@ -46,7 +46,7 @@ Flip: TypeAlias = tuple[int, bytes, int]
 #: Some (key, version) of a range, and the last key that was checked, or None at the end of the range.
 Slice: TypeAlias = tuple[list[tuple[bytes, int]], bytes | None]
 
-#: (key, version).  With its exact type, compiled code would take each apart and build it again.
+#: (key, version).  With an exact tuple type, compiled code would unbox and rebox every item.
 _Item: TypeAlias = tuple[Any, ...]
 
 #: Where a history's revisions begin.
@@ -97,17 +97,18 @@ class KeyIndex:
     def __init__(self) -> None:
         self._live = KeyBlocks()
         self._histories: dict[bytes, History] = {}
-        #: Deleted keys.  Their three numbers are the deletion's packed revision, and the deleted version's,
-        #: split into its main revision and its low bits.
+        #: Deleted keys.  Here ``KeyMeta`` has the deletion's packed revision, and then the deleted version's
+        #: packed revision in two parts: its main revision and its low bits.
         self._dead = KeyBlocks()
-        #: The size of the keys of all histories, and their total length.
+        #: Totals over all histories: the bytes of their keys, and the count of their numbers.
         self._history_key_bytes = self._numbers = 0
         #: Oldest first.
         self._flips: deque[Flip] = deque()
         self._flip_bytes = 0
         #: All flips after this revision are kept.
         self._flips_complete_since = 0
-        #: The size of all long keys, live or deleted.  After a start, a few among short keys may be missing.
+        #: The size of all long keys, live or deleted.  After a restart, it may miss a few that share a block
+        #: with many short keys (see ``restored``).
         self.long_key_bytes = 0
 
     def __len__(self) -> int:
@@ -124,7 +125,7 @@ class KeyIndex:
         return self._dead.memory_bytes()
 
     def history_bytes(self, revision: int) -> int:
-        """Return the memory of all histories in a store at ``revision``.  Arrays grow ahead of need."""
+        """Return the memory of all histories in a store at ``revision``, including over-allocation."""
         numbers_bytes = (self._numbers - _FIRST * len(self._histories)) * (version_bytes(revision) + 1)
         return len(self._histories) * HISTORY_BYTES + self._history_key_bytes + numbers_bytes
 
@@ -181,7 +182,7 @@ class KeyIndex:
         return previous
 
     def delete_many(self, keys: list[bytes], first: int) -> list[int]:
-        """``delete`` sorted keys, in successive changes of which ``first`` is the first."""
+        """``delete`` sorted keys at consecutive sub-revisions, from the packed revision ``first`` on."""
         main = first >> MAIN_SHIFT
         if len(keys) == 1:
             return [self.delete(keys[0], main, first)]
@@ -201,7 +202,10 @@ class KeyIndex:
         return versions
 
     def _end_history(self, key: bytes, deletion: int, listed: int) -> int:
-        """Add a deletion to a live key's history, and return its last version: ``listed`` if it has none."""
+        """Add a deletion to a live key's history, and return the deleted version.
+
+        For a key without a history, return ``listed``, the version from its block.
+        """
         entry = self._histories.get(key)
         if entry is None:
             return listed
@@ -303,14 +307,14 @@ class KeyIndex:
     def slice_at(
         self, start: bytes, stop: bytes | None, revision: int, limit: int, *, reverse: bool = False
     ) -> Slice:
-        """Check the first ``limit`` keys, or fewer long ones.  Return those live at ``revision``."""
+        """Scan up to ``limit`` keys (fewer if they are long), and return those live at ``revision``."""
         return self.slice_before(start, stop, (revision + 1) << MAIN_SHIFT, limit, reverse)
 
     def slice_before(self, start: bytes, stop: bytes | None, bound: int, limit: int, reverse: bool) -> Slice:
         """Like ``slice_at``, for the moment before the packed revision ``bound``."""
         items, last = _take(self._live.items(start, stop, reverse=reverse), limit)
         if dead := _take(self._dead.items(start, stop, reverse=reverse), limit)[0]:
-            # If one of the two was cut short, the same limits cut this at its end, or earlier.
+            # If either list was truncated, the same limits truncate the merged list there or earlier.
             items, last = _take(sorted(items + dead, key=itemgetter(0), reverse=reverse), limit)
         return [(item[0], found) for item in items if (found := self._before(item[0], item[1], bound))], last
 
@@ -328,7 +332,7 @@ class KeyIndex:
 
     def known_count_at(self, start: bytes, stop: bytes | None, revision: int) -> int | None:
         """Return how many keys of the range were live at ``revision``, or None if that needs a walk."""
-        # A shortened key compares like the whole one only with shorter bounds.
+        # Flips have truncated keys, which compare correctly only with bounds shorter than FLIP_KEY_BYTES.
         if revision < self._flips_complete_since or max(len(start), len(stop or b"")) >= FLIP_KEY_BYTES:
             return None
         count = self.count(start, stop)
@@ -392,10 +396,14 @@ class KeyIndex:
                 self.long_key_bytes = max(0, self.long_key_bytes - len(key))
         else:
             self._set_history_from(key, entry, kept_from)
-        return entry[_FIRST:kept_from]  # as it is: a list of millions would take seconds
+        # Return the array slice itself: converting millions of versions to a list would take seconds.
+        return entry[_FIRST:kept_from]
 
     def _set_history_from(self, key: bytes, entry: History, kept_from: int) -> None:
-        """Store the end of a history in the smallest form.  The key must be in the right blocks."""
+        """Store a history from ``kept_from`` on, or drop it if the key's block can say the same.
+
+        The key must already be in ``_live`` or ``_dead``, as its last change requires.
+        """
         meta = entry[-1], entry[1], entry[0]
         count = len(entry) - kept_from
         if not meta[0] & 1 and count == 1 and KeyBlocks.can_hold(meta):
@@ -539,7 +547,8 @@ class KeyIndex:
             flips_complete_since: ``flips`` has all flips after this revision.
         """
         for block in chain(self._live.blocks(b"", None), self._dead.blocks(b"", None)):
-            if len(block) > block[0] * LONG_KEY_BYTES // 8:  # unpacking all blocks would slow the start
+            # Unpack only blocks with a large average key size; unpacking all would slow startup.
+            if len(block) > block[0] * LONG_KEY_BYTES // 8:
                 sizes = [len(key) for key, _ in items_of(block, 0, block[0])]
                 self.long_key_bytes += sum([size for size in sizes if size > LONG_KEY_BYTES])
         self._flips.clear()

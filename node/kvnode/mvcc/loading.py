@@ -19,7 +19,7 @@ from kvnode.storage.keyspace import REVISION_PREFIX, is_seal_key, revision_key, 
 
 __all__ = ["RECORD_COST_BYTES", "Loaded"]
 
-#: Reading a record at a start takes as long as reading this many bytes.
+#: The fixed cost of reading a record at startup, expressed as the bytes that take equally long to read.
 RECORD_COST_BYTES: Final = 1000
 #: Check the memory after reading this much.
 _CHECK_BYTES: Final = 2**20
@@ -92,7 +92,10 @@ class Loaded:
         self.read_bytes = unsaved
 
     def _may_collect(self, count: int, key_bytes: int) -> bool:
-        """Whether about eight times the memory of these changes is free.  Python may never return it."""
+        """Whether to go on collecting changes in memory.
+
+        About eight times their size must be free, because Python may never return that memory to the system.
+        """
         try:
             self._check_memory(8 * (300 * count + key_bytes))
         except MemoryError:
@@ -112,8 +115,9 @@ class Loaded:
             saved = decode_first(first)
             if saved.revision > current_revision:
                 return None
-            # A later compaction may have deleted tombstones that the copy lacks.  Their keys would come back.
-            # But it goes in order of revision, so it deletes the seal of the copy's revision first.
+            # A later compaction may have deleted tombstones that the copy lacks, and their keys would come
+            # back.  Compactions go in order of revision, so the copy is safe while the commit record (seal)
+            # of its revision still exists.
             if compact_revision > saved.revision and engine.get(seal_key(saved.revision)) is None:
                 return None
             compacted_revision = read_mark(engine, COMPACTED_KEY)

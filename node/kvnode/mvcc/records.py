@@ -31,7 +31,7 @@ __all__ = [
 _UINT64_MASK: Final = 2**64 - 1
 #: ``find_field`` gives up after this many fields, because a client may have chosen the bytes.
 _SEARCHED_FIELDS: Final = 16
-#: Seven bits as the last byte of a varint, and as an earlier one.
+#: Lookup tables that encode seven bits as the last byte of a varint, and as a continuation byte.
 _LAST: Final = tuple(bytes((bits,)) for bits in range(0x80))
 _CONTINUED: Final = tuple(bytes((0x80 | bits,)) for bits in range(0x80))
 
@@ -77,7 +77,7 @@ def value_offset(record: bytes, value: bytes, lease: int) -> int:
 
 
 def value_size(outline: bytes, whole_bytes: int) -> int:
-    """Return the size of a record's value, from what ``Engine.outline`` returns."""
+    """Return the size of a record's value.  ``outline`` is the record, perhaps without its large value."""
     missing_bytes = whole_bytes - len(outline)
     if not missing_bytes:
         start, stop = find_field(outline, 0, whole_bytes, 0x2A)
@@ -89,7 +89,7 @@ def value_size(outline: bytes, whole_bytes: int) -> int:
 
 
 def find_field(data: bytes, at: int, stop: int, wanted: int) -> tuple[int, int]:
-    """Return where the content of a message's field with a one-byte tag begins and ends, or zeroes."""
+    """Return the start and end of the content of the field with the one-byte tag ``wanted``, or (0, 0)."""
     for _ in range(_SEARCHED_FIELDS):
         if at >= stop:
             break

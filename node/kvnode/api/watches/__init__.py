@@ -1,1 +1,1 @@
-"""What the Watch, Lock and Election services share to follow changes of keys."""
+"""Helpers for watching keys, shared by the Watch, Lock and Election services."""

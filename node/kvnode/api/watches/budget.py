@@ -30,7 +30,11 @@ class WatchBudget:
         self._streams: dict[Owner, dict[object, Callable[[KvError], int]]] = {}
 
     def add_stream(self, flow: Flow, stream: object, shed: Callable[[KvError], int]) -> None:
-        """``shed`` ends the stream's newest watch, or else the stream.  It returns the freed bytes."""
+        """Register a stream.
+
+        ``shed`` cancels the stream's newest watch, or ends the stream if it has none.  It returns the number
+        of bytes freed.
+        """
         self._streams.setdefault((flow.client, flow.peer), {})[stream] = shed
 
     def remove_stream(self, flow: Flow, stream: object) -> None:
@@ -39,13 +43,17 @@ class WatchBudget:
             del self._streams[flow.client, flow.peer]
 
     def take(self, flow: Flow, size_bytes: int, *, may_displace: bool = True) -> None:
-        """Count memory, or raise ``MemoryBudgetError``."""
+        """Charge memory to a connection, or raise ``MemoryBudgetError``.
+
+        With ``may_displace``, a much heavier client or connection may lose watches to make room.
+        """
         account = self._account
         owner = (flow.client, flow.peer)
         if account.ledger.of(owner) + size_bytes > account.connection_bytes:
             account.refusals += 1
             raise account.refusal(_ADVICE)
-        # A large list that fills the budget for a moment must not end watches.
+        # ``eventual_room_bytes`` ignores short-lived memory: a large range response that fills the budget for
+        # a moment must not end watches.
         if may_displace and size_bytes > account.eventual_room_bytes and self._displace(owner, size_bytes):
             account.add_for(owner, size_bytes)
         else:

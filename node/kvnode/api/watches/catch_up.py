@@ -28,7 +28,8 @@ class CatchUp:
         self.streams = 0
         self._is_serving = False
         self._retry_timer: asyncio.TimerHandle | None = None
-        member.hub.on_behind.append(self._schedule_retry)  # watches, locks and elections each have their own
+        # Several callbacks: the Watch, Lock and Election services each have their own ``CatchUp``.
+        member.hub.on_behind.append(self._schedule_retry)
 
     def stream_opened(self) -> None:
         """Count a stream.  Watchers are served only while there is one."""
@@ -36,7 +37,7 @@ class CatchUp:
         self._schedule_retry()
 
     def stream_closed(self) -> None:
-        """Stop counting a stream; the last one ends the retries."""
+        """Stop counting a stream.  Retries stop when the last stream closes."""
         self.streams -= 1
         if not self.streams and self._retry_timer is not None:
             self._retry_timer.cancel()
@@ -63,7 +64,11 @@ class CatchUp:
             self.kick()
 
     def _step(self) -> bool:
-        """Take one step, which may serve many watchers.  The first is charged, and they rotate."""
+        """Run one catch-up step, and return whether work remains.
+
+        A step may serve many watchers.  Only the first is charged for its CPU time, but the watchers take
+        turns at being first.
+        """
         hub = self._member.hub
         begun_s = time.thread_time()
         watcher = hub.next_behind

@@ -15,12 +15,12 @@ if TYPE_CHECKING:
 
 __all__ = ["KeyChanges"]
 
-#: Batches that may wait here; the hub keeps further ones.
+#: The maximum number of queued batches.  The hub offers further batches again later.
 QUEUE_BATCHES = 64
 
 
 class KeyChanges:
-    """One watch, as a context manager that ends it."""
+    """One watch.  Use it as a context manager, which cancels the watch on exit."""
 
     def __init__(self, member: Member, catch_up: CatchUp, spec: WatchSpec) -> None:
         self._member = member
@@ -42,7 +42,7 @@ class KeyChanges:
             self._member.hub.held.release(self._batches.pop())
 
     async def next(self) -> tuple[Event, ...]:
-        """Wait for events and return them.  No events mean that the watch is over: they were compacted."""
+        """Wait for events and return them.  An empty result means that a compaction has ended the watch."""
         while not self._batches:
             if self._is_compacted:
                 return ()

@@ -18,11 +18,12 @@ from kvnode.storage.engine import WriteBatch
 
 __all__ = ["CHANGING_QUOTAS", "QuotaCommands", "QuotaHandler"]
 
-#: It raises a ``KvError`` only in its first step, and before it changes anything.
+#: A handler raises a ``KvError`` only in its first step, before it changes anything.
 QuotaHandler: TypeAlias = Callable[[bytes, WriteBatch], Steps[Message]]
 
 CHANGING_QUOTAS: Final = (CommandKind.QUOTA_SET, CommandKind.QUOTA_DELETE)
-#: Setting a rule counts this many keys, so that a small prefix is exact at once.  All members must agree.
+#: Setting a rule counts this many existing keys, so that a small prefix has its exact usage at once.  The
+#: number must be the same on all members.
 FIRST_KEYS = 1000
 
 
@@ -40,7 +41,7 @@ class QuotaCommands:
         }
 
     def replace(self, data: bytes, batch: WriteBatch) -> Steps[None]:
-        """Take the ``QuotaRules`` of a source that this cluster follows."""
+        """Replace all rules with the encoded ``QuotaRules`` of the cluster that this one replicates."""
         source = parse(pb.QuotaRules, data)
         for message in source.rules:
             check_rule(message)
@@ -73,7 +74,7 @@ class QuotaCommands:
         if rule is not None:
             yield from self._remove([rule], batch)
             self._save_new_version(batch)
-            yield from self.ledger.count([], FIRST_KEYS, batch)  # only deletes obsolete accounts
+            yield from self.ledger.count([], FIRST_KEYS, batch)  # counts nothing; deletes the stored usage
         return pb.QuotaDeleteResponse(header=self._header(), deleted=rule is not None)
 
     def _count(self, payload: bytes, batch: WriteBatch) -> Steps[Message]:

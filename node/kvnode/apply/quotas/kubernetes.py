@@ -1,6 +1,7 @@
 """Recognizes the updates that Kubernetes makes in order to delete an object.
 
-They make the object larger, and a full prefix could never be emptied if they were refused.
+These updates make the object larger.  If they were refused, a prefix that has reached its quota could never
+be emptied.
 """
 
 from typing import Final

@@ -1,8 +1,8 @@
 """Keeps the usage of quotas exact, and stores it.  An *account* is one prefix's usage under a rule.
 
-A meta record in every batch would make all tables of LevelDB overlap (see ``storage.seal``).  So the usage is
-saved only from time to time, and a start adds the changes since.  It needs the versions that those replaced,
-so a compaction beyond the saved revision saves the usage too.
+Saving the usage in every batch would make all tables of LevelDB overlap (see ``storage.seal``).  So it is
+saved only from time to time, and at startup the member adds the changes made since.  That needs the sizes of
+the versions that those changes replaced, so a compaction beyond the saved revision saves the usage too.
 
 A new rule's existing keys are counted in slices, one command per slice.  That way other writes go on,
 and all members have the same usage even while it is incomplete.  The same commands delete the stored
@@ -26,10 +26,10 @@ from kvnode.storage.keyspace import is_seal_key, meta_key, prefix_end, revision_
 
 __all__ = ["RULES_KEY", "USAGE_KEY", "Ledger"]
 
-#: Has the ``QuotaRules``.
+#: The key of the stored ``QuotaRules``.
 RULES_KEY: Final = meta_key("quota/rules")
-#: Has the revision of the saved usage, whose other keys begin with this one.  Backups leave them all out,
-#: because a replay or an older member changes keys without counting them.
+#: The key of the revision at which the usage was saved, and the prefix of all other usage records.  Backups
+#: omit them all, because a replay or an older member changes keys without counting them.
 USAGE_KEY: Final = meta_key("quota/usage")
 #: Followed by a pattern.  The value is the rule's cursor, or empty once all keys are counted.
 _CURSOR_PREFIX: Final = USAGE_KEY + b"/cursor/"
@@ -37,7 +37,8 @@ _CURSOR_PREFIX: Final = USAGE_KEY + b"/cursor/"
 _ACCOUNT_PREFIX: Final = USAGE_KEY + b"/account/"
 _ACCOUNT: Final = struct.Struct(">qq")
 _OVERDRAFT_PREFIX: Final = USAGE_KEY + b"/overdraft/"
-#: Save when a start would have this much to read, as ``mvcc.loading`` measures it: 60,000 small puts.
+#: Save the usage once a restart would have this much to read, as ``mvcc.loading`` measures it: about 60,000
+#: small puts.
 UNSAVED_BYTES = 64 * 2**20
 
 
@@ -52,8 +53,8 @@ class Ledger:
         for message in self.stored_rules.rules:
             self.table.add(Rule(message))
         self.has_rates = any(rule.rate for rule in self.table.by_pattern.values())
-        #: Not replicated: whether the current command adds to ``Rule.remote_bytes``.  Those of other members
-        #: do, if their time is after ``recent_ms``.
+        #: Not replicated: whether the current command adds to ``Rule.remote_bytes``, for rate limits.  It
+        #: does if another member has proposed it and its time is after ``recent_ms``.
         self.is_remote = False
         self.recent_ms = 1 << 60
         self._unsaved: list[tuple[Rule, Account]] = []
@@ -61,17 +62,19 @@ class Ledger:
         self._saved_revision = int.from_bytes(store.engine.get(USAGE_KEY) or b"", "big")
         #: Whether counting has begun.  Until then, rules from a backup have no effect on the state.
         self.is_on = self._saved_revision > 0
-        #: By pattern, the accounts that count no more but are still stored.  Their rule has no stored cursor.
+        #: By pattern, the dropped accounts that are still stored.  Their rule has no stored cursor.
         self.obsolete: dict[bytes, dict[bytes, Account]] = {}
-        #: The prefixes of all accounts, also obsolete ones.
+        #: The total size of all accounts' prefixes, including obsolete accounts.
         self.prefix_bytes = 0
+        #: How far each Kubernetes object has exceeded a quota while it is being deleted.
         self.overdrafts = Overdrafts(_OVERDRAFT_PREFIX)
         #: Compiled code reads this faster than an attribute of ``overdrafts``.
         self._overdrawn: dict[bytes, int] = self.overdrafts.bytes_by_key
         self._load()
         if self.is_on:
             self._add_later_changes()
-        self.overdrafts.load(store.engine)  # last, because they already include the later changes
+        # Load these last, because the stored overdrafts already include the later changes.
+        self.overdrafts.load(store.engine)
 
     @property
     def uncounted(self) -> list[Rule]:
@@ -79,7 +82,7 @@ class Ledger:
         return [rule for rule in self.table.in_order() if rule.cursor is not None]
 
     def size_of(self, key: bytes, packed: int) -> int:
-        """Return what a version counts for; 0 if there is none."""
+        """Return the size of key and value at the packed revision ``packed``; 0 if ``packed`` is 0."""
         if not packed:
             return 0
         return self._sizes.get(packed) or len(key) + self._store.value_size(packed)
@@ -94,7 +97,7 @@ class Ledger:
             if self.is_remote:
                 self._count_remote(key, size_bytes)
             store = self._store
-            if size_bytes and store.has_changes:  # at a start, no transaction is open
+            if size_bytes and store.has_changes:  # no transaction is open at startup
                 self._sizes.add(pack(store.read_revision, MAX_SUB - store.room, False), size_bytes)
             keys = (1 if size_bytes else 0) - (1 if previous else 0)
             size_bytes -= self.size_of(key, previous)
@@ -109,9 +112,10 @@ class Ledger:
                 rule.remote_bytes[prefix] = rule.remote_bytes.get(prefix, 0) + size_bytes
 
     def count(self, rules: list[Rule], limit: int, batch: WriteBatch) -> Steps[None]:
-        """Count up to ``limit`` more keys for these rules.  Spend what is left on obsolete accounts."""
+        """Count up to ``limit`` more keys for these rules.  Use the rest to delete obsolete accounts."""
         for rule in rules:
-            if rule.pattern in self.obsolete:  # first, because the new accounts have the same keys
+            # Delete the old accounts first, because the new ones are stored under the same keys.
+            if rule.pattern in self.obsolete:
                 limit = yield from self._sweep(rule.pattern, limit, batch)
             while rule.cursor is not None and limit > 0:
                 limit -= self._count_slice(rule, min(limit, RECORDS_PER_STEP), batch)

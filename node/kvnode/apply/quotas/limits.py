@@ -24,7 +24,8 @@ from kvnode.storage.keyspace import prefix_end
 
 __all__ = ["Limits"]
 
-#: Updates may exceed the limit of bytes by this share, so that existing keys work on when new ones fail.
+#: Updates may exceed the byte limit by this percentage, so that existing keys stay writable when new keys are
+#: already refused.
 UPDATE_MARGIN_PERCENT: Final = 10
 
 
@@ -54,7 +55,7 @@ class _Effect:
     """The net effect of one command's operations."""
 
     def __init__(self) -> None:
-        #: The new values.  None keeps the stored one.
+        #: The new value of each key.  None means that it keeps its value (``ignore_value``).
         self.values: dict[bytes, bytes | None] = {}
         #: The deleted ranges.  A stop of None is no upper bound.
         self.deleted: list[tuple[bytes, bytes | None]] = []
@@ -85,7 +86,7 @@ class _Effect:
 
 
 class Limits:
-    """Checks writes against a ledger that ``is_on``."""
+    """Checks writes against the quotas.  Use it only while the ledger counts usage (``Ledger.is_on``)."""
 
     def __init__(self, store: Store, ledger: Ledger) -> None:
         self._store = store
@@ -107,7 +108,10 @@ class Limits:
         return True
 
     def refusal(self, ops: list[Op]) -> Steps[QuotaExceededError | None]:
-        """Return why these checked operations must be refused.  After None, the caller must run them."""
+        """Return the error if these valid operations would exceed a quota, or else None.
+
+        If it returns None, it has recorded their overdrafts, so the caller must run them.
+        """
         effect = _Effect()
         for op in _flattened(ops):
             effect.add(op)
@@ -158,7 +162,10 @@ class Limits:
         return list(growths.values())
 
     def _subtract_deletions(self, growth: _Growth, effect: _Effect) -> Steps[None]:
-        """Stop as soon as the write fits, so that the size of the request bounds the work."""
+        """Credit the keys that the write deletes.
+
+        Stop as soon as the write fits, so that the size of the request bounds the work.
+        """
         prefix = growth.account.prefix
         for first, stop in effect.deleted_under(prefix):
             start: bytes | None = first

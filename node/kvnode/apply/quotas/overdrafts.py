@@ -1,4 +1,4 @@
-"""Remembers how far each Kubernetes object has grown beyond a quota, in order to be deleted.
+"""Tracks how far each Kubernetes object has grown beyond a quota while it is being deleted.
 
 Kubernetes updates an object before it deletes it, so a full prefix must allow some growth: an *overdraft*.
 Members can't tell such updates from imitations, or from other updates of an encrypted object.  So each key
@@ -13,16 +13,17 @@ from kvnode.storage.keyspace import prefix_end
 
 __all__ = ["MAX_OVERDRAFT_BYTES", "Overdrafts"]
 
-#: A pod's termination messages have up to 12 KiB.
+#: The allowance of one key.  It must cover a pod's termination messages, which have up to 12 KiB.
 MAX_OVERDRAFT_BYTES: Final = 32 * 1024
 #: A key may add at most this multiple of its size, so that many tiny keys don't get 32 KiB each.
 _MAX_MULTIPLE: Final = 16
-#: Marking an object as deleted adds less than this.  Larger updates must leave an eighth of the allowance.
+#: Marking an object as deleted adds fewer bytes than this.  The last eighth of the allowance is reserved for
+#: such small updates.
 _MARK_BYTES: Final = 128
 
 
 class Overdrafts:
-    """Part of the replicated state.  Each is stored under ``prefix``, followed by its key."""
+    """The overdrafts, which are replicated state.  Each is stored under ``prefix`` plus the object's key."""
 
     def __init__(self, prefix: bytes) -> None:
         self._prefix = prefix
@@ -46,7 +47,7 @@ class Overdrafts:
         return self.of(key) + added_bytes <= allowed_bytes
 
     def add(self, key: bytes, size_bytes: int) -> None:
-        """A negative size pays an overdraft back."""
+        """Add to a key's overdraft.  A negative size pays it back."""
         count = len(self.bytes_by_key)
         self.bytes_by_key[key] = self.of(key) + size_bytes
         if self.bytes_by_key[key] <= 0:

@@ -13,11 +13,13 @@ __all__ = ["fullest"]
 def fullest(
     table: RuleTable, limit: int, is_wanted: Callable[[Rule, bytes], bool] = lambda rule, prefix: True
 ) -> Steps[QuotaUsageResponse]:
+    """Return the usage of the ``limit`` prefixes that are closest to their quotas, fullest first."""
     response = QuotaUsageResponse()
     response.is_counting = any(rule.cursor is not None for rule in table.by_pattern.values())
     kept: list[tuple[float, int, int, bytes, bytes, Rule]] = []
     for seen, (rule, account) in enumerate(_accounts(table), 1):
         prefix = account.prefix
+        # For a wildcard rule (``depth`` > 0), skip prefixes that are empty or have a rule of their own.
         is_listed = not rule.depth or (account.keys and not table.is_overridden(rule, prefix))
         if is_listed and is_wanted(rule, prefix):
             response.count += 1

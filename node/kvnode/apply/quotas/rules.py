@@ -18,7 +18,7 @@ MAX_RULES: Final = 4096
 MAX_PREFIX_BYTES: Final = 256
 #: Enough for the kind and the name of a Kubernetes object.
 _MAX_OWNER_BYTES: Final = 300
-#: A longer child is cut, because its prefix is kept in memory and appears in errors and metrics.
+#: A child's prefix is truncated to this size, because it is kept in memory and appears in errors and metrics.
 _MAX_CHILD_BYTES: Final = 512
 _EACH_CHILD: Final = b"*/"
 
@@ -40,7 +40,7 @@ class Rule:
 
     def __init__(self, message: QuotaRule) -> None:
         self.pattern: bytes = message.prefix
-        #: The pattern without its wildcards, and their number.
+        #: The pattern without its wildcards, and the number of wildcards.
         self.base = _base_of(self.pattern)
         self.depth = self.pattern.count(_EACH_CHILD)
         self.accounts: dict[bytes, Account] = {}
@@ -48,7 +48,8 @@ class Rule:
         self._recent: Account | None = None
         #: Only the keys below this one are counted so far.  None once all are.
         self.cursor: bytes | None = b""
-        #: Not replicated: by prefix, the bytes written through other members that ``rate`` has yet to pay.
+        #: Not replicated: by prefix, the bytes written through other members that have not been charged to
+        #: this member's rate limit yet.
         self.remote_bytes: dict[bytes, int] = {}
         self.set_limits(message)
 
@@ -78,7 +79,8 @@ class Rule:
         if prefix is None:
             return None
         account = self.accounts.get(prefix)
-        if len(prefix) < _MAX_CHILD_BYTES:  # a key that is in no child may begin with a cut prefix
+        # Don't cache a truncated prefix: a key that is in no child may begin with it too.
+        if len(prefix) < _MAX_CHILD_BYTES:
             self._recent = account
         return account
 
@@ -107,7 +109,7 @@ class RuleTable:
         #: Where each range begins, and its rules.  Empty until the first search after a change.
         self._starts: list[bytes] = []
         self._covering: list[list[Rule]] = []
-        #: The last key and its rules.  Each put asks twice: before and after it is made.
+        #: Caches the last look-up, because each put looks up its key twice: before and after the write.
         self._key: bytes | None = None
         self._found: list[Rule] = []
 
@@ -125,7 +127,7 @@ class RuleTable:
         return [self.by_pattern[pattern] for pattern in sorted(self.by_pattern)]
 
     def covering(self, key: bytes) -> list[Rule]:
-        """Return the rules with whose base the key begins, in order."""
+        """Return the rules whose base is a prefix of the key, sorted by pattern."""
         if key is not self._key:
             at: int = bisect_right(self._starts or self._cut_ranges(), key)
             self._key = key
@@ -133,7 +135,7 @@ class RuleTable:
         return self._found
 
     def limiting(self, key: bytes) -> list[tuple[Rule, bytes]]:
-        """Return the rules whose limits hold for a key, each with the prefix that they hold for."""
+        """Return the rules whose limits apply to a key, each with the prefix that it limits."""
         found: list[tuple[Rule, bytes]] = []
         for rule in self.covering(key):
             prefix = rule.prefix_of(key)
@@ -142,7 +144,10 @@ class RuleTable:
         return found
 
     def is_overridden(self, rule: Rule, prefix: bytes) -> bool:
-        """Whether another rule names exactly this child.  One may be named ``*``, so check the depth."""
+        """Whether this child of a wildcard rule has a rule of its own.
+
+        A child that is literally named ``*`` would find a wildcard rule, which doesn't count.
+        """
         own = self.by_pattern.get(prefix) if rule.depth else None
         return own is not None and not own.depth
 
@@ -159,7 +164,7 @@ class RuleTable:
 
 
 def check_rule(rule: QuotaRule) -> None:
-    """Raise ``InvalidQuotaError``."""
+    """Raise ``InvalidQuotaError`` if the rule is invalid."""
     if len(rule.prefix) > MAX_PREFIX_BYTES:
         raise InvalidQuotaError(f"the prefix has {len(rule.prefix)} bytes, more than {MAX_PREFIX_BYTES}")
     if b"*" in _base_of(rule.prefix):
@@ -174,7 +179,7 @@ def check_rule(rule: QuotaRule) -> None:
 
 
 def printable_prefix(prefix: bytes) -> str:
-    """Return a prefix for messages and labels.  Different prefixes give different texts."""
+    """Return a prefix for messages and labels.  Different prefixes give different strings."""
     return prefix.replace(b"\\", b"\\\\").decode("utf-8", "backslashreplace")
 
 

@@ -1,4 +1,4 @@
-"""Remembers the sizes of recent versions.
+"""Caches the sizes of recently written versions of keys, for counting the usage of quotas.
 
 To count an update, the ledger needs the size of the replaced version.  Reading its record takes longer than
 all the rest of the counting.  A version never changes, so this cache can't become stale.
@@ -11,20 +11,20 @@ from kvnode.mvcc.revision import MAIN_SHIFT
 
 __all__ = ["RecentSizes"]
 
-#: They take 4 MiB.
+#: At 16 bytes per slot, the cache takes 4 MiB.
 _SLOTS: Final = 1 << 18
 #: Spreads the changes of one transaction evenly: half of the slots, divided by the golden ratio.
 _STRIDE: Final = 81_007
 _SUB_MASK: Final[int] = (1 << MAIN_SHIFT) - 1
-#: Revisions that are far from the first one don't fit into the array.
+#: A revision this far from the first cached one is not cached: the difference must fit the 64-bit array.
 _MAX_PACKED: Final = 1 << 61
 
 
 class RecentSizes:
-    """Each packed revision has one slot, and a later one may take it over."""
+    """A direct-mapped cache by packed revision (main and sub-revision in one integer)."""
 
     def __init__(self) -> None:
-        #: For each slot a packed revision, less ``_base``, and its size.  None until it is needed.
+        #: Two cells per slot: the packed revision minus ``_base``, and the size.  Allocated at first use.
         self._cells: array[int] | None = None
         self._base = 0
 

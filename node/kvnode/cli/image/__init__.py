@@ -1,1 +1,1 @@
-"""What a member does differently in our container images, to take the place of etcd's or Bitnami's."""
+"""Makes a member in our container images a drop-in replacement for etcd's or Bitnami's image."""

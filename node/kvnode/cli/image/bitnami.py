@@ -1,4 +1,8 @@
-"""The variables that Bitnami's image adds to etcd's.  Those that protect data are honoured or refused."""
+"""Handles the environment variables that Bitnami's image adds to etcd's.
+
+A variable that protects data, such as root's password, either takes effect or keeps a new cluster from
+starting.
+"""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -24,11 +28,12 @@ CONFIG_FILE = "opt/bitnami/etcd/conf/etcd.yaml"
 _PASSWORD = "ETCD_ROOT_PASSWORD"
 _NO_PASSWORD = "ALLOW_NONE_AUTHENTICATION"
 _LOGIN_VARIABLES = (_PASSWORD, f"{_PASSWORD}_FILE", _NO_PASSWORD, f"{_NO_PASSWORD}_FILE")
-#: As ``ETCD_CFG_CLIENT_*``, these describe the server's certificate.  To etcd, they mean a client's.
+#: In Bitnami's form, ``ETCD_CFG_CLIENT_*``, these describe the server's certificate.  In etcd, the same names
+#: refer to a client certificate.
 _SERVER_TLS_VARIABLES = [
     f"ETCD_CLIENT_{name}" for name in ("CERT_FILE", "KEY_FILE", "TRUSTED_CA_FILE", "AUTO_TLS")
 ]
-#: bcrypt would ignore the rest.
+#: bcrypt ignores anything beyond this length.
 _MAX_PASSWORD_BYTES = 72
 
 
@@ -63,7 +68,7 @@ def as_etcd_variables(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def with_initial_cluster(line: CommandLine, environment: Mapping[str, str]) -> CommandLine:
-    """Bitnami's image writes this one variable into its configuration file."""
+    """Let ``ETCD_INITIAL_CLUSTER`` override the configuration file, into which Bitnami's image writes it."""
     variable = "ETCD_INITIAL_CLUSTER"
     if not environment.get(variable):
         return line
@@ -75,7 +80,7 @@ def with_initial_cluster(line: CommandLine, environment: Mapping[str, str]) -> C
 
 
 def with_protections(line: CommandLine, environment: Mapping[str, str]) -> CommandLine:
-    """Return ``line`` with root's password.
+    """Check the variables that protect data, and return ``line`` with root's password.
 
     Raises:
         FlagError: The variables ask for a protection that this member would not give.
@@ -92,7 +97,10 @@ def with_protections(line: CommandLine, environment: Mapping[str, str]) -> Comma
 
 
 def _is_new_cluster(line: CommandLine) -> bool:
-    """False for a member that joins: only the others can tell it, so ``open_databases`` checks again."""
+    """Whether the cluster was created by 0.4.0 or later, so that these variables are enforced.
+
+    False for a joining member, which can learn this only from its peers.  So ``open_databases`` checks again.
+    """
     from kvnode.storage.directory.data_dir import is_of_new_cluster  # slow to import
 
     if has_data(line):
@@ -125,7 +133,7 @@ def _is_yes(environment: Mapping[str, str], name: str) -> bool:
 
 
 def _value(environment: Mapping[str, str], name: str) -> str:
-    """Return a variable's value.  A file that ``NAME_FILE`` names comes first."""
+    """Return a variable's value.  If ``NAME_FILE`` is set, that file's content takes precedence."""
     path = environment.get(f"{name}_FILE")
     if not path:
         return environment.get(name, "")

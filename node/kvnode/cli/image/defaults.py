@@ -79,6 +79,7 @@ def _etcd_data_dir(line: CommandLine, volumes: Volumes) -> Path:
 
 
 def _with_client_urls(line: CommandLine, *, is_open: bool) -> CommandLine:
+    """Fill in missing client URLs.  With ``is_open`` and without TLS, listen on all interfaces."""
     wants_tls = line.values["cert-file"] or line.values["auto-tls"].lower() in ("true", "t", "1")
     if "listen-client-urls" not in line.sources:
         if wants_tls or not is_open:
@@ -86,7 +87,7 @@ def _with_client_urls(line: CommandLine, *, is_open: bool) -> CommandLine:
         line = _with_flag(line, "listen-client-urls", "http://0.0.0.0:2379")
     if "advertise-client-urls" in line.sources:
         return line
-    # The other members' name for this one works for clients too, and outlasts the container's address.
+    # Advertise the host of the peer URL: it works for clients too, and outlasts the container's IP address.
     try:
         host = urlsplit(line.values["initial-advertise-peer-urls"].split(",")[0]).netloc.rpartition(":")[0]
     except ValueError:

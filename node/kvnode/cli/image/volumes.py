@@ -27,6 +27,7 @@ class Volumes(NamedTuple):
 def read_volumes() -> Volumes:
     """Return this process's volumes; none without Linux's /proc."""
     lines = read_proc("self/mountinfo").splitlines()
+    # mountinfo writes spaces and other special characters as octal escapes.
     points = (
         re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), line.split(" ")[4]) for line in lines
     )
@@ -39,7 +40,7 @@ def holds_data(path: Path) -> bool:
 
 
 def choose_data_dir(volumes: Volumes, usual: Sequence[Path], others: Sequence[Path] = ()) -> Path:
-    """Return the directory that has data, or else the first of ``usual`` on a volume, or else the first.
+    """Return the directory that has data.  If none has, return one of ``usual``, preferably on a volume.
 
     Raises:
         FlagError: Several directories have data.
