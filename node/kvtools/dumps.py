@@ -140,6 +140,7 @@ def _summary(state: "ReadView") -> Iterator[Json]:
     from kvnode.mvcc.compaction import COMPACT_KEY
     from kvnode.storage.seal import read_seal
 
+    # The seal is the commit record of the last write batch.
     seal = read_seal(state)
     auth = AuthStore.open(state)
     yield {

@@ -4,7 +4,7 @@ A segment is a numbered file of changes.  A claim is an empty file whose name sa
 
 A writer looks for a higher claim before each upload.  So after a takeover, the former writer can finish only
 the one upload that it had begun, however long it was frozen.  That segment has the same number as the new
-writer's first.  The claim names the right one, and catalogs ignore the other.
+writer's first.  The claim holds the digest of the valid segment, so readers ignore the other.
 """
 
 import asyncio
@@ -27,14 +27,15 @@ from kvtools.changes.threads import in_thread
 
 __all__ = ["Guard", "SupersededError", "take_over"]
 
-#: A cluster that hangs delays the upload of its last changes by this much.
+#: If the cluster hangs, the upload of its last changes is delayed by this long.
 _STATUS_TIMEOUT_S: Final = 2.0
-#: Less than an election takes, and rare enough to cost a busy cluster nothing.
+#: Minimum time between the status requests of `learn_term`.  It is shorter than an election, but long enough
+#: to add no load to a busy cluster.
 _STATUS_INTERVAL_S: Final = 0.1
 
 
 class SupersededError(BackupError):
-    """Another process has written to the archive, so this one must drop what it holds."""
+    """Another process has written to the archive, so this one must discard its buffered changes."""
 
 
 def take_over(archive: Archive, cluster_id: int, end: Segment, former: Claim | None) -> tuple[Claim, Segment]:
@@ -73,7 +74,7 @@ class Guard:
         self._refreshed_s = 0.0
 
     async def learn_term(self, revision: int) -> None:
-        """Ask now which term has made a revision.  At the time of its upload, the member may be gone."""
+        """Fetch the term of a new revision now, because the member may be gone by the time of the upload."""
         is_due = asyncio.get_running_loop().time() > self._refreshed_s + _STATUS_INTERVAL_S
         if (known := self._lineage) and revision > known.revision and is_due:
             with suppress(KvClientError, TimeoutError):
@@ -81,14 +82,15 @@ class Guard:
             self._refreshed_s = asyncio.get_running_loop().time()
 
     async def admit(self, segment: Segment, auth_revision: int) -> None:
-        """Raise SupersededError if the segment may not be uploaded."""
+        """Store the segment's `Origin`, or raise SupersededError if the segment may not be uploaded."""
         writers = await in_thread(partial(self._archive.list_notes, self._cluster_id, "writers"))
         if writers.notes(Claim)[-1:] != [self._claim]:
             raise SupersededError(f"another process has taken over {self._archive.store}")
         with suppress(KvClientError, TimeoutError):
             await self.note_origin(segment.last, auth_revision)
             return
-        # The cluster may have gone back to the archive's end, and somebody may have saved its new history.
+        # The cluster doesn't answer.  It may have been restored to the archive's last revision, and another
+        # process may have saved a snapshot of its new history.  Look for that snapshot's origin.
         notes = await in_thread(partial(self._archive.list_notes, self._cluster_id, "notes"))
         for origin in notes.notes(Origin):
             is_ours = origin == self._origin or 0 != origin.term_id == self._origin.term_id
@@ -108,6 +110,7 @@ class Guard:
             self._lineage = status.lineage
 
     async def _store_origin(self, revision: int, auth_revision: int) -> None:
+        """Store the revision's origin, unless the previous origin note still applies."""
         known = self._lineage
         history_id, term_id, _ = position_of(known, min(revision, known.revision)) if known else (0, 0, 0)
         origin = Origin(revision, auth_revision or self._origin.auth_revision, history_id, term_id)

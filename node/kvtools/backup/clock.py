@@ -4,10 +4,11 @@ from typing import Final
 
 __all__ = ["PRECISION_MS", "end_of_second", "is_ahead", "steady"]
 
-#: A cluster records the second of each revision.
+#: A cluster records the time of each revision to the second.
 PRECISION_MS: Final = 1000
-#: Up to this much, the archive's time stands still until the clock has caught up.  After a larger step, the
-#: clock is taken to be right.  Otherwise one wrong date would spoil all times, and stop the schedule.
+#: If the clock is set back by at most this much, the archive repeats its last timestamp until the clock has
+#: caught up.  After a larger step, the new time is trusted.  Otherwise one date in the future would corrupt
+#: all later timestamps, and stop the schedule.
 _MAX_STEP_MS: Final = 600_000
 
 
@@ -17,10 +18,10 @@ def is_ahead(time_ms: int, now_ms: int) -> bool:
 
 
 def steady(now_ms: int, former_ms: int) -> int:
-    """Return the time to record after ``former_ms``."""
+    """Return the next timestamp: not before ``former_ms``, unless that is far in the future."""
     return now_ms if is_ahead(former_ms, now_ms) else max(now_ms, former_ms)
 
 
 def end_of_second(stamp_ms: int) -> int:
-    """Return the time by which all changes with this stamp were made."""
+    """Return the time by which all changes with this timestamp were made."""
     return (stamp_ms // PRECISION_MS + 1) * PRECISION_MS

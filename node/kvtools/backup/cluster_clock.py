@@ -1,4 +1,4 @@
-"""The cluster's time, so that an archiver's own clock may be wrong."""
+"""Tracks the cluster's clock, so that an archive's timestamps don't depend on the archiver's own."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -11,7 +11,7 @@ from kvtools.changes.reader import now_ms
 
 __all__ = ["ClusterClock"]
 
-#: Smaller differences are left alone, or the time would jitter with each answer.
+#: Smaller differences are ignored.  Otherwise the time would jitter with each answer.
 _TOLERANCE_MS: Final = 250
 
 
@@ -25,7 +25,7 @@ class ClusterClock:
         return now_ms() + self.offset_ms
 
     async def adjust(self, client: Client) -> HistoryStatusResponse | None:
-        """Ask the cluster, and return its answer."""
+        """Update the offset from the cluster's history status.  Return that status, if there is one."""
         asked_ms = self.now_ms()
         status = await history_of(client)
         if status and not asked_ms - _TOLERANCE_MS <= status.time_ms <= self.now_ms() + _TOLERANCE_MS:

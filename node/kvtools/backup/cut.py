@@ -1,7 +1,8 @@
 """Reads the archived changes after a snapshot, up to the revision or time to restore: the point.
 
 Users and quotas have no revision, so the archiver polls them, and ends each poll with a PROGRESS record.  A
-change before the point may therefore be archived after it.  To find those, the cut reads a little further.
+change before the point may therefore be archived after it.  To find such changes, `Cut` reads two polls
+beyond the point.
 """
 
 import zlib
@@ -24,7 +25,7 @@ from kvtools.old_releases import DEFAULT_POLL_MS, Interruptions, is_outage
 
 __all__ = ["Cut"]
 
-#: The first poll that ends after a point may have read the users before it.
+#: How many polls to read after the point.  One is not enough: it may have read the users before the point.
 _LATER_POLLS: Final = 2
 
 
@@ -34,7 +35,10 @@ class _Poll(NamedTuple):
 
 
 class Cut:
-    """One pass over the segments of a window.  For ``unclaimed``, see `Catalog.unclaimed`."""
+    """One pass over a window: the segments (files of changes) that follow one snapshot.
+
+    Segments with numbers up to ``unclaimed`` are from version 0.2.0, which didn't record its outages.
+    """
 
     def __init__(self, archive: Archive, window: Window, point: Point, unclaimed: int) -> None:
         self._archive = archive
@@ -45,12 +49,12 @@ class Cut:
         self._last = self._progress = Change(Kind.PROGRESS, window.snapshot.revision, window.first_time_ms)
         self._poll_ms = DEFAULT_POLL_MS
         self._former_progress = self._progress
-        #: The outages of an old archiver before the point.
+        #: The outages of a version 0.2.0 archiver before the point.
         self.interruptions = Interruptions(window.snapshot.revision, window.first_time_ms)
         self._is_past = self._is_unclaimed = False
         self._later_quotas: list[Change] = []
         self._later_polls: list[_Poll] = []
-        #: Whether the change that `settle_users` couldn't place may have taken somebody's access away.
+        #: Whether the change that `settle_users` couldn't date may have revoked somebody's access.
         self.may_revive_access = False
         #: Whether a damaged file after the point has hidden the next polls.
         self.has_met_damage = False
@@ -86,7 +90,8 @@ class Cut:
         for index, (users, progress) in enumerate(self._later_polls):
             if users is None or not (records := decode_records(users.data)):
                 continue
-            # After a disk was rolled back, one auth revision can stand for other users.
+            # After a disk was rolled back, the users can differ at the same auth revision.  So compare the
+            # records too.
             before, after = auth_state(replay.users), auth_state(records)
             if after < before or records == replay.users:
                 continue
@@ -108,7 +113,7 @@ class Cut:
     def last_poll_before_end(self, replay: Replay) -> Change | None:
         """Return the last poll, unless it began after the replay's last write.
 
-        The result has the revision of the poll before it, which is the last one known to precede it.
+        The result carries the previous poll's revision: the highest that certainly precedes the last poll.
         """
         *_, former, last = (
             self._former_progress,
@@ -118,7 +123,10 @@ class Cut:
         return last._replace(revision=former.revision) if former.revision < replay.revision else None
 
     def users_known_until(self) -> int | None:
-        """Return the time of the last poll or of the snapshot, unless one is at the point or after it."""
+        """Return the time of the last poll or of the snapshot, up to which the users are known.
+
+        Return None if the users were read at the point or after it.
+        """
         known_ms = max(self._progress.time_ms, self._window.first_time_ms)
         return None if self._later_polls or self._point.time_ms == known_ms else known_ms
 
@@ -133,7 +141,7 @@ class Cut:
                 yield self._last._replace(kind=Kind.QUOTAS, data=change.data)
 
     def _includes(self, revision: int, time_ms: int) -> bool:
-        """Return whether the point has a change of users or quotas that came after this revision."""
+        """Return whether the point includes a change of users or quotas, made after ``revision``."""
         if revision == self._last.revision and self._point.time_ms is not None:
             return time_ms <= self._point.time_ms
         return revision <= self._last.revision
@@ -153,6 +161,7 @@ class Cut:
             for segment, stored in zip(segments, downloads, strict=True):
                 self._is_unclaimed = segment.number <= self._unclaimed
                 for change in archive.changes(segment, stored):
+                    # Skip the events of the snapshot's own revision, but not the polls after them.
                     if change.revision - (change.kind is Kind.EVENTS) >= snapshot.revision:
                         yield change
                     elif change.revision == snapshot.revision and fingerprint not in (
@@ -167,6 +176,7 @@ class Cut:
             self.has_met_damage = True
 
     def _look_ahead(self, first: Change, rest: Iterator[Change]) -> None:
+        """Collect the polls just after the point.  Raise HoleError if the point is in an outage."""
         is_unclaimed = self._is_unclaimed
         users = None
         has_restarted = False

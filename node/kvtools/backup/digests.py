@@ -26,14 +26,15 @@ class Digests(NamedTuple):
 
     snapshot: int
     result: int
-    #: The first replayed revision that doesn't follow from the keys before it, or 0.
+    #: The first replayed revision that is inconsistent with the keys before it, or 0.
     misfit: int
     #: Whether the result has keys whose lease has ended.
     has_orphans: bool
 
 
 def digests_of(replay: Replay, window: Window) -> Digests:
-    # Create revision, version and digest of each key.  As one number, they need a third of a tuple's memory.
+    # Create revision, version and digest of each key.  Packed into one integer, they need a third of a
+    # tuple's memory.
     live: dict[bytes, int] = {}
     leases, orphans = set[bytes](), set[bytes]()
     total = snapshot_total = misfit = 0
@@ -79,9 +80,9 @@ def could_lead_to(pairs: Sequence[KeyValue], replay: Replay, _: Window) -> bool:
 
 
 def advance(keys: Keys | None, change: Change) -> tuple[Keys | None, Change]:
-    """Return the digest after a change whose events have their previous pairs, and the change without them.
+    """Return the digest after a change, and the change with each event's ``prev_kv`` removed.
 
-    The digest is None once a compaction has taken such a pair.
+    The digest becomes None if an event lacks its ``prev_kv`` because of a compaction.
     """
     if change.kind is not Kind.EVENTS:
         return keys, change

@@ -1,7 +1,8 @@
 """Warns or refuses if the archive is unsure of the state to restore.  All calls block.
 
-Users are polled, so those of an exact revision or time may be unknown.  Restoring earlier ones could bring
-back access that was withdrawn.  `Cut` collects the evidence while it reads the changes.
+Users are polled, so their state at the point (the revision or time to restore) may be unknown.  Restoring an
+earlier state could bring back access that was revoked.  `Cut` collects the evidence while it reads the
+changes.
 """
 
 import logging
@@ -44,6 +45,7 @@ def report_interruptions(cut: Cut, catalog: Catalog, window: Window) -> None:
 
 
 def settle_users(point: Point, cut: Cut, replay: Replay) -> None:
+    """Give the replay the users at the point.  Warn or refuse if they are uncertain."""
     if doubt := cut.settle_users(replay):
         _report_unknown_users(point, doubt, replay.revision, may_revive_access=cut.may_revive_access)
     elif poll := cut.last_poll_before_end(replay):
@@ -56,7 +58,7 @@ def settle_users(point: Point, cut: Cut, replay: Replay) -> None:
 def refuse_lost_users(
     files: Archive, catalog: Catalog, window: Window, point: Point, cut: Cut, replay: Replay
 ) -> None:
-    """Refuse if a damaged or missing file may have had the point's users, and later ones differ."""
+    """Refuse the restore if a damaged or missing file may have held a revocation of access."""
     known_ms = cut.users_known_until()
     if known_ms is None or point.allows_earlier_users:
         return
@@ -72,9 +74,10 @@ def refuse_lost_users(
 
 
 def _users_since(files: Archive, catalog: Catalog, revision: int) -> Iterator[dict[bytes, bytes]]:
-    """Yield the users that can be read, up to the next snapshot.
+    """Yield each readable state of the users and roles, from ``revision`` up to the next snapshot.
 
-    Notes aren't enough: version 0.2.0 wrote none, and they don't show that authentication was turned on.
+    The auth revisions in `Origin` notes aren't enough: version 0.2.0 wrote none, and they don't show that
+    authentication was turned on.
     """
 
     def users_in(segment: Segment) -> list[dict[bytes, bytes]]:

@@ -1,8 +1,9 @@
 """Decides which generation of an archive a cluster writes to, so that two histories never mix.
 
-A cluster that contradicts its archive, as after a restore, begins a new generation.  If a compaction only
-prevents the comparison, the generation goes on after a `Doubt`: a marker across which no changes are
-replayed.  The checks return a `Break` with the reason, or None if the cluster continues the generation.
+A generation is the part of an archive that holds one history.  A cluster that contradicts its archive, as
+after a restore, begins a new generation.  If a compaction only prevents the comparison, the generation goes
+on after a `Doubt`: a marker across which no changes are replayed.  The checks return a `Break` with the
+reason, or None if the cluster continues the generation.
 """
 
 import logging
@@ -39,9 +40,9 @@ _SAMPLED_KEYS: Final = 32
 
 
 class Witness(NamedTuple):
-    """A pinned client that has joined a generation.  While its connection stands, the history is the same.
+    """A pinned client (one that never reconnects) whose cluster is proven to continue a generation.
 
-    Its owner may close it at any time.
+    The proof holds as long as the connection is open.  The client's owner may close it at any time.
     """
 
     client: Client
@@ -82,8 +83,10 @@ async def join(
     if mismatch.cause is Cause.UNPROVEN:
         logger.warning("%s; backups go on from a new snapshot", mismatch.text)
         return await note(newest, Doubt(newest.last_snapshot_number, newest.last_number))
-    # Otherwise a cluster and its clone would each begin a generation with every backup.
+    # Try the earlier generations too.  Otherwise a cluster and its clone would each begin a generation with
+    # every backup.
     for earlier in reversed(catalogs[-_TRIED_GENERATIONS:-1]):
+        # Revision 1 is an empty store, which every cluster would match.
         if (end := earlier.last_revision) <= 1:
             continue
         if other := await verdict(earlier):
@@ -132,14 +135,15 @@ async def check_end(
         return None
     end = catalog.end
     if len(ids := catalog.last_history_ids) > 1:
-        status = await history_of(client)  # version 0.3.0 noted no branches
+        status = await history_of(client)  # version 0.3.0 recorded no `Branch` notes
         if status is None or ids != {status.lineage.id, status.lineage.parent_id}:
             return Break(
                 Cause.OTHER_HISTORY, f"two histories were written to generation {catalog.generation}"
             )
     mismatch = await _check(client, archive, catalog, end, scratch)
     if mismatch and mismatch.cause is Cause.BRANCHED:
-        # After a switch or a recovery, the cluster has forgotten the earlier terms.  So the data decide.
+        # A cluster forgets its earlier terms when it takes over from a source, or is recovered.  So compare
+        # the keys instead.
         return await _check(client, archive, catalog, end._replace(history_id=0, term_id=0), scratch)
     return mismatch
 
@@ -211,7 +215,8 @@ async def _sample_fits(
 ) -> bool | None:
     """Compare a sample of the cluster's keys with the backup.  Return None if that is impossible.
 
-    Keys that were created up to a revision outlast its compaction, and must be in its backup.
+    The sample has only keys created up to ``revision``, so the backup must contain them.  This works even if
+    that revision is compacted.
     """
     pairs = (await client.range(everything(), max_create_revision=revision, limit=_SAMPLED_KEYS)).kvs
     compare = partial(could_lead_to, pairs)
@@ -224,6 +229,7 @@ async def _sample_fits(
 
 
 async def _has_noted_keys(client: Client, catalog: Catalog, revision: int) -> bool | None:
+    """Compare the cluster's keys with the digest in a `Keys` note.  Return None if that is impossible."""
     noted = {note.digest for note in catalog.notes(Keys) if note.revision == revision}
     if not noted or (digest := await digest_at(client, revision)) is None:
         return None

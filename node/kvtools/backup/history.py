@@ -1,4 +1,4 @@
-"""Names that version 0.2.0 has released.  New code uses `generations` and `changes.continuity`."""
+"""Keeps the public API of version 0.2.0.  New code uses `generations` and `changes.continuity`."""
 
 from kvclient._services.client import Client
 

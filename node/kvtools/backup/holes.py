@@ -1,4 +1,4 @@
-"""Finds the holes that no writer has noted, from the times in the segments' names.
+"""Finds the holes that no writer has recorded, from the times in the segments' names.
 
 A hole is a period that can't be restored by time, because the times of its writes are unknown.  A segment is
 a file of changes.
@@ -20,7 +20,7 @@ class ClockHole(Hole):
 
 
 def outages(segments: Segments) -> Iterator[Hole]:
-    """Yield the long pauses after which an old archiver found new revisions."""
+    """Yield the long pauses after which a version 0.2.0 archiver found new revisions."""
     if len(segments) > 1:
         limit_ms = max_segment_pause_ms(step.to_ms - step.from_ms for step in _steps(segments))
         for step in _steps(segments, longer_than_ms=limit_ms):
@@ -29,7 +29,7 @@ def outages(segments: Segments) -> Iterator[Hole]:
 
 
 def clock_jumps(segments: Segments) -> Iterator[Hole]:
-    """Yield the jumps forward over times that the clock has also jumped back over.  One jump was wrong."""
+    """Yield each forward clock jump that overlaps a backward jump.  One of the two was an error."""
     times_ms = (time_ms for _, _, _, time_ms in segments.spans())
     repeated = [(later, former) for former, later in pairwise(times_ms) if is_ahead(former, later)]
     for step in _steps(segments) if repeated else ():
@@ -39,7 +39,7 @@ def clock_jumps(segments: Segments) -> Iterator[Hole]:
 
 
 def merged(holes: Iterable[Hole]) -> list[Hole]:
-    """Return the holes in order, with those that overlap as one."""
+    """Sort the holes, and merge those that overlap."""
     result: list[Hole] = []
     for hole in sorted(known for known in holes if known.from_ms < known.to_ms):
         if not result or hole.from_ms >= result[-1].to_ms:

@@ -1,4 +1,4 @@
-"""Repeats an archiver's jobs that fail."""
+"""Retries an archiver's failed jobs, with exponential backoff."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -19,7 +19,7 @@ _MAX_RETRY_S: Final = 2.0
 async def retry(
     status: Status, job: str, work: Callable[[], Awaitable[T]], max_wait_s: float = _MAX_RETRY_S
 ) -> T:
-    """Repeat the work until it succeeds, and show its errors in the status."""
+    """Retry the work until it succeeds, and show its errors in the status."""
     wait_s = _FIRST_RETRY_S
     while True:
         try:

@@ -32,7 +32,8 @@ def check_history(archive: Archive, catalog: Catalog, scratch: Path | None) -> l
     window with its last hash.
     """
     if len(catalog.last_history_ids) > 1:
-        # Version 0.3.0 didn't note that a switch changes the ID, so only the data are evidence.
+        # Only warn: version 0.3.0 didn't record that a standby gets a new history ID when it takes over.  The
+        # comparison of the keys below decides.
         logger.warning("%s has several history IDs, which a switch or a recovery explains", archive.store)
     later = None
     later_digest = None
@@ -58,7 +59,7 @@ def check_history(archive: Archive, catalog: Catalog, scratch: Path | None) -> l
 
 
 class _PolledCut(Cut):
-    """Remembers the last hash and the last users, and counts polls."""
+    """A `Cut` that also tracks the last hash, the last auth revision, and the archiver's polls."""
 
     _users = (0, 0)
     _polls = 0
@@ -80,8 +81,8 @@ class _PolledCut(Cut):
     def went_back_at(self, replay: Replay) -> int:
         """Return the revision at which the archived auth revision went backwards, or 0.
 
-        That takes two polls of the users.  A single one may be older than the snapshot, or than another
-        writer's poll.
+        Two polls of the users must confirm this.  A single poll may be older than the snapshot, or than
+        another writer's poll.
         """
         revision, auth_revision = self._users
         return revision if self._polls > 1 and auth_revision < auth_state(replay.users)[0] else 0
@@ -106,7 +107,8 @@ def _check_window(
         raise
     if digests.misfit:
         raise _mixed_histories_error(archive, f"revision {digests.misfit} doesn't fit the keys before it")
-    # A standby tells its source's leases, which end a moment before it deletes their keys.
+    # Keys without their lease count only after two polls.  A standby reports its source's leases, which end a
+    # moment before the standby deletes their keys.
     if is_unproven and digests.has_orphans and cut.polls_since_leases > 1:
         raise _mixed_histories_error(archive, f"revision {replay.revision} has keys whose lease has ended")
     if is_unproven and (back := cut.went_back_at(replay)) > window.snapshot.revision:

@@ -20,7 +20,7 @@ __all__ = ["PROBE", "Barrier", "History", "Listing"]
 
 #: An empty file that is written to see whether the store lists it.
 PROBE: Final = "listing-probe"
-#: Of two clusters that ran at once, one counts as gone after missing a weekly backup.
+#: If two clusters ran at once, one counts as gone after this long without a file: a missed weekly backup.
 _RIVAL_SILENCE_MS: Final = 8 * 86_400_000
 _ARCHIVED: Final = re.compile(
     r"(?:([^/]+)/)??(?:generation-([1-9]\d{0,8})/)?(v\d+-[0-9a-f]{16}/.+|reason\.txt)"
@@ -30,7 +30,10 @@ _BARRIER: Final = re.compile(r"(?:([^/]+)/)?(fences|standby)/(\d+)-(up|lifted)")
 
 
 class Barrier(StrEnum):
-    """Why a cluster takes no writes.  The values are the folders that record it."""
+    """Why a cluster refuses writes: it was fenced when a standby took over, or it is a standby itself.
+
+    Each value names the archive folder that records this state.
+    """
 
     FENCE = "fences"
     STANDBY = "standby"
@@ -60,7 +63,7 @@ class History:
         return bool(self.catalog.snapshots) or any(after < last for _, after, last, _ in spans)
 
     def has_outlasted(self, rival: "History") -> bool:
-        """Whether this history went on long after ``rival`` ended.  False if that has no file yet."""
+        """Whether this history went on long after ``rival`` ended.  False if ``rival`` has no file yet."""
         return 0 < rival.end_ms < self.end_ms - _RIVAL_SILENCE_MS
 
     def is_named(self, names: Collection[str]) -> bool:
@@ -73,10 +76,10 @@ class Listing:
 
     def __init__(self, files: Iterable[Entry], url: str = "", *, is_one_archive: bool = False) -> None:
         self.url = url
-        #: The files and folders at the top, whatever they are.
+        #: The names of all top-level files and folders, including those that belong to no archive.
         self.names: set[str] = set()
         self.modified_s = 0.0
-        #: A successor's folder, the ID of the cluster that it replaces, and that one's last revision then.
+        #: Each tuple has the successor's folder, and the ID and last revision of the replaced cluster.
         self._replacements: set[tuple[str, int, int]] = set()
         self._barriers: dict[tuple[str, str], tuple[int, bool]] = {}
         self._catalogs: dict[str, dict[int, Catalog]] = {"": {1: Catalog(())}} if is_one_archive else {}
@@ -140,9 +143,9 @@ class Listing:
     def unreplaced(self, ignored: Collection[str] = (), running: str = "") -> list[History]:
         """Return the histories that no later cluster has replaced.
 
-        For example, ``b/replaces/a-100`` leaves out the histories of cluster a.  It doesn't count if a went
-        on to revision 101.  Nor does it count until b has a snapshot or is the folder of the ``running``
-        cluster, because b's restore may have been given up.
+        For example, the file ``B/replaces/A-100`` excludes the histories of cluster A.  The file is ignored
+        if A went on to revision 101.  It is also ignored until B has a snapshot or is the folder of the
+        ``running`` cluster, because B's restore may have been abandoned.
         """
         wanted = [history for history in self.histories if history.has_data and not history.is_named(ignored)]
         successors = {running, *(history.folder for history in wanted if history.catalog.snapshots)}
@@ -161,9 +164,10 @@ class Listing:
         return {former for folder, former, _ in self._replacements if folder in folders}
 
     def add_successor(self, cluster_id: int, successor: str, revision: int = 0) -> list[str]:
-        """Let a folder's cluster replace another.  Return the new empty files that record it.
+        """Record that the cluster in the folder ``successor`` replaces ``cluster_id``.
 
-        The successor inherits the predecessors, so that archives can be deleted in any order.
+        Return the names of the empty marker files that the caller must write.  The successor inherits the
+        predecessors, so that archives can be deleted in any order.
         """
         histories = self.of_cluster(cluster_id)
         folders = {history.folder for history in histories}

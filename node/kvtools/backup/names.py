@@ -30,8 +30,9 @@ _SEGMENT: Final = re.compile(
     r"[^/]+/changes/(\d{12})-([1-9]\d{0,18})-([1-9]\d{0,18})-(\d{13})-([0-9a-f]{8})-([0-9a-f]{32})\.zst(\.age)?",
     re.A,
 )
-#: After, number, last, time, fingerprint, digest, whether it is encrypted, size.  The revision comes first
-#: in the order, because two writers of version 0.2.0 may have given one number to different revisions.
+#: A packed `Segment`: ``after``, ``number``, ``last``, time, fingerprint, digest, whether it is encrypted,
+#: and size.  The records sort by revision first, because two writers of version 0.2.0 may have given one
+#: number to different revisions.
 _PACKED: Final = struct.Struct(">QQQQI16s?Q")
 
 
@@ -54,7 +55,7 @@ def digest_in(name: str) -> int:
 
 
 class Snapshot(NamedTuple):
-    """A file of a snapshot.  Clocks can jump, so numbers and not times give the order of files."""
+    """A snapshot's data file or manifest.  Files are ordered by number, because clocks can jump."""
 
     revision: int
     number: int
@@ -64,7 +65,7 @@ class Snapshot(NamedTuple):
     name: str = ""
 
     def stem(self, cluster_id: int) -> str:
-        """Return how the names of its two files begin."""
+        """Return the common prefix of the names of the data file and the manifest."""
         numbers = f"{self.revision:019}-{self.number:012}-{self.segment:012}-{self.time_ms:013}"
         return f"{folder_of(cluster_id)}/snapshots/{numbers}"
 
@@ -94,14 +95,17 @@ class Segment(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Segments(Sequence[Segment]):
-    """Segments in 61 bytes each, because a busy cluster has 21,600 a day.  Slices share the memory."""
+    """A sequence of segments, packed into 61 bytes each because a busy cluster writes 21,600 a day.
+
+    Slices share the memory.
+    """
 
     cluster_id: int = 0
     packed: bytes | memoryview = field(default=b"", repr=False)
 
     @staticmethod
     def pack(name: str, size_bytes: int) -> bytes | None:
-        """Return the bytes for a file, or None if it is not a segment."""
+        """Return the packed record for a file, or None if it is not a segment."""
         if not (match := _SEGMENT.fullmatch(name)):
             return None
         numbers = map(int, match.group(2, 1, 3, 4))
@@ -109,7 +113,7 @@ class Segments(Sequence[Segment]):
 
     @classmethod
     def join(cls, cluster_id: int, packed: list[bytes]) -> "Segments":
-        """Sort what `pack` has returned, and put it together."""
+        """Sort and concatenate the records from `pack`."""
         packed.sort()
         # `bytes.join` would need 80 more bytes for each segment.
         joined = bytearray()
@@ -135,5 +139,5 @@ class Segments(Sequence[Segment]):
         return Segment._make((*numbers, name, size_bytes))
 
     def spans(self) -> Iterator[tuple[int, int, int, int]]:
-        """Yield ``number``, ``after``, ``last`` and ``time_ms``, which is much faster than making names."""
+        """Yield ``number``, ``after``, ``last`` and ``time_ms``, much faster than building each `Segment`."""
         return map(itemgetter(1, 0, 2, 3), _PACKED.iter_unpack(self.packed))

@@ -49,7 +49,7 @@ class Origin(NamedTuple):
 
 
 class Hole(NamedTuple):
-    """Keys were written between two times, and nobody knows when.  Both ends can be restored."""
+    """A period in which keys were written at unknown times.  Only its ends can be restored by time."""
 
     from_ms: int
     to_ms: int
@@ -68,7 +68,7 @@ class LagHole(Hole):
 
 
 class Branch(NamedTuple):
-    """A switch or a recovery has given the history a new ID."""
+    """The history got a new ID, because the cluster took over from its source or was recovered."""
 
     history_id: int
     parent_id: int
@@ -82,22 +82,22 @@ class Doubt(NamedTuple):
 
 
 class Resumed(NamedTuple):
-    """A cluster has continued this generation after the named one began."""
+    """A cluster has continued this generation after the later ``generation`` began."""
 
     generation: int
-    #: The other generation's `Catalog.files_written` at that time.  If it grows, both clusters still run. 0
-    #: if that is known already.
+    #: The other generation's `Catalog.files_written` at that time.  If it grows, both clusters still run.  It
+    #: is 0 if both are already known to run.
     files: int
 
 
 class Damage(NamedTuple):
-    """A verification has found the file with this digest damaged, so every later one reads it again."""
+    """The file with this digest was found damaged, so every later verification reads it again."""
 
     digest: int
 
 
 class Keys(NamedTuple):
-    """The digest of all keys at a revision, for a writer that can't read the archive."""
+    """The digest of all keys at a revision, for a writer that can't decrypt the archive."""
 
     revision: int
     digest: int
@@ -105,7 +105,7 @@ class Keys(NamedTuple):
 
 Note = Claim | Origin | Hole | Branch | Doubt | Resumed | Damage | Keys
 
-#: How each kind's names begin, and whether each field is decimal or hexadecimal.
+#: The file name prefix of each kind of note, and whether each field is decimal or hexadecimal.
 _FORMS: Final[dict[type[Note], tuple[str, str]]] = {
     Claim: ("writers/claim", "dxdxx"),
     Origin: ("notes/origin", "ddxx"),

@@ -1,7 +1,7 @@
 """Answers "what would a restore give?" from a request and a listing.  It reads no file and no clock.
 
 A plan names one history of one cluster, and a window in it: a snapshot with the changes that lead to the
-point.
+point (the revision or time to restore).
 
 Every restore carries out such a plan, and every check and status asks for one.
 """
@@ -17,9 +17,10 @@ from kvtools.changes.errors import BackupError
 
 __all__ = ["NoBackupError", "Plan", "Purpose", "Request", "choose_history", "conflict", "plan_restore"]
 
-#: More than a cluster can make.  At this rate, revisions stay exact in a double for a thousand years.
+#: An upper bound on a cluster's write rate.  Even at this rate, revisions fit exactly into a double for a
+#: thousand years.
 _REVISIONS_PER_MS: Final = 250
-#: Covers a clock that is an hour behind.
+#: Added to a restored cluster's first revision.  It covers an hour at that rate, in case a clock is behind.
 _REVISION_MARGIN: Final = 1_000_000_000
 #: A continuous archiver adds a file at least this often.
 _IDLE_MS: Final = 60_000
@@ -27,7 +28,7 @@ _MAX_LISTED: Final = 5
 
 
 class Purpose(Enum):
-    #: A file, a directory or some keys, for a person who reads the warnings.
+    #: The result is a snapshot file, a data directory or some keys.  A person reads the warnings.
     COPY = auto()
     #: `spec.bootstrap.restore`.
     NEW_CLUSTER = auto()
@@ -43,7 +44,8 @@ _HOW_TO_CHOOSE: Final = {
     Purpose.IN_PLACE: "Name one as the archive",
     Purpose.AUTOMATIC: "To leave one out, add its name to spec.backup.ignoredArchives",
 }
-#: For each reason why a cluster took no writes: its description, and what to do before deleting its file.
+#: For each reason why a cluster took no writes: its description, and what to do before deleting its marker
+#: file.
 _BARRIERS: Final = {
     Barrier.FENCE: (
         "was switched to a standby",
@@ -66,7 +68,8 @@ class Request:
     #: The only history to consider, and those to leave out: FOLDER or FOLDER/generation-N.
     name: str | None = None
     ignored: Collection[str] = ()
-    #: The cluster that asks, and its present revision.  Without a name, it gets its own past.
+    #: The ID and current revision of the requesting cluster.  Without ``name``, the plan uses that cluster's
+    #: archive or a predecessor's.
     cluster_id: int | None = None
     present_revision: int = 0
     now_ms: int = 0
@@ -87,7 +90,7 @@ class Plan:
 
 
 class NoBackupError(BackupError):
-    """The place has no backup.  For an automatic restore, it has no other files either."""
+    """The URL has no backup.  For an automatic restore, it has no other files either."""
 
 
 def plan_restore(request: Request, listing: Listing) -> Plan:
@@ -133,7 +136,7 @@ def choose_history(request: Request, listing: Listing) -> History:
     elif point.time_ms is None and len({history.folder for history in candidates}) > 1:
         fitting = candidates  # revisions of different clusters have nothing in common
     else:
-        # If the point is in a hole or a gap, its history has the better message.
+        # If no history has the point, take those whose range surrounds it.  Their error says why.
         fitting = [history for history in candidates if history.catalog.has(point)]
         fitting = fitting or [history for history in candidates if _surrounds(history.catalog, point)]
     if not fitting:
@@ -212,7 +215,7 @@ def _lost_history(request: Request, listing: Listing) -> History:
 
 
 def _first_revision(request: Request, listing: Listing, history: History) -> tuple[int, int]:
-    """Return the first revision, and what it would be without the members' limit."""
+    """Return the restored cluster's first revision, and its value without the cap from ``max_revision``."""
     highest = max(request.present_revision, *(other.catalog.last_revision for other in listing.histories))
     # Only a lost cluster may have gone on after its archive's end.
     is_lost = history.catalog.cluster_id != request.cluster_id and history in listing.unreplaced(
@@ -220,7 +223,7 @@ def _first_revision(request: Request, listing: Listing, history: History) -> tup
     )
     unseen_ms = max(request.now_ms - history.end_ms, 0) if is_lost else 0
     wanted = highest + _REVISIONS_PER_MS * unseen_ms + _REVISION_MARGIN
-    # Half of what remains is for the cluster's writes, and for later restores.
+    # Leave half of the remaining revisions for the cluster's writes, and for later restores.
     limit = (highest + request.max_revision) // 2
     if limit < highest + _REVISION_MARGIN:
         raise BackupError(

@@ -67,7 +67,7 @@ class Recorder:
         #: changes.
         self._writer: SegmentWriter | None = None
         self._hash: Hash | None = None
-        #: The digest of the keys at the writer's end, if nothing else will prove the next connection.
+        #: The digest of all keys at the writer's last revision; see `_digest_if_needed`.
         self._keys: Keys | None = None
 
     @property
@@ -110,7 +110,8 @@ class Recorder:
         self.witness = Witness(client, catalog.generation)
         await self._status.clock.adjust(client)
         self._status.show_end(catalog)
-        if catalog.generation != self._generation or not catalog.notes(Claim):  # a lifecycle rule deletes it
+        # A bucket's lifecycle rule may have deleted the claim.
+        if catalog.generation != self._generation or not catalog.notes(Claim):
             self._generation = catalog.generation
             self._claim = None
         if self._claim is not None and catalog.notes(Claim)[-1:] != [self._claim]:
@@ -150,7 +151,7 @@ class Recorder:
         return SegmentWriter(archive, header.cluster_id, end, guard=guard, idle_s=self._settings.idle_s)
 
     async def _stand_by(self, client: Client, catalog: Catalog) -> None:
-        """Wait while the process that has taken over archives this cluster's changes, and not a clone's."""
+        """Wait as long as another process keeps up with archiving this cluster (and not a clone of it)."""
         logger.warning("another process archives the changes; this one takes over if that one stops")
         self._status.note_success("watch")
         self.is_recording.set()
@@ -185,6 +186,7 @@ class Recorder:
                 self._needs_snapshot.set()
 
     async def _read_to_gap(self, client: Client, writer: SegmentWriter, auth_revision: int) -> None:
+        """Pass the changes to the writer.  Raises CompactedError if the next revision was compacted."""
         poll_s = self._settings.interval_s
         reader = ChangeReader(client, writer.cluster_id, writer.open.last, poll_s=poll_s)
         timekeeper = Timekeeper(client, self._status.clock, writer.open, auth_revision, poll_s)
@@ -204,6 +206,10 @@ class Recorder:
                         await writer.add(change._replace(kind=Kind.HASH, data=kv_hash.encode()))
 
     async def _digest_if_needed(self, client: Client, revision: int) -> Keys | None:
+        """Return the digest of all keys, if the next connection has no other way to verify the history.
+
+        That is the case if this process can't decrypt the archive, and the cluster has no history ID.
+        """
         if self._archive.can_read or await history_of(client):
             return None
         digest = await digest_at(client, revision)
@@ -230,6 +236,7 @@ class Recorder:
             await in_thread(partial(files.put_note, writer.cluster_id, self._keys))
 
     async def _flush(self, writer: SegmentWriter) -> None:
+        """Upload the buffered changes and update the status.  Request a snapshot if the clock went back."""
         status = self._status
         former = writer.stored
         await writer.flush()
@@ -241,7 +248,7 @@ class Recorder:
             self._needs_snapshot.set()
         if status.snapshot and former.time_ms <= status.snapshot.time_ms < writer.stored.time_ms:
             await status.refresh(self._archive)  # the last listing has a gap before that snapshot
-        # The status reports later restorable times only after a period with unknown times has ended.
+        # Don't advance the restorable time during a hole: a period in which write times are unknown.
         if writer.hole_number < writer.stored.number:
             if writer.hole_number:
                 await status.refresh(self._archive)
@@ -250,10 +257,11 @@ class Recorder:
         status.revision = writer.stored.last
 
     async def _ask_hashes(self, client: Client, writer: SegmentWriter) -> None:
+        """Fetch the cluster's HashKV periodically.  It is archived for test restores to compare with."""
         hashed = 0
         while True:
             await asyncio.sleep(self._settings.hash_interval_s)
             if writer.open.last != hashed:
                 hashed = writer.open.last
-                with suppress(KvClientError):  # proofs use an earlier hash until the next one
+                with suppress(KvClientError):  # test restores use the previous hash meanwhile
                     self._hash = await ask_hash(client, None, hashed)

@@ -89,10 +89,10 @@ def restore_directory(
     on_progress: Progress = None,
     **member: Any,
 ) -> tuple[Restored, RestoredSnapshot]:
-    """Create a member's data directory, with the keywords of `restore_snapshot` and its errors.
+    """Create a member's data directory, passing ``member`` to `restore_snapshot`.
 
-    Members that restore the same revision from the same files get the same cluster ID.  Also raises like
-    `restore_file`.
+    Members that restore the same revision from the same files get the same cluster ID.  Raises the errors of
+    both `restore_snapshot` and `restore_file`.
     """
 
     def write(replay: Replay, window: Window) -> tuple[Restored, RestoredSnapshot]:
@@ -102,7 +102,7 @@ def restore_directory(
             made = restore_snapshot(replay, data_dir, **member)
         except SnapshotFileError as error:
             if isinstance(error.__cause__, SnapshotError):
-                raise error.__cause__ from None  # an older snapshot may do
+                raise error.__cause__ from None  # `replayed` then tries an older snapshot
             raise
         return Restored(replay.revision, replay.time_ms or window.snapshot.time_ms), made
 
@@ -162,7 +162,7 @@ def replayed(
             else:
                 damaged[error.name] = str(error)
             if isinstance(error.__cause__, WrongKeyError) and not has_tried_key:
-                # Try the key on all snapshots, so that the error suggests only a point that it opens.
+                # Try the key on all snapshots, so that the error suggests only a point that it can decrypt.
                 has_tried_key = True
                 for snapshot in catalog.snapshots:
                     if problem := files.problem_of(snapshot, tries_key=True):
@@ -182,7 +182,10 @@ def replayed(
 def replay_of(
     files: Archive, window: Window, cut: Cut, scratch: Path | None, on_progress: Progress = None
 ) -> Iterator[Replay]:
-    """Replay a window of the generation ``files`` up to the cut."""
+    """Yield a replay of the window's snapshot and the changes that ``cut`` selects.
+
+    ``files`` is the generation of the archive that holds the window.
+    """
     # The replay reads the changes twice, so they are downloaded first.
     with tempfile.TemporaryFile(dir=scratch) as spool:
         spool.writelines(change.encode() for change in cut.changes())

@@ -15,14 +15,14 @@ from kvtools.backup.notes import Claim, Doubt, Hole, Keys, LagHole, Note, Origin
 
 __all__ = ["SPARED_DOUBTS", "Retention", "before_doubts", "files_before"]
 
-#: The last state before each of this many doubts stays, in case it was the end of another history.
+#: Keep the last window before each of this many doubts, because it may be the end of another history.
 SPARED_DOUBTS = 2
 _DAY_MS = 86_400_000
 
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """What to keep.  With both limits, whatever either of them keeps; without any, everything."""
+    """What to keep.  With both limits, a file stays if either needs it.  With neither, all files stay."""
 
     #: Keep this many snapshots, and the changes since the oldest of them.
     count: int | None = None
@@ -60,7 +60,7 @@ def files_before(catalog: Catalog, kept: Snapshot, spared: Sequence[Window] = ()
     first = rest[0].number if rest else 0
     snapshots = {window.snapshot[:2] for window in spared}
     segments = {number for window in spared for number, *_ in window.segments.spans()}
-    segments |= {number - 1 for number in segments}  # as in `Catalog.since`
+    segments |= {number - 1 for number in segments}  # also keep the previous segment; see `Catalog.since`
     oldest = min([kept.number, *(window.snapshot.number for window in spared)])
     # The last claim and the last origin before the kept files still hold for them.  The first claim tells
     # which of the spared segments are from version 0.2.0.
@@ -87,7 +87,8 @@ def files_before(catalog: Catalog, kept: Snapshot, spared: Sequence[Window] = ()
 def _first_needed(times_ms: list[int], now_ms: int, period_ms: float) -> int:
     """Return the index of the last snapshot before the period.  Any of the times may be wrong."""
     present_ms = [now_ms, *times_ms[-2:]]
-    # A time in the future counts as the next snapshot's, and one that goes back as the former snapshot's.
+    # Repair wrong times: a time in the future becomes the next snapshot's time, and a time that goes
+    # backwards becomes the previous snapshot's.
     for index in reversed(range(len(times_ms) - 1)):
         if is_ahead(times_ms[index], max(present_ms)):
             times_ms[index] = times_ms[index + 1]
@@ -95,6 +96,7 @@ def _first_needed(times_ms: list[int], now_ms: int, period_ms: float) -> int:
     # The period ends at the snapshot before the newest, so it takes two runs to let a backup expire.
     index = max(bisect_right(times_ms, min(present_ms) - period_ms) - 1, 0)
     if index + 1 < len(times_ms) and times_ms[index + 1] - times_ms[index] > 2 * period_ms:
-        # The clock may have jumped.  What was kept then stays until a whole period has passed since.
+        # The clock may have jumped.  Keep the snapshots that were needed before the jump, until a whole
+        # period has passed after it.
         index = max(bisect_right(times_ms, times_ms[index] - period_ms) - 1, 0)
     return bisect_left(times_ms, times_ms[index])

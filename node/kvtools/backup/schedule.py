@@ -43,15 +43,15 @@ class Schedule:
             ) from None
 
     def wait_s(self, last_ms: int, now_ms: int) -> float:
-        """Return the time until the next run.  It is due at once if the last one's time is 0 or was wrong."""
+        """Return the time until the next run.  It is 0 if ``last_ms`` is 0 or far in the future."""
         return 0 if not last_ms or is_ahead(last_ms, now_ms) else (self.due_ms(last_ms) - now_ms) / 1000
 
     def due_ms(self, last_ms: int) -> int:
         """Return when the run after the one at ``last_ms`` is due.
 
-        After missed runs that is in the past, and the run that makes up for them moves it into the future.
+        If runs were missed, the result is in the past.  One run then makes up for all of them.
         """
         last = datetime.fromtimestamp(last_ms // 1000, self._zone)
-        # In the hour that is repeated when summer time ends, cronsim may name a time in the first one.
+        # An hour repeats when daylight saving time ends, and cronsim may return a time in its first pass.
         times_ms = (int(due.timestamp()) * 1000 for due in CronSim(self._expression, last))
         return next(due_ms for due_ms in times_ms if due_ms > last_ms)

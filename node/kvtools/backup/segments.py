@@ -23,9 +23,9 @@ from kvtools.changes.threads import in_thread
 
 __all__ = ["SegmentWriter"]
 
-#: With this much waiting, a segment is due at once, and `add` waits for its upload to begin.
+#: Once this many bytes are buffered, the segment is uploaded at once, and `add` blocks until that begins.
 _FULL_BYTES: Final = 8 << 20
-#: What Python needs for a change besides its bytes.
+#: Python's memory overhead for one change.
 _CHANGE_BYTES: Final = 48
 
 
@@ -110,7 +110,7 @@ class SegmentWriter:
         self._needs_upload = bool(self._changes)
 
     async def skip_to(self, revision: int, time_ms: int = 0) -> None:
-        """Go on after a gap.  It must be between two segments."""
+        """Continue at ``revision`` after a gap.  Waits for a flush, because no segment may span a gap."""
         self.finish()
         await self._is_empty.wait()
         self.open = self.open._replace(

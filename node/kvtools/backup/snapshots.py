@@ -56,7 +56,7 @@ async def take_snapshot(
 async def save_snapshot(
     client: Client, archive: Archive, catalog: Catalog, on_progress: Progress
 ) -> Snapshot:
-    """Like `take_snapshot`, for a pinned client that has joined the catalog's generation."""
+    """Like `take_snapshot`, for a pinned client for which `join` has returned ``catalog``."""
     archive = archive.generation(catalog.generation)
     lag_ms = await standby_lag_ms(client)
     await (clock := ClusterClock()).adjust(client)
@@ -75,7 +75,8 @@ async def save_snapshot(
         if header is None or header.cluster_id != before.cluster_id or header.revision < before.revision:
             raise BackupError(f"the snapshot of {first.endpoint} is behind the cluster; try again")
         if (time_ms := clock.now_ms()) > asked_ms + PRECISION_MS:
-            # This process may have stalled before the snapshot began, or after it.
+            # This process may have stalled before or after the snapshot began, so the current time may be too
+            # late.  Use the time of the request or of the revision, whichever is later.
             made_ms = (
                 asked_ms if header.revision == before.revision else await _time_after(client, header.revision)
             )
@@ -90,7 +91,7 @@ async def save_snapshot(
                     raise piece
                 yield piece
 
-        # The hash is asked for at once, before a compaction passes the revision.
+        # Request the hash now, before the revision can be compacted.
         hashing = asyncio.create_task(_identify(client, archive, header.revision))
         feeding = asyncio.create_task(_feed(first, chunks, queue, on_progress))
         try:
@@ -141,7 +142,8 @@ async def _identify(client: Client, archive: Archive, revision: int) -> tuple[Ha
     status = await history_of(client)
     parent_id = status.lineage.parent_id if status and status.lineage.id == mark.history_id else 0
     await in_thread(lambda: archive.put_origin(mark.cluster_id, origin, parent_id))
-    # If the connection still stands, the writer of any later history will find the note.
+    # Check that the pinned connection is still open.  If so, the origin was stored before any restore of the
+    # cluster, and the writer of a later history will find it.
     await current(client)
     with suppress(BackupError, KvClientError):  # a snapshot is worth having without a fingerprint
         return kv_hash, mark.fingerprint or await fingerprint_at(client, revision)

@@ -1,7 +1,9 @@
-"""Records whether an archive's cluster is a standby, how far it lags, and whether a switch has stopped it.
+"""Records whether the archived cluster is a standby, how far it lags, and whether it is fenced.
 
-Each change adds an empty file, such as ``fences/1-up`` or ``fences/2-lifted``: a locked bucket deletes
-nothing.
+A cluster is fenced (refuses writes) once a standby has taken over from it.
+
+Each change of state adds an empty file, such as ``fences/1-up`` or ``fences/2-lifted``, because a locked
+bucket allows no deletions.
 """
 
 import logging
@@ -22,7 +24,8 @@ __all__ = ["BarrierRecorder", "standby_lag_ms"]
 
 logger = logging.getLogger(__name__)
 
-#: A follower reports twice a second.  This much delay is usual for a cluster that records no times.
+#: A standby with at most this lag counts as up to date.  `kvctl migrate` reports twice a second, and this
+#: much delay is usual for a cluster that records no times.
 _USUAL_LAG_S: Final = 5.0
 _STANDBY_PHASES: Final = (FollowState.FILLING, FollowState.FOLLOWING)
 
@@ -50,7 +53,8 @@ class BarrierRecorder:
     async def update(self) -> None:
         """Ask the cluster, and record what has changed."""
         status = await _follow_status(self._client)
-        # Below feature level 2, the fence is an alarm.
+        # Below feature level 2 (older members), the fence is an alarm.  This process owns no fence, so
+        # `has_rival` detects any.
         is_fenced = (
             bool(status.state.fenced_by) if status.has_level_2 else await Fence(self._client, 0).has_rival()
         )

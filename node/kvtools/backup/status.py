@@ -39,12 +39,12 @@ class Settings:
     schedule: Schedule = field(default_factory=lambda: Schedule("0 0 * * *"))
     is_continuous: bool = False
     retention: Retention = field(default_factory=Retention)
-    #: Prove the archive, and delete nothing while that fails.
+    #: Run test restores, and delete no files while they fail.
     proves: bool = False
-    #: When to prove it.  None: after each snapshot.
+    #: When to run a test restore.  None means after each snapshot.
     proof_schedule: Schedule | None = None
     scratch: Path | None = None
-    #: The limit above which Kubernetes evicts the archiver's pod, or 0.
+    #: The ephemeral storage limit above which Kubernetes evicts the archiver's pod, or 0.
     scratch_bytes: int = 0
     #: Time between segments, and between polls for leases and users.
     interval_s: float = 4.0
@@ -63,7 +63,8 @@ class Status:
     """How an archiver is doing.  Times are since 1970, by ``clock``; 0 means never."""
 
     snapshot: Snapshot | None = None
-    #: The archive doesn't record proofs.  A caller that does may set this before the archiver runs.
+    #: The time of the last successful proof.  The archive doesn't store it, so a caller that does may set
+    #: this before the archiver runs.
     proven_ms: int = 0
     #: The last listing: from the start, or after a snapshot or a deletion.
     catalog: Catalog | None = None
@@ -81,7 +82,7 @@ class Status:
     unreadable: list[Unproven] = field(default_factory=list)
     _loose_ends: list[Unproven] = field(default_factory=list, repr=False)
     _listing: asyncio.Lock = field(default_factory=asyncio.Lock, repr=False, compare=False)
-    #: What a restore of the latest state would give by the last listing, or else why it would fail.
+    #: The plan for restoring the latest state, as of the last listing.  If it is None, ``refusal`` says why.
     plan: Plan | None = None
     refusal: str = ""
 

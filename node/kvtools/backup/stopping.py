@@ -19,12 +19,15 @@ __all__ = ["archive_until"]
 
 logger = logging.getLogger(__name__)
 
-#: Kubernetes kills a process 30 s after SIGTERM.
+#: The time allowed for archiving the last writes.  Kubernetes kills a process 30 s after SIGTERM.
 _CATCH_UP_S: Final = 15.0
 
 
 async def archive_until(stop: asyncio.Event, client: Client, archive: Archive, settings: Settings) -> None:
-    """Raise BackupError if writes are missing.  A cluster that has stopped first only causes a warning."""
+    """Archive until ``stop`` is set, then catch up.  Raise BackupError if the last writes are missing.
+
+    If the cluster has shut down first, so that its last revision is unknown, only warn.
+    """
     archiver = Archiver(client, archive, settings)
     task = asyncio.create_task(archiver.run())
     task.add_done_callback(lambda _: stop.set())

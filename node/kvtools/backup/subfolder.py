@@ -1,4 +1,4 @@
-"""A folder of a store, as a store."""
+"""Presents one folder of a backup store as a `Store` of its own."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace

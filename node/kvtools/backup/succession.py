@@ -29,7 +29,7 @@ __all__ = ["Archives"]
 
 logger = logging.getLogger(__name__)
 
-#: S3 refuses a client whose clock is further off.  So an archive that looks older needs no watching.
+#: The largest clock skew that S3 accepts.  An archive whose last write seems older is certainly idle.
 _SKEW_S: Final = 900
 
 
@@ -72,7 +72,7 @@ class Archives:
     def require_true_listing(self) -> None:
         """Check that an empty listing is real, by writing a file and looking for it.
 
-        The S3 library takes any web page for an empty listing.
+        The S3 library mistakes any web page for an empty listing.
         """
         if self.listing.names:
             return

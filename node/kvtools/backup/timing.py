@@ -28,11 +28,12 @@ __all__ = ["Timekeeper"]
 class Timekeeper:
     """Times the changes that follow the segment ``end``.
 
-    A revision's time is never earlier than its write.  If it may be more than a second later, this asks the
-    cluster.  If the cluster doesn't know, and the delay may be longer than a poll's, the period is a hole.
+    A revision gets the time at which it was read, which is never before its write.  If that may be over a
+    second late, the cluster's stamp is used.  If there is no stamp, and the delay may exceed a poll interval,
+    the period is a hole.
 
     Args:
-        auth_revision: That of the archive's users, or 0.
+        auth_revision: The auth revision of the archived users, or 0.
     """
 
     def __init__(
@@ -47,7 +48,7 @@ class Timekeeper:
         self._last = self._progress = Change(Kind.PROGRESS, end.last, end.time_ms)
         self._allowed_delay_ms = PRECISION_MS
         self._hole_end_ms = 0
-        #: Where the cluster's times are known again, after the last step of its clock that was found.
+        #: The end of the last period that the cluster's clock has repeated.  Later times are known again.
         self._overlap = TimePoint()
         #: The period since a standby fell behind its source.
         self._lag: LagHole | None = None
@@ -58,7 +59,8 @@ class Timekeeper:
         """Return the change with its time, and the holes that it ends."""
         holes: list[Hole] = []
         if change.kind is Kind.LEASES and all(decode_leases(change.data).values()):
-            # A late time would also delay the revision that uses the lease.
+            # A lease grant gets the previous change's time.  Archived times never decrease, so a late time
+            # would also delay the revision that uses the lease.
             return change._replace(time_ms=self._last.time_ms), holes
         next_revision = change.revision + (change.kind is not Kind.EVENTS)
         is_stale = abs(change.time_ms + self._clock.offset_ms - self._interval.to_ms) > PRECISION_MS
@@ -101,7 +103,8 @@ class Timekeeper:
         if step_ms > PRECISION_MS:
             self._hole_end_ms = 0
             if not is_ahead(former.to_ms, now_ms):
-                # The archive's time now stands still.  The catalog finds the holes of larger steps.
+                # The archive's time stands still until the clock has caught up.  Larger steps are found
+                # later, from the file names (`holes.clock_jumps`).
                 return [Hole(now_ms - step_ms, former.to_ms + PRECISION_MS, former.from_revision, revision)]
         return []
 
@@ -129,7 +132,10 @@ class Timekeeper:
         return change
 
     async def _find_overlap(self, change: Change) -> None:
-        """Search for the seconds that a clock has repeated, or the hole would reach to the next writes."""
+        """Binary-search for the seconds that the cluster's clock repeated after it was set back.
+
+        They bound the hole, which would otherwise extend to the next writes.
+        """
         first_s, last_s = self._interval.from_ms // 1000, change.time_ms // 1000
         while first_s <= last_s:
             middle_s = (first_s + last_s) // 2

@@ -1,4 +1,4 @@
-"""The released functions that undelete a list of pairs in memory.  kvctl uses `rollback`, which streams."""
+"""The public API for undeleting a list of pairs in memory.  kvctl uses `rollback`, which streams."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,8 +1,8 @@
 """Names the revisions of an archive that can be restored, but not verified.
 
-Either their encryption key is missing, or an old archiver wrote them (see `kvtools.old_releases`).  Its
-segments of changes have the numbers up to `Catalog.unclaimed`.  A window is a snapshot with the segments
-after it.
+Either their encryption key is missing, or the archiver of version 0.2.0 wrote them (see
+`kvtools.old_releases`).  Its segments of changes have the numbers up to `Catalog.unclaimed`.  A window is a
+snapshot with the segments after it.
 """
 
 from enum import StrEnum
@@ -17,7 +17,7 @@ __all__ = ["Reason", "Unproven", "is_unchecked", "loose_ends"]
 class Reason(StrEnum):
     #: Version 0.2.0 has archived them, and nothing has been compared with them since.
     UNCHECKED = "Unchecked"
-    #: Also, that archiver was away in between.
+    #: Like UNCHECKED, and that archiver also had an outage during these revisions.
     INTERRUPTED = "Interrupted"
     OTHER_KEY = "OtherKey"
 
@@ -46,7 +46,8 @@ def is_unchecked(catalog: Catalog, window: Window, later: Snapshot | None) -> bo
         return False
     if catalog.doubt_after(window.snapshot, later):
         later = None
-    # Since version 0.3.0, a writer compares the archive's end before it makes a claim or notes an origin.
+    # Since version 0.3.0, a writer compares the archive's end with the cluster before it stores a `Claim` or
+    # an `Origin`.  So either note shows that the comparison was made.
     if later is not None and later.revision <= window.last_revision:
         return window.segments[0].number <= catalog.unclaimed
     last = window.segments[-1].number

@@ -90,7 +90,7 @@ class Upkeep:
         await in_thread(lambda: self._check_room(catalog))
         kept = self._settings.retention.oldest_kept(catalog, self._status.clock.now_ms())
         rest = catalog if kept is None else catalog.since(kept)
-        # Files that are gone show as a gap.  A later snapshot does without them, so the proof begins there.
+        # If files are missing, begin the proof at the next snapshot, which doesn't need them.
         lost = rest.without_data
         for later, window in pairwise(rest.windows()):
             if window.lacks_files or window.snapshot.name in lost:
@@ -99,7 +99,8 @@ class Upkeep:
                 )
                 rest = rest.since(later.snapshot)
                 break
-        # The proofs of version 0.2.0 didn't look for joined histories, so they don't count.
+        # The proofs of version 0.2.0 didn't look for an archive that mixes two histories, so they don't
+        # count.
         has_old_segments = any(segment.number <= rest.unclaimed for segment in rest.segments[:1])
         since_ms = None if has_old_segments and not self._has_proven else self._status.proven_ms
         scratch = self._settings.scratch

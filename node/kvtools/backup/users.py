@@ -36,7 +36,10 @@ def may_withdraw_access(before: dict[bytes, bytes], after: dict[bytes, bytes]) -
 
 
 def period_of_change(log: bytes, before: AuthState, after: AuthState) -> UsersHole | None:
-    """Return the first and the last change between two states, or None if the log doesn't have them all."""
+    """Return the period from the first to the last change between two auth states.
+
+    Return None if the log lacks one of the changes or its time.
+    """
     changes = Lineage.FromString(log).users_changes
     if not changes or changes[0].auth_revision > before[0]:
         return None

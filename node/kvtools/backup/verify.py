@@ -63,13 +63,13 @@ def prove(
     since_ms: int | None = None,
     on_unproven: Callable[[Unproven], None] | None = None,
 ) -> Proof:
-    """Check the files, restore the latest state, compare it with the cluster's last hash, and use it.
+    """Check the files, restore the latest state, compare it with the cluster's last hash, and write to it.
 
     Args:
         catalog: The files to prove; by default the newest generation.
         scratch: A directory with room for twice the data.
-        since_ms: For a routine proof, the time of the last one, or 0.  It reads only a sample of the files
-            that are older than that and than the last two snapshots.
+        since_ms: For a routine proof, the time of the previous proof, or 0.  Files older than both this time
+            and the last two snapshots are only sampled.
         on_unproven: Gets each run of revisions that the proof doesn't cover.
     Raises:
         BackupError: The proof has failed.
@@ -95,7 +95,8 @@ def prove(
             expected = replay.hash or generation.manifest(window.snapshot).hash
             if expected is None:
                 raise BackupError("the latest snapshot has no hash to compare with; take another backup")
-            # The hash depends on the compaction mark.  The result still has all records that it covers.
+            # HashKV depends on the compact revision, so use the one that the cluster had.  The replay still
+            # has all records that the hash covers.
             replay.compact_revision = expected.compact_revision
             try:
                 restore(
@@ -128,7 +129,7 @@ def prove(
 
 
 def remove_leftovers(scratch: Path) -> None:
-    """Delete what killed proofs have left in a directory that no other process proves in."""
+    """Delete the temporary directories of killed proofs.  No other process may be using ``scratch``."""
     for path in scratch.glob(f"{_PREFIX}*"):
         shutil.rmtree(path, ignore_errors=True)
 
@@ -138,6 +139,7 @@ def _hash_and_use(data_dir: Path, revision: int) -> int:
     with DataDirectory(data_dir, DiskEngines()) as directory, closing(directory.open()) as opened:
         engine = opened.state_engine
         key = _PREFIX.encode()
+        # The seal is the commit record of the last write batch, with its Raft index and revision.
         store, seal = Store(engine), read_seal(engine)
         value = RevisionHash(store, revision).finish()
         store.begin(batch := engine.batch())
@@ -156,7 +158,7 @@ def _with_other_key(archive: Archive, catalog: Catalog, *, tries_all: bool) -> I
     """Yield the revisions that the present keys can't decrypt.
 
     A retired key has encrypted the oldest files.  So without ``tries_all``, stop at the first snapshot that
-    opens.
+    can be decrypted.
     """
     for snapshot, later in pairwise(catalog.snapshots):
         if _lacks_key(archive, snapshot):

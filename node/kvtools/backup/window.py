@@ -30,7 +30,7 @@ class Point:
 
     revision: int | None = None
     time_ms: int | None = None
-    #: By default, the only generation that can be meant.
+    #: Which of the archive's histories to use.  None means the only one that fits the point.
     generation: int | None = None
     #: If the point's users are unknown, take the earlier ones even if they had more access.
     allows_earlier_users: bool = False
@@ -97,7 +97,10 @@ class Window:
             yield first_ms, self.last_time_ms
 
     def segments_to(self, point: Point) -> Segments:
-        """Return the segments with the changes up to the point.  A revision lasts until the next one."""
+        """Return the segments with the changes up to the point.
+
+        A revision includes the changes of leases and users up to the next revision.
+        """
         for index, (_, _, last, last_ms) in enumerate(self.segments.spans()):
             has_revision = point.revision is not None and last > point.revision
             if has_revision or (point.time_ms is not None and last_ms > point.time_ms):

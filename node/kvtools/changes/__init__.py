@@ -1,1 +1,1 @@
-"""Reads a store's snapshot and its stream of changes, for backups and for moves."""
+"""Reads a store's snapshot and its stream of changes, for backups and for migrations."""

@@ -1,7 +1,8 @@
-"""Proves that a source cluster still has the history from which a copy, a backup or a standby, was made.
+"""Proves that a source cluster still has the history from which a copy (a backup or a standby) was made.
 
 A cluster's ID doesn't prove it: the ID stays when a cluster is recreated with the same flags, or goes back to
-an older copy of its disks.  Run the check on each new connection, with a client from `kvclient.pinned`.
+an older copy of its disks.  Run the check on each new connection, with a client from `kvclient.pinned`, which
+never reconnects.
 """
 
 import struct
@@ -108,11 +109,11 @@ class OtherHistoryError(ForeignArchiveError):
 async def check(source: Client, mark: Mark, compare: Compare | None = None) -> Break | None:
     """Return None if the source is proven to have passed through the mark.
 
-    The terms prove that even after a compaction.  Without them ``compare`` decides.  The fingerprint covers
-    only one revision, so a match counts only for a caller that has neither a term nor a copy to compare.
+    The term IDs in the source's history prove this even after a compaction.  Without them, ``compare``
+    decides.  The fingerprint covers only one revision, so a matching fingerprint is accepted only if the mark
+    has no term ID and there is no ``compare``.
 
-    Raises:
-        KvClientError, BackupError: The source has not answered.  That is no verdict.
+    Raises: KvClientError, BackupError: The source has not answered.  That says nothing about its history.
     """
     status = await history_of(source)
     header, lineage = (status.header, status.lineage) if status else (await current(source), Lineage())
@@ -124,6 +125,7 @@ async def check(source: Client, mark: Mark, compare: Compare | None = None) -> B
     if mark.auth_revision > 1 and 0 < await auth_revision_of(source) < mark.auth_revision:
         return Break(Cause.BEHIND, "the source has lost changes of its users or roles")
     position = Position(mark.history_id, mark.term_id, mark.revision)
+    # Revision 1 is the empty store, with which every history begins.
     if mark.revision <= 1 or (mark.history_id and ancestry(position, lineage) is Ancestry.ANCESTOR):
         return None
     return await _check_data(source, mark, compare)
@@ -147,7 +149,7 @@ async def mark_of(source: Client, revision: int = 0) -> Mark:
 
 
 async def history_of(source: Client) -> HistoryStatusResponse | None:
-    """Return the source's lineage and time, or None if it records none."""
+    """Return the source's lineage (its history ID and term IDs) and time, or None if it records none."""
     with suppress(NoHistoryError):
         return await source.history.status()
     return None
@@ -234,7 +236,7 @@ async def _check_data(source: Client, mark: Mark, compare: Compare | None) -> Br
 
 
 async def auth_revision_of(source: Client) -> int:
-    """Return the number that each change of users or roles raises, or 0 if the source doesn't tell it."""
+    """Return the source's auth revision, or 0 if it doesn't report one."""
     try:
         return (await source.auth.status()).authRevision
     except KvClientError as error:

@@ -1,4 +1,4 @@
-"""Reads a running server's snapshot, whether the server is a member or etcd."""
+"""Reads a running server's snapshot, whether the server is kvnode or etcd."""
 
 import tempfile
 from collections.abc import AsyncIterator

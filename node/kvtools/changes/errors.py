@@ -4,7 +4,7 @@ __all__ = ["BackupError", "DamagedFileError", "ForeignArchiveError"]
 
 
 class BackupError(Exception):
-    """A backup, restore or proof has failed.  The message says why."""
+    """A backup, restore or verification has failed.  The message says why."""
 
 
 class ForeignArchiveError(BackupError):

@@ -26,7 +26,8 @@ async def spare_leader(client: Client, timeout_s: float = _TIMEOUT_S) -> None:
         return
     answers = await asyncio.gather(*map(is_follower, endpoints))
     if any(answers):
-        # Twice, because the client goes round from the last endpoint to the first.
+        # `avoid_endpoint` only moves on from the current endpoint.  Two passes are needed, because the client
+        # wraps around from the last endpoint to the first.
         for endpoint, is_good in 2 * list(zip(endpoints, answers, strict=True)):
             if not is_good:
                 client.avoid_endpoint(endpoint)

@@ -1,11 +1,11 @@
-"""Makes the stream of changes from any server with etcd's API.
+"""Reads a stream of changes from any server with etcd's API.
 
-A watch of all keys gives the revisions.  Leases, users, quotas and the compaction mark have no revision, so
+A watch of all keys gives the revisions.  Leases, users, quotas and the compact revision have no revision, so
 they are polled.  The result of a poll enters the stream after all revisions that preceded the poll.  So a
 lease never ends before its keys are deleted.
 
-An ordinary client reconnects silently, possibly to another history.  So give the reader a pinned client that
-has passed `continuity.check`.
+An ordinary client reconnects silently, possibly to another history.  So give the reader a pinned client (one
+that never reconnects) that has passed `continuity.check`.
 """
 
 import asyncio
@@ -50,7 +50,7 @@ async def current(client: Client) -> ResponseHeader:
 
 
 async def events_at(client: Client, revision: int, *, is_serializable: bool = False) -> bytes | None:
-    """Return the encoded events of a revision: none if it is in the future, and None if it is compacted."""
+    """Return a revision's encoded events: empty bytes if it is in the future, None if it is compacted."""
     if (
         await client.range(b"\0", count_only=True, is_serializable=is_serializable)
     ).header.revision < revision:
@@ -72,7 +72,7 @@ class _Poll(NamedTuple):
     #: The TTLs of the new leases.
     granted: dict[int, int]
     others: list[tuple[Kind, bytes]]
-    #: When these were known, and the cluster's revision just after that.
+    #: When the poll ended, and the cluster's revision just after that.
     time_ms: int
     revision: int
 
@@ -106,20 +106,20 @@ class ChangeReader:
         self._auth = auth
         self._scratch = scratch
         self._names: list[str] = []
-        #: How many polls have begun.  Each ends with a PROGRESS.
+        #: How many polls have begun.  Each ends with a PROGRESS change.
         self.polls = 0
         self._is_poll_due = asyncio.Event()
         self._wants_full_poll = True
         self._compact_revision = 0
-        #: Whether the stream may have QUOTAS.  A cluster below feature level 2 would refuse them.
+        #: Whether to emit QUOTAS changes.  A standby with older members (below feature level 2) refuses them.
         self.tells_quotas = True
-        #: The rules that the receiver has, or None if that is unknown.
+        #: The serialized quota rules that the consumer already has, or None if they are unknown.
         self.told_quotas: bytes | None = b""
-        #: Whether the last poll found rules, or None if the server knows no quotas.
+        #: Whether the last poll found quota rules, or None if the server doesn't support quotas.
         self.has_quotas: bool | None = False
 
     async def changes(self, *, prev_kv: bool = False) -> AsyncGenerator[Change, None]:
-        """Yield changes without end.  The server holds back what the caller doesn't take.
+        """Yield changes forever.  A slow caller puts backpressure on the server's watch.
 
         With ``prev_kv``, events have their previous pairs, which must not be stored.
 
@@ -138,7 +138,7 @@ class ChangeReader:
                 self._used_leases.clear()
                 self._is_poll_due.clear()
                 is_whole, self._wants_full_poll = self._wants_full_poll, False
-                # Revisions go on meanwhile, because clients of a cluster that follows wait for them.
+                # Keep yielding revisions during the poll, because a standby's clients wait for them.
                 async with _running(self._poll(is_whole)) as polling:
                     while not polling.done() and (batch := await _next_unless(watcher, polling)):
                         for change in await self._changes_of(batch):
@@ -263,7 +263,8 @@ class ChangeReader:
         except KvClientError as error:
             if error.code is not StatusCode.UNIMPLEMENTED:
                 raise
-            # etcd 3.4 doesn't tell its auth revision.  Only new or deleted names show, until a whole poll.
+            # etcd 3.4 doesn't report its auth revision.  So only added or deleted names are detected, until
+            # the next full poll (``is_whole``).
             users = await self._client.call(USER_LIST, AuthUserListRequest())
             roles = await self._client.call(ROLE_LIST, AuthRoleListRequest())
             names = [*users.users, "", *roles.roles]
@@ -278,7 +279,10 @@ class ChangeReader:
         return records
 
     async def _compaction_mark(self) -> int:
-        """Return the compact revision.  A read tells whether it has moved, and a refused watch where to."""
+        """Return the compact revision.
+
+        A failing read shows that it has advanced.  Only the error of a watch includes the new value.
+        """
         known = max(self._compact_revision, 1)
         try:
             await self._client.range(b"\0", revision=known, count_only=True)

@@ -30,7 +30,7 @@ def return_large_blocks() -> None:
 
 
 async def in_thread(call: Callable[[], T]) -> T:
-    """Like ``asyncio.to_thread``, but a call to a dead bucket doesn't keep the process from ending."""
+    """Like ``asyncio.to_thread``, but in a daemon thread, so that a hung call doesn't block the exit."""
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()
 
@@ -82,7 +82,7 @@ def map_ahead(call: Callable[[T], R], items: Iterable[T], size_of: Callable[[T],
 
 
 def read_ahead(pieces: Iterator[bytes]) -> Iterator[bytes]:
-    """Yield the pieces, while another thread makes the next one."""
+    """Yield the pieces, while another thread prefetches the next one."""
     with ThreadPoolExecutor(1) as pool:
         following = pool.submit(next, pieces, None)
         while (piece := following.result()) is not None:

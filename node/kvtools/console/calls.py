@@ -52,7 +52,7 @@ class Calls:
         self._table |= {call.__name__: partial(call, store) for call in (*_READS, *_WRITES)}
 
     async def serve(self, socket: web.WebSocketResponse) -> None:
-        """Run a page's calls side by side, and stop them when it leaves."""
+        """Run a page's calls concurrently, and cancel them when it disconnects."""
         running: dict[int, asyncio.Task[None]] = {}
         try:
             async for message in socket:
@@ -95,7 +95,7 @@ class Calls:
                 async for answer in answers:
                     await socket.send_json({"id": request["id"], "answer": exact(answer)})
         except ConnectionError:
-            return  # The page has left.
+            return  # The page has disconnected.
         except RefusedError as error:
             last = {"error": str(error)}
         except CompactedError:
@@ -131,6 +131,7 @@ def _default_name(endpoints: Sequence[str]) -> str:
 def _checked(parameter: inspect.Parameter, value: Any) -> Any:
     """Return an argument in the type that its parameter is annotated with."""
     kind = parameter.annotation
+    # The page sends numbers from 2^53 on (16 digits or more) as strings, because JavaScript would round them.
     if kind is int and isinstance(value, str) and re.fullmatch("[0-9]{16,19}", value):
         value = int(value)
     if kind is bytes and isinstance(value, str):

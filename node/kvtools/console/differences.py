@@ -12,7 +12,8 @@ from kvtools.console.values import View, as_plain_text, is_secret, show
 __all__ = ["compare"]
 
 _CONTEXT_LINES: Final = 3
-# Matching takes at least quadratic time.  A longer change is shown as removed and added as a whole.
+# Matching takes at least quadratic time.  A change of more lines than this is shown as removed and added as a
+# whole.
 _WINDOW_LINES: Final = 1500
 _MAX_LINES: Final = 2000
 _MAX_LINE_CHARACTERS: Final = 2000
@@ -38,7 +39,7 @@ def compare(key: bytes, old: bytes, new: bytes, *, reveals: bool, is_exact: bool
 
     With ``is_exact``, changes of formatting and of managed fields count too.
     """
-    # A value beside a Secret may be an edited copy that is no longer recognized.
+    # Mask both values if either is a Secret.  The other may be an edited copy that is no longer recognized.
     is_masked = not reveals and (is_secret(key, old) or is_secret(key, new))
     view = View(
         _exact_form(old, new) if is_exact else "", reveals, has_managed_fields=is_exact, is_whole=True
@@ -64,7 +65,7 @@ def compare(key: bytes, old: bytes, new: bytes, *, reveals: bool, is_exact: bool
 
 
 class _Matcher(SequenceMatcher[str]):
-    """Skips equal lines, and matches one window at each change.  So changes may be any distance apart."""
+    """A matcher for long values: it skips equal lines, and runs difflib on one window at each change."""
 
     def __init__(self, before: list[str], after: list[str]) -> None:
         super().__init__()

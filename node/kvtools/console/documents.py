@@ -34,7 +34,10 @@ class _Repeated(str):
 
 class _Dumper(yaml.SafeDumper):
     def represent_str(self, data: str) -> yaml.ScalarNode:
-        """Write several lines as a block, as kubectl does.  PyYAML wouldn't quote the text 1e3."""
+        """Write multi-line strings as blocks, as kubectl does.
+
+        Quote strings such as 1e3, which PyYAML would leave looking like numbers.
+        """
         style = "|" if "\n" in data else "'" if _LIKE_NUMBER.fullmatch(data) else None
         return self.represent_scalar("tag:yaml.org,2002:str", str(data), style=style)
 
@@ -54,7 +57,7 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def exact_float(text: str) -> float | str:
-    """Return a float only if it would be written the same way again."""
+    """Return a float if it round-trips to the same text.  Otherwise keep the number as written."""
     return float(text) if repr(float(text)) == text and "e" not in text else _Number(text)
 
 
@@ -104,7 +107,7 @@ def indented(text: str) -> str:
 
 
 def syntax_error(text: str, language: str) -> str:
-    """Return why ``text`` is not valid json or yaml.  Nothing if it is, or for another language."""
+    """Return the first syntax error in JSON or YAML; "" if there is none, or for another language."""
     try:
         if language == "json":
             _check_json(text.removeprefix("\ufeff"))
@@ -131,7 +134,7 @@ def _check_json(text: str) -> None:
 
 
 def _check_yaml(text: str) -> None:
-    """Look only at events, so that unknown tags pass and no alias is expanded."""
+    """Check only the parser's events, so that unknown tags pass and no alias is expanded."""
     anchors = set()
     depth = 0
     for event in yaml.parse(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader)):

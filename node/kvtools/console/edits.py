@@ -62,7 +62,10 @@ async def copy(store: Store, key: bytes, revision: int, target: bytes, moves: bo
 
 
 async def set_ttl(store: Store, key: bytes, revision: int, ttl_s: int) -> Answers:
-    """Move the key to a new lease, or with 0 to none.  Its old lease stays, as other keys may have it."""
+    """Attach the key to a new lease, or detach it if ``ttl_s`` is 0.
+
+    The old lease is not revoked, because other keys may use it.
+    """
     lease_id = (await store.client.lease.grant(ttl_s)).ID if ttl_s else 0
     write = op_put(key, lease_id=lease_id)
     write.request_put.ignore_value = True
@@ -85,7 +88,7 @@ async def _revoke_unused(store: Store, lease_id: int) -> None:
 
 
 async def count_keys(store: Store, key: bytes, is_folder: bool) -> Answers:
-    """Answer with the number of keys that a deletion would take."""
+    """Answer with the number of keys that a deletion would remove."""
     response = await store.client.range(_keys(key, is_folder), count_only=True)
     yield {"count": response.count, "revision": response.header.revision}
 

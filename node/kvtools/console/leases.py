@@ -22,7 +22,7 @@ __all__ = ["leases", "locks", "time_left"]
 _PAGE_LEASES: Final = 50
 _SHOWN_KEYS: Final = 5
 _PARALLEL_CALLS: Final = 10
-# Each lease costs a request.  With more of them, it is cheaper to read the names of all keys.
+# Each lease costs a request.  With more leases than this, it is cheaper to read the names of all keys.
 _MAX_LEASE_LOOKUPS: Final = 1000
 _MAX_QUEUE_KEYS: Final = 1000
 _SHOWN_VALUE_BYTES: Final = 200
@@ -37,7 +37,7 @@ async def _lease_ids(store: Store) -> list[int] | None:
 
 
 async def _hides_leases(store: Store, page: Sequence[kv_pb2.KeyValue]) -> bool:
-    """Return whether a page of keys may have come without their leases, as etcd 3.7 sends it."""
+    """Return whether the server may have omitted the lease IDs, as etcd 3.7 does in a keys-only range."""
     if any(record.lease for record in page):
         return False
     has_none = compare_lease(KeyRange(page[0].key, page[-1].key + b"\x00"), "=", 0)
@@ -65,7 +65,7 @@ def _parsed_id(text: str) -> int:
 
 
 async def _own_lease_ids(store: Store, wanted: str) -> set[int]:
-    """Return the leases of the user's keys.  A whole ID, as in a link, needs no scan."""
+    """Return the leases of the user's keys.  If ``wanted`` is a complete ID, skip the scan."""
     if (exact := _parsed_id(wanted)) and (await _lease(store, exact))[0].keys:
         return {exact}
     return {lease_id async for _, lease_id in _leased_keys(store)}

@@ -30,7 +30,7 @@ async def load(store: Store, limit: int = 10, order: str = "cost") -> Answers:
         for row in (row for table in tables for row in table["rows"]):
             row["prefix"] = to_wire(as_bytes(row["prefix"]))
         space = report.space
-        # Without a quota, the lines have no forecasts.  The summary has the one that matters.
+        # Pass a quota of 0 to suppress the forecast lines.  The summary shows the relevant forecast.
         lines = lines_of(replace(report, space=space and replace(space, quota_bytes=0)))
         yield {
             "time": time.time(),

@@ -46,6 +46,7 @@ class Members:
         is_first = not self._listed
         _, found = await asyncio.gather(self._list(), asyncio.gather(*map(self._status, asked)))
         if is_first and self._listed:
+            # The member list has just arrived, so ask again with the advertised URLs too.
             return await self.ask()
         answers = dict(zip(asked, found, strict=True))
         statuses = [answer for answer in found if isinstance(answer, rpc_pb2.StatusResponse)]
@@ -119,7 +120,10 @@ class Members:
 
 
 def health(rows: Sequence[Json], failure: str, *, is_slow: bool = False) -> Json:
-    """Return a level (good, warning or bad), a title and one sentence.  ``failure`` is that of a read."""
+    """Return a level (good, warning or bad), a title and one sentence.
+
+    ``failure`` is the error of the last probe read, or empty.
+    """
     answering = sum(row["role"] not in _SILENT for row in rows)
     count = f"{answering} of {len(rows)} members answer." if len(rows) > 1 else "The only member answers."
     voters = [row for row in rows if not row["is_learner"]]

@@ -1,4 +1,4 @@
-"""The form of data between the page and the server.
+"""The wire format between the page and the server.
 
 JavaScript has neither byte strings nor 64-bit numbers.  So a key travels as text with one character for each
 byte, and an ID as hexadecimal text.  A number from 2^53 on, such as a revision, travels as decimal text.
@@ -13,7 +13,7 @@ __all__ = ["Answers", "Json", "RefusedError", "exact", "from_wire", "hex_id", "p
 Json: TypeAlias = dict[str, Any]
 #: A call may answer many times.  The page stops it when it has seen enough.
 Answers: TypeAlias = AsyncGenerator[Json, None]
-# The page draws itself again after each answer.
+# The minimum time between progress reports, because the page redraws after each answer.
 _REPORT_EVERY_S: Final = 0.2
 
 
@@ -30,7 +30,7 @@ def from_wire(key: str) -> bytes:
 
 
 def exact(data: object) -> object:
-    """Return the data with text for each number that JavaScript would round."""
+    """Return the data with a string for each number that JavaScript would round."""
     if isinstance(data, dict):
         return {name: exact(value) for name, value in data.items()}
     if isinstance(data, list | tuple):
@@ -39,7 +39,7 @@ def exact(data: object) -> object:
 
 
 def hex_id(number: int) -> str:
-    """Return the ID of a member or lease as kvctl accepts it; nothing for 0, which means none."""
+    """Return the ID of a member or lease as kvctl accepts it; "" for 0, which means none."""
     return f"{number:x}" if number else ""
 
 

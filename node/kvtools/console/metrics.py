@@ -51,7 +51,7 @@ class Scraper:
             result: Future[Metrics | None] = Future()
             result.set_running_or_notify_cancel()
             self._pending[endpoint] = asyncio.wrap_future(result)
-            # Not a thread of the event loop, which would wait for a frozen member at the exit.
+            # Use a daemon thread.  At exit, the loop's executor would wait for a frozen member.
             threading.Thread(target=self._read_one, args=(endpoint, result), daemon=True).start()
         if self._pending:
             await asyncio.wait(self._pending.values(), timeout=_WAIT_S)

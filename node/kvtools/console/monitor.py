@@ -43,7 +43,7 @@ class Monitor:
         self._updated = asyncio.Event()
 
     async def run(self) -> None:
-        """Sample until cancelled.  The two loops are apart, so that a slow read delays no status."""
+        """Sample until cancelled.  Two separate loops keep a slow read from delaying the status."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._follow_members())
             tasks.create_task(self._follow_traffic())
@@ -112,13 +112,13 @@ class Monitor:
             if time.monotonic() - last_s > _MAX_SAMPLE_GAP_S:
                 await self._updated.wait()  # The probe needs a recent revision to compare with.
             due_s = time.monotonic() + _SAMPLE_EVERY_S
-            # One after the other, because writing its metrics delays a member's answer to the probe.
+            # Probe first and scrape afterwards, because rendering the metrics would delay the probe.
             sample: Json = {"read_ms": await self._probe(), "time": time.time()}
             now_s = time.monotonic()
             revision = self._revision_at
             up = [row["endpoint"] for row in self._rows if row["role"] not in ("no answer", "not started")]
             metrics = await self._scraper.read(up)
-            # After a pause, a rate would be the mean of a time that the chart doesn't show.
+            # After a pause, a rate would be the average over a period that the chart doesn't show.
             if now_s - last_s < _MAX_SAMPLE_GAP_S:
                 sample |= _rates(self._metrics, metrics, now_s - last_s)
             if 0 < revision[1] - last_revision[1] < _MAX_SAMPLE_GAP_S:
@@ -130,16 +130,19 @@ class Monitor:
             await asyncio.sleep(due_s - time.monotonic())
 
     async def _probe(self) -> float | None:
-        """Return the milliseconds of a linearizable read, which needs a quorum."""
+        """Time a linearizable read in ms, or return None if it fails.
+
+        Also update ``store.has_quorum`` and the failure that the overview shows.
+        """
         key = self._store.readable[0].key if self._store.readable else b""
         begun_s = time.monotonic()
         revision = self._members.revision
         try:
             await self._store.client.range(key or b"\x00", count_only=True, timeout_s=_PROBE_TIMEOUT_S)
         except PermissionDeniedError:
-            pass  # The member has answered, as `kvctl endpoint health` counts it too.
+            pass  # A refusal counts as healthy, as in `kvctl endpoint health`.
         except KvClientError as error:
-            # Only a quorum makes new revisions.
+            # If the revision has advanced, the cluster has a quorum and is merely slow.
             self._is_slow = error.code in _OVERLOADED and 0 < revision < self._members.revision
             self._failure = "" if self._is_slow else error.text
             self._store.has_quorum = self._is_slow

@@ -51,7 +51,7 @@ async def _value_at(store: Store, key: bytes, revision: int) -> bytes:
 
 
 async def _compact_revision(store: Store, key: bytes) -> int:
-    """Return the oldest readable revision of a store that was compacted.  Only a watch is told."""
+    """Return the compact revision, which only the error of a watch reports."""
     try:
         async with store.client.watch(key, start_revision=1, require_leader=False) as watcher:
             await anext(watcher)
@@ -133,14 +133,14 @@ async def history(store: Store, key: bytes, revision: int = 0) -> Answers:
 
 
 async def _add_times(store: Store, versions: list[Json]) -> None:
-    with suppress(KvClientError):  # the list is useful without them, and etcd has none
+    with suppress(KvClientError):  # the times are optional, and etcd records none
         for version in versions:
             if written := await store.client.history.time_of(version["revision"]):
                 version["time_s"] = int(written.timestamp())
 
 
 async def difference(store: Store, key: bytes, old: int, new: int, reveals: bool = False) -> Answers:
-    """Answer with the changed lines between two revisions.  ``old`` is 0 for the time before the key."""
+    """Answer with the changed lines between two revisions.  ``old`` 0 compares with an empty value."""
     before = await _value_at(store, key, old) if old else b""
     after = await _value_at(store, key, new)
     yield await asyncio.to_thread(compare, key, before, after, reveals=reveals)

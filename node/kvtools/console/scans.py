@@ -1,4 +1,4 @@
-"""The two calls that read every key of a folder: a search, and what fills the store.
+"""The two calls that read every key of a folder: a search, and a breakdown of storage usage.
 
 Both hold one page and a bounded result at a time, and report their progress.
 """
@@ -24,7 +24,10 @@ _LARGEST_KEYS: Final = 10
 async def search(
     store: Store, key: bytes, text: bytes = b"", in_values: bool = False, start: bytes = b""
 ) -> Answers:
-    """Find ``text`` under the prefix ``key``, in any case.  After many matches, say where to go on."""
+    """Find ``text`` under the prefix ``key``, ignoring case.
+
+    After `_MAX_MATCHES` matches, stop and answer with the key at which to continue.
+    """
     wanted = as_text(text).casefold()
 
     def has_text(data: bytes) -> bool:
@@ -68,7 +71,7 @@ def _keep_largest(largest: list[_Entry], entry: _Entry, count: int) -> None:
 
 
 async def _skip_single_folders(store: Store, key: bytes) -> bytes:
-    """Descend while a folder has nothing but one subfolder, which would be the whole answer."""
+    """Descend while a folder has nothing but one subfolder, since one row would say nothing."""
     while True:
         rows: list[Json] = []
         async for more in children(store, key):

@@ -20,7 +20,7 @@ from kvtools.console.store import Store
 __all__ = ["serve"]
 
 _STATIC: Final = Path(__file__).with_name("static")
-# Python would take these from the system, where they may be wrong or missing.
+# Not `mimetypes`: it reads the system's tables, which may be wrong or missing.
 _TYPES: Final = {".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml", ".html": "text/html"}
 _HEADERS: Final = {
     "Content-Security-Policy": (
@@ -60,12 +60,14 @@ class _Site:
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        # Another site can point its own name at this address, but its requests then carry that name.
+        # This prevents DNS rebinding.  Another site can point its own name at this address, but its requests
+        # then carry that name.
         if not self._is_own_host(request):
             raise web.HTTPForbidden(text="The console doesn't answer under this host name.\n")
         if request.headers.get("Origin", f"http://{request.host}") != f"http://{request.host}":
             raise web.HTTPForbidden(text="The console doesn't answer requests from other sites.\n")
-        # Scripts and styles are the same for everyone.  A cookie would also go to other ports of this host.
+        # Static files hold no data, so they need no token.  The token is in the URL, because a cookie would
+        # also be sent to other ports of this host.
         token = request.query.get("token", "").encode(errors="replace")
         if request.match_info.handler != self._file and not secrets.compare_digest(
             token, self.token.encode()
@@ -76,7 +78,7 @@ class _Site:
         return await handler(request)
 
     def _is_own_host(self, request: web.Request) -> bool:
-        """Any port is accepted, because a tunnel may lead here."""
+        """Check the Host header.  Any port is accepted, because the user may connect through a tunnel."""
         host = request.headers.get("Host", "").lower()
         name = host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0]
         if name in self._hosts:

@@ -16,11 +16,13 @@ __all__ = ["NO_END", "Cursor", "Store", "merged", "overlap"]
 NO_END: Final = b"\x00"
 # A request whose range has more keys than this makes the next range narrower.
 _WIDE_KEYS: Final = 5000
-# A window is based on at most this many bytes of a key, which limits the requests needed to widen it.
+# A `Cursor`'s window is based on at most this many bytes of a key, which limits the requests needed to widen
+# it.
 _WINDOW_BYTES: Final = 256
 _PAGE_BYTES: Final = 2 << 20
 _FIRST_PAGE_KEYS: Final = 16
-# Sizes are unknown before a page is read, so this bounds what a run of large values costs the member.
+# The most keys in a page with values.  Their sizes are unknown in advance, so this bounds what a run of large
+# values costs the member.
 _PAGE_VALUES: Final = 256
 _PAGE_KEYS: Final = 1000
 
@@ -48,7 +50,7 @@ def merged(ranges: Sequence[KeyRange]) -> list[KeyRange]:
 
 
 def overlap(ones: Sequence[KeyRange], others: Sequence[KeyRange]) -> list[KeyRange]:
-    """Return the keys that are in both.  Each is a result of `merged`."""
+    """Return the intersection of two lists of ranges.  Both must come from `merged`."""
     parts = (
         KeyRange(max(own.key, other.key), _first_end(own.range_end, other.range_end))
         for own in ones
@@ -66,7 +68,7 @@ class Store:
     readable: Sequence[KeyRange] = (everything(),)
     #: Without a quorum, the console shows what one member has.
     has_quorum: bool = True
-    #: Each write of the console compares first, so these keys are readable too.
+    #: The ranges that the user may both read and write, because every write compares first.
     writable: Sequence[KeyRange] = (everything(),)
 
     def sees_all(self, folder: bytes) -> bool:
@@ -89,7 +91,10 @@ class Store:
     async def pages(
         self, folder: bytes, start: bytes = b"", *, keys_only: bool
     ) -> AsyncIterator[Sequence[kv_pb2.KeyValue]]:
-        """Yield the records of ``folder``.  Each page is current, so a compaction can't end a long scan."""
+        """Yield the records of ``folder``.
+
+        Each page is read at the latest revision, so a compaction can't abort a long scan.
+        """
         cursor = Cursor(self, folder)
         limit = _FIRST_PAGE_KEYS
         while page := await cursor.read(start, limit, keys_only=keys_only):
@@ -103,9 +108,11 @@ class Cursor:
     """Reads forward through a folder.
 
     etcd counts all keys of a range, whatever the limit.  Asking for the rest of a large folder at each step
-    would therefore take quadratic time.  So keys are taken as binary fractions, and a request covers a window
-    of ``2 ** -_bits``.  After a crowded window, the next is only as wide as the last step was long.  It grows
-    slowly while it has too few keys, because a leap would cover the rest of the folder again.
+    would therefore take quadratic time.  So each request covers only a window of the key space.
+
+    A key is read as a binary fraction between 0 and 1, and the window's width is ``2 ** -_bits``.  If a
+    window has too many keys, the next shrinks to the distance that the last page covered.  While windows have
+    too few keys they grow slowly, because a large step would cover the rest of the folder again.
     """
 
     def __init__(self, store: Store, folder: bytes) -> None:

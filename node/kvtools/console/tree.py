@@ -74,14 +74,14 @@ async def folder(store: Store, key: bytes, start: bytes = b"", limit: int = 100)
             yield {"counts": counts}
             counts = []
     if not key:
-        # etcd walks all keys to count them.
+        # Reuse the sum if it covers all keys, because etcd scans every key to count them.
         yield {"total": await store.count(key) if start or next_key else total}
 
 
 async def changes(store: Store) -> Answers:
     """Answer once the watch has started, then a few times a second with the latest changes.
 
-    If the next changes can't be had, the watch starts again and reports a gap.
+    If events are compacted or too large to receive, the watch restarts and reports a gap.
     """
     while True:
         has_started = False

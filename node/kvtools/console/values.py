@@ -30,8 +30,10 @@ class View:
 
     #: text, json, yaml or hex.  If the value has no such form, its best one is used.
     form: str = ""
+    #: Show the contents of Kubernetes Secrets.
     reveals: bool = False
     has_managed_fields: bool = False
+    #: Don't truncate a long value.
     is_whole: bool = False
 
 
@@ -45,12 +47,13 @@ def as_plain_text(value: bytes) -> str | None:
 
 
 def is_secret(key: bytes, value: bytes) -> bool:
-    """Return whether this is a Kubernetes Secret, by its place or by its content."""
+    """Return whether this is a Kubernetes Secret, by its key or by its content."""
     if _SECRETS_FOLDER.search(key):
         return not _ENCRYPTED.match(value)
     if b"Secret" not in value:
         return False
     if value.startswith(kubernetes.CBOR_MAGIC):
+        # In CBOR, D and F are the headers of byte strings with 4 and 6 bytes.
         return b"DkindFSecret" in value
     if value.startswith(kubernetes.MAGIC):
         return b"\x12\x06Secret" in value[:64]  # the kind in the envelope, even if the rest is damaged
@@ -108,7 +111,7 @@ def show(key: bytes, value: bytes, view: View) -> Json:
 
 
 def _kind(data: Any) -> str:
-    """Return the API version and kind of a Kubernetes object; nothing for other data."""
+    """Return the API version and kind of a Kubernetes object; "" for other data."""
     if isinstance(data, dict) and all(type(data.get(name)) is str for name in ("apiVersion", "kind")):
         return f"{data['apiVersion']} {data['kind']}"
     return ""

@@ -21,6 +21,7 @@ def main() -> None:
     if catches_interrupts:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     name = os.path.basename(sys.argv[0]).removesuffix(".exe")
+    # Try the fast path, which avoids the slow imports.  It returns None if the full command must run.
     if "get" in sys.argv or (name == "etcdctl" and "health" in sys.argv):
         from kvtools.ctl.probe import get, probe
 
@@ -31,5 +32,6 @@ def main() -> None:
     if catches_interrupts:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     code = run(sys.argv[1:], name if name in ("etcdctl", "etcdutl") else "")
-    # All output is flushed.  Python would now take 30 ms to free its modules, a fifth of a short command.
+    # All output is flushed.  Skip Python's shutdown, which takes 30 ms to free its modules, a fifth of a
+    # short command.
     os._exit(code)

@@ -20,7 +20,7 @@ from kvtools.ctl.session import EXIT_BAD_FEATURE, CommandFailedError, Session, d
 from kvtools.ctl.values import HEX_ID, LEASE_ID, REVISION
 from kvtools.output.stdout import flush, for_stderr
 
-# Some of these are defined in `commands` and `options`.  Released programs import them from here.
+# Some of these are defined in `commands` and `options`.  They are re-exported for backward compatibility.
 __all__ = [
     "KvctlCommand",
     "LazyGroup",

@@ -304,7 +304,7 @@ def restore(
 
 
 def _report_latest(listing: "Listing") -> dict[str, Any] | None:
-    """Return what a restore without a point would give, and print its warnings or its refusal."""
+    """Return what a restore of the latest state would give, and print its warnings or its refusal."""
     from kvtools.backup.catalog import time_text
     from kvtools.backup.plan import Request, plan_restore
     from kvtools.changes.errors import BackupError

@@ -124,7 +124,7 @@ class LazyGroup(click.Group):
         names = self.list_commands(ctx)
         wanted = args[0]
         found = [wanted] if wanted in names else [name for name in names if name.startswith(wanted)]
-        if found == ["role", "rollback"]:  # Scripts abbreviated `role` before there was `rollback`.
+        if found == ["role", "rollback"]:  # In existing scripts, these abbreviations mean `role`.
             found = ["role"]
         if len(found) != 1:
             if ctx.resilient_parsing:  # A shell asks for completions, and would show the traceback.

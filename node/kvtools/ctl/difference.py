@@ -15,7 +15,7 @@ _LINE: Final = re.compile(rb"[^\n]*\n|[^\n]+")
 
 
 def readable(data: bytes) -> str:
-    """Return one line in which letters are as they are, and all that is invisible is an escape."""
+    """Return the data as one line, with all unprintable characters escaped."""
     text = data.decode(errors="surrogateescape").replace("\\", "\\\\")
     if not text.isprintable():
         text = "".join(letter if letter.isprintable() else _escape(letter) for letter in text)
@@ -39,7 +39,7 @@ def _texts(lines: list[bytes], shows_end: bool) -> list[str]:
 
 
 def _around_change(*texts: str) -> list[str]:
-    """Leave out most of what the texts have in common at their start and at their end."""
+    """Shorten the strings' common prefix and suffix to a little context."""
     head = len(common_prefix(texts))
     tail = len(common_prefix([text[head:][::-1] for text in texts]))
     head, tail = (max(same - _CONTEXT_CHARACTERS, 0) for same in (head, tail))

@@ -154,9 +154,10 @@ async def _health_of(name: str) -> EndpointHealth:
 
 
 async def follow_state(client: Client) -> FollowState:
+    """Return the cluster's migration state, which says whether `kvctl migrate switch` has fenced it."""
     try:
         return (await control.status(client)).state
-    except FollowError:  # the server knows no fence but an alarm
+    except FollowError:  # etcd and version 0.1.0 lack the Follow service
         return FollowState()
 
 

@@ -114,6 +114,7 @@ def export(
 
 
 def _has_content(name: str) -> bool:
+    """Return whether the file exists and is larger than an empty export."""
     return name != "-" and Path(name).is_file() and Path(name).stat().st_size > len(Encoder("json").end())
 
 

@@ -27,7 +27,8 @@ __all__ = ["import_"]
 
 _PIECE_BYTES = 1 << 20
 _EXIT_INVALID_INPUT = 3
-#: How many names of a file are looked up, one request each, to recognize an edited export.
+#: How many of a file's top-level names are looked up in the cluster, to recognize an edited export.  Each
+#: costs a request.
 _SAMPLED_NAMES = 1000
 
 
@@ -157,7 +158,7 @@ def import_(
 
 
 class _DoublePrefixCheck:
-    """Notices a file whose outermost names begin with the prefix of --under already."""
+    """Detects a file whose keys already begin with the --under prefix, and would get it twice."""
 
     def __init__(self, under: str) -> None:
         self._under = under
@@ -195,7 +196,7 @@ class _DoublePrefixCheck:
     async def _is_mistake(self, client: Client) -> bool:
         if await _has_any(client, self._first_names):
             return True
-        # With these keys, the same import has run before.
+        # If the keys with the doubled prefix exist, the same import has run before.
         doubled = [joined(as_bytes(self._under), name) for name in self._first_names]
         return self._is_export and not await _has_any(client, doubled)
 

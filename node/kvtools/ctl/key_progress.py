@@ -17,7 +17,7 @@ def key_progress(phase: str, total: int | None = None) -> Iterator[Callable[[int
     from rich.progress import BarColumn, Progress, TimeElapsedColumn
 
     columns = phase, BarColumn(), "{task.completed:,} keys", TimeElapsedColumn()
-    # rich would otherwise send a pipe's output to the terminal.
+    # Redirect stdout only if it is a terminal.  Otherwise rich would send piped output to the terminal.
     with Progress(
         *columns, console=Console(stderr=True), transient=True, redirect_stdout=sys.stdout.isatty()
     ) as bar:

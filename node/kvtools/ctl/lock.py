@@ -40,7 +40,7 @@ class _LockCommand(KvctlCommand):
             # The help would end kvctl with status 0, without running COMMAND.
             raise click.UsageError(f"{asks_help[0]} would go to kvctl, not to the command; {advice}", ctx)
         if options:
-            # Without its value, which may be a password.
+            # Name the option without its value, which may be a password.
             name = options[0].partition("=")[0] if options[0].startswith("--") else options[0][:2]
             warn(f"{name} goes to kvctl, not to the command; {advice}")
         elif "--" in words:
@@ -141,7 +141,7 @@ async def _run(program: Sequence[str], mutex: Mutex, stopped: asyncio.Event, los
         click.echo(f"The lock is lost. Sending SIGTERM to {program[0]}.", err=True)
         terminate()
     code = await process.wait()
-    with contextlib.suppress(KvClientError):  # Without an answer, the last renewal vouches for the lease.
+    with contextlib.suppress(KvClientError):  # If the check fails, rely on the lease's last renewal.
         if not await mutex.owned():
             raise CommandFailedError(_LOST)
     if code < 0:

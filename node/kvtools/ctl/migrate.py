@@ -1,7 +1,7 @@
 """migrate, migrate status, migrate switch.
 
 `migrate` runs the follower: the process that copies a source into this cluster, and keeps the copy up to
-date.  The switch stops the source's writes with a fence, and lets this cluster take over.  See
+date.  The switch fences the source (blocks its writes), and lets this cluster take over.  See
 `kvtools.migrate`.
 """
 
@@ -37,7 +37,8 @@ __all__ = ["migrate"]
 
 T = TypeVar("T")
 
-#: A server tells a lease's remaining time in whole seconds, so a shorter watch could miss any renewal.
+#: The minimum for --watch-source.  Servers report TTLs in whole seconds, so a shorter time could miss
+#: renewals.
 _MIN_WATCH_S = 3
 _PROBES_WARNING = (
     "the switch stops the source with an alarm, which fails its health probes.  First turn off its liveness"
@@ -69,7 +70,7 @@ def _follow(**params: Any) -> None:
 
     credentials = _credentials(params["from_user"], params["from_password"])
     if credentials is not None:
-        session().default_to(credentials)  # the users are copied
+        session().default_to(credentials)  # the target gets a copy of the source's users
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
     logger = logging.getLogger("kvtools.migrate")
@@ -94,6 +95,7 @@ def _follow(**params: Any) -> None:
 
 
 async def _follow_then_watch_source(follower: "Follower", source: Client) -> None:
+    """Run until the switch.  If only an alarm fences the source, then look for clients left there."""
     from kvtools.migrate.fence import has_own_fence
     from kvtools.migrate.stragglers import find_stragglers, renewal_period_s
 
@@ -111,7 +113,10 @@ async def _follow_then_watch_source(follower: "Follower", source: Client) -> Non
 
 
 async def _run_until_signal(follower: "Follower", source: Client) -> None:
-    """The first signal lets the follower finish its calls and a switch.  A second one ends it at once."""
+    """Run the follower.
+
+    On a signal, let it finish forwarded calls and a running switch.  A second signal cancels it at once.
+    """
     signals: asyncio.Queue[int] = asyncio.Queue()
     received = 0
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -229,6 +234,10 @@ def _print_following(response: FollowStatusResponse) -> None:
 
 
 def _warn_of_probes(response: FollowStatusResponse) -> None:
+    """Warn if fencing the source will need an alarm, which fails its health probes.
+
+    ``spares_probes`` means that the source can be fenced without an alarm.
+    """
     if response.state.phase == FollowState.FOLLOWING and not response.spares_probes:
         warn(_PROBES_WARNING)
 
@@ -294,7 +303,8 @@ async def _watch_source(state: FollowState, params: dict[str, Any], duration_s: 
 async def _repeat_switch(status: FollowStatusResponse, params: dict[str, Any], *, force: bool) -> bool:
     """Handle `switch` on a cluster that has switched already.
 
-    A script may retry after a timeout, but a person may also want a new move.  Only the source tells.
+    A script may retry after a timeout, but a person may also want a new migration.  It counts as a retry if
+    the source is still fenced and unchanged.
 
     Return whether the source's users have changed since the switch.
     """
@@ -329,7 +339,7 @@ async def _repeat_switch(status: FollowStatusResponse, params: dict[str, Any], *
 def _former_source(state: FollowState, params: dict[str, Any]) -> Client:
     """Return a client of the source from which the cluster has taken over.
 
-    Without --from options, the cluster's own may do: its users came from the source.
+    Without --from options, use this cluster's credentials, because its users were copied from the source.
     """
     endpoints = params["from"] or state.source
     credentials = _credentials(params["from_user"], params["from_password"])
@@ -379,7 +389,7 @@ def _switched_text(state: FollowState) -> str:
 
 
 def _past_move_text(state: FollowState) -> str:
-    """Say since when the cluster has not followed.  It doesn't know what has become of its source."""
+    """Say when the cluster stopped following.  It doesn't know the source's state since then."""
     since = f"{datetime.fromtimestamp(state.synced_ms // 1000, UTC):%FT%TZ}" if state.synced_ms else "then"
     return f"It has not followed {state.source} since {since}."
 
@@ -393,6 +403,7 @@ def _state_fields(state: FollowState) -> dict[str, object]:
         "switched_revision": state.switched_revision,
         "was_forced": state.was_forced,
         "pause_ms": state.pause_ms,
+        # True if the source's history was not proven to continue the copy's.
         "other_history": control.has_verdict(state),
         "source_may_be_stopped": bool(state.fence_id),
         "replaced_by": state.replaced_by,

@@ -29,7 +29,7 @@ def global_options(*, has_environment: bool) -> list[click.Option]:
         return option(*names, variable=variable, metavar=metavar, help=help)
 
     def flag(*names: str, variable: str, help: str) -> click.Option:  # noqa: A002
-        # Not False, because a missing option must not override one given in the other place.
+        # The default is None, so that a flag before the command's name isn't reset by its absence after it.
         return option(*names, variable=variable, is_flag=True, default=None, help=help)
 
     def duration(*names: str, variable: str, help: str) -> click.Option:  # noqa: A002

@@ -1,6 +1,6 @@
 """Just enough of gRPC for `probe`: a few small calls, one after the other, on a blocking socket.
 
-It reads no headers.  A server sends a message only if the call has succeeded.
+Response headers and trailers are not decoded.  A server sends a message only if the call has succeeded.
 """
 
 import socket
@@ -50,6 +50,7 @@ class PlainGrpc:
             + _frame(_DATA, _END_STREAM, self._stream, len(message).to_bytes(5) + message)
         )
         answer = self._answer(time.monotonic() + self._timeout_s)
+        # A gRPC message begins with a compression flag (0 here) and a 4-byte length.
         if int.from_bytes(answer[:5]) != len(answer) - 5:
             raise ValueError("the call has failed")
         return answer[5:]
@@ -84,7 +85,7 @@ class PlainGrpc:
 
 
 def fields(message: bytes, number: int) -> list[bytes]:
-    """Return the strings or messages in a field.  Raises ValueError or IndexError."""
+    """Return the values of a length-delimited protobuf field.  Raises ValueError or IndexError."""
     stream = BytesIO(message)
     found = []
     while stream.tell() < len(message):
@@ -102,7 +103,7 @@ def _frame(kind: int, flags: int, stream: int, body: bytes = b"") -> bytes:
 
 
 def _literal(text: bytes) -> bytes:
-    """A string of HPACK (RFC 7541)."""
+    """Encode an HPACK string literal (RFC 7541)."""
     return (bytes([len(text)]) if len(text) < 127 else b"\x7f" + _varint(len(text) - 127)) + text
 
 

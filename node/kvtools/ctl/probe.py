@@ -1,7 +1,10 @@
-"""Shortcuts for what probes and scripts run every few seconds: ``etcdctl endpoint health``, and ``get KEY``.
+"""Fast paths for what probes and scripts run every few seconds: ``etcdctl endpoint health``, and ``get KEY``.
 
-Importing grpc, protobuf, asyncio and click is most of their cost.  This module needs none of them.  It only
-confirms health, reports its timeouts, and prints a small value.  For all else, the full command runs.
+Importing grpc, protobuf, asyncio and click is most of their cost.  This module needs none of them.  It
+handles only a healthy endpoint, a health check that times out, and a small value.  In every other case, the
+full command runs.
+
+The numbers passed to `fields` are field numbers in etcd's protobuf messages.
 """
 
 import os
@@ -37,7 +40,10 @@ Options = dict[str, str]
 
 
 def probe(arguments: Sequence[str]) -> int | None:
-    """Return the exit status, or None if the full command must run.  Then nothing was printed."""
+    """Run ``endpoint health``, and return the exit status.
+
+    Return None, without printing anything, if the full command must run.
+    """
     endpoints: list[str] = []
     try:
         words, options = _parsed(arguments, _VALUE_OPTIONS, _FLAGS)
@@ -67,7 +73,10 @@ def probe(arguments: Sequence[str]) -> int | None:
 
 
 def get(arguments: Sequence[str]) -> int | None:
-    """Like `probe`.  It takes no password, because the full command might have to log in a second time."""
+    """Run ``get KEY``, and return like `probe`.
+
+    Passwords are not supported, because a fallback to the full command would log in a second time.
+    """
     try:
         (command, key), options = _parsed(
             arguments, ("endpoints", "cacert", "cert", "key"), ("print-value-only",)
@@ -79,6 +88,7 @@ def get(arguments: Sequence[str]) -> int | None:
         with _connected(endpoints[0], options | _GET_TIMEOUTS) as member:
             pairs = fields(member.call("KV/Range", key.encode()), 2)
         values = [b"".join(fields(pair, 5)) for pair in pairs]
+        # On a terminal, let the full command print "Nothing found."
         if not values and sys.stderr.isatty():
             return None
         for value in values:
@@ -94,7 +104,10 @@ def get(arguments: Sequence[str]) -> int | None:
 def _parsed(
     arguments: Sequence[str], texts: Sequence[str], switches: Sequence[str]
 ) -> tuple[list[str], Options]:
-    """Return the words and the options.  Raise ValueError unless all options are known here."""
+    """Return the positional arguments and the options, including those from the environment.
+
+    ``texts`` names the options with a value, and ``switches`` the flags.  Raise ValueError for any other.
+    """
     given: Options = {}
     words = []
     rest = list(arguments)

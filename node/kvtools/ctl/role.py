@@ -93,7 +93,8 @@ def grant_permission(name: str, access: str, **params: Any) -> None:
 def revoke_permission(name: str, **params: Any) -> None:
     """Revoke a permission.  KEY and RANGE_END must be the same as when it was granted."""
     if params["range_end"] and not params["key"]:
-        # Up to 0.2.0, a grant ignored this end too.  The same arguments must still revoke it.
+        # Versions up to 0.2.0 ignored RANGE_END in a grant with an empty KEY.  The same arguments must still
+        # revoke such a permission.
         warn("RANGE_END is ignored: it needs a KEY that isn't empty")
         params["range_end"] = None
     keys = _keys(params)

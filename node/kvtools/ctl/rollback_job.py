@@ -1,4 +1,4 @@
-"""What `kvctl rollback`, `import` and `backup undelete` share: the phases, and the line for each key."""
+"""The phases and the per-key output that `kvctl rollback`, `import` and `backup undelete` share."""
 
 import json
 from base64 import b64encode
@@ -34,9 +34,10 @@ from kvtools.output.stdout import is_terminal
 __all__ = ["Job"]
 
 _VERIFY_TRIES = 3
-#: If less than the first fraction of its store is free, a member may limit a prefix to the second fraction of
-#: the free space.  Both are a little stricter than in `kvnode.api.quotas.history`.
+#: When less than _LOW_SPACE_RATIO of its store is free, a member may limit a prefix to _PREFIX_SHARE of the
+#: free space.  Both values are a little stricter than in `kvnode.api.quotas.history`.
 _LOW_SPACE_RATIO, _PREFIX_SHARE = 0.2, 0.05
+#: The estimated storage overhead of one put, besides its key and value.
 _RECORD_BYTES = 32
 
 
@@ -68,7 +69,7 @@ class Job(ExitStack):
         self.is_in_doubt = False
         #: How many keys have their old value again, although somebody has deleted them meanwhile.
         self.maybe_back = 0
-        #: The keys that were shown as not having their old state.
+        #: The keys already reported as not rolled back, so that `verify` doesn't report them again.
         self._reported_keys: set[bytes] = set()
         self._put_bytes = 0
 
@@ -139,7 +140,7 @@ class Job(ExitStack):
         return step._replace(reason=reason) if reason else None
 
     def write(self, *, was_shown: bool) -> None:
-        """Print what happens to each key.  If the plan ``was_shown``, print only where it fails."""
+        """Write the plan, and print each key's outcome.  If the plan ``was_shown``, print only failures."""
         rounds = Rounds(self._prefix, self._link.start, self.seen_revision)
 
         async def work(client: Client) -> None:
@@ -197,7 +198,8 @@ class Job(ExitStack):
     async def _may_lack_room(self, client: Client) -> bool:
         """Whether the store may be too full for the puts, which must then come before the removals.
 
-        Removals free nothing in the store, and add to the history for which a prefix is refused.
+        Deleting frees no space until a compaction.  It adds to the prefix's history, and a nearly full member
+        refuses puts to a prefix with too much history.
         """
         with suppress(KvClientError):  # not every user may ask
             status = await client.maintenance.status()
@@ -207,7 +209,7 @@ class Job(ExitStack):
         return False
 
     def _shrinking_steps_first(self) -> Iterator[Step]:
-        """Yield the plan in an order in which every write fits into the quotas if the result does."""
+        """Yield the steps that free quota first, so that no write exceeds a quota unless the result does."""
         for makes_room in (True, False):
             yield from (step for step in map(Step._make, self._steps.read()) if step.makes_room is makes_room)
 

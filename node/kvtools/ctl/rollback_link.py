@@ -22,7 +22,11 @@ T = TypeVar("T")
 
 
 class Link:
-    """Runs each phase with a client.  If the cluster can't prove its history, all share one connection."""
+    """Runs each phase with a client.
+
+    If the cluster can't prove its history after a reconnect, all phases share one pinned client, which fails
+    instead of reconnecting.
+    """
 
     def __init__(self, prefix: bytes, stack: ExitStack) -> None:
         self._pinned: tuple[asyncio.Runner, Client] | None = None
@@ -63,8 +67,8 @@ class Link:
 async def _connect(stack: AsyncExitStack, prefix: bytes) -> Client:
     client = await stack.enter_async_context(session().client())
     pinned_client = await stack.enter_async_context(pinned(client))
-    # A load balancer keeps the connection when its server goes, but ends the streams.  This watch notices
-    # that, and makes the pinned client fail.
+    # A load balancer keeps the connection open when its backend dies, but ends the streams.  This watch
+    # notices that, and makes the pinned client fail.
     watcher = await stack.enter_async_context(pinned_client.watch(prefix_range(prefix).key, no_puts=True))
     stack.callback(asyncio.create_task(_read_to_end(watcher)).cancel)
     return pinned_client

@@ -71,7 +71,7 @@ class Session:
     discovery_srv: str | None = None
     discovery_srv_name: str | None = None
     insecure_discovery: bool | None = None
-    #: "etcdctl" or "etcdutl" if kvctl was called by that name.  It then prints and writes what they do.
+    #: "etcdctl" or "etcdutl" if kvctl was called by that name.  It then mimics their output and files.
     etcd_name: str = ""
     #: The options as they were before the mounted Secret filled them in.
     _given: "Access | None" = None
@@ -99,7 +99,9 @@ class Session:
             raise CommandFailedError(text, exit_code=EXIT_BAD_FEATURE)
 
     def client(self) -> "Client":
-        """Return a client for the endpoints in the options.  It follows the mounted Secret, if that is used.
+        """Return a client for the endpoints in the options.
+
+        Missing options are filled in from the mounted Secret, and the client then picks up changes to it.
 
         Raises:
             click.UsageError: An endpoint or a TLS option is wrong.
@@ -246,7 +248,8 @@ class Session:
         from kvtools.output.formats import printer_for
         from kvtools.output.stdout import is_terminal
 
-        may_choose = self.write_out is None and not self.etcd_name  # Scripts also run `docker exec -t`.
+        # Under etcdctl's name, never switch to tables: scripts also get a terminal, with `docker exec -t`.
+        may_choose = self.write_out is None and not self.etcd_name
         if may_choose and for_people == "table" and is_terminal() and not self.is_hex:
             from kvtools.output.table import TablePrinter
 
@@ -255,7 +258,7 @@ class Session:
 
 
 def say(text: str) -> None:
-    """Tell a person at a terminal what kvctl waits for.  Scripts don't get this."""
+    """Print a hint on standard error, but only if that is a terminal."""
     if sys.stderr.isatty():
         click.echo(text, err=True)
 

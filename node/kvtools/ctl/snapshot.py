@@ -64,6 +64,7 @@ async def _save(
         async with asyncio.timeout(session().command_timeout_s):
             return await save_snapshot(client, file, on_progress=report, file_format=chosen)
 
+    # Under the name etcdctl, the default is etcd's format, unless the member would leave data out of it.
     if file_format or not session().etcd_name:
         return await save_as(file_format or "kvcluster")
     try:
@@ -78,7 +79,10 @@ async def _save(
 
 
 async def _is_complete(client: Client, file: Path) -> bool:
-    """Members up to 0.4.0 leave times and quotas out of etcd's format."""
+    """Return whether a snapshot in etcd's format has all data.
+
+    Members up to 0.4.0 leave out revision times and quotas.
+    """
     from kvtools.offline import has_history
 
     if has_history(file):
@@ -144,7 +148,7 @@ def status(file: Path) -> None:
 )
 @click.option("--mark-compacted", is_flag=True, help="Mark all revisions up to the new one as compacted.")
 @click.option("--skip-hash-check", is_flag=True, help="Take a snapshot of etcd whose SHA-256 is wrong.")
-# An option of etcdutl.
+# Accepted and ignored, for compatibility with etcdutl.
 @click.option("--initial-memory-map-size", hidden=True, expose_value=False)
 def restore(
     file: Path,

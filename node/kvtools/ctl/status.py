@@ -54,7 +54,7 @@ def status() -> None:
 
 
 async def _history(client: Client) -> tuple[Lineage | None, str]:
-    """Return the cluster's lineage, and a sentence about it."""
+    """Return the cluster's lineage (its history ID and where that branched off), and a sentence about it."""
     try:
         lineage = (await client.history.status()).lineage
     except KvClientError as error:

@@ -34,7 +34,7 @@ def read_line() -> str | None:
 
 
 def remaining_lines() -> list[str]:
-    """Return the unread lines that aren't empty.  Of a long input, return only the first ones."""
+    """Return the unread lines that aren't empty.  A long input is truncated."""
     try:
         rest = _read_pending(sys.stdin.fileno())
     except io.UnsupportedOperation:  # A program that calls kvctl has replaced sys.stdin.
@@ -43,7 +43,7 @@ def remaining_lines() -> list[str]:
 
 
 def _read_pending(descriptor: int) -> bytes:
-    if sys.platform == "win32":  # It can wait with a timeout only for sockets.
+    if sys.platform == "win32":  # On Windows, select() works only on sockets.
         return b"" if os.isatty(descriptor) else sys.stdin.buffer.read()
     deadline_s = time.monotonic() + (_PASTE_WAIT_S if os.isatty(descriptor) else _PIPE_WAIT_S)
     rest = b""

@@ -78,7 +78,7 @@ def parse_compare(line: str) -> rpc_pb2.Compare:
 
 
 def parse_operation(line: str) -> Operation:
-    """One request.
+    """Parse a get, put or del request.
 
     Raises:
         ValueError: It isn't one; the message quotes the line.

@@ -1,4 +1,4 @@
-"""Names the options that a command accepts and then doesn't use.
+"""Warns of options that a command accepts and then doesn't use.
 
 Scripts often pass one list of options to several commands, and get the right result.  So these are warnings.
 """
@@ -15,7 +15,7 @@ __all__ = ["check_global_options", "warn_of_lone_password", "warn_of_options", "
 
 
 def warn_of_options(names: Iterable[str | None], reason: str, ctx: click.Context | None = None) -> None:
-    """Warn of each of these parameters that was typed.  ``reason`` continues a sentence about it."""
+    """Warn of each of these parameters that was typed.  ``reason`` completes "is ignored: it ..."."""
     ctx = ctx or click.get_current_context()
     typed = {name for name in names if name and ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE}
     for param in ctx.command.params:
@@ -31,8 +31,7 @@ def warn_of_lone_password(user: str | None, password: str | None, option_prefix:
 def check_global_options(ctx: click.Context) -> None:
     """Check a command from standard input, which can't have its own cluster, user or output format.
 
-    Raises:
-        click.UsageError: The line would run elsewhere than it says, or as another user.
+    Raises: click.UsageError: The line names other endpoints or another user than kvctl's command line.
     """
     line, reason = ctx.ensure_object(Session), "belongs on kvctl's own command line"
     if line.endpoints and not _addresses(line) & _addresses(session()):
@@ -47,7 +46,7 @@ def _addresses(options: Session) -> set[str]:
 
 
 def warn_of_repeats(ctx: click.Context, args: list[str]) -> None:
-    """Warn of a repeated prefix or list option.  Only its last value counts, but people expect all to."""
+    """Warn of a repeated prefix or list option.  Only its last value counts, which surprises people."""
     if ctx.resilient_parsing:
         return
     _, _, typed = ctx.command.make_parser(ctx).parse_args(list(args))

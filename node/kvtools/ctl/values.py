@@ -22,14 +22,16 @@ __all__ = [
     "unquote",
 ]
 
-#: What separates words, as in etcdctl.  Python's own idea of a space includes characters that occur in keys.
+#: What separates words, as in etcdctl.  Python's definition of whitespace includes characters that occur in
+#: keys.
 BLANKS = " \t\n\f\r"
 
 _AGE = re.compile(r"(?=[\d.])(?:(?P<days>\d+)d)?(?P<rest>[\d.][\w.]*[smh])?(?: +ago)?")
 _UNIT_WORD = re.compile(r" *(second|sec|minute|min|hour|day)s?\b")
-#: `fromisoformat` alone takes any character after the date.  It reads ``14-05`` as an hour and a zone, and
-#: ``14.30`` as 0.3 s past the hour.  A zone in ``1405-10`` may be meant as seconds, and ``+02:00`` after a
-#: date as a zone.
+#: `_SPELLING` admits only unambiguous times, because `fromisoformat` is too lenient.  That function accepts
+#: any character after the date, reads ``14-05`` as an hour and a zone, and ``14.30`` as 0.3 s past the hour.
+#: It also reads a zone in ``1405-10``, where the user may mean seconds, and a time in ``+02:00`` after a
+#: date, where the user may mean a zone.
 _DATE = r"\d{4}(-\d\d-\d\d|\d{4}|-?W\d\d(-?\d)?)"
 _ZONE = r" ?(Z|[+-]\d\d:[0-5]\d(:\d\d)?|\+\d\d([0-5]\d){0,2})"
 _CLOCK = (
@@ -55,7 +57,7 @@ class _Duration(click.ParamType[float]):
 
 
 class _KeepaliveDuration(_Duration):
-    """Also takes a negative number, as released versions do."""
+    """A duration that may also be a negative number, for backward compatibility."""
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
         if re.fullmatch(r"-\d+(\.\d*)?", str(value)):

@@ -35,7 +35,8 @@ _Text = TypeVar("_Text", str, bytes)
 MAX_DEPTH: Final = 100
 #: Marks base64 data.  In YAML it is a tag; in JSON, the start of a string.
 BINARY: Final = "!!binary "
-#: Without these lines, half of a YAML export would be valid, and `import --prune` would delete the rest.
+#: The first and last line of a YAML export.  Without them, a truncated file would be valid, and `import
+#: --prune` would delete the missing keys.
 YAML_START: Final = '# kvctl export, complete only with the line "# end"\n'
 YAML_END: Final = "# end\n"
 

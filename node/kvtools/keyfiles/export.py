@@ -19,13 +19,13 @@ __all__ = ["Encoder", "NestingEncoder", "begins_like_export", "export_keys", "pr
 
 #: JSON allows these in a string, but YAML doesn't, or editors hide or replace them.
 _INVISIBLE: Final = re.compile(r"[\x7f-\xa0\u200b\u2028-\u202e\u2066-\u2069\ufeff\ufffe\uffff]")
-#: Every YAML parser takes this for a string without quotes.
+#: Strings that need no quotes, because every YAML parser reads them as strings.
 _PLAIN: Final = re.compile(r"(?!(?:y|n|yes|no|on|off|true|false|null)$)[a-z/][\w./-]*", re.I | re.ASCII)
 #: Text that can't be a YAML block: editors would trim it, or it would need an indentation indicator.
 _UNFIT_FOR_BLOCK: Final = re.compile(r"\A\s| $|\n\n\Z", re.MULTILINE)
 #: YAML parsers look only 1024 bytes ahead for a key's colon, and a character has up to four.
 _SIMPLE_KEY_CHARACTERS: Final = 250
-#: A byte order mark may come first, and the last line may be cut.
+#: Matches the start of a JSON export.  A byte order mark may come first, and the last line may be cut.
 _JSON_EXPORT: Final = re.compile(rb'[\x80-\xff]*\{\n(?:  ".*",?\n)*+(?:\}\n*|  ".*| *)')
 _PLAIN_JSON_KEY: Final = re.compile(rb'\n  "([\w./:-]+)": ')
 #: Values that a nested file writes without quotes, because formatters leave them unchanged.
@@ -47,7 +47,8 @@ async def export_keys(
     Args:
         revision: 0 means the present one.
         on_progress: Called with the number of keys so far.
-        includes: Chooses the keys.  The receipts of updates are left out, unless the prefix names them.
+        includes: A filter for the keys.  Receipts (the bookkeeping keys of the client's ``update``) are left
+            out, unless the prefix names them.
         is_nested: Leave out the prefix, and nest the rest.  This keeps all keys in memory.
     """
     encoder = NestingEncoder(file_format, prefix) if is_nested else Encoder(file_format)
@@ -87,7 +88,10 @@ class Encoder:
 
 
 class NestingEncoder(Encoder):
-    """Collects the pairs, because only the last key of a folder tells whether it is a list."""
+    """Writes a nested file.
+
+    It buffers all pairs, because only a folder's last key shows whether the folder is a list.
+    """
 
     def __init__(self, file_format: Format, prefix: bytes) -> None:
         super().__init__(file_format)

@@ -1,7 +1,7 @@
 """Reads a JSON object, flat or nested, and the records of `etcdctl get -w json` and `consul kv export`.
 
-A word such as "blue" is valid base64.  So records are base64 unless the caller says otherwise,
-whatever their values look like.
+The encoding of records can't be detected, because a word such as "blue" is valid base64 too.  So they are
+read as base64 unless the caller says otherwise.
 """
 
 from collections.abc import Callable, Generator, Iterator
@@ -73,6 +73,7 @@ class _Reader:
             yield self._entry(record, line, from_string)
 
     def read_object(self) -> Iterator[Entry]:
+        """Read a top-level object.  Its first fields show whether it is etcdctl's output or a mapping."""
         fields = self._fields()
         # A formatter may have moved etcdctl's "count" and "more" to the front, where they look like keys.
         first: list[Entry] = []
@@ -124,6 +125,7 @@ class _Reader:
             yield key, line, from_string(value if isinstance(value, str) else str(value).lower(), line)
 
     def _etcdctl(self, fields: Fields, totals: list[Entry]) -> Iterator[Entry]:
+        """Read etcdctl's output.  ``totals`` has the "count" and "more" fields that were already read."""
         count = 0
         for line, name in fields:
             if name == "kvs":

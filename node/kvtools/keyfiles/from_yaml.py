@@ -25,10 +25,11 @@ __all__ = ["read_yaml"]
 
 _TAG: Final = "tag:yaml.org,2002:"
 _TAGS: Final = {None, *(_TAG + name for name in ("str", "binary", "int", "float", "bool", "map", "seq"))}
-#: With aliases of aliases, a few lines can stand for billions of values.
+#: The most nodes that aliases may expand to.  With nested aliases, a few lines can stand for billions of
+#: values.
 _MAX_COPIES: Final = 200_000
 
-#: The parts of a mapping or a list each have the number of their line.
+#: A parsed value.  Each item of a mapping or list is paired with its line number.
 Node: TypeAlias = "bytes | dict[bytes, tuple[int, Node]] | list[tuple[int, Node]] | None"
 
 
@@ -38,7 +39,7 @@ def read_yaml(
     on_name: Callable[[bytes], object],
     read_records: Callable[[Iterator[str]], Iterator[Entry]],
 ) -> Iterator[Entry]:
-    """Yield the entries of a YAML file.  ``on_name`` gets each outermost name.
+    """Yield the entries of a YAML file.  ``on_name`` gets each top-level key.
 
     ``read_records`` gets a list of records as JSON, so that both formats have the same rules.
     """
@@ -66,7 +67,7 @@ def read_yaml(
 
 
 def _checked_for_truncation(pieces: Iterator[str]) -> Iterator[str]:
-    """Pass the pieces on, and raise at the end of an export that was cut off."""
+    """Yield the pieces unchanged.  Raise at the end if they are a truncated export."""
     window = "\n"
     lines = 0
     is_open = False
@@ -81,13 +82,13 @@ def _checked_for_truncation(pieces: Iterator[str]) -> Iterator[str]:
 
 
 class _Composer:
-    """Builds one outermost value at a time, so that a flat file may have any size."""
+    """Builds one top-level value at a time, so that a flat file may have any size."""
 
     def __init__(self, events: Iterator[Any], *, knows_null: bool) -> None:
         #: Without --nulls, and outside a list of records, the word null is text like any other.
         self._knows_null = knows_null
         self._events = events
-        #: Each node with the number of nodes in it.
+        #: For each anchor, its node and the number of nodes that it expands to.
         self._anchors: dict[str, tuple[Node, int]] = {}
         self._nodes = self._copies = 0
 

@@ -36,7 +36,7 @@ class JsonStream:
         return self._line
 
     def peek(self) -> str:
-        """Go to the next character that isn't blank, and return it.  It is empty at the end."""
+        """Skip whitespace, and return the next character without consuming it; "" at the end."""
         while not (found := _TOKEN.search(self._text, self._position)):
             if not self._read_more():
                 return ""

@@ -8,14 +8,14 @@ __all__ = ["Tree", "nest"]
 
 Tree: TypeAlias = "bytes | list[Tree] | dict[bytes, Tree]"
 
-#: Nested at the top, these would make the file look like the output of `etcdctl get -w json`.
+#: The keys kvs/0 and header/revision stay flat.  Nested, they would look like `etcdctl get -w json` output.
 _ETCDCTL_FIELDS: Final = {b"kvs": b"0", b"header": b"revision"}
 
 
 def nest(values: dict[bytes, bytes], *, has_parent: bool, depth: int = 0) -> dict[bytes, Tree]:
     """Split the keys at their slashes, and return them as a tree.
 
-    A name can't have both a value and parts, so the parts of such a key keep their slashes.
+    A node can't have both a value and children.  So if ``a`` is a key, ``a/b`` stays flat beside it.
     """
     tree: dict[bytes, Tree] = {}
     folders: dict[bytes, dict[bytes, bytes]] = {}
@@ -23,7 +23,7 @@ def nest(values: dict[bytes, bytes], *, has_parent: bool, depth: int = 0) -> dic
         head, _, rest = name.partition(b"/")
         if head and head not in values and depth < MAX_DEPTH // 2:
             folders.setdefault(head, {})[rest] = value
-        else:  # `joined` takes one slash from the start of a name.
+        else:  # Double a leading slash, because an import strips one (see `entries.joined`).
             tree[b"/" + name if has_parent and name.startswith(b"/") else name] = value
     for head, parts in folders.items():
         inner = nest(parts, has_parent=True, depth=depth + 1)

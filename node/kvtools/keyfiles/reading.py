@@ -46,9 +46,11 @@ def read_entries(
     warn: Callable[[str], object] = lambda _: None,
     on_name: Callable[[bytes], object] = lambda _: None,
 ) -> Iterator[Entry]:
-    """Yield the entries in the file's order.  The first piece of ``data`` needs the first four bytes.
+    """Yield the entries in the file's order.
 
-    ``on_name`` gets each outermost name.
+    The first piece of ``data`` must include the file's first four bytes, which show its encoding.
+
+    ``on_name`` gets each top-level key.
     """
     pieces = _decoded(data)
     start = ""

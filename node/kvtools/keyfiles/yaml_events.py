@@ -1,4 +1,7 @@
-"""Parses YAML into events.  Both of PyYAML's parsers refuse some tabs that YAML allows."""
+"""Parses YAML into events.  Both of PyYAML's parsers refuse some tabs that YAML allows.
+
+`_TabLoader` extends the pure-Python parser to accept them.
+"""
 
 import re
 from collections.abc import Callable, Iterator
@@ -12,7 +15,7 @@ from kvtools.keyfiles.entries import BadFileError
 
 __all__ = ["yaml_events"]
 
-#: The parser takes the last three for line breaks, and would change a value that has one.
+#: Unprintable characters, plus three that the parser treats as line breaks, which would alter a value.
 _FORBIDDEN: Final = re.compile(Reader.NON_PRINTABLE.pattern + r"|[\x85\u2028\u2029]")
 #: A file without a tab within this many characters gets the C parser, which is much faster.
 _LOOKAHEAD: Final = 4 << 20
@@ -32,7 +35,10 @@ def yaml_events(pieces: Iterator[str]) -> Iterator[Any]:
 
 
 class _Input:
-    """Gives the pieces to the parser, which would name no line for a forbidden character."""
+    """A file-like input for the parser.
+
+    It rejects forbidden characters itself, because the parser's error has no line number.
+    """
 
     def __init__(self, pieces: Iterator[str]) -> None:
         self._pieces = pieces
@@ -71,7 +77,7 @@ _BASE: Final[Any] = yaml.BaseLoader
 
 
 class _TabLoader(yaml.BaseLoader):
-    """Takes a tab for a blank between tokens, but not as the indentation of a key or an item."""
+    """Accepts a tab as whitespace between tokens, but not as the indentation of a key or an item."""
 
     skips_tabs = False
     #: The last line that has text, and the last one that has a tab before any text.

@@ -24,7 +24,8 @@ __all__ = [
     "quota_of",
 ]
 
-#: The period over which growth is measured.  A member that started within it also counts its catching up.
+#: The period over which growth is measured.  A member that started within it also counts the writes that it
+#: applied to catch up.
 GROWTH_S: Final = 30
 #: The fields whose sum sorts the rows.
 ORDERS: Final = {
@@ -36,6 +37,7 @@ ORDERS: Final = {
     "refused": ("refused_per_s",),
 }
 
+#: "rest" is the row that sums up everything without a row of its own.
 Kind = Literal["user", "host", "prefix", "rest"]
 
 
@@ -44,7 +46,7 @@ class Member:
     name: str
     state: Literal["counted", "silent", "unsupported"]
     error: str = ""
-    #: For how long it has counted, up to ten minutes.
+    #: How long the member has been collecting statistics, up to ten minutes.
     period_s: float = 0.0
 
 
@@ -89,6 +91,7 @@ class Space:
 
     used_bytes: int
     quota_bytes: int
+    #: Forecasts from the growth in the last 30 s and in the last 10 minutes.
     recent: Forecast
     lasting: Forecast
 
@@ -100,6 +103,7 @@ class Cpu:
     cores: float
     clients: float
     replication: float
+    #: Background work, such as compactions.
     upkeep: float
 
 
@@ -110,7 +114,7 @@ class Memory:
     needed_bytes: int
     capacity_bytes: int
     warning: str
-    #: Who has added the most since the warning began.
+    #: The client that has added the most data since the warning began.
     heaviest_client: str
 
 
@@ -138,7 +142,7 @@ class Report:
     memory: Memory | None = None
     clients: list[Load] = field(default_factory=list)
     prefixes: list[Load] = field(default_factory=list)
-    #: The prefix that was looked into, if any, with its heaviest folders and keys.
+    #: The PREFIX argument of `kvctl top`, if any.  ``folders`` and ``keys`` are the heaviest under it.
     inside: str = ""
     folders: list[Load] = field(default_factory=list)
     keys: list[Load] = field(default_factory=list)
@@ -159,7 +163,8 @@ class Report:
 
 def add_up(answers: Sequence[TopResponse], limit: int, order: str = "cost") -> Report:
     """Combine the answers, one from each member and at least one, into a report."""
-    # All members apply the same changes, unless they are cut off or have just started.
+    # Take the growth from one up-to-date member.  All apply the same changes, unless they are partitioned or
+    # have just started.
     reference = max(
         answers,
         key=lambda answer: (
@@ -205,7 +210,10 @@ def quota_of(usage: QuotaUsage) -> Quota:
 
 
 def _rate(count: int, period_ms: int) -> float:
-    """Return the count per second.  A shorter period counts as a second, or a start would show a spike."""
+    """Return the count per second.
+
+    The period counts as at least 1 s, so that a member that has just started shows no spike.
+    """
     return count * 1000 / max(period_ms, 1000)
 
 

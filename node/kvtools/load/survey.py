@@ -17,13 +17,16 @@ __all__ = ["survey"]
 
 T = TypeVar("T")
 
-#: More than are shown, because a row that is heavy in the cluster may be light on one member.
+#: Fetch more rows than are shown, because a row that is heavy in the cluster may be light on one member.
 _ROWS_PER_MEMBER: Final = 100
 _UNSUPPORTED: Final = "it counts no load; that needs kvcluster 0.3.0 or later"
 
 
 async def survey(client: Client, limit: int, order: str = "cost", prefix: bytes = b"") -> Report:
-    """Return at most ``limit`` rows of each kind, besides the rest.  Failures are part of the report."""
+    """Return at most ``limit`` rows of each kind, plus one that sums up the rest.
+
+    Failures are part of the report.
+    """
     report, usage = await asyncio.gather(
         _load(client, limit, order, prefix), _outcome(client.quotas.usage(limit=limit))
     )
@@ -31,7 +34,7 @@ async def survey(client: Client, limit: int, order: str = "cost", prefix: bytes 
     if not isinstance(usage, KvClientError):
         report.quotas = [quota_of(row) for row in usage.usages]
         report.quota_count, report.is_counting_quotas = usage.count, usage.is_counting
-    elif usage.code is not StatusCode.UNIMPLEMENTED:  # A cluster with such a member has no quotas.
+    elif usage.code is not StatusCode.UNIMPLEMENTED:  # If the call is unknown, there are no quotas.
         report.quota_error = usage.text
     return report
 
@@ -76,7 +79,10 @@ async def _outcome(call: Awaitable[T]) -> T | KvClientError:
 
 
 def _by_member(outcomes: Iterable[object], listed: rpc_pb2.MemberListResponse) -> dict[int, TopResponse]:
-    """Two addresses may lead to one member, and an old address to another cluster."""
+    """Index the answers by member ID.
+
+    Two addresses may lead to the same member, and an old address to another cluster.
+    """
     return {
         outcome.header.member_id: outcome
         for outcome in outcomes

@@ -194,7 +194,7 @@ def _name(row: Load | Growth) -> str:
 
 
 def _printable(text: str) -> str:
-    """Escape line breaks and marks of direction too, with which a key could forge a row."""
+    """Escape unprintable characters.  With line breaks or bidi marks, a key could forge a row."""
     return quoted(text)[1:-1].replace('\\"', '"')
 
 

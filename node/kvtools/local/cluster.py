@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 
 __all__ = ["LocalCluster"]
 
-#: Has the client, peer and metrics port of each member.  Members find each other only at their old ports.
+#: Stores each member's client, peer and metrics port.  After a restart, members need the same ports to find
+#: each other.
 _PORTS_FILE: Final = "ports.json"
 _MAX_SIZE: Final = 9
 _MAX_PORT: Final = 65535

@@ -51,7 +51,7 @@ class _Leftovers:
                 self.reap()
 
     def reap(self) -> None:
-        """End the reaper's input, and wait until it has done its work."""
+        """Close the reaper's standard input, which starts its cleanup, and wait for it to exit."""
         process, self._reaper = self._reaper, None
         if process is not None:
             process.communicate()

@@ -184,7 +184,8 @@ class Member:
             return "\netcd_server_is_leader 1" in self.http_get("/metrics", timeout_s=5.0)[1]
 
         try:
-            # A leader that was frozen learns of its successor only when it asks the others.
+            # Check again after /readyz: a leader that was frozen learns of its successor only when it
+            # contacts the other members.
             return not self.is_paused and says_so() and self.passes("/readyz") and says_so()
         except NO_ANSWER:
             return False
@@ -222,13 +223,13 @@ class Member:
         # Variables such as ETCD_NAME are meant for another server, and would conflict with the flags.
         foreign = ("ETCD_", "NOTIFY_SOCKET")
         environment = {name: text for name, text in os.environ.items() if not name.startswith(foreign)}
-        # In a process group of its own, the member survives a Ctrl-C that its program handles.
+        # In a process group of its own, the member survives a Ctrl-C that the parent handles.
         return subprocess.Popen(
             argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment, process_group=0
         )
 
     def _request(self, port: int, path: str, body: bytes | None, timeout_s: float) -> tuple[int, str]:
-        # Not HTTPConnection: in a program's tests, VCR would record these requests or refuse them.
+        # Not HTTPConnection: in a program's tests, VCR.py would record these requests or refuse them.
         method, body = ("GET", b"") if body is None else ("POST", body)
         head = f"{method} {path} HTTP/1.1\r\nHost: {self.host}:{port}\r\nContent-Length: {len(body)}\r\n\r\n"
         with socket.create_connection((self.host, port), timeout_s) as connection:

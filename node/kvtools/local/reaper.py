@@ -1,8 +1,8 @@
-"""A program that waits until its parent has ended, and then kills its members and deletes their folders.
+"""A program that waits for its parent to exit, then kills the parent's members and deletes their folders.
 
-Its input has NUL-terminated entries: the absolute path of a folder, or the `identity` of a process.
-A member can't do this itself, because it may be frozen.  Linux's parent-death signal would already come at
-the end of the thread that has started the member.
+Its input has NUL-terminated entries: the absolute path of a folder, or the `identity` of a process.  A member
+can't watch the parent itself, because it may be frozen.  Linux's PR_SET_PDEATHSIG doesn't fit either: it
+fires as soon as the thread that started the member exits.
 """
 
 import os
@@ -23,10 +23,11 @@ def identity(pid: int) -> bytes:
         with open(f"/proc/{pid}/stat", "rb") as file:
             fields = file.read().rpartition(b")")[2].split()
     except OSError:
-        try:  # macOS has no /proc.  There, the ID would have to come round again within one login session.
+        try:  # macOS has no /proc. There, a mix-up needs the PID to be reused within one login session.
             return b"%d %d %d" % (pid, os.getpgid(pid), os.getsid(pid))
         except OSError:
             return b""
+    # Field 0 is the process's state (Z for a zombie), and field 19 its start time.
     return b"%d %s" % (pid, fields[19]) if fields and fields[0] != b"Z" else b""
 
 
@@ -43,7 +44,7 @@ def _read_entries(parent: int) -> list[bytes]:
 
 
 def _reap(entries: list[bytes]) -> None:
-    # Imported late, because a parent that cleans up by itself kills this program.
+    # Imported late, because they are rarely needed: a parent that cleans up itself kills this program first.
     import contextlib
     import shutil
     import signal

@@ -1,4 +1,7 @@
-"""Replicates the source's stream of changes into the standby cluster, through its Raft log."""
+"""Replicates the source's stream of changes into the standby cluster, through its Raft log.
+
+Leases, users and quotas have no revision, so the reader polls them.  A PROGRESS change ends each poll.
+"""
 
 import asyncio
 from collections import deque
@@ -15,12 +18,15 @@ from kvtools.migrate.steps import PART_BYTES, Steps
 
 __all__ = ["Feed"]
 
-#: With more than this in the queue, the feed stops reading the source's watch.
+#: With more bytes than this in the queue, the feed stops reading the source's watch.
 _QUEUED_BYTES: Final = 8 << 20
 
 
 class Feed:
-    """A queue between `read` and `write`.  One request is in flight at a time, and the next takes a batch."""
+    """A queue between `read` and `write`.
+
+    One request is in flight at a time, and the next batches the backlog.
+    """
 
     def __init__(self, reader: ChangeReader, steps: Steps, revision: int) -> None:
         self._reader = reader
@@ -35,7 +41,7 @@ class Feed:
         self._is_closed = False
 
     async def read(self) -> None:
-        """Queue the changes, without end."""
+        """Queue the source's changes until cancelled."""
         async with aclosing(self._reader.changes()) as changes:
             async for change in changes:
                 self.read_revision = change.revision
@@ -44,7 +50,7 @@ class Feed:
                     await self._wait()
 
     async def write(self) -> None:
-        """Apply the queued changes, without end."""
+        """Apply the queued changes to the standby until cancelled."""
         while True:
             while not self._queue:
                 await self._wait()
@@ -53,6 +59,7 @@ class Feed:
             while self._queue:
                 if isinstance(item := self._queue[0], int):
                     poll = item
+                # Leave 100 bytes for the request's other fields, so that it needn't be split.
                 elif data and len(data) + len(item) > PART_BYTES - 100:
                     break
                 else:
@@ -70,11 +77,11 @@ class Feed:
         self._wake()
 
     def allow_quotas(self) -> None:
-        """Copy the source's quotas from now on, because the cluster has their feature level."""
+        """Replicate quotas from now on.  Call this once the standby supports them (feature level 2)."""
         self._reader.tells_quotas = True
 
     def check_quotas(self) -> None:
-        """Raise `FollowError` if a switch would lose the source's quotas."""
+        """Raise `FollowError` if promoting the standby would lose the source's quotas."""
         if self._reader.has_quotas and not self._reader.tells_quotas:
             raise FollowError(
                 "the source has quotas for prefixes, and this cluster needs feature level 2 for them;"
@@ -82,7 +89,7 @@ class Feed:
             )
 
     def compacted(self, revision: int) -> None:
-        """Compact the cluster like the source, without waiting for a poll to find out."""
+        """Queue a compaction that the source has just made, without waiting for a poll to detect it."""
         self._add(
             Change(Kind.COMPACTION, self.read_revision, 0, revision.to_bytes(8, "big", signed=True)).encode()
         )

@@ -1,13 +1,14 @@
-"""A fence stops a source cluster's writes during a switch, in which a standby takes over from it.
+"""A fence blocks a source cluster's writes during a switch, in which a standby takes over from it.
 
 The ID of the switch names the fence's owner, so that only one of several standbys wins.  There are three
 kinds:
 
-- A kvcluster with feature level 2 stores the owner itself, and stays healthy.
+- A kvcluster whose members all support fences (feature level 2) stores the owner itself, and stays healthy.
 - etcd gets a CORRUPT alarm with the owner as its member ID.  NOSPACE would allow deletions and expiries.
-- An older kvcluster stores every client's alarm under ID 0, like a real one.  So the switch first grants a
-  lease as its claim.  During the alarm no lease can begin or end, and the lowest claim owns the alarm.
-  A full one grants no lease, so there the claim is one more NOSPACE alarm, which keeps its ID.
+- An older kvcluster stores any alarm that a client raises under member ID 0, like a real alarm.  So the
+  switch first grants a lease as its claim.  During the alarm no lease can begin or end, and the lowest claim
+  owns the alarm.  A source that is out of space grants no leases, so there the claim is an additional NOSPACE
+  alarm, which keeps its ID.
 """
 
 import asyncio
@@ -42,9 +43,10 @@ __all__ = ["FENCED", "HASH_TIMEOUT_S", "Fence", "has_own_fence", "is_claim", "ne
 #: How a server with a CORRUPT alarm refuses a write.
 FENCED: Final = "etcdserver: corrupt cluster"
 _NO_ID: Final = 0
-#: The upper half of the ID of each claim.
+#: The upper 32 bits of each claim's ID: "kvfc" in ASCII.
 _CLAIM: Final = 0x6B766663
-#: The claim of a follower that died before its alarm holds up other switches for this long.
+#: If a follower (the `kvctl migrate` process) dies between its claim and its alarm, the claim blocks other
+#: switches for this long.
 _CLAIM_TTL_S: Final = 30
 HASH_TIMEOUT_S: Final = 600.0
 
@@ -64,7 +66,7 @@ class Fence:
         self._claim = _CLAIM << 32 | owner & 0xFFFFFFFF
 
     async def obstacle(self) -> str:
-        """Say what has stopped the source, other than this fence."""
+        """Return a message if another fence or a CORRUPT alarm blocks the source's writes, and else ""."""
         state = (await _status(self._source)).state
         if state.fenced_by not in (0, self._owner):
             return (
@@ -79,7 +81,7 @@ class Fence:
         )
 
     async def has_rival(self) -> bool:
-        """Whether another switch has stopped the source.  A real alarm names a member or has no claim."""
+        """Whether another switch has fenced the source.  A real alarm names a member or has no claim."""
         if (await _status(self._source)).state.fenced_by not in (0, self._owner):
             return True
         owners = {alarm.memberID for alarm in await self._alarms()} - await member_ids(self._source)
@@ -88,7 +90,7 @@ class Fence:
         return bool(owners - {self._owner})
 
     async def check_in_charge(self) -> None:
-        """Refuse if another cluster takes the writes.  Stopping the source wouldn't stop that one."""
+        """Raise FollowError if another cluster takes the writes, which fencing the source wouldn't block."""
         if obstacle := await self.obstacle():
             raise FollowError(obstacle)
         state = (await _status(self._source)).state
@@ -101,14 +103,15 @@ class Fence:
         return any([await self._owns(alarm) for alarm in await self._alarms()])
 
     async def put_up(self, successor: str) -> None:
-        """Stop the source.  Only `confirm` tells whether this switch has won."""
+        """Block the source's writes.  Only `confirm` tells whether this switch has won."""
         source = self._source
         status = await _status(self._source)
         if status.has_level_2:
-            if not await self.is_up():  # it is an alarm if the level has risen since
+            if not await self.is_up():  # it may be up as an alarm, from before the source reached level 2
                 stop = FollowRequest(step=FollowRequest.STOP_WRITES, switch_id=self._owner, text=successor)
                 await control.step(source, stop)
             return
+        # An older kvcluster needs a claim.  The status has a header only if the source is a kvcluster.
         if status.HasField("header") or await _may_be_kvcluster(source):
             if await self.is_up():
                 return
@@ -117,7 +120,7 @@ class Fence:
         await source.call(ALARM, alarm)
 
     async def confirm(self, revision: int) -> None:
-        """Refuse unless this fence alone holds the source at ``revision``."""
+        """Raise FollowError unless only this fence blocks the source, and it is still at ``revision``."""
         if obstacle := await self.obstacle():
             raise FollowError(obstacle)
         is_stopped = (await _status(self._source)).state.fenced_by == self._owner or (
@@ -138,7 +141,8 @@ class Fence:
             if not own:
                 return
             if own[0].memberID == _NO_ID and await _members_differ(self._source):
-                self._alarm_owners.discard(self._owner)  # the members' own alarm would be this very one
+                # The members' data really differ, so the alarm may be real and must stay.
+                self._alarm_owners.discard(self._owner)
             else:
                 await self._source.maintenance.disarm(own[0])
 
@@ -160,7 +164,8 @@ class Fence:
     async def _winning_claims(self) -> set[int]:
         """Return the lowest claim that is a lease, or else all claims that are alarms.
 
-        At most one of those alarms was ever the only claim, and only its switch is in `_alarm_owners`.
+        A switch proceeds only if its alarm was the sole claim.  That is true for at most one of these claims,
+        and only that switch is in `_alarm_owners`.
         """
         return {min(leases)} if (leases := await self._claims()) else await self._alarm_claims()
 
@@ -177,7 +182,7 @@ class Fence:
 
     async def _grant_claim(self) -> None:
         self._alarm_owners.add(self._owner)
-        await self._revoke_claim()  # that of an earlier follower may be about to expire
+        await self._revoke_claim()  # an earlier follower's claim may be about to expire
         try:
             await self._source.call(LEASE_GRANT, LeaseGrantRequest(ID=self._claim, TTL=_CLAIM_TTL_S))
         except NoSpaceError:
@@ -199,7 +204,7 @@ class Fence:
                     raise
 
     async def _refuses_writes(self) -> bool:
-        """Try a write that would change nothing.  kvcluster's first release ignores a client's alarm."""
+        """Test the fence with a no-op write, because version 0.1.0 ignores an alarm that a client raises."""
         request = DeleteRangeRequest(key=b"kvcluster/" + secrets.token_hex().encode())
         try:
             await self._source.call(DELETE_RANGE, request)
@@ -216,12 +221,15 @@ def is_claim(number: int) -> bool:
 
 
 async def needs_alarm(source: Client) -> bool:
-    """Whether only an alarm stops this source.  Any alarm fails its health probes."""
+    """Whether only an alarm can fence this source.  Any alarm fails its health probes."""
     return not (await _status(source)).has_level_2
 
 
 async def has_own_fence(source: Client) -> bool:
-    """Whether the source is stopped without an alarm.  Only then does it refuse renewals and new users."""
+    """Whether the source is fenced without an alarm.
+
+    Only such a fence also blocks lease renewals and new users.
+    """
     return bool((await _status(source)).state.fenced_by)
 
 

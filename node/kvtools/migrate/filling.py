@@ -1,7 +1,7 @@
 """Fills a standby cluster from a snapshot of its source, in steps that go through its Raft log.
 
-Only the records after the cluster's revision are sent.  So the same code goes on after an interrupted fill,
-and catches up with a source that has compacted the revisions that the cluster needed next.
+Only the records after the cluster's revision are sent.  So the same code resumes an interrupted fill, and
+catches up with a source that has compacted the revisions that the cluster needed next.
 """
 
 import asyncio
@@ -35,7 +35,8 @@ Record = tuple[bytes, bytes]
 
 #: A lease's ID in its key, and its TTL at the beginning of its record.
 _NUMBER: Final = struct.Struct(">q")
-#: Leaves room for one more revision of the usual size, so that few requests need parts.
+#: A request is sent once it has this many bytes.  That leaves room for one more revision of the usual size,
+#: so that few requests have to be split.
 _PIECE_BYTES: Final = PART_BYTES * 2 // 3
 _REPORT_S: Final = 10.0
 
@@ -57,8 +58,10 @@ async def fill(
 
     Args:
         mark: The source's position in its history, which the cluster stores with the first records.
-        is_unchecked: Whether the cluster must refuse to switch until the result has been compared.
-        stages: Whether the cluster gets all steps before it carries out the first.
+        is_unchecked: Whether the cluster must refuse to take over until its copy has been compared with the
+            source.
+        stages: Whether the cluster stores all steps before it applies the first, so that it can finish even
+            if the source fails.
         digests: See `fill_requests`.
     """
     log.info("filling the cluster from a snapshot of %s", ",".join(source.endpoints))
@@ -115,8 +118,9 @@ def fill_requests(
         raise BackupError(f"the source's snapshot has only revision {snapshot_revision}, not {revision}")
     ttls_s: dict[int, int] = {}
     users: dict[bytes, bytes] = {}
-    #: By the hash of a key, its version at ``revision``.  Needed only if deletions since then were compacted.
-    #: It is empty if the cluster lacks that version.
+    #: Maps the hash of each surviving key to the revision and sub-revision of its version at ``revision``, or
+    #: to empty bytes if the cluster lacks that version.  The cluster deletes all other keys.  This is needed
+    #: only if the source has compacted the deletions since ``revision``.
     kept: dict[int, bytes] | None = {} if 1 < revision < compact_revision else None
     newer: Iterable[Record] = ()
     rest = (record for record in records if record[0] < REVISION_PREFIX or not is_seal_key(record[0]))
@@ -141,7 +145,8 @@ def fill_requests(
         )
     users_change = Change(Kind.USERS, snapshot_revision, 0, encode_records(users))
     if revision == 1 and users:
-        # Otherwise anybody could end the fill, and read what has arrived.
+        # Send the users first to an empty cluster (revision 1).  Without authentication, anybody could end
+        # the fill and read the keys that have arrived.
         yield FollowRequest(step=FollowRequest.CHANGES, data=users_change.encode())
     revisions = ((main, dict(group)) for main, group in groupby(newer, _main_revision))
     pieces: Iterable[tuple[int, dict[bytes, bytes]]] = revisions

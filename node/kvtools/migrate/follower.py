@@ -6,7 +6,7 @@ It is a client of both, not a Raft follower, and keeps all its state in the targ
 2.  Fill: copy a snapshot of the source, if the target has no complete copy yet.
 3.  Prove that the source still has the history from which the copy was made (`Proof`).
 4.  Follow: apply the source's changes (`Feed`), and forward clients' writes to it (`Relays`, `Forwarder`).
-5.  Switch, on request: stop the source's writes with a `Fence`, and promote the target (`Switch`).
+5.  Switch, on request: block the source's writes with a `Fence`, and promote the target (`Switch`).
 
 An error ends the attempt, and the next one starts from what the target has.  All calls to the source use one
 connection.  A new connection needs a new proof, because the source may have been restored meanwhile.
@@ -50,12 +50,13 @@ __all__ = ["Follower"]
 
 #: How often to report the source's revision, and to look for a request to switch.
 _STATUS_INTERVAL_S: Final = 0.5
-#: How often to poll leases, users and the compaction mark.
+#: How often to poll leases, users and the compact revision.
 _POLL_INTERVAL_S: Final = 1.0
 _FIRST_RETRY_S: Final = 0.05
 _MAX_RETRY_S: Final = 2.0
 _REPORT_TIMEOUT_S: Final = 2.0
-#: How often to ask whether something else has stopped the source.  etcd puts that question through its log.
+#: Check only at every Nth status poll whether another fence or an alarm blocks the source's writes.  In etcd,
+#: each check costs a Raft entry.
 _TICKS_PER_FENCE_CHECK: Final = 4
 
 log = logging.getLogger(__name__)
@@ -94,9 +95,10 @@ class Follower:
         self._steps: Steps | None = None
         self._replace_copy_at = replaces_at
         self._proof: Proof | None = None
-        #: The IDs of the switches that have raised an anonymous alarm at the source; see `Fence`.
+        #: The IDs of the switches that have raised an alarm without a member ID at the source; see `Fence`.
         self._alarm_owners: set[int] = set()
-        #: Whether something else has stopped the source, whose revision then says nothing about the lag.
+        #: Whether another fence or an alarm blocks the source's writes.  The source's revision then says
+        #: nothing about the lag.
         self._is_source_stopped = False
         #: False if the target may have switched before this process started.
         self._saw_unswitched = False
@@ -195,7 +197,10 @@ class Follower:
         self._relays.report()
 
     async def _checked_status(self) -> FollowStatusResponse:
-        """Return the target's status.  Raise if it has switched, or if this follower must stop."""
+        """Return the target's status.  Raise if it has switched, or if this follower must stop.
+
+        Also copy from the status whether a switch may have fenced the source, and which one raised an alarm.
+        """
         status = await control.status(self._target)
         state = status.state
         if state.phase == FollowState.SWITCHED:
@@ -208,12 +213,14 @@ class Follower:
         self._forwarder.is_fencing = bool(state.fence_id)
         if state.alarm_id:
             self._alarm_owners.add(state.alarm_id)
+        # A verdict means that the source was not proven to continue the copy.  Only --replace-copy-at
+        # overrides it.
         if control.has_verdict(state) and status.header.revision != self._replace_copy_at:
             raise FollowError(state.problem)
         return status
 
     async def _check_finished(self, state: FollowState) -> None:
-        """Raise unless the source is still stopped by the target's earlier switch.
+        """Raise unless the source is still fenced by the target's earlier switch.
 
         If it is, a supervisor has merely restarted the follower.  If not, somebody expects a new migration.
         """
@@ -241,7 +248,8 @@ class Follower:
             self._relays.report()
         await proof.prepare(steps, await self._checked_status())
         if steps.attempt > control.UNCHECKED:
-            # This attempt's ID marks the copy as unchecked.  Attaching with a new ID clears the mark.
+            # An attempt ID above UNCHECKED marks the copy as not yet compared with the source.  The
+            # comparison has now passed, so start a new attempt, whose ID clears the mark.
             return
         forwarder.source = source
         forwarder.source_id = state.source_id
@@ -252,6 +260,8 @@ class Follower:
         status = await self._checked_status()
         await prefer_voter(self._target)
         header = await current(source)
+        # Clusters that were started with the same flags share an ID, so the ID alone proves nothing.  A new
+        # target is empty (revision 1), so a source with a higher revision is another cluster.
         if (header.cluster_id, header.revision) == (status.header.cluster_id, 1):
             raise FollowError("a cluster can't follow itself: --from and --endpoints name the same one")
         wanted = FollowState(
@@ -279,7 +289,9 @@ class Follower:
             auth=auth,
             scratch=self._scratch,
         )
+        # Only a target with feature level 2 (no older members) stores quotas and the source's history ID.
         reader.tells_quotas = status.has_level_2
+        # The target's quota rules are unknown, so the first poll must send the source's.
         reader.told_quotas = None
         if status.has_level_2:
             await proof.note(steps, revision)
@@ -304,7 +316,10 @@ class Follower:
             feed.close()
 
     async def _serve_switches(self, proof: Proof, steps: Steps, feed: Feed) -> None:
-        """Poll the target for a request to switch, and carry it out."""
+        """Poll the target for a request to switch, and carry it out.
+
+        The same loop lifts stale fences, looks for other fences, and enables quotas once they are supported.
+        """
         source = proof.source
         await feed.sync()
         proof.has_users = True
@@ -327,7 +342,11 @@ class Follower:
                 await asyncio.sleep(_STATUS_INTERVAL_S)
 
     async def _check_other_fences(self, source: Client, state: FollowState) -> None:
-        """Report whether another cluster's switch, or an alarm, has stopped the source."""
+        """Report whether another cluster's switch, or an alarm, blocks the source's writes.
+
+        Also update ``spares_probes``: whether the source can be fenced without an alarm, which would fail its
+        health probes.
+        """
         self._forwarder.spares_probes = not await needs_alarm(source)
         fence = Fence(source, state.fence_id, self._alarm_owners)
         obstacle = await fence.obstacle()

@@ -22,7 +22,7 @@ from kvtools.migrate.fence import FENCED
 
 __all__ = ["FENCED", "Forwarder"]
 
-#: The same time for which a member waits for the answer.
+#: As long as a standby's member waits for the answer to a forwarded call.
 _TIMEOUT_S: Final = 7.0
 _TIMED_OUT: Final = "etcdserver: request timed out at the source of this cluster"
 
@@ -46,7 +46,10 @@ _LINEARIZABLE: Final = frozenset({RelayCall.REVISION, RelayCall.PUT, RelayCall.D
 
 
 class Forwarder:
-    """Forwards calls only while `feed` replicates the source, because their revisions come back that way."""
+    """Forwards calls to the source.
+
+    It does so only while `feed` is replicating, because the resulting revisions must reach the standby.
+    """
 
     def __init__(self, source: Client) -> None:
         #: While there is a feed, this is pinned to the connection on which the history was proven.
@@ -55,9 +58,10 @@ class Forwarder:
         self.feed: Feed | None = None
         #: Why the cluster doesn't follow at the moment.
         self.problem = "the follower is starting"
-        #: Whether the source can be stopped without an alarm, which would fail its health probes.
+        #: Whether the source can be fenced (its writes blocked) without an alarm, which would fail its health
+        #: probes.
         self.spares_probes = False
-        #: Whether a switch of this cluster may have stopped the source.
+        #: Whether a switch of this cluster may have fenced the source.
         self.is_fencing = False
         self._is_paused = False
         self._writes_in_flight = 0
@@ -67,7 +71,8 @@ class Forwarder:
     def paused(self) -> Iterator[None]:
         """Reject writes during this block.  The members retry them.
 
-        Renewals go on.  Otherwise leases could expire at the source during a switch that is then refused.
+        Lease renewals are still forwarded.  Otherwise leases could expire at the source during a switch that
+        is then refused.
         """
         self._is_paused = True
         try:
@@ -112,7 +117,7 @@ class Forwarder:
     async def _call(self, source: Client, call: RelayCall, feed: Feed) -> bytes:
         reached = feed.read_revision
         if call.method == RelayCall.COMPACT:
-            # Otherwise it could take away revisions that the cluster still needs.
+            # Catch up first, or the compaction could remove revisions that the standby still needs.
             await feed.reach((await current(source)).revision)
         if call.method == RelayCall.REVISION:
             response = RangeResponse(header=await current(source)).SerializeToString()
@@ -121,7 +126,7 @@ class Forwarder:
         if call.method == RelayCall.COMPACT:
             feed.compacted(CompactionRequest.FromString(call.request).revision)
         elif call.method in _LINEARIZABLE:
-            # All responses have their header in the same field, so one type can stand for all.
+            # All responses have their header in the same field, so any response type can parse it.
             self._check(CompactionResponse.FromString(response).header, reached)
         return response
 

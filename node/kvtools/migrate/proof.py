@@ -1,7 +1,9 @@
-"""Checks that a source still has the history of a standby's copy, before it may change that copy.
+"""Checks that a source still has the history of a standby's copy, before replicating from it.
 
 The standby stores a mark: the IDs of the source's history and term.  A fill copies a snapshot of the source.
 A refill does that again, if the source has compacted revisions that the copy lacks.
+
+Only a standby with feature level 2, which older members lack, can store a mark.
 """
 
 import asyncio
@@ -44,11 +46,11 @@ log = logging.getLogger(__name__)
 
 
 class Proof:
-    """The result of that check for one connection to the source, and the fills that depend on it.
+    """The state of the history check for one connection to the source, and the fills that depend on it.
 
     Args:
-        source: A pinned client.
-        replaces_at: The revision at which a person has given the copy up, or 0.
+        source: A pinned client, which never reconnects.
+        replaces_at: The revision at which the user allows replacing the copy (--replace-copy-at), or 0.
     """
 
     def __init__(self, source: Client, target: Client, replaces_at: int, scratch: Path | None) -> None:
@@ -60,13 +62,13 @@ class Proof:
         #: Whether the source has passed through the copy's state.
         self.is_proven = False
         self.is_filling = self._is_unchecked = False
-        #: Whether the users came over this connection.  A rolled-back source reuses its auth revisions.
+        #: Whether the users were read over this connection.  A rolled-back source reuses its auth revisions.
         self.has_users = False
         #: Whether the source has compacted the revision that the copy needs next.
         self.needs_refill = False
 
     def new_attempt(self, status: FollowStatusResponse) -> int:
-        """Return an ID for the next attempt, which also tells whether the copy may mix two histories."""
+        """Return an ID for the next attempt.  It is above UNCHECKED if the copy may mix two histories."""
         resumes = status.state.phase == FollowState.FILLING and not status.has_level_2
         is_unchecked = resumes or (status.state.attempt > control.UNCHECKED and not self.is_proven)
         return control.new_id() + (control.UNCHECKED if is_unchecked else 0)
@@ -92,7 +94,7 @@ class Proof:
         return (await steps.send(FollowRequest(step=FollowRequest.NOTE, source_mark=mark))).state
 
     async def keep_notes(self, steps: Steps, feed: Feed) -> None:
-        """Repeat `note` without end, as soon as the cluster's level allows it."""
+        """Call `note` periodically and after each new term, once the standby has feature level 2."""
         while not (await control.status(self._target)).has_level_2:
             await asyncio.sleep(_POLL_INTERVAL_S)
         while True:
@@ -132,10 +134,14 @@ class Proof:
         self.has_users = True
 
     async def _replace(self, steps: Steps, status: FollowStatusResponse, mismatch: Break) -> None:
-        """Follow an unproven source if a person has said so, and no revision would get a second meaning."""
+        """Accept an unproven source if --replace-copy-at allows it.
+
+        Refuse if one of the copy's revisions would then stand for different data.
+        """
         revision = status.header.revision
         if self._is_unchecked or status.state.is_unchecked or steps.attempt > control.UNCHECKED:
-            await steps.send(FollowRequest(step=FollowRequest.FILL))  # refuses clients and switches again
+            # An empty FILL step makes the standby refuse clients and switches again.
+            await steps.send(FollowRequest(step=FollowRequest.FILL))
             raise OtherSourceError(f"{mismatch.text}.  The fill was unfinished, so the copy can't be used")
         is_possible = mismatch.cause not in (Cause.DIFFERENT, Cause.OTHER_CLUSTER)
         if not is_possible or (await current(self.source)).revision < revision:
@@ -164,7 +170,7 @@ class Proof:
         await fill(self.source, steps, revision, self._scratch, mark=mark, stages=stages, digests=digests)
 
     async def _source_mark(self, revision: int = 0) -> Mark:
-        """Return the part of a revision's mark that the cluster doesn't know anyway."""
+        """Return a mark with only the history and term IDs.  The standby already knows the other fields."""
         if (status := await history_of(self.source)) is None:
             return Mark(0, 0)
         position = position_of(status.lineage, min(revision, status.lineage.revision))
@@ -183,7 +189,7 @@ def _mark_of_copy(status: FollowStatusResponse) -> Mark:
 
 
 async def check_finished_move(source: Client, state: FollowState) -> None:
-    """Refuse unless the source is still as the cluster's switch has left it."""
+    """Raise FollowError unless the source is unchanged since the cluster took over, and still fenced."""
     if state.was_forced:
         raise FollowError("that switch was forced")
     header = await current(source)
@@ -193,6 +199,10 @@ async def check_finished_move(source: Client, state: FollowState) -> None:
 
 
 async def has_missed_users(source: Client, status: FollowStatusResponse) -> bool:
-    """Whether users or roles have changed at the source since the switch.  No fence stops a removal."""
-    # Below feature level 2, the switch has left no mark.  The cluster's own auth revision was no higher then.
+    """Whether users or roles have changed at the source since the switch.
+
+    A fenced source refuses writes of keys, but still allows removals, such as deleting a user.
+    """
+    # Below feature level 2, the auth revision at the switch is not stored.  Use the cluster's current one,
+    # which is at least as high.
     return await auth_revision_of(source) > (_stored_mark(status.state).auth_revision or status.auth_revision)

@@ -18,7 +18,7 @@ from kvtools.changes.errors import BackupError
 
 __all__ = ["Deletions"]
 
-#: A server whose watch is behind ignores a request for progress.
+#: How long to wait before repeating a progress request.  A server ignores it while the watch lags.
 _PROGRESS_RETRY_S: Final = 0.1
 #: Give up after this many progress requests, because a proxy may ignore them all.
 _MAX_UNANSWERED: Final = 600
@@ -63,7 +63,7 @@ class Deletions:
                 await self._close()
 
     def forget(self, keys: Iterable[bytes]) -> None:
-        """Drop the keys that are done, or the rollback's own deletions would fill the memory."""
+        """Forget the finished keys.  Otherwise the rollback's own deletions would fill the memory."""
         for key in keys if self.first else ():
             self.first.pop(key, None)
 

@@ -35,8 +35,9 @@ class Outcome(StrEnum):
     OVERWRITTEN = "overwrite"
     REMOVED = "remove"
     UNCHANGED = "unchanged"
+    #: Somebody else has changed the key, so it is left alone.
     CHANGED = "changed"
-    #: Without its lease, nothing would delete the key again.
+    #: The key is skipped, because without its lease it would never expire.
     LEASE_ENDED = "lease-ended"
     REFUSED = "refused"
 
@@ -55,19 +56,20 @@ class Step(NamedTuple):
     seen_revision: int = 0
     #: The value that gets overwritten.
     seen_value: bytes = b""
-    #: Why the cluster has refused the write, what is unknown about a changed key, or what its lease means.
+    #: A remark for the user: why the write was refused, what is unknown about a changed key, or how its lease
+    #: is affected.
     reason: str = ""
 
     @property
     def keeps_newer_value(self) -> bool:
-        """Whether an ended lease leaves the key with another value than the old one."""
+        """Whether the key keeps its current, different value because its old lease has ended."""
         return (
             self.outcome is Outcome.LEASE_ENDED and self.seen_revision > 0 and self.seen_value != self.value
         )
 
     @property
     def makes_room(self) -> bool:
-        """Whether the write uses less of a quota."""
+        """Whether the write lowers quota usage, by deleting the key or shrinking its value."""
         shrinks = self.outcome is Outcome.OVERWRITTEN and len(self.value) < len(self.seen_value)
         return shrinks or self.outcome is Outcome.REMOVED
 

@@ -4,8 +4,8 @@ After each round, it checks for two things that a transaction can't detect: a ke
 and deleted again, and a cluster that was restored or replaced.
 
 The next round begins during that check.  After a failure, the unchecked batches are repeated on another
-connection, if the cluster there still has the checked ones.  Where nothing could prove that, the whole run
-has only one connection.
+connection, if the cluster there still has the checked ones.  If the cluster can't prove that (see
+`can_reconnect`), the whole run must use one connection.
 """
 
 import asyncio
@@ -39,7 +39,7 @@ _MAY_BE_BACK: Final = "it was deleted meanwhile, and an interrupted write may ha
 
 
 class ReplacedError(BackupError):
-    """The cluster no longer has the history that the plan was made for, or the earlier rounds."""
+    """The cluster no longer has the history that the plan was made for, or has lost earlier rounds."""
 
 
 async def status_of(
@@ -137,7 +137,10 @@ async def _next_round(results: AsyncGenerator[Sent, None]) -> list[Sent]:
 
 
 async def _undo_late_put(client: Client, step: Step, deleted: int, written: int) -> Step:
-    """Take a put back if it came after the deletion.  ``written`` is 0 if no put is known."""
+    """Undo the rollback's put if it came after another client's deletion of the key.
+
+    ``deleted`` and ``written`` are the revisions of the two.  ``written`` is 0 if no put is known.
+    """
     if 0 < written < deleted:
         return step
     if written:

@@ -54,7 +54,7 @@ def from_archive(
     scratch: Path | None = None,
     on_progress: Progress = None,
 ) -> Past:
-    """Copy the prefix into ``spool``.  This blocks, and raises like a restore."""
+    """Copy the prefix into ``spool``.  This blocks, and raises the same errors as a restore."""
 
     def collect(replay: Replay, window: Window) -> Past:
         versions = (
@@ -74,7 +74,8 @@ async def from_history(client: Client, revision: int, prefix: bytes, spool: Spoo
     start = spool.end
     async with aclosing(read_prefix(client, prefix, revision)) as pages:
         async for page in pages:
-            spool.append([(page.kvs[0].key, page.SerializeToString())])  # whole, as they need no sorting
+            # Store whole pages, because they are already sorted.
+            spool.append([(page.kvs[0].key, page.SerializeToString())])
     stored = (RangeResponse.FromString(data).kvs for _, data in spool.read(start, spool.end))
     return Past(revision, chain.from_iterable(stored))
 
@@ -91,8 +92,9 @@ def latest_versions(
 async def read_prefix(client: Client, prefix: bytes, revision: int) -> AsyncGenerator[RangeResponse, None]:
     """Yield the pairs of a prefix in key order.
 
-    For each page, a server counts all remaining keys, and only a stream limits its messages by their bytes.
-    So pages are the second choice: for servers without streams, and to go on after any failure of a stream.
+    RangeStream is preferred: it limits the bytes per message, whereas each paginated Range makes the server
+    count all remaining keys.  Pagination is the fallback if the server lacks RangeStream, or the stream
+    fails.
     """
     keys = prefix_range(prefix)
     request = RangeRequest(key=keys.key, range_end=keys.range_end, revision=revision)

@@ -18,7 +18,7 @@ _BATCH_ITEMS: Final = 128
 _BATCH_BYTES: Final = 256 << 10
 #: How many bytes an external merge sort holds in memory at a time.
 RUN_BYTES: Final = 32 << 20
-#: What Python needs for a key and a value besides their bytes.
+#: Python's memory overhead for one key and its value.
 ITEM_BYTES: Final = 200
 
 

@@ -27,12 +27,12 @@ __all__ = ["Sent", "refusal_of", "write", "write_batch"]
 #: The number of concurrent transactions.  A member answers several at once, and needs more to work on while
 #: this program builds the next ones.
 _IN_FLIGHT: Final = 8
-#: How often a transaction is sent again after an unclear answer, as in an election.
+#: How often to retry a transaction whose outcome is unknown, as during an election.
 _RETRIES: Final = 3
 
 
 class Sent(NamedTuple):
-    """A batch with the outcomes that its steps have really had."""
+    """A batch with the outcomes that its steps actually had."""
 
     steps: list[Step]
     #: The revision of each key whose write the cluster has confirmed.
@@ -40,7 +40,7 @@ class Sent(NamedTuple):
 
 
 async def write(client: Client, batches: Iterable[list[Step]]) -> AsyncGenerator[Sent, None]:
-    """Write the batches, and yield them in order.  The next ones are under way meanwhile."""
+    """Write the batches, and yield them in order.  Several transactions are in flight at once."""
 
     async def send(batch: list[Step]) -> Sent:
         written: dict[bytes, int] = {}
@@ -50,12 +50,12 @@ async def write(client: Client, batches: Iterable[list[Step]]) -> AsyncGenerator
     is_making_room = False
     try:
         for batch in batches:
-            # Transactions can overtake each other, and this one may need the room that earlier ones make.
+            # Transactions can overtake each other, and this one may need the quota that earlier ones free.
             while running and is_making_room and not batch[-1].makes_room:
                 yield await running.popleft()
             is_making_room = batch[0].makes_room
             running.append(asyncio.create_task(send(batch)))
-            await asyncio.sleep(0)  # or no request would leave before all are built
+            await asyncio.sleep(0)  # send this request before building the next
             if len(running) == _IN_FLIGHT:
                 yield await running.popleft()
         while running:
@@ -69,7 +69,7 @@ async def write(client: Client, batches: Iterable[list[Step]]) -> AsyncGenerator
 async def write_batch(
     client: Client, steps: list[Step], written: dict[bytes, int] | None = None
 ) -> list[Step]:
-    """Write the steps in one transaction.  If a key or a limit is in the way, write each half by itself.
+    """Write the steps in one transaction.  If a changed key or a limit fails it, retry each half.
 
     ``written`` gets the revision of each key whose write the cluster has confirmed.
     """
@@ -100,6 +100,7 @@ async def write_batch(
 
 async def refusal_of(client: Client, step: Step) -> str:
     """Return why the step is beyond the cluster's limits, if it is.  This changes no key."""
+    # No key has the mod revision -1, so the comparison fails and nothing is written.
     failing_step = step._replace(seen_revision=-1, lease_id=0)
     try:
         await _commit(client, _request([failing_step]))
@@ -137,7 +138,7 @@ async def _commit(client: Client, request: TxnRequest, retries: int = _RETRIES) 
     except KvClientError as error:
         if not (error.is_maybe_applied and retries):
             raise
-    # If the first one was applied, the comparisons of this one fail.
+    # Retrying is safe: if the first attempt was applied, the retry's comparisons fail.
     return await _commit(client, request, retries - 1)
 
 
@@ -162,7 +163,7 @@ async def _are_done(client: Client, writes: list[Step]) -> bool:
 
 
 def _depends_on_batch(error: KvClientError, writes: list[Step]) -> bool:
-    """Return whether the cluster may take other keys, or fewer of them."""
+    """Return whether the error may be specific to these keys or their number, so that splitting helps."""
     if isinstance(error, PermissionDeniedError):
         # To use a lease, one must be allowed to write all its keys, also those outside the prefix.
         return any(step.lease_id and step.outcome is not Outcome.REMOVED for step in writes)
