@@ -217,3 +217,11 @@ async def test_only_an_upgraded_installation_warns_by_default(
         await leadership.acquire()
         assert settings.consent(is_upgraded=leadership.is_upgraded).is_enforced == is_enforced
         await leadership.release()
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_a_proxy_needs_consent_if_it_could_read_the_snapshot(scheme):
+    cluster = {"metadata": {"name": "demo", "namespace": "apps"}, "spec": {}}
+    bucket = {"bucket": "backups", "endpoint": f"{scheme}://store.example", "proxySecretName": "own"}
+    missing = consent_for_snapshot(cluster, {"target": {"s3": bucket}})
+    assert ("secret/own" in missing.entries) == (scheme == "http")

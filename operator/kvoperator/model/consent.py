@@ -101,6 +101,8 @@ def _target_entries(target: S3Object | VolumeFile) -> set[str]:
     else:
         bucket = target.bucket
         secrets += [bucket.credentials_secret, bucket.ca_secret]
+        if (bucket.endpoint or "").lower().startswith("http:"):  # Without TLS, a proxy can read the snapshot.
+            secrets.append(bucket.proxy_secret)
         path = "/".join(filter(None, (bucket.account, bucket.name, target.key.strip("/"))))
         # The region becomes part of a host name, so an odd one can name another server.
         region = None if re.fullmatch("[a-z0-9-]*", bucket.region or "") else bucket.region

@@ -16,7 +16,7 @@ REMOVED: Final = "(removed)"
 
 OWN_CONTAINERS: Final = frozenset(
     {names.CONTAINER, names.DETACH_CONTAINER, ARCHIVER_CONTAINER, FOLLOWER_CONTAINER}
-    | {"restore", "snapshot", "operator", "trial"}
+    | {"restore", "restore-discard", "restore-hold", "restore-swap", "snapshot", "operator", "trial"}
 )
 """The operator's own containers. All others are the user's, whose commands and logs may hold secrets."""
 _FREE_TEXT: Final = frozenset({"httpHeaders", "exec", "volumeAttributes", "options"})
