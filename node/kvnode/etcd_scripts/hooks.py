@@ -53,6 +53,8 @@ class EtcdScripts:
         #: Set by ``start``, if the member has a folder ``member``.
         self._member: Member | None = None
         self._job: DbFileJob | None = None
+        #: Set once ``check`` has found no foreign database.
+        self._checked_paths: DataPaths | None = None
 
     @property
     def stop_s(self) -> float:
@@ -67,12 +69,21 @@ class EtcdScripts:
         except StorageFullError as error:
             if not has_content(self._database):
                 raise
-            raise StorageFullError(error.path, error.detail + _SPACE_ADVICE) from error
+            # Not before the data are opened: if they are damaged, the file may be the last copy.
+            if self._checked_paths is not None:
+                self._remove_if_disabled(self._checked_paths)
+            advice = (
+                _SPACE_ADVICE if has_content(self._database) else f" ({DATABASE} is now deleted; start again)"
+            )
+            raise StorageFullError(error.path, error.detail + advice) from error
         except (StorageCorruptError, DataDirectoryLostError) as error:
             if self._config.is_operated:
                 raise
             if has_content(self._database) and not os.path.exists(self._config.data_dir / folder.IMPORT_NOTE):
-                remedy = f"run `kvctl snapshot restore {self._database}` with a new --data-dir"
+                remedy = (
+                    f"unless its cluster still runs, use `kvctl snapshot restore {self._database}` with a new"
+                    " --data-dir. That file may lack the latest writes, so keep this directory"
+                )
             else:
                 remedy = "copy the member while it is stopped, or use `kvctl snapshot save`"
             advice = f"If this is a copy of a running member, its files don't fit together: {remedy}"
@@ -83,7 +94,7 @@ class EtcdScripts:
         check_folder(paths, identity)
         with suppress(OSError):  # ``start`` reports a folder that can't be written.
             self._database.with_suffix(TEMPORARY_SUFFIX).unlink(missing_ok=True)
-            self._remove_if_disabled(paths)
+        self._checked_paths = paths
 
     async def start(self, member: Member) -> None:
         """Create the files.  Wait for the database: a job may copy it as soon as the member serves."""

@@ -119,7 +119,8 @@ def check_database(paths: DataPaths, identity: Identity) -> bool:
         raise DataDirectoryForeignError(
             str(database),
             "is not this member's database. To use its data, restore it into an empty directory, with `kvctl"
-            " snapshot restore`. To go on with the member's data, replace it with a file that holds one word",
+            " snapshot restore`. To go on with the member's data, move it away, and put a file that holds one"
+            " word in its place",
         )
     refuse_other_run(paths, DATABASE, found.run)
     return True

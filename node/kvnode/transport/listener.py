@@ -312,7 +312,7 @@ class PeerListener:
         if hello.cluster_id != handler.cluster_id:
             raise RefusedError(
                 RefusedReason.CLUSTER_MISMATCH,
-                f"caller belongs to cluster {hello.cluster_id:x}, this member of {handler.cluster_id:x}",
+                f"caller belongs to cluster {hello.cluster_id:x}, this member to {handler.cluster_id:x}",
             )
         if hello.from_id in (0, handler.member_id):
             raise RefusedError(

@@ -149,6 +149,17 @@ def files_in_snap(member):
     return sorted(set(os.listdir(database(member).parent)) - {"kvnode"})
 
 
+def test_never_keeps_the_file_if_it_is_the_last_copy(member):
+    revision = put(member)
+    member.terminate()
+    (member.data_dir / "state-1/CURRENT").unlink()
+    member.flags["etcd-db-file"] = "never"
+    member.start()
+    assert member.wait_exit() == 13
+    assert "may lack the latest writes" in member.log_text
+    assert hash_of(database(member)).hash_revision == revision
+
+
 def test_never_removes_even_a_damaged_file(member, start):
     member.kill()
     database(member).write_bytes(b"x" * 10_000)

@@ -58,6 +58,7 @@ def sh(script, folder):
     [
         "cp -a a b",
         "cp -rL a b",
+        "mkdir b; tar ch -C a . | tar x -C b",
         f"cp -rL a b; rm -r b/{HOME}/log/* b/{HOME}/state-1/*",
         "mkdir b; cp -r a/member b",
         "mkdir -p b/member; cp -r a/member/snap a/member/wal b/member",
@@ -170,6 +171,7 @@ def test_older_data_move_in_on_request_even_after_a_crash(tmp_path, monkeypatch,
         ("mv old b; rm -r b/member b/log; mv new/member b", "other data in the folder"),
         ("mv old b; echo 7 1 > b/run-count; touch b/member/imported-by-kvnode", "restores nothing"),
         (f"mv new b; echo 7 1 > b/{HOME}/run-count; echo 8 5 > b/member/wal/run-count", "restores nothing"),
+        (f"mkdir b; ln -s $PWD/new/{HOME}/* b", "belongs to another data directory"),
         ("mv new b; seq 100 | tee b/member/wal/*.wal", "has a log of etcd"),
     ],
 )

@@ -198,6 +198,7 @@ class DataDirectory:
 
     def _resolve_layout(self, held: ExitStack) -> DataPaths:
         paths = DataPaths.of(self.path)
+        _refuse_foreign_links(paths)
         if paths.is_nested and not self._is_home_locked:
             # Two containers may share only the folder `member`.
             held.callback(os.close, _lock(paths.home, ".", os.O_RDONLY))
@@ -543,6 +544,14 @@ class DataDirectory:
 def is_of_new_cluster(path: Path) -> bool:
     """Whether the cluster of a directory was founded or restored with version 0.4.0 or later."""
     return os.path.exists(DataPaths.of(path).entry(NEW_CLUSTER))
+
+
+def _refuse_foreign_links(paths: DataPaths) -> None:
+    if links := paths.foreign_links():
+        raise DataDirectoryForeignError(
+            str(links[0]),
+            f"is a link to {links[0].readlink()}, which belongs to another data directory. Remove such links",
+        )
 
 
 def _refuse_two_stores(paths: DataPaths) -> None:

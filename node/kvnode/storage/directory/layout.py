@@ -91,6 +91,11 @@ class DataPaths:
         ordered = sorted(names, key=lambda name: int(name.removeprefix(STATE_PREFIX)))
         return [path for path in map(self.entry, ordered) if os.path.lexists(path)]
 
+    def foreign_links(self) -> list[Path]:
+        """Return the symlinks through which a copy would use the data of its original."""
+        links = filter(_is_rewritten_link, entries_in(self.root))
+        return [link for link in links if link.exists() and not (self.root / HOME / link.name).exists()]
+
     def has_two_stores(self) -> bool:
         """Whether the data at the top and those in ``HOME`` are neither parts nor copies of one store."""
         tops = [top for top in entries_in(self.root) if has_data(top) and not _is_rewritten_link(top)]

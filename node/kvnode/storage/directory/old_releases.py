@@ -37,6 +37,8 @@ def move_into_home(paths: DataPaths) -> DataPaths:
                     _set_aside(inner, paths.root)
                 top.replace(inner)
                 sync_directory(paths.home)
+                # After `tar -h`, both are hard links to one file, and the rename has done nothing.
+                top.unlink(missing_ok=True)
             sync_directory(paths.root)
     update_links(paths)
     return DataPaths.of(paths.root)
