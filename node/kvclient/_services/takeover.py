@@ -1,6 +1,6 @@
 """Checks that a watch can continue after a reconnect: the cluster may be a standby, restored or new.
 
-A position is a revision together with the random IDs of its history and of the leader's term that made it.
+A position is a revision with two random IDs: the history's ID, and the ID of the term that wrote it.
 The watch may go on if the cluster's lineage, its list of those IDs, includes the last position (see
 `history`).
 """
@@ -62,8 +62,8 @@ class Origin:
         if self._endpoint and header.cluster_id != self._cluster_id:
             state = await self._follow_state(endpoint)
             is_standby = state.source_id == self._cluster_id
-            # A new cluster at the same address may come from a snapshot, which records no source.  So refuse
-            # only one at another address.
+            # A new cluster at the same address may come from a snapshot, which records no source.  So reject
+            # a cluster that isn't a standby only if the address has changed.
             if not is_standby and self._endpoint not in self._connections.endpoints:
                 raise _canceled_error(
                     "the Secret names another cluster, which is no standby of the last", endpoint

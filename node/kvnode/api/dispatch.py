@@ -1,4 +1,4 @@
-"""Passes a call to its handler, and answers a unary call whose handler raises.
+"""Passes a call to its handler, and turns a unary handler's errors into gRPC statuses.
 
 While auth is on, a unary call takes these steps first.  A stream takes only the first one.
 

@@ -62,7 +62,7 @@ class Manifest(NamedTuple):
     fingerprint: int = 0
     #: The digests of the public keys for which the file is encrypted.  Empty in old manifests.
     recipients: tuple[str, ...] = ()
-    #: About the size before compression. 0 in old manifests.
+    #: Approximate size before compression. 0 in old manifests.
     data_bytes: int = 0
 
 
@@ -76,7 +76,7 @@ class Archive:
         self.store = store
         self._key = key
         self.has_key = key is not None
-        #: False if the key is a public one, which only writes.
+        #: False if the key is public, so it can encrypt but not decrypt.
         self.can_read = key is None or bool(key.identities)
         self._recipients = (
             tuple(_digest(str(recipient).encode()) for recipient in key.recipients) if key else ()
@@ -148,7 +148,7 @@ class Archive:
     # Writing.
 
     def begin_generation(self, catalogs: list[Catalog], reason: str) -> Catalog:
-        """Create the next generation, and lock out older versions, which know only the first one."""
+        """Create the next generation, and lock out older releases, which support only generation 1."""
         number = 1 + max(max(catalog.generation, catalog.outlived) for catalog in catalogs)
         self._put_empty(GENERATIONS_MARKER)
         self.generation(number).store.put(_REASON, f"{reason}\n".encode())

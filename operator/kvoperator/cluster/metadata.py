@@ -51,7 +51,7 @@ async def update_metadata(
 async def patch_metadata(
     tools: Tools, cluster: Manifest, *, needs_finalizer: bool, annotations: Manifest | None = None
 ) -> None:
-    """Set annotations and the finalizer. Without an operator, a finalizer blocks the deletion."""
+    """Set annotations. Add the finalizer only if needed: it blocks deletion while no operator runs."""
     await tools.guard.confirm(is_harmless=True)
     metadata = cluster["metadata"]
     finalizers = [finalizer for finalizer in finalizers_of(cluster) if finalizer != FINALIZER]
@@ -77,7 +77,7 @@ def _missing_annotations(
     """
     wanted: dict[str, str | None] = {}
     if is_known_only_by_pods(observed):
-        # Only the pods show that this is a copy of another cluster. Record that here, so that they can be
+        # Only the pods show that this is a copy of another cluster. Record that here, so that the pods can be
         # deleted even if no claim can be annotated.
         wanted[names.ANNOTATION_HOME] = ELSEWHERE
     elif observed.status.cluster_id is not None and not is_copy(observed):

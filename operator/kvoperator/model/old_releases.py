@@ -92,7 +92,7 @@ def can_wait_for_founder(member_image: str, agent_image: str) -> bool:
 
 
 def _is_older(member_image: str, version: tuple[int, int], agent_image: str) -> bool:
-    """Whether the members' image is older than ``version``, judged by its tag, as no member may be running.
+    """Whether the members' image is older than ``version``, judged by its tag: all members might be down.
 
     A tag that isn't a version counts as current only if the agent's image has the same tag.
     """
@@ -140,8 +140,8 @@ def has_new_defaults(cluster: _Json, stateful_set: _Json | None, pods_and_claims
 def has_open_policy(observed: Observed) -> bool:
     """Whether version 0.1.0 gave the cluster a NetworkPolicy that is open to all.
 
-    Only annotations tell, because a backup has them but no status. Since 0.2.0, the operator adds its
-    annotation together with the identity, so an identity alone is from 0.1.0.
+    This uses annotations, because backups omit the status. Since 0.2.0, the operator always sets
+    `ANNOTATION_RESPECT_POLICIES` with `ANNOTATION_IDENTITY`, so the identity alone means 0.1.0.
     """
     if observed.annotations.get(names.ANNOTATION_RESPECT_POLICIES) == "true":
         return False

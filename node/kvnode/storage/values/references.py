@@ -76,7 +76,7 @@ def joined(record: Record) -> bytes:
 
 
 def is_put_key(key: bytes) -> bool:
-    """Return whether the record of this key of the state has a value."""
+    """Return whether this key of the state database identifies a put record."""
     return len(key) == _REVISION_KEY_BYTES and key.startswith(b"r")
 
 
@@ -111,7 +111,7 @@ def without_value(record: bytes) -> tuple[bytes, int]:
 
 
 def _field_bytes(value_bytes: int) -> int:
-    """Return what a value's tag and size take.  The size has 7 bits in each byte."""
+    """Return the byte length of a value's protobuf tag and length prefix, which has 7 bits in each byte."""
     return 1 + (value_bytes.bit_length() + 6) // 7
 
 

@@ -35,7 +35,7 @@ _MAX_QUOTA_BYTES: Final = 8 * 2**30
 """More data takes long to copy, and its keys take much memory."""
 _ROOM_FACTOR: Final = 5
 """Volumes shrink only if the new size is this many times the size of the data. The default quota is a third
-of the volume, and members start to compact history at 70 % of the quota."""
+of the volume, and members start to compact history at 70 % of the quota: 3 / 0.7, rounded up, is 5."""
 _LOG_BYTES: Final = 64 * 2**20
 """Room for the Raft log, which even an empty member needs."""
 
@@ -44,7 +44,7 @@ _LOG_BYTES: Final = 64 * 2**20
 class StorageGoal:
     record: StorageRecord
     size: str
-    """The size of new volumes. It is larger than the spec's while another volume keeps a larger one."""
+    """The size of new volumes. It exceeds the spec's size while an existing volume stays larger."""
     quota_bytes: int | None
     """None if the quota doesn't come from the volumes."""
     changes: Mapping[int, VolumeChange]
@@ -174,7 +174,10 @@ def _largest_request(spec: ClusterSpec, observed: Observed, claims: Sequence[Obs
 def _has_room(
     spec: ClusterSpec, observed: Observed, view: ClusterView, claims: Sequence[ObservedClaim]
 ) -> bool:
-    """Whether the data fits the spec's size. Once a member has that size, fitting the quota is enough."""
+    """Whether the data fits the spec's size.
+
+    Once a started member's claim requests that size, the data only has to fit the new quota.
+    """
     sizes = [status.data_bytes for status in observed.statuses.values()]
     started = {ordinal for ordinal, member in view.by_ordinal.items() if member.has_started}
     has_begun = any(
@@ -188,7 +191,7 @@ def _quota_bytes(spec: ClusterSpec, observed: Observed, new_bytes: int) -> int |
     """The quota rises when all volumes have grown. It falls only with the size of new volumes."""
     if not spec.has_new_defaults or spec.config.quota_bytes:
         return None
-    # Volumes that former members have left don't count, not even while they keep the cluster from growing.
+    # Ignore former members' volumes, even if they block scaling up: no member writes to them.
     running = [pod.ordinal + 1 for pod in observed.pods]
     count = max([observed.workload.replicas if observed.workload else 0, *running]) or spec.replicas
     usable = (
@@ -196,11 +199,11 @@ def _quota_bytes(spec: ClusterSpec, observed: Observed, new_bytes: int) -> int |
         for claim in observed.claims
         if claim.ordinal < min(count, spec.replicas)
     )
-    covered = min(filter(None, usable), default=spec.storage_bytes) // _VOLUME_PARTS
+    supported_quota = min(filter(None, usable), default=spec.storage_bytes) // _VOLUME_PARTS
     # Skip pending pods: no volume is known to be large enough for their quota.
     quotas = (pod.quota or "" for pod in observed.pods if pod.phase != "Pending")
-    present = max((int(quota) for quota in quotas if quota.isdecimal()), default=0)
-    return min(max(covered, min(present, new_bytes // _VOLUME_PARTS)), _MAX_QUOTA_BYTES)
+    current_quota = max((int(quota) for quota in quotas if quota.isdecimal()), default=0)
+    return min(max(supported_quota, min(current_quota, new_bytes // _VOLUME_PARTS)), _MAX_QUOTA_BYTES)
 
 
 def _is_reached(goal: StorageGoal, spec: ClusterSpec, observed: Observed) -> bool:
