@@ -210,3 +210,24 @@ async def test_the_trial_has_the_account_of_the_members() -> None:
     await run(world, lambda: list(world.kube.all(JOBS, NAMESPACE)))
     (job,) = world.kube.all(JOBS, NAMESPACE)
     assert job["spec"]["template"]["spec"]["serviceAccountName"] == "given"
+
+
+async def test_a_single_member_is_restarted_while_its_spare_votes() -> None:
+    world = await cluster()
+    world.set_replicas(1)
+    await world.settle()
+    edit(world, storageClassName="fast")
+    await run(world, lambda: len(world.voters()) == 2, copies=1)
+    world.change_spec({"resources": {"limits": {"memory": "3Gi"}}})
+    await world.settle()
+    assert classes(world) == ["fast"]
+
+
+async def test_a_scale_out_without_nodes_leaves_an_evicted_member_its_node() -> None:
+    world = await cluster()
+    before = {voter.id for voter in world.voters()}
+    world.set_replicas(5)
+    await turns(world, 10)
+    evict(world, "demo-1")
+    await turns(world, 30)
+    assert before <= set(world.running_ids()), world.describe()

@@ -81,6 +81,9 @@ def storage_goal(
     edit = record.edit or StorageEdit()
     new_bytes, lacks_room = _new_size(spec, observed, view, edit)
     quota_bytes = _quota_bytes(spec, observed, new_bytes)
+    has_rollout = is_upgrading or is_rolling_out(spec, observed)
+    # Neither a single member nor its voting spare may restart, so their rollout has to come afterwards.
+    blocks_rollout = spec.replicas == 1 and len(view.voter_ids) == 2
     goal = StorageGoal(
         record=record,
         size=spec.storage_size if new_bytes == spec.storage_bytes else quantity_text(new_bytes),
@@ -88,7 +91,7 @@ def storage_goal(
         changes=dict(_changes(spec, observed, edit, new_bytes, quota_bytes or 0)),
         member_count=spec.replicas,
         lacks_room=lacks_room,
-        awaits_rollout=(is_upgrading or is_rolling_out(spec, observed)) and not is_changing_nodes(observed),
+        awaits_rollout=has_rollout and not (blocks_rollout or is_changing_nodes(observed)),
     )
     if record.edit is None or _is_reached(goal, spec, observed):
         return replace(goal, record=replace(record, edit=None))

@@ -274,8 +274,6 @@ def stop_leftover_pods(context: Context) -> Decision | None:
     if workload is None:
         return None
     needed = _pods_needed(context)
-    while needed < context.storage.member_count and _is_new(context, needed):
-        needed += 1
     operation = context.operation
     if (
         operation is not None
@@ -284,6 +282,8 @@ def stop_leftover_pods(context: Context) -> Decision | None:
     ):
         # This ordinal has no member right now, but will get one.
         needed = max(needed, operation.ordinal + 1)
+    while needed < context.storage.member_count and _is_new(context, needed):
+        needed += 1
     if workload.replicas > needed:
         ordinal = workload.replicas - 1
         operation = continue_operation(context, OperationType.SCALE_IN, ordinal, Step.STOP_POD)
