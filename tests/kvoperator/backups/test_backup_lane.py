@@ -384,3 +384,11 @@ async def test_an_archiver_with_istios_sidecar_gets_a_headless_service() -> None
     assert (owner["kind"], owner["name"]) == ("KVCluster", NAME)
     assert world.kube.find(PODS, NAMESPACE, pod["metadata"]["name"]) is None
     assert not world.condition("BackupReady")
+
+
+async def test_the_lag_of_a_stalled_archive_is_refreshed_each_minute() -> None:
+    world = await backed_up()
+    for lag_s in 130, 200, 270:
+        world.archiver.overrides = {"lag_ms": 1000 * lag_s, "latest_revision": 1}
+        await run(world, 1, 70)
+        assert world.status()["backup"]["lagSeconds"] == lag_s

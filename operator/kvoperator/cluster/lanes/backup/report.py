@@ -83,7 +83,8 @@ def report(context: Context, backup: BackupSpec, live: ObservedArchiver) -> Back
     old = context.observed.status.condition(ConditionType.BACKUP_READY)
     verdict = Verdict(*_judge(context, backup, live, status, old))
     reason = verdict.reason
-    is_idle = status.get("latestRevision") == before.get("latestRevision")
+    # An archive that lags gets no new revisions either, but its lag keeps growing.
+    is_idle = status.get("latestRevision") == before.get("latestRevision") and reason != Reason.BACKUP_LAGGING
     is_due = now_s - from_timestamp(before.get("checkTime")) >= (CONFIRM_S if is_idle else _REFRESH_S)
     changed = {key for key in {*status, *before} - {"checkTime"} if status.get(key) != before.get(key)}
     is_due = is_due or status.get("atRiskSeconds", 0) > before.get("atRiskSeconds", 0)
