@@ -30,30 +30,27 @@ __all__ = ["dismiss_spare", "end_trial", "free_node", "replace_outdated", "run_t
 
 
 def free_node(context: Context) -> Decision | None:
-    """Delete a pod without data that was scheduled ahead of an evicted member. This needs no quorum.
+    """Delete a pod without data that was scheduled ahead of a lower ordinal. This needs no quorum.
 
     It is a spare, or a pod of a scale-out for which there are too few nodes.
     """
-    pods = context.observed.pods
-    for pod in reversed(pods):
-        if not pod.node or pod.is_terminating or pod.is_ready or not _has_fresh_volume(context, pod.ordinal):
+    observed = context.observed
+    for pod in reversed(observed.pods):
+        claim = observed.claim(pod.ordinal)
+        if (
+            not pod.node
+            or pod.is_terminating
+            or pod.is_ready
+            or not (claim and context.volume(claim).is_fresh)
+        ):
             continue
-        is_spare = context.storage.method is not None and pod.ordinal == context.spec.replicas
-        for waiting in pods:
-            has_priority = waiting.ordinal < pod.ordinal and (
-                is_spare or not _has_fresh_volume(context, waiting.ordinal)
-            )
+        for waiting in observed.pods:
             # The scheduler takes older pods first, so one deletion is enough.
-            if waiting.lacks_room and has_priority and waiting.created_s >= pod.created_s:
+            if waiting.lacks_room and waiting.ordinal < pod.ordinal and waiting.created_s >= pod.created_s:
                 why = f"{waiting.name} may need its node"
                 action = DeletePod(name=pod.name, uid=pod.uid, why=why, has_clients=False)
-                return act(action, f"deleting the {'spare' if is_spare else 'new'} pod {pod.name}")
+                return act(action, f"deleting the new pod {pod.name}")
     return None
-
-
-def _has_fresh_volume(context: Context, ordinal: int) -> bool:
-    claim = context.observed.claim(ordinal)
-    return claim is not None and context.volume(claim).is_fresh
 
 
 def dismiss_spare(context: Context) -> Decision | None:
