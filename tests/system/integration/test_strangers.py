@@ -114,7 +114,8 @@ import os, sys
 
 os.environ["KVNODE_PURE"] = "1"
 
-from kvnode.api.services import kv, reading
+from kvnode.api.requests import reading
+from kvnode.api.services import kv
 from kvnode.apply.writes import KeyWriter
 from kvnode.cli import main
 
