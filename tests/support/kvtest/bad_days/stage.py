@@ -224,7 +224,7 @@ class Stage:
 
 def has_history(checkout: Path | None) -> bool:
     """Whether a checkout knows histories and times, which came with version 0.3.0."""
-    return checkout is None or (checkout / "node/kvclient/history.py").exists()
+    return checkout is None or (checkout / "node/kvnode/pb/history_pb2.py").exists()
 
 
 def _environment() -> dict[str, str]:
