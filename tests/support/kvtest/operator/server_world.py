@@ -141,7 +141,8 @@ class ServerKube(FakeKube):
             resource_version=resource_version,
             subresource=subresource,
         )
-        return self._dated(await self._ask(f"patch{subresource}", resource, patch, request))
+        named = {**patch, "metadata": {"name": name}} if resource is CLAIMS and "spec" in patch else patch
+        return self._dated(await self._ask(f"patch{subresource}", resource, named, request))
 
     async def delete(
         self,

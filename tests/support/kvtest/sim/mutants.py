@@ -346,8 +346,8 @@ MUTANTS = (
         "full-reader-stops-writes",
         "as a reader, raises the NOSPACE alarm when its disk is nearly full",
         "kvnode.server.upkeep.disk:Disk._check_room",
-        "if not self._may_be_reader:",
-        "if True:",
+        "if not self._may_be_reader and",
+        "if",
         "readers",
     ),
     Mutant(
