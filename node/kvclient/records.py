@@ -79,18 +79,18 @@ class Change:
 
 # A frozen dataclass takes three times as long to construct.  So the loops below fill these mutable classes
 # with the same slots, and then assign ``__class__``.
-class _OpenRecord:
+class _MutableRecord:
     __slots__ = Record.__slots__
 
 
-class _OpenChange:
+class _MutableChange:
     __slots__ = Change.__slots__
 
 
 def records_of(messages: Iterable[kv_pb2.KeyValue]) -> list[Record]:
     records = []
     for message in messages:
-        record: Any = _OpenRecord()
+        record: Any = _MutableRecord()
         record.key = message.key.decode("utf-8", "surrogateescape")
         record.value = message.value
         record.mod_revision = message.mod_revision
@@ -109,7 +109,7 @@ def changes_of(events: Iterable[kv_pb2.Event]) -> list[Change]:
     changes = []
     for event, record in zip(events, records_of([event.kv for event in events]), strict=True):
         if NESTED_RECEIPTS not in record.key:
-            change: Any = _OpenChange()
+            change: Any = _MutableChange()
             change.record = record
             change.is_deletion = event.type == deletion
             change.previous = records_of([event.prev_kv])[0] if event.HasField("prev_kv") else None

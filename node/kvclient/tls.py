@@ -36,7 +36,7 @@ class TlsConfig:
     """
 
     ca_file: Path | str | None = None
-    """The trusted CA certificates.  The default is those that come with grpc."""
+    """The trusted CA certificates.  The default is grpc's bundled root certificates."""
     cert_file: Path | str | None = None
     key_file: Path | str | None = None
     skips_verification: bool = False

@@ -55,11 +55,11 @@ class Tokens:
         authenticate: Callable[[rpc_pb2.AuthenticateRequest], Awaitable[rpc_pb2.AuthenticateResponse]],
         latest: Callable[[], Credentials | None] | None = None,
     ) -> None:
-        self._latest = latest
+        self._latest_credentials = latest
         self.has_certificate = False
         """Whether to fall back to the client certificate, without a token, if the password is refused."""
         self.old_password: str | None = None
-        """Tried if the password is refused, for a copy of a cluster that doesn't have the new one yet."""
+        """Tried if the password is refused, for a copy of a cluster that still has the old password."""
         self._credentials = credentials
         self.authenticate = authenticate
         self._token = ""
@@ -113,30 +113,30 @@ class Tokens:
         return self._locks[loop]
 
     async def _fetch(self) -> None:
-        before = self._credentials
-        if self._latest is not None:
-            self._credentials = self._latest()
+        previous = self._credentials
+        if self._latest_credentials is not None:
+            self._credentials = self._latest_credentials()
         if self._credentials is None:
             self._token = ""
             return
         try:
-            self._token = await self._log_in(self._credentials, before)
+            self._token = await self._log_in(self._credentials, previous)
         except KvClientError as error:
             # A mounted Secret gets a new password up to a minute after the cluster.
-            is_late = self.has_certificate and isinstance(error, AuthenticationFailedError)
-            if error.text != _NOT_ENABLED and not is_late:
+            can_use_certificate = self.has_certificate and isinstance(error, AuthenticationFailedError)
+            if error.text != _NOT_ENABLED and not can_use_certificate:
                 raise
             self._token = ""
         self._is_known = True
 
-    async def _log_in(self, latest: Credentials, before: Credentials | None) -> str:
+    async def _log_in(self, latest: Credentials, previous: Credentials | None) -> str:
         request = rpc_pb2.AuthenticateRequest(name=latest.user, password=latest.password)
         try:
             return (await self.authenticate(request)).token
         except AuthenticationFailedError:
             if self.old_password:
                 request.password = self.old_password
-            elif latest != before:
+            elif latest != previous:
                 # A pod may see the new password in its Secret before the operator has added the suffix to the
                 # user's name there.
                 request.name += STAND_IN_SUFFIX

@@ -64,10 +64,10 @@ def compare_lease(keys: Keys, sign: Sign, lease_id: int) -> rpc_pb2.Compare:
 
 def op_get(keys: Keys, *, limit: int = 0, keys_only: bool = False) -> rpc_pb2.RequestOp:
     """Read keys; `Client.range` has more options."""
-    wanted = key_range(keys)
+    bounds = key_range(keys)
     return rpc_pb2.RequestOp(
         request_range=rpc_pb2.RangeRequest(
-            key=wanted.key, range_end=wanted.range_end, limit=limit, keys_only=keys_only
+            key=bounds.key, range_end=bounds.range_end, limit=limit, keys_only=keys_only
         )
     )
 
@@ -83,10 +83,10 @@ def op_put(
 
 def op_delete(keys: Keys, *, prev_kv: bool = False) -> rpc_pb2.RequestOp:
     """Delete keys."""
-    wanted = key_range(keys)
+    bounds = key_range(keys)
     return rpc_pb2.RequestOp(
         request_delete_range=rpc_pb2.DeleteRangeRequest(
-            key=wanted.key, range_end=wanted.range_end, prev_kv=prev_kv
+            key=bounds.key, range_end=bounds.range_end, prev_kv=prev_kv
         )
     )
 
@@ -99,14 +99,14 @@ def op_txn(request: rpc_pb2.TxnRequest) -> rpc_pb2.RequestOp:
 def _compare(
     keys: Keys, sign: Sign, target: rpc_pb2.Compare.CompareTarget.ValueType, **value: Any
 ) -> rpc_pb2.Compare:
-    wanted = key_range(keys)
+    bounds = key_range(keys)
     for name, operand in value.items():
         if name != "value" and operand is not None and not hasattr(operand, "__index__"):
             raise TypeError(f"the {name} to compare with must be an int, not {type(operand).__name__}")
     return rpc_pb2.Compare(
         result=one_of("the sign of a comparison", sign, _RESULTS),
         target=target,
-        key=wanted.key,
-        range_end=wanted.range_end,
+        key=bounds.key,
+        range_end=bounds.range_end,
         **value,
     )

@@ -106,10 +106,10 @@ def also_named(**names: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
     def decorate(function: Callable[P, T]) -> Callable[P, T]:
         @wraps(function)
         def call(*args: P.args, **options: P.kwargs) -> T:
-            for other in names.keys() & options.keys():
-                if names[other] in options:
-                    raise TypeError(f"{other} is another name for {names[other]}: give only one of them")
-                options[names[other]] = options.pop(other)
+            for alias in names.keys() & options.keys():
+                if names[alias] in options:
+                    raise TypeError(f"{alias} is another name for {names[alias]}: give only one of them")
+                options[names[alias]] = options.pop(alias)
             return function(*args, **options)
 
         @wraps(function)
@@ -120,10 +120,10 @@ def also_named(**names: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
         is_async = inspect.iscoroutinefunction(function)
         wrapper: Any = call_async if is_async else call
         signature = inspect.signature(function)
-        known = signature.parameters
+        parameters = signature.parameters
         kind = inspect.Parameter.KEYWORD_ONLY
-        others = [known[name].replace(name=other, kind=kind) for other, name in names.items()]
-        wrapper.__signature__ = signature.replace(parameters=[*known.values(), *others])
+        aliases = [parameters[name].replace(name=alias, kind=kind) for alias, name in names.items()]
+        wrapper.__signature__ = signature.replace(parameters=[*parameters.values(), *aliases])
         return cast(Callable[P, T], wrapper)
 
     return decorate

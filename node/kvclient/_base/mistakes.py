@@ -1,4 +1,4 @@
-"""Warns of calls that are almost surely mistakes, but must keep working for existing programs.
+"""Warns about calls that are almost surely mistakes, but must keep working for existing programs.
 
 The warnings are logged, because the `warnings` module would crash programs that run with ``-Werror``.
 """

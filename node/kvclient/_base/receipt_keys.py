@@ -1,6 +1,7 @@
-"""The key prefixes of receipts, so that views and exports can leave them out.
+"""The key prefixes of receipts, so that live views of a prefix, and exports, can leave them out.
 
-A receipt is a key by which ``update`` finds out whether an unanswered transaction was applied.
+A receipt is an idempotency key that ``update`` writes with its transaction.  If the response is lost, the
+receipt shows whether the transaction was applied.
 """
 
 from typing import Final

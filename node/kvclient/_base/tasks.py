@@ -41,7 +41,7 @@ class Releases:
         """Start the releases in ``at_close``, and wait for all releases.
 
         If the caller is cancelled, wait up to ``_GRACE_S`` longer.  That takes a loop, because in a cancelled
-        scope of anyio every ``await`` is cancelled again.
+        anyio scope every ``await`` is cancelled again.
         """
         while self.at_close:
             self._start(self.at_close.pop()())
@@ -67,7 +67,7 @@ def in_background(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
 
 
 async def first_of(*works: Coroutine[Any, Any, T]) -> T:
-    """Return the result of the work that ends first, and cancel the others."""
+    """Return the result of the coroutine that finishes first, and cancel the others."""
     tasks = [in_background(work) for work in works]
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -88,7 +88,7 @@ async def stop_renewing() -> None:
 async def isolated(work: Awaitable[T]) -> T:
     """Await grpc without letting it see the caller's CancelledError.
 
-    grpc replaces that error with another, and anyio knows its own timeouts only by the error's message.
+    grpc replaces that error with another, and anyio recognizes its own timeouts only by the error's message.
     """
     task = asyncio.ensure_future(work)
     try:

@@ -1,7 +1,8 @@
 """Finds out whether a caller will await its call, so that `either` can choose the sync or async client.
 
-The answer is yes only if the caller's code makes it certain.  A wrong no makes ``await`` raise TypeError
-after the call has run.  A wrong yes would be worse: the call would never run.
+It finds the call in the caller's bytecode or syntax tree, and follows the result through variables,
+containers and returns.  The answer is yes only if the caller's code makes it certain.  A false negative makes
+``await`` raise TypeError after the call has run.  A false positive would be worse: the call would never run.
 """
 
 import ast
@@ -21,14 +22,14 @@ from kvclient._compat.control_flow import Goals
 __all__ = ["awaits_result", "drops_result"]
 
 
-class _Usage(Enum):
+class _UseKind(Enum):
     AWAITED = auto()
     RETURNED = auto()
 
 
 #: How the code uses a value.  A string names the object, such as a task group, whose method gets the value.
 #: None is any other use.
-_Use = _Usage | str | None
+_Use = _UseKind | str | None
 
 _AWAITING_INSTRUCTIONS: Final = ("GET_AWAITABLE", "BEFORE_ASYNC_WITH", "GET_AITER")
 #: Functions whose arguments are awaited.
@@ -49,7 +50,7 @@ _AWAITING_FUNCTIONS: Final = (
 _AWAITED_PARAMETERS: Final = ("arg", "coro", "coro_or_future", "cm", "fs", "fut", "future", "main")
 #: Expressions that give an event loop or a task group.
 _TASK_OWNER: Final = re.compile(r"(asyncio|uvloop)\.(TaskGroup|(get_running|get_event|new_event)_loop)\(\)")
-#: Expressions whose value contains the value of a part.
+#: Expressions whose value contains the values of their subexpressions.
 _CONTAINERS: Final = (ast.List, ast.Tuple, ast.Set, ast.ListComp, ast.SetComp, ast.GeneratorExp)
 #: Modules that call functions for a program, and never await their results.
 _RUNNERS: Final = ("asyncio.events", "concurrent.futures.thread", "threading")
@@ -65,8 +66,8 @@ def awaits_result(frame: FrameType | None) -> bool:
             return isinstance(
                 _value_of(use, frame), asyncio.AbstractEventLoop | asyncio.TaskGroup | asyncio.Runner
             )
-        if use is not _Usage.RETURNED or code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR):
-            return use is _Usage.AWAITED
+        if use is not _UseKind.RETURNED or code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR):
+            return use is _UseKind.AWAITED
         frame = frame.f_back
     return False
 
@@ -83,7 +84,7 @@ def _is_callback(frame: FrameType | None) -> bool:
     while frame is not None and not frame.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR):
         if frame.f_globals.get("__name__") in _RUNNERS:
             return True
-        if _use_at(frame.f_code, frame.f_code.co_filename, frame.f_lasti) is not _Usage.RETURNED:
+        if _use_at(frame.f_code, frame.f_code.co_filename, frame.f_lasti) is not _UseKind.RETURNED:
             break
         frame = frame.f_back
     return False
@@ -101,7 +102,7 @@ def _value_of(dotted_name: str, frame: FrameType) -> object:
 @lru_cache(maxsize=4096)
 def _use_at(code: CodeType, file: str, offset: int) -> _Use:
     if _is_awaited_at_once(code, offset):
-        return _Usage.AWAITED
+        return _UseKind.AWAITED
     source, call = _call_at(code, file, offset)
     return source.use(call, frozenset(), is_collection=False) if call else None
 
@@ -160,13 +161,13 @@ class _Source:
         seen |= {value}
         match parent := self._parents[value]:
             case ast.Await() | ast.AsyncFor():
-                return _Usage.AWAITED
+                return _UseKind.AWAITED
             case ast.comprehension(is_async=1, iter=iterable) if iterable is value:
-                return _Usage.AWAITED
+                return _UseKind.AWAITED
             case ast.withitem() if isinstance(self._parents[parent], ast.AsyncWith):
-                return _Usage.AWAITED
+                return _UseKind.AWAITED
             case ast.Return() | ast.Lambda():
-                return _Usage.RETURNED
+                return _UseKind.RETURNED
             case ast.Call(func=ast.Attribute(target, "append" | "add" | "extend")):
                 return self._use_of_variable(target, seen, is_collection=True)
             case ast.Call(func=function) if function is not value:
@@ -187,26 +188,28 @@ class _Source:
         if argument not in positional and getattr(argument, "arg", None) not in _AWAITED_PARAMETERS:
             return None
         if name in _AWAITING_FUNCTIONS or name.endswith((".run_until_complete", ".enter_async_context")):
-            return _Usage.AWAITED
+            return _UseKind.AWAITED
         if not isinstance(call.func, ast.Attribute) or call.func.attr not in ("create_task", "run"):
             return None
         # Synchronous job queues have methods of these names too.
         owner = call.func.value
         origins = [part for store in self._mentions(owner, ast.Store) for part in self._siblings(store)]
         is_known = any(_TASK_OWNER.fullmatch(self._full_name(node)) for node in [owner, *origins])
-        return _Usage.AWAITED if is_known else ast.unparse(owner)
+        return _UseKind.AWAITED if is_known else ast.unparse(owner)
 
     def _use_of_variable(self, variable: ast.expr, seen: frozenset[ast.AST], *, is_collection: bool) -> _Use:
         if (assignments := self._reassignments(variable, is_collection=is_collection)) is None:
             return None
         reads = self._mentions(variable, ast.Load)
         uses = {read: use for read in reads if (use := self.use(read, seen, is_collection=is_collection))}
-        for use in sorted(set(uses.values()), key=lambda use: use is not _Usage.AWAITED):
+        for use in sorted(set(uses.values()), key=lambda use: use is not _UseKind.AWAITED):
             nodes = {read for read in uses if uses[read] == use}
             goals = Goals(nodes, ast.unparse(variable) if is_collection else None, assignments)
             # One method may set an attribute, and another await it.
-            others = {self._scope(read) for read in nodes} - {self._scope(variable)}
-            if goals.are_reached(self._code_after(variable)) or any(goals.are_reached([f]) for f in others):
+            other_scopes = {self._scope(read) for read in nodes} - {self._scope(variable)}
+            if goals.are_reached(self._code_after(variable)) or any(
+                goals.are_reached([f]) for f in other_scopes
+            ):
                 return use
         return None
 

@@ -43,10 +43,10 @@ class Goals:
                 return self._reached_in(values[0])
             case ast.Try(body, handlers, orelse, finalbody):
                 # `try: await result` with `except TypeError` is a way to accept both kinds of results.
-                is_probe = any(
+                catches_type_error = any(
                     handler.type and ast.unparse(handler.type) == "TypeError" for handler in handlers
                 )
-                found = None if is_probe else self.are_reached([*finalbody, *body, *orelse])
+                found = None if catches_type_error else self.are_reached([*finalbody, *body, *orelse])
                 return self._skip(node) if found is None else found
             case ast.Return() | ast.Continue() | ast.Break() | ast.Raise():
                 return bool(self.are_reached(ast.iter_child_nodes(node)))
@@ -61,8 +61,8 @@ class Goals:
 
     def _reached_in_all(self, test: ast.expr, *branches: Sequence[ast.AST]) -> bool | None:
         # Ignore branches that end in `raise`, as guard clauses do, unless all branches end that way.
-        usual = [branch for branch in branches if not (branch and isinstance(branch[-1], ast.Raise))]
-        found = [self.are_reached(branch) for branch in usual or branches]
+        non_raising = [branch for branch in branches if not (branch and isinstance(branch[-1], ast.Raise))]
+        found = [self.are_reached(branch) for branch in non_raising or branches]
         name = re.escape(self.collection or "")
         if name and re.fullmatch(rf"(not )?({name}|len\({name}\).*)", ast.unparse(test)):
             return any(found) or None

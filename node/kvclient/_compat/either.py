@@ -6,7 +6,7 @@ use decides: ``async with`` or a call that is certain to be awaited chooses asyn
 synchronous client.
 
 A synchronous client outside a ``with`` block still serves a call that is certain to be awaited, because
-released programs may mix both kinds.  That changes nothing for its other calls.
+existing programs may mix both kinds.  That changes nothing for its other calls.
 """
 
 import sys
@@ -45,7 +45,7 @@ def _either(synchronous: Callable[..., Any]) -> Any:
     return method
 
 
-def _guarded(client: "Client", value: Any) -> Any:
+def _requiring_await(client: "Client", value: Any) -> Any:
     """Wrap a method that only the asynchronous client has, so that a missing ``await`` is an error."""
     if client._is_async or not (iscoroutinefunction(value) or isasyncgenfunction(value)):
         return value
@@ -56,22 +56,22 @@ def _guarded(client: "Client", value: Any) -> Any:
         name = value.__name__
         if awaits_result(caller):
             client._note_await(stacklevel=3)
-        elif client._mode() is False or drops_result(caller, name):
+        elif client._async_mode() is False or drops_result(caller, name):
             raise TypeError(f"{name}() exists only for asyncio and must be awaited; use kvclient.aio.Client")
         return value(*args, **options)
 
     return method
 
 
-class _GuardedCalls:
-    """A group of calls, such as ``client.auth``, of a client that may be synchronous."""
+class _AsyncOnlyService:
+    """Wraps a service such as ``client.auth``, so that calling its methods without ``await`` is an error."""
 
     def __init__(self, client: "Client", calls: object) -> None:
         self._client = client
         self._calls = calls
 
     def __getattr__(self, name: str) -> Any:
-        return _guarded(self._client, getattr(self._calls, name))
+        return _requiring_await(self._client, getattr(self._calls, name))
 
     def __setattr__(self, name: str, value: object) -> None:
         # Set it on the wrapped object, so that a test's patch outlives this temporary wrapper.
@@ -93,10 +93,10 @@ class _Leases:
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_") or not hasattr(LeaseCalls, name):
             raise AttributeError(f"client.lease has no attribute {name!r}")
-        return _guarded(self._client, getattr(self._client._aio.lease, name))
+        return _requiring_await(self._client, getattr(self._client._aio.lease, name))
 
 
-class _LikeMethod:
+class _MethodLookalike:
     """A descriptor that looks like its method.  Otherwise a mock with autospec would ask for ``self``."""
 
     _method: Any = None
@@ -112,7 +112,7 @@ class _LikeMethod:
         return self._method(*args, **options)
 
 
-class _Lease(_LikeMethod):
+class _LeaseDescriptor(_MethodLookalike):
     """Gives each client its `_Leases`.  Unlike a property, it lets a subclass replace them."""
 
     _method = staticmethod(sync.Client.lease)
@@ -121,7 +121,7 @@ class _Lease(_LikeMethod):
         return sync.Client.lease if client is None else _Leases(client)
 
 
-class _Forwarded(_LikeMethod):
+class _AsyncOnlyAttribute(_MethodLookalike):
     """An attribute that only the asynchronous client has."""
 
     def __set_name__(self, _: type, name: str) -> None:
@@ -134,8 +134,8 @@ class _Forwarded(_LikeMethod):
             raise AttributeError(f"the synchronous client has no {self._name!r}; kvclient.aio.Client has")
         value = getattr(client._aio, self._name)
         if client._is_async or hasattr(asynchronous.Client, self._name):
-            return _guarded(client, value)
-        return _GuardedCalls(client, value)
+            return _requiring_await(client, value)
+        return _AsyncOnlyService(client, value)
 
 
 class Client(sync.Client):
@@ -173,20 +173,20 @@ class Client(sync.Client):
     txn = _either(sync.Client.txn)
     watch = _either(sync.Client.watch)
 
-    lease: Any = _Lease()
-    auth = _Forwarded()
-    avoid_endpoint = _Forwarded()
-    call = _Forwarded()
-    cluster = _Forwarded()
-    compact = _Forwarded()
-    endpoints = _Forwarded()
-    history = _Forwarded()
-    maintenance = _Forwarded()
-    open_channel = _Forwarded()
-    pages = _Forwarded()
-    prefer_endpoint = _Forwarded()
-    range = _Forwarded()
-    tokens = _Forwarded()
+    lease: Any = _LeaseDescriptor()
+    auth = _AsyncOnlyAttribute()
+    avoid_endpoint = _AsyncOnlyAttribute()
+    call = _AsyncOnlyAttribute()
+    cluster = _AsyncOnlyAttribute()
+    compact = _AsyncOnlyAttribute()
+    endpoints = _AsyncOnlyAttribute()
+    history = _AsyncOnlyAttribute()
+    maintenance = _AsyncOnlyAttribute()
+    open_channel = _AsyncOnlyAttribute()
+    pages = _AsyncOnlyAttribute()
+    prefer_endpoint = _AsyncOnlyAttribute()
+    range = _AsyncOnlyAttribute()
+    tokens = _AsyncOnlyAttribute()
 
     def close(self) -> Any:
         """Close all connections."""
@@ -217,7 +217,7 @@ class Client(sync.Client):
         closing, self._aio = self._aio, self._new_aio()
         await closing.close()
 
-    def _mode(self) -> bool | None:
+    def _async_mode(self) -> bool | None:
         """Return whether the client is asynchronous; None before its first use."""
         # The first use may have been a call that only one of the two clients has.
         if self._is_async is None and (self._thread.has_started or self._aio._connections.gate.was_entered):
@@ -226,7 +226,7 @@ class Client(sync.Client):
 
     def _serves_async(self, caller: FrameType, method: str) -> bool:
         """Return whether this call goes to the asyncio client.  The first call also sets the mode."""
-        if not self._mode() and (self._has_with_block or not awaits_result(caller)):
+        if not self._async_mode() and (self._has_with_block or not awaits_result(caller)):
             self._is_async = False
             return False
         # `close` is exempt: skipping it loses no data, and existing programs call it without `await`.
@@ -242,8 +242,8 @@ class Client(sync.Client):
         """Warn once that awaiting is deprecated.  If this is the client's first use, choose asyncio."""
         if not self._has_warned:
             text = "awaiting kvclient.Client is deprecated since 0.3.0; use kvclient.aio.Client"
-            with suppress(DeprecationWarning):  # released programs must work under -Werror too
+            with suppress(DeprecationWarning):  # existing programs must work under -Werror too
                 warnings.warn(text, DeprecationWarning, stacklevel=stacklevel)
             self._has_warned = True
-        if self._mode() is None:
+        if self._async_mode() is None:
             self._is_async = True

@@ -90,10 +90,10 @@ class MovedModules:
     def find_spec(
         self, name: str, path: Sequence[str] | None, target: ModuleType | None = None, /
     ) -> ModuleSpec | None:
-        present = _present_path(name)
-        if not present or getattr(PathFinder.find_spec(name, path), "origin", None):
+        current = _current_path(name)
+        if not current or getattr(PathFinder.find_spec(name, path), "origin", None):
             return None
-        spec = find_spec(present)
+        spec = find_spec(current)
         if spec is None:
             return None
         is_package = spec.submodule_search_locations is not None
@@ -104,31 +104,31 @@ class MovedModules:
         return None
 
     def exec_module(self, module: ModuleType) -> None:
-        present = import_module(_present_path(module.__name__))
-        if hasattr(present, "__path__"):
+        current = import_module(_current_path(module.__name__))
+        if hasattr(current, "__path__"):
             # Use a proxy.  With the real package's `__path__`, Python would load each submodule a second
             # time.
             module.__class__ = _MovedPackage
         else:
-            for released, name in _RENAMED.get(module.__name__, {}).items():
-                setattr(present, released, getattr(present, name))
-            sys.modules[module.__name__] = present
+            for old_name, name in _RENAMED.get(module.__name__, {}).items():
+                setattr(current, old_name, getattr(current, name))
+            sys.modules[module.__name__] = current
 
 
 class _MovedPackage(ModuleType):
     def __getattr__(self, name: str) -> object:
         if (path := f"{self.__name__}.{name}") in _RENAMED or has_moved(path):
             return import_module(path)
-        return getattr(sys.modules[_present_path(self.__name__)], name)
+        return getattr(sys.modules[_current_path(self.__name__)], name)
 
 
 def has_moved(name: str) -> bool:
     return name in _MOVED
 
 
-def _present_path(name: str) -> str:
+def _current_path(name: str) -> str:
     """Return the current path for a module's old path, or "" if it hasn't moved."""
-    released = name
-    while released and released not in _MOVED:
-        released = released.rpartition(".")[0]
-    return released and _MOVED[released] + name.removeprefix(released)
+    old_name = name
+    while old_name and old_name not in _MOVED:
+        old_name = old_name.rpartition(".")[0]
+    return old_name and _MOVED[old_name] + name.removeprefix(old_name)

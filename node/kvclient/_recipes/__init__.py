@@ -1,1 +1,1 @@
-"""What both clients build from etcd's API: locks, elections, views, registrations and updates."""
+"""Recipes built on etcd's API: locks, elections, views, registrations and updates."""

@@ -29,13 +29,14 @@ class Election(Tenure):
             await kv.txn([election.held_condition], [op_put("plan", "v2")])
 
     Args:
-        on_lost: A function or coroutine function to call if it stops leading without having resigned.
+        on_lost: A function or coroutine function to call if the session stops leading without having
+            resigned.
     """
 
     def __init__(self, session: Session, name: str | bytes, *, on_lost: OnLost | None = None) -> None:
         super().__init__(session, as_bytes(name, "the name of an election"), on_lost)
         self._place: Place | None = None
-        self._waits: set[asyncio.Timeout] = set()
+        self._campaign_timeouts: set[asyncio.Timeout] = set()
         self._proclaimed_revision = 0
 
     @property
@@ -58,12 +59,12 @@ class Election(Tenure):
         """
         if timeout_s is not None:
             check_seconds("timeout_s", timeout_s)
-        wanted = as_value(value)
+        encoded_value = as_value(value)
         async with self._attempt():
-            place = self._place = await self._join(wanted)
+            place = self._place = await self._join(encoded_value)
             try:
-                if place.value != wanted:
-                    await self.proclaim(wanted)
+                if place.value != encoded_value:
+                    await self.proclaim(encoded_value)
                 if not place.is_first:
                     await self._wait_to_lead(place, timeout_s)
             except BaseException as error:
@@ -96,8 +97,8 @@ class Election(Tenure):
     async def resign(self) -> None:
         """Let the next candidate lead.  Also ends a candidacy that hasn't been elected."""
         place, self._place = self._place or self._held, None
-        while self._waits:
-            if not (wait := self._waits.pop()).expired():
+        while self._campaign_timeouts:
+            if not (wait := self._campaign_timeouts.pop()).expired():
                 wait.reschedule(0)
         try:
             if place is not None:
@@ -173,14 +174,14 @@ class Election(Tenure):
         wait = asyncio.timeout(timeout_s)
         try:
             async with wait:
-                self._waits.add(wait)
+                self._campaign_timeouts.add(wait)
                 if await self._wait_for_turn(place) is not None:
                     return
         except TimeoutError:
-            if wait in self._waits:  # Otherwise `resign` has ended the wait.
+            if wait in self._campaign_timeouts:  # Otherwise `resign` has ended the wait.
                 raise
         finally:
-            self._waits.discard(wait)
+            self._campaign_timeouts.discard(wait)
         raise NotElectedError("election: not leader")
 
     async def _first_candidate(self, from_revision: int) -> rpc_pb2.RangeResponse:

@@ -24,7 +24,7 @@ __all__ = ["BaseElection", "BaseLease", "BaseLock", "Holder", "Leased"]
 
 @dataclass(eq=False)
 class Holder:
-    """A session, the thread or task that has started it, and its lock or candidacy."""
+    """A session, the thread or task that started it, and its lock or election (``tenure``)."""
 
     session: Session
     owner: weakref.ref[object]
@@ -38,7 +38,7 @@ class Holder:
 
     @property
     def is_lost(self) -> bool:
-        # A child doesn't learn when its parent loses the lease, so it must not rely on it.
+        # A forked child doesn't learn when its parent loses the lease, so it must not rely on it.
         return self.is_inherited or self.session.is_lost or bool(self.tenure and self.tenure.is_lost)
 
     async def end(self) -> bool:
@@ -72,7 +72,7 @@ class Leased(ABC):
         return Holder(session, weakref.ref(self._caller()))
 
     def _current(self) -> Holder | None:
-        """Return the caller's holder, or else another one, or else the parent process's."""
+        """Return the caller's holder, or else another thread's or task's, or else the parent process's."""
         me = self._caller()
         return min(reversed(self._holders), key=lambda h: (h.is_inherited, h.owner() is not me), default=None)
 
@@ -94,20 +94,20 @@ class BaseLease(Leased):
     _id = 0
     #: The PID of the process that granted the lease outside a block, or 0.  Its next ``with`` block reuses
     #: the lease instead of granting a new one.
-    _granted_by = 0
+    _granting_pid = 0
 
     def _id_to_enter(self) -> int:
-        return self._id if self._granted_by == os.getpid() else 0
+        return self._id if self._granting_pid == os.getpid() else 0
 
     def _entered(self, holder: Holder) -> None:
         self._id = holder.session.lease_id
-        self._granted_by = 0
+        self._granting_pid = 0
         self._holders.append(holder)
 
     async def _grant(self) -> int:
         granted = await self._client.lease.grant(self._ttl_s)
         if not self._id:  # Otherwise another caller was faster, and this lease expires unused.
-            self._id, self._granted_by = granted.ID, os.getpid()
+            self._id, self._granting_pid = granted.ID, os.getpid()
         return self._id
 
     async def _revoke(self) -> None:
@@ -119,7 +119,7 @@ class BaseLease(Leased):
             await self._client._connections.releases.run(self._client.lease.revoke(self._id))
         except LeaseNotFoundError:
             pass
-        self._granted_by = 0
+        self._granting_pid = 0
 
     async def _keys(self, lease_id: int) -> list[str]:
         return sorted(map(as_text, (await self._client.lease.time_to_live(lease_id, keys=True)).keys))
@@ -144,18 +144,18 @@ class BaseLock(Leased):
         self._raise_if_lost = raise_if_lost
         # Each thread's or task's latest holder.  A caller must learn that it lost the lock even if another
         # caller has since acquired it through this object.
-        self._latest_of: weakref.WeakKeyDictionary[object, Holder] = weakref.WeakKeyDictionary()
+        self._latest_holder_of: weakref.WeakKeyDictionary[object, Holder] = weakref.WeakKeyDictionary()
 
     @property
     def is_lost(self) -> bool:
         """Whether the lease may have expired, or the key was deleted.  Only ``acquire`` resets it."""
-        mine = self._latest_of.get(self._caller())
+        own_holder = self._latest_holder_of.get(self._caller())
         current = self._caller_holder()
-        if mine and mine.was_lost:
+        if own_holder and own_holder.was_lost:
             return True
         if current:
             return current.is_lost
-        return mine is None and bool(self._last and self._last.was_lost)
+        return own_holder is None and bool(self._last and self._last.was_lost)
 
     @property
     def revision(self) -> int:
@@ -189,7 +189,11 @@ class BaseLock(Leased):
         if current is None or current.owner() is self._caller():
             return current
         for holder in self._holders.copy():
-            if not holder.is_inherited and (owner := holder.owner()) and self._latest_of.get(owner) is holder:
+            if (
+                not holder.is_inherited
+                and (owner := holder.owner())
+                and self._latest_holder_of.get(owner) is holder
+            ):
                 return holder
         return current
 
@@ -217,7 +221,7 @@ class BaseLock(Leased):
 
     def _add(self, holder: Holder) -> None:
         self._holders.append(holder)
-        self._latest_of[self._caller()] = holder
+        self._latest_holder_of[self._caller()] = holder
 
     async def _refresh(self, holder: Holder | None) -> None:
         if not (holder and holder.tenure and await holder.tenure.owned()):

@@ -44,7 +44,7 @@ class Mutex(Tenure):
         if timeout_s is not None:
             check_seconds("timeout_s", timeout_s)
         self._timeout_s = timeout_s
-        self._turn = session.turn(self._name)
+        self._local_lock = session.turn(self._name)
         self._place: Place | None = None
 
     @property
@@ -99,7 +99,7 @@ class Mutex(Tenure):
                     with contextlib.suppress(KvClientError):
                         await self._delete(place)
                     if isinstance(error, TimeoutError):
-                        raise self._timed_out() from None
+                        raise self._timeout_error() from None
                     raise
                 place = Place(place.key, place.create_revision, header, True, b"")
         self._place = place
@@ -127,9 +127,9 @@ class Mutex(Tenure):
         began_s = asyncio.get_running_loop().time()
         try:
             async with asyncio.timeout(self._timeout_s):
-                await self._turn.acquire()
+                await self._local_lock.acquire()
         except TimeoutError:
-            raise self._timed_out() from None
+            raise self._timeout_error() from None
         waited_s = asyncio.get_running_loop().time() - began_s
         try:
             if self._timeout_s is None:
@@ -137,7 +137,7 @@ class Mutex(Tenure):
             else:
                 await self.lock(timeout_s=max(self._timeout_s - waited_s, 0))
         except BaseException:
-            self._turn.release()
+            self._local_lock.release()
             raise
         return self
 
@@ -145,7 +145,7 @@ class Mutex(Tenure):
         try:
             await self.unlock()
         finally:
-            self._turn.release()
+            self._local_lock.release()
 
-    def _timed_out(self) -> LockTimeoutError:
+    def _timeout_error(self) -> LockTimeoutError:
         return LockTimeoutError(f"the lock {as_text(self._name)!r} was not released within the timeout")

@@ -44,7 +44,9 @@ class Mirror:
         self._source = source
         self._destination = destination
         self._prefix = as_bytes(key_prefix)
-        self._replacement = self._prefix if destination_prefix is None else as_bytes(destination_prefix)
+        self._destination_prefix = (
+            self._prefix if destination_prefix is None else as_bytes(destination_prefix)
+        )
         self._next_revision = start_revision
         self._max_operations = max_operations
         self._keys = prefix(self._prefix) if self._prefix else everything()
@@ -62,14 +64,14 @@ class Mirror:
             KvClientError: a write failed.
         """
         if self._next_revision <= 0:
-            await self._copy_base()
+            await self._copy_existing_keys()
             if on_base is not None:
                 on_base(self.copied)
         async with self._source.watch(self._keys, start_revision=self._next_revision) as watcher:
             async for batch in watcher:
                 await self._copy_events(batch.events)
 
-    async def _copy_base(self) -> None:
+    async def _copy_existing_keys(self) -> None:
         async for page in self._source.pages(self._keys):
             if self._next_revision <= 0:
                 self._next_revision = page.header.revision + 1
@@ -110,4 +112,4 @@ class Mirror:
         self.copied += len(operations)
 
     def _destination_key(self, key: bytes) -> bytes:
-        return self._replacement + key[len(self._prefix) :]
+        return self._destination_prefix + key[len(self._prefix) :]

@@ -12,7 +12,7 @@ __all__ = ["OneStream"]
 
 
 class OneStream(Watcher):
-    """Raises when its stream breaks.  A `Watcher` that reconnects can't notice every restore."""
+    """Raises when its stream breaks.  A `Watcher` that reconnects may miss a restore from backup."""
 
     def __init__(self, connections: Connections, keys: KeyRange) -> None:
         request = rpc_pb2.WatchCreateRequest(key=keys.key, range_end=keys.range_end)

@@ -1,7 +1,7 @@
 """The queue used by locks and elections: keys under one prefix, in order of creation.
 
 Each waiter only waits for the deletion of the key before its own, so that a release wakes one waiter. The
-keys are those of etcd's recipes (``<name>/<lease ID in hexadecimal>``), so clients in other languages, and
+keys are named as in etcd's recipes (``<name>/<lease ID in hexadecimal>``), so clients in other languages, and
 the servers' Lock and Election services, use the same queue.
 """
 
@@ -38,12 +38,12 @@ __all__ = [
 logger = logging.getLogger("kvclient.queueing")
 
 # For each client, the keys whose deletion is still unanswered, with their create revisions.
-_unanswered: Final[WeakKeyDictionary[Client, dict[bytes, int]]] = WeakKeyDictionary()
+_pending_deletions: Final[WeakKeyDictionary[Client, dict[bytes, int]]] = WeakKeyDictionary()
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A place in the queue."""
+    """A waiter's key in the queue."""
 
     key: bytes
     create_revision: int
@@ -71,10 +71,10 @@ async def join(
     client = asynchronous(client)
     queue = _queue(name)
     key = key_in(name, lease_id)
-    if left_revision := _unanswered.get(client, {}).get(key):
+    if old_create_revision := _pending_deletions.get(client, {}).get(key):
         # Otherwise this call could take the old place, and the deletion could arrive afterwards.
-        await delete_place(client, key, left_revision)
-    oldest = rpc_pb2.RequestOp(
+        await delete_place(client, key, old_create_revision)
+    get_oldest = rpc_pb2.RequestOp(
         request_range=rpc_pb2.RangeRequest(
             key=queue.key,
             range_end=queue.range_end,
@@ -84,26 +84,28 @@ async def join(
         )
     )
     repeater = Repeater(client._connections)
-    is_settled = False
+    is_outcome_known = False
     is_new = compare_create(key, "=", 0)
     put = op_put(key, value, lease_id=lease_id)
-    joining = in_background(repeater.send(lambda: client.txn([is_new], [put, oldest], [op_get(key), oldest])))
+    join_task = in_background(
+        repeater.send(lambda: client.txn([is_new], [put, get_oldest], [op_get(key), get_oldest]))
+    )
     try:
-        await asyncio.wait([joining])  # cancelling this wait leaves the task running
-        is_settled = True
+        await asyncio.wait([join_task])  # cancelling this wait leaves the task running
+        is_outcome_known = True
     except asyncio.CancelledError:
         # The key may already be in the queue, and would hold up the others until the lease ends.
-        await asyncio.wait([joining])
+        await asyncio.wait([join_task])
         with contextlib.suppress(KvClientError):
-            if (response := joining.result()).succeeded:
+            if (response := join_task.result()).succeeded:
                 await delete_place(client, key, response.header.revision)
-            is_settled = True
+            is_outcome_known = True
         raise
     finally:
-        joining.cancel()
-        if repeater.is_in_doubt or not is_settled:
+        join_task.cancel()
+        if repeater.is_in_doubt or not is_outcome_known:
             on_doubt()
-    response = joining.result()
+    response = join_task.result()
     create_revision = response.header.revision
     if not response.succeeded:
         (mine,) = response.responses[0].response_range.kvs
@@ -137,7 +139,7 @@ async def wait_for_older(client: Client, name: str | bytes, create_revision: int
 
 
 async def wait_to_be_first(client: Client, name: str | bytes, place: Place) -> rpc_pb2.ResponseHeader | None:
-    """Wait until the queue has no older key.  Return None if it doesn't have this place either."""
+    """Wait until the queue has no older key.  Return None if the place's own key is gone too."""
     await wait_for_older(client, name, place.create_revision)
     return await find(client, place)
 
@@ -165,15 +167,15 @@ async def leave(client: Client, place: Place) -> bool:
 async def delete_place(client: Client, key: bytes, create_revision: int) -> bool | None:
     """Like `leave`.  Return None if the key was gone, but an unanswered attempt may have deleted it."""
     client = asynchronous(client)
-    unanswered = _unanswered.setdefault(client, {})
-    unanswered[key] = max(create_revision, unanswered.get(key, 0))
+    pending_deletions = _pending_deletions.setdefault(client, {})
+    pending_deletions[key] = max(create_revision, pending_deletions.get(key, 0))
 
     async def delete() -> bool | None:
         repeater = Repeater(client._connections)
         is_same = compare_create(key, "=", create_revision)
         response = await repeater.send(lambda: client.txn([is_same], [op_delete(key)]))
-        if unanswered.get(key) == create_revision:
-            del unanswered[key]
+        if pending_deletions.get(key) == create_revision:
+            del pending_deletions[key]
         return None if repeater.is_in_doubt and not response.succeeded else response.succeeded
 
     return await client._connections.releases.run(delete())

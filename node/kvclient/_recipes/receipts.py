@@ -1,4 +1,4 @@
-"""Receipts: the keys by which updates find out whether an unanswered transaction was applied.
+"""Receipts: idempotency keys that show whether an update was applied after its response is lost.
 
 The updated keys can't show that: two workers that increment 7 both write 8.  So the transaction also writes a
 key that only its sender uses.  A client has one receipt for each concurrent update, all on one lease.
@@ -34,19 +34,19 @@ class Receipts:
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
         self._lease_id = 0
-        self._until_s = 0.0
+        self._lease_usable_until_s = 0.0
         self._free: list[Receipt] = []
         #: The default prefix for receipts, once the cluster has denied this user a write there.
         self.denied: str | None = None
-        #: The keys that were written with the present lease.
+        #: The keys that were written with the current lease.
         self.written: set[str] = set()
-        self._ends_with_client = False
+        self._deletes_on_close = False
 
     async def take(self, client: Client) -> Receipt:
         async with self._lock:
-            if not self._lease_id or monotonic() > self._until_s:
+            if not self._lease_id or monotonic() > self._lease_usable_until_s:
                 self._lease_id = (await client.lease.grant(_TTL_S)).ID
-                self._until_s = monotonic() + _TTL_S / 2
+                self._lease_usable_until_s = monotonic() + _TTL_S / 2
                 self._free = []
                 self.written.clear()
         return self._free.pop() if self._free else Receipt(self._lease_id, os.urandom(8).hex())
@@ -64,8 +64,8 @@ class Receipts:
             self.written.add(key)
         # Receipts in a user's prefix count against its quota, which short-lived jobs would fill.  So delete
         # them when the client closes.
-        if NESTED_RECEIPTS in key and not self._ends_with_client:
-            self._ends_with_client = True
+        if NESTED_RECEIPTS in key and not self._deletes_on_close:
+            self._deletes_on_close = True
             client._connections.releases.at_close.add(partial(self.delete_all, client))
 
     async def delete_all(self, client: Client, folder: str = "") -> None:

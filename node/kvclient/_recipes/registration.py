@@ -1,4 +1,7 @@
-"""Keeps a key in the store for as long as its owner lives."""
+"""Keeps a key in the store for as long as its owner runs, for example for service discovery.
+
+The key is attached to a lease.  A background task watches the key, and writes it again if it is lost.
+"""
 
 import asyncio
 import logging
@@ -47,8 +50,8 @@ class Registration:
         self._task: asyncio.Task[None] | None = None
         #: The key's lease while this registration owns the key, otherwise 0.
         self._lease_id = 0
-        self._is_replaced = self._is_entered = False
-        self._starting: dict[asyncio.AbstractEventLoop, asyncio.Lock] = {}
+        self._has_other_owner = self._is_entered = False
+        self._start_locks: dict[asyncio.AbstractEventLoop, asyncio.Lock] = {}
         self._is_unused = True
 
     @property
@@ -66,13 +69,13 @@ class Registration:
         """Delete the key."""
         session, self._session, self._is_entered = self._session, None, False
         task, self._task = self._task, None
-        self._note_lease(0)
+        self._set_lease(0)
         releases = self._client._connections.releases
         releases.at_close.discard(self.close)
         if task is not None:
             task.cancel()
         if session is not None:
-            await releases.run(self._end(session, had_key=task is not None and not self._is_replaced))
+            await releases.run(self._end(session, had_key=task is not None and not self._has_other_owner))
 
     async def __aenter__(self) -> Self:
         if self._is_entered:
@@ -92,13 +95,13 @@ class Registration:
     async def _start(self) -> None:
         # A lock belongs to one event loop.
         loop = asyncio.get_running_loop()
-        self._starting = {loop: self._starting.get(loop) or asyncio.Lock()}
-        async with self._starting[loop]:
+        self._start_locks = {loop: self._start_locks.get(loop) or asyncio.Lock()}
+        async with self._start_locks[loop]:
             if self._task is None or self._task.done():
                 await self._register()
 
     async def _register(self) -> None:
-        self._is_unused = self._is_replaced = False
+        self._is_unused = self._has_other_owner = False
         self._task = None
         session = self._session = self._new_session()
         self._value = self._first_value
@@ -114,7 +117,7 @@ class Registration:
         if self._session is not session:  # It was closed meanwhile.
             await session.close()
             return
-        self._note_lease(session.lease_id)
+        self._set_lease(session.lease_id)
         self._task = in_background(self._keep_registered(session))
 
     async def _end(self, session: Session, *, had_key: bool) -> None:
@@ -177,16 +180,16 @@ class Registration:
 
     async def _repair_key(self, lease_id: int) -> None:
         """Write the key again if it is missing or has no lease.  Leave it alone if it has another lease."""
-        known = self._value
+        value_before_read = self._value
         pair = await self._client.get(self._key)
-        self._is_replaced = pair is not None and pair.lease not in (0, lease_id)
+        self._has_other_owner = pair is not None and pair.lease not in (0, lease_id)
         if pair is None:
             self._note_loss("its lease has ended, or its key was deleted")
         elif pair.lease in (0, lease_id):
-            if self._value is known or not pair.lease:  # Otherwise a put has overtaken this read.
+            if self._value is value_before_read or not pair.lease:  # Otherwise a put has overtaken this read.
                 self._value = pair.value
-            self._note_lease(lease_id)
-        else:  # Two owners would otherwise overwrite each other without end.
+            self._set_lease(lease_id)
+        else:  # Two owners would otherwise overwrite each other forever.
             self._note_loss("another process has registered the same key")
         if pair is None or not pair.lease:
             is_unchanged = compare_mod(self._key, "=", pair.mod_revision if pair else 0)
@@ -196,16 +199,16 @@ class Registration:
         if self._lease_id:
             text = "the registration %r was lost, and comes back as soon as it can: %s"
             logger.warning(text, as_text(self._key), reason)
-        self._note_lease(0)
+        self._set_lease(0)
 
-    def _note_value(self, value: bytes) -> None:
+    def _set_value(self, value: bytes) -> None:
         self._value = value
 
-    def _note_lease(self, lease_id: int) -> None:
+    def _set_lease(self, lease_id: int) -> None:
         """Set the key's lease, or 0.  Also tell the client, so that its puts to the key keep that lease."""
         registered = self._client._connections.registered
         if lease_id:
-            registered[self._key] = lease_id, self._note_value
-        elif registered.get(self._key) == (self._lease_id, self._note_value):
+            registered[self._key] = lease_id, self._set_value
+        elif registered.get(self._key) == (self._lease_id, self._set_value):
             del registered[self._key]
         self._lease_id = lease_id

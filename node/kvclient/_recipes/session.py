@@ -34,7 +34,7 @@ class Session(LeaseKeeper):
     ends all candidacies of the session.
 
     Args:
-        ttl_s: the lease's TTL; the servers may raise a very short one.
+        ttl_s: the lease's TTL; the servers may extend a very short TTL.
         lease_id: an existing lease to use instead of a new one.
     """
 
@@ -43,8 +43,8 @@ class Session(LeaseKeeper):
         self.client = client
         self._ttl_s = whole_seconds("ttl_s", ttl_s)
         self._is_revoked = False
-        self._starting = asyncio.Lock()
-        self._turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
+        self._start_lock = asyncio.Lock()
+        self._local_locks: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         #: By lock or election name, the tasks that are trying to acquire it, each with its
         #: `Task.cancelling()` count at the start.
         self._attempts: dict[bytes, dict[asyncio.Task[object], int]] = {}
@@ -55,7 +55,7 @@ class Session(LeaseKeeper):
 
     async def start(self) -> None:
         """Get a lease and begin to renew it, unless the session has started already."""
-        async with self._starting:
+        async with self._start_lock:
             if self._task is None:
                 expires_s = inf
                 ttl_s = 0
@@ -76,14 +76,14 @@ class Session(LeaseKeeper):
 
         If the cluster doesn't answer, this logs a warning, and the client keeps trying in the background.
         """
-        if (renewing := self._task) is None:
+        if (renewal_task := self._task) is None:
             return False
         was_lost = self.is_lost
-        if was_lost and not renewing.done():
+        if was_lost and not renewal_task.done():
             self._warn_of_loss("it was not renewed in time")
         self._task = None
         self._is_revoked = True
-        renewing.cancel()
+        renewal_task.cancel()
         releases = asynchronous(self.client)._connections.releases
         return await releases.run(self._revoke(self.lease_id, was_lost))
 
@@ -102,7 +102,7 @@ class Session(LeaseKeeper):
 
     def turn(self, name: bytes) -> asyncio.Lock:
         """Return the local lock for ``name``.  The cluster can't tell apart tasks that share a session."""
-        return self._turns.setdefault(name, asyncio.Lock())
+        return self._local_locks.setdefault(name, asyncio.Lock())
 
     async def __aenter__(self) -> Self:
         await self.start()

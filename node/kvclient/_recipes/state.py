@@ -13,7 +13,7 @@ _BUCKETS: Final = 256
 
 
 class State(Mapping[str, Record]):
-    """The records of a prefix at one revision, in key order.  Their names lack the prefix.
+    """The records of a prefix at one revision, in key order.  They are indexed by key without the prefix.
 
     A state never changes, so all values that you read from it are consistent.
 
@@ -68,7 +68,7 @@ class State(Mapping[str, Record]):
         return f"<State of {len(self)} keys at revision {self.revision}{', stale' * self.is_stale}>"
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return State, (dict(self), self.revision, self.is_stale)  # Another process has other hashes.
+        return State, (dict(self), self.revision, self.is_stale)  # Hashes differ between processes.
 
     def _after(self, writes: Iterable[tuple[str, Record | None]], revision: int, is_stale: bool) -> "State":
         """Return a copy with these writes applied.  None deletes a key."""

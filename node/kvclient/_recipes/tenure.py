@@ -1,6 +1,8 @@
-"""Notices when the holder of a lock, or the leader of an election, loses its place.
+"""Detects when a session loses a lock, or the leadership of an election.
 
-Both wait in a queue of keys (see `queueing`).  A place is one key in it, and the oldest key wins.
+Contenders wait in a queue of keys (see `queueing`).  A `Place` is one key in it, and the oldest key wins.
+The winner's key may be deleted, or its lease may expire, at any time.  So two tasks act as monitors: a watch
+on the key, and the session's lease renewal.  If either task ends, the lock is lost.
 """
 
 import asyncio
@@ -42,11 +44,11 @@ _WATCH_AFTER_S: Final = 0.25
 _CLEANUP_POLL_S: Final = 0.01
 # How many times `_sweep` looks for a leftover key.  With pauses that grow to 2 s, that takes a minute.
 _SWEEP_READS: Final = 35
-_GONE: Final = "its lease has ended, or its key was deleted"
+_DEFAULT_LOSS_REASON: Final = "its lease has ended, or its key was deleted"
 
 
 class Tenure:
-    """Base of `Mutex` and `Election`: the time during which a session is the first in a queue."""
+    """Base of `Mutex` and `Election`: joins a queue, and tracks whether the session is still first."""
 
     def __init__(self, session: Session, name: bytes, on_lost: OnLost | None) -> None:
         check_type("session", session, Session, "a Session, such as Session(client)")
@@ -56,8 +58,8 @@ class Tenure:
         self._on_lost = on_lost
         self._held: Place | None = None
         self._was_lost = False
-        #: The watch of the key, and the session's renewals.  The place is lost when one of them ends.
-        self._guards: list[asyncio.Task[None]] = []
+        #: The task that watches the key, and then the session's renewal task.
+        self._monitors: list[asyncio.Task[None]] = []
 
     @property
     def is_lost(self) -> bool:
@@ -113,19 +115,19 @@ class Tenure:
     async def _wait_for_turn(self, place: Place) -> rpc_pb2.ResponseHeader | None:
         """Wait to be first.  Return None if the place is gone then, or as soon as the session is lost."""
         session = self._session
-        if (renewing := session._task) is None:
-            # It may have been closed while the answer with the place was on its way.
+        if (renewal_task := session._task) is None:
+            # The session may have been closed while the response to `join` was in flight.
             return None if session._is_revoked else await wait_to_be_first(session.client, self._name, place)
-        waiting = in_background(self._wait_through_outages(place))
+        wait_task = in_background(self._wait_through_outages(place))
         try:
-            await asyncio.wait([waiting, renewing], return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait([wait_task, renewal_task], return_when=asyncio.FIRST_COMPLETED)
             if not (session.is_lost or session._is_revoked):
                 # After `Session.orphan`, renewals have stopped but the lease lives on, so keep waiting.
-                await asyncio.wait([waiting])
+                await asyncio.wait([wait_task])
             # After an outage, the cluster extends even a lease that its session has given up.
-            return waiting.result() if waiting.done() and not session.is_lost else None
+            return wait_task.result() if wait_task.done() and not session.is_lost else None
         finally:
-            waiting.cancel()
+            wait_task.cancel()
 
     async def _wait_through_outages(self, place: Place) -> rpc_pb2.ResponseHeader | None:
         while True:
@@ -143,34 +145,34 @@ class Tenure:
         if session._task is not None:
             session._sweeps[self._name] = in_background(self._sweep(session._task))
 
-    async def _sweep(self, renewing: asyncio.Task[None]) -> None:
+    async def _sweep(self, renewal_task: asyncio.Task[None]) -> None:
         """Delete a key that an unanswered request leaves behind.  The session would keep it alive forever."""
         session = self._session
         name = self._name
         backoff = Backoff(0.05, 2)
         reads = 0
-        while reads < _SWEEP_READS and not renewing.done():
+        while reads < _SWEEP_READS and not renewal_task.done():
             with suppress(KvClientError):
                 found = await session.client.get(key_in(name, session.lease_id))
-                is_wanted = name in session._attempts or name in session._tenures.values()
-                if found and not is_wanted and session._task is renewing:
+                is_in_use = name in session._attempts or name in session._tenures.values()
+                if found and not is_in_use and session._task is renewal_task:
                     await delete_place(session.client, found.key, found.create_revision)
                 reads += 1
-            await asyncio.wait([renewing], timeout=backoff.take_s())
+            await asyncio.wait([renewal_task], timeout=backoff.take_s())
 
     def _begin(self, place: Place, *, was_lost: bool = False) -> None:
-        self._stop_guarding()
+        self._stop_monitoring()
         self._held, self._was_lost = place, was_lost
         self._session._tenures[self] = self._name
-        self._guards = [in_background(self._watch_key(place)), *filter(None, [self._session._task])]
-        for guard in self._guards:
-            guard.add_done_callback(self._guard_ended)
+        self._monitors = [in_background(self._watch_key(place)), *filter(None, [self._session._task])]
+        for monitor in self._monitors:
+            monitor.add_done_callback(self._on_monitor_done)
 
     async def _leave(self, place: Place) -> bool:
-        """Delete the key, and return whether it was still there.  After an error, the tenure goes on."""
+        """Delete the key, and return whether it was still there.  After an error, it counts as held."""
         was_lost = self.is_lost
         held, self._held = self._held, None
-        self._stop_guarding()
+        self._stop_monitoring()
         try:
             was_there = await self._delete(place)
         except KvClientError:
@@ -192,7 +194,7 @@ class Tenure:
 
     async def _finish(self) -> None:
         """Check the key for the last time, before the end of the session deletes it."""
-        self._stop_guarding()
+        self._stop_monitoring()
         if sweep := self._session._sweeps.get(self._name):
             sweep.cancel()
         try:
@@ -211,28 +213,28 @@ class Tenure:
                 async with asyncio.timeout(max(self._session._ttl_s / 3, 1)):
                     return await wait_until_gone(self._session.client, place)
 
-    def _guard_ended(self, guard: asyncio.Task[None]) -> None:
-        if guard not in self._guards:
+    def _on_monitor_done(self, monitor: asyncio.Task[None]) -> None:
+        if monitor not in self._monitors:
             return
-        if not guard.cancelled() and isinstance(error := guard.exception(), KvClientError | None):
-            self._lose(str(error or _GONE))
+        if not monitor.cancelled() and isinstance(error := monitor.exception(), KvClientError | None):
+            self._lose(str(error or _DEFAULT_LOSS_REASON))
         else:  # The program itself has closed the session or the client.
             self._was_lost = True
-            self._stop_guarding()
+            self._stop_monitoring()
 
-    def _lose(self, reason: str = _GONE) -> None:
+    def _lose(self, reason: str = _DEFAULT_LOSS_REASON) -> None:
         was_known, self._was_lost = self._was_lost, True
         if not was_known:
-            if self._on_lost is not None and self._guards:
+            if self._on_lost is not None and self._monitors:
                 in_background(notify_async(self._on_lost))
             else:
                 logger.warning("the lock or election %r was lost: %s", as_text(self._name), reason)
-        self._stop_guarding()
+        self._stop_monitoring()
 
-    def _stop_guarding(self) -> None:
+    def _stop_monitoring(self) -> None:
         self._session._tenures.pop(self, None)
-        guards, self._guards = self._guards, []
-        for guard in guards:
-            guard.remove_done_callback(self._guard_ended)
-        if guards:
-            guards[0].cancel()
+        monitors, self._monitors = self._monitors, []
+        for monitor in monitors:
+            monitor.remove_done_callback(self._on_monitor_done)
+        if monitors:
+            monitors[0].cancel()

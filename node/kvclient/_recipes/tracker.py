@@ -1,4 +1,4 @@
-"""Keeps the `State` of a prefix up to date, for the views of both clients.
+"""Keeps the `State` of a prefix up to date, for the sync and async `View`.
 
 A silent watch proves nothing: its member may be frozen or behind.  So the tracker regularly asks a quorum for
 the store's revision, and the state is fresh only if the watch reaches that revision.
@@ -44,7 +44,7 @@ _PAGE_BYTES: Final = 4 << 20
 class Tracker:
     """Reads a prefix, watches it, and reads it again whenever the watch breaks.
 
-    Any thread may read ``state`` and ``error``.  With a ``state`` to begin with, `start` never fails.
+    Any thread may read ``state`` and ``error``.  Given an initial ``state``, `start` never fails.
     """
 
     def __init__(
@@ -60,11 +60,11 @@ class Tracker:
         self.state = State(is_stale=True) if state is None else state._after((), state.revision, True)
         self.error: KvClientError | None = None
         #: The cause of ``error`` if the problem is local, such as a missing certificate file.
-        self._fault: Exception | None = None
+        self._local_error: Exception | None = None
         self.is_closed = False
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
-        self._expiry: asyncio.TimerHandle | None = None
+        self._stale_timer: asyncio.TimerHandle | None = None
 
     async def start(self) -> None:
         """Return when there is a state."""
@@ -73,13 +73,13 @@ class Tracker:
             self._client._connections.releases.at_close.add(self.close)
         is_first = not self.state.revision
         try:
-            await self._until(lambda state: not state.is_stale or bool(state.revision and self.error))
+            await self._wait_until(lambda state: not state.is_stale or bool(state.revision and self.error))
         except BaseException:
             if is_first:  # Otherwise the program has the view already, and other threads may use it.
                 await self.close()
             raise
         if not self.state.revision:
-            raise self._fault or self.error or ClientClosedError
+            raise self._local_error or self.error or ClientClosedError
 
     async def close(self) -> None:
         self._end()
@@ -93,17 +93,17 @@ class Tracker:
         """Return the state once it meets the condition, or None once the tracker is closed."""
 
         def is_met(state: State) -> object:
-            if not (result := condition(state)) and self._fault:
-                raise without_frames(self._fault)
+            if not (result := condition(state)) and self._local_error:
+                raise without_frames(self._local_error)
             return result
 
-        return await self._until(is_met, timeout_s)
+        return await self._wait_until(is_met, timeout_s)
 
     async def news(self, seen: State | None, *, raises: bool = True) -> State | None:
         """Wait for a state that differs from ``seen``.  Return None once the tracker is closed."""
-        return await (self.wait if raises else self._until)(lambda state: state._differs_from(seen))
+        return await (self.wait if raises else self._wait_until)(lambda state: state._differs_from(seen))
 
-    async def _until(
+    async def _wait_until(
         self, condition: Callable[[State], object], timeout_s: float | None = None
     ) -> State | None:
         try:
@@ -131,7 +131,7 @@ class Tracker:
                     if self.error is None:
                         backoff.reset()
                     self.error = as_client_error(without_frames(error))
-                    self._fault = None if error is self.error else error
+                    self._local_error = None if error is self.error else error
                     is_retryable = is_temporary(self.error) or isinstance(error, CompactedError)
                     if not self.state.revision and (not is_retryable or now() >= deadline_s):
                         return
@@ -162,11 +162,11 @@ class Tracker:
             nonlocal base_revision
             state = await self._read()
             base_revision = state.revision
-            self._confirm(state, asyncio.get_running_loop().time())
+            self._publish_fresh(state, asyncio.get_running_loop().time())
             apply_pending()
             while True:
                 await asyncio.sleep(self._stale_after_s / _CHECKS_PER_PERIOD)
-                await self._check(watcher)
+                await self._check_freshness(watcher)
 
         async with watcher:
             await first_of(follow(), read_and_check())
@@ -200,7 +200,7 @@ class Tracker:
         revision = batch.events[-1].kv.mod_revision if batch.events else batch.revision
         self._publish(self.state._after(writes, max(revision, base_revision), self.state.is_stale))
 
-    async def _check(self, watcher: Watcher) -> None:
+    async def _check_freshness(self, watcher: Watcher) -> None:
         """Confirm the state, or raise if the keys must be read again."""
         now = asyncio.get_running_loop().time
         connections = self._client._connections
@@ -210,7 +210,7 @@ class Tracker:
         except KvClientError as error:
             self.error = without_frames(error)
             return
-        moved_s = now()
+        last_progress_s = now()
         while (reached := self.state.revision) < newest:
             await watcher.request_progress()
             with suppress(TimeoutError):
@@ -218,30 +218,32 @@ class Tracker:
             if self.is_closed:
                 raise ClientClosedError
             if self.state.revision > reached:
-                moved_s = now()
-            elif now() > moved_s + connections.timeout_s:
+                last_progress_s = now()
+            elif now() > last_progress_s + connections.timeout_s:
                 connections.avoid(watcher.endpoint)
                 text = "the watch gets no more changes"
                 raise KvClientError(text, code=StatusCode.UNAVAILABLE, endpoint=watcher.endpoint)
         if now() < asked_s + self._stale_after_s:
-            self._confirm(self.state, asked_s)
+            self._publish_fresh(self.state, asked_s)
 
-    def _confirm(self, state: State, as_of_s: float) -> None:
+    def _publish_fresh(self, state: State, as_of_s: float) -> None:
         """Publish the state as fresh.  It turns stale ``stale_after_s`` after ``as_of_s``."""
-        if self._expiry is not None:
-            self._expiry.cancel()
-        self._expiry = asyncio.get_running_loop().call_at(as_of_s + self._stale_after_s, self._expire)
-        self.error = self._fault = None
+        if self._stale_timer is not None:
+            self._stale_timer.cancel()
+        self._stale_timer = asyncio.get_running_loop().call_at(
+            as_of_s + self._stale_after_s, self._mark_stale
+        )
+        self.error = self._local_error = None
         self._publish(state._after((), state.revision, False))
 
-    def _expire(self) -> None:
+    def _mark_stale(self) -> None:
         reason = self.error or f"no confirmation for {self._stale_after_s:g} s"
         logger.warning("the view of %r is out of touch: %s", as_text(self._prefix), str(reason))
         self._publish(self.state._after((), self.state.revision, True))
 
     def _end(self) -> None:
-        if self._expiry is not None:
-            self._expiry.cancel()
+        if self._stale_timer is not None:
+            self._stale_timer.cancel()
         self._client._connections.releases.at_close.discard(self.close)
         self.is_closed = True
         self._publish(self.state._after((), self.state.revision, True))

@@ -15,7 +15,7 @@ Queues: TypeAlias = dict[str, OrderedDict["Turn", None]]
 
 
 class Turn:
-    """A place in the queues of some keys.  It joins all of them at once, so turns can't deadlock."""
+    """One update's entry in its keys' queues.  It joins them all at once, so updates can't deadlock."""
 
     def __init__(self, queues: Queues, keys: Collection[str]) -> None:
         self._queues = queues

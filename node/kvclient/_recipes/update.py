@@ -2,8 +2,8 @@
 
 An update reads its keys, and writes in a transaction that fails if any of them has changed.  Then it retries.
 
-- The transaction also writes a receipt: a key that tells after a lost answer whether it was applied.
-- Updates of one client take turns by key, so that they don't conflict with each other.
+- The transaction also writes a receipt: an idempotency key, which shows the outcome if the response is lost.
+- Updates of one client queue by key (`Turn`), so that they don't conflict with each other.
 """
 
 import asyncio
@@ -93,17 +93,17 @@ class Update:
             check_ttl(ttl_s)
         self._client = client
         self._timeout_s = timeout_s
-        self._folder = receipts
+        self._receipt_prefix = receipts
         self._ttl_s = ttl_s
         self._records: Records = dict.fromkeys(as_text(as_bytes(key)) for key in keys)
-        self._is_default = receipts == RECEIPTS
+        self._uses_default_prefix = receipts == RECEIPTS
         self._revision = 0
         #: The records as the last transaction found them, if it failed.
-        self._conflict: rpc_pb2.TxnResponse | None = None
+        self._conflict_response: rpc_pb2.TxnResponse | None = None
         self._attempts = 0
         self._pauses = 0
-        self._attempts_left = 1
-        self._read_s = self._round_trip_s = 0.0
+        self._attempts_until_pause = 1
+        self._read_at_s = self._round_trip_s = 0.0
         self._receipt: Receipt | None = None
         #: The lease for the keys that this attempt creates.
         self._lease_id = 0
@@ -116,14 +116,14 @@ class Update:
         if not self._attempts:
             self._attach_shared()
         self._attempts += 1
-        answer, self._conflict = self._conflict, None
-        if not self._attempts_left:
+        answer, self._conflict_response = self._conflict_response, None
+        if not self._attempts_until_pause:
             await self._pause()
             answer = None
-        self._attempts_left -= 1
+        self._attempts_until_pause -= 1
         if answer is None or not self._turn.is_held:
             await self._turn.wait(self._deadline_s - monotonic())
-            with self._preparing():
+            with self._before_commit():
                 # Take the receipt before reading: the commit requires that it was last written at or before
                 # the read's revision.
                 await self._take_receipt()
@@ -133,7 +133,7 @@ class Update:
         self._revision = answer.header.revision
         for key, part in zip(self._records, answer.responses, strict=True):
             self._records[key] = next(map(Record.from_message, part.response_range.kvs), None)
-        self._read_s = monotonic()
+        self._read_at_s = monotonic()
         self._turn_timer = asyncio.get_running_loop().call_later(_MAX_TURN_S, self._turn.leave)
         return self._records.copy()
 
@@ -148,7 +148,7 @@ class Update:
         except LeaseNotFoundError:  # It was revoked, or a restore has undone it.
             if self._receipt is None or (self._attempts > 1 and monotonic() >= self._deadline_s):
                 raise
-            self._pool.forget_lease(self._receipt)
+            self._receipt_pool.forget_lease(self._receipt)
             self._receipt = None
             return None
         if revision:
@@ -166,11 +166,11 @@ class Update:
             self._turn_timer.cancel()
             # The timer is still set, so nothing was written.  Slow functions that only read can't conflict,
             # so let the waiting updates run concurrently.
-            if monotonic() - self._read_s > _MAX_TURN_S * _SLOW_SHARE:
+            if monotonic() - self._read_at_s > _MAX_TURN_S * _SLOW_SHARE:
                 self._turn.wake_all()
         self._turn.leave()
         if self._receipt:
-            self._pool.give_back(self._receipt)
+            self._receipt_pool.give_back(self._receipt)
             self._receipt = None
 
     async def _pause(self) -> None:
@@ -180,26 +180,26 @@ class Update:
         failed transaction returned, which saves a read.  So an old update overtakes new ones.
         """
         self._pauses += 1
-        self._attempts_left = self._pauses + 1
+        self._attempts_until_pause = self._pauses + 1
         # Use the faster of the read and the write, because one may have waited for an election.
-        round_trip_s = min(self._round_trip_s, monotonic() - self._read_s)
+        round_trip_s = min(self._round_trip_s, monotonic() - self._read_at_s)
         limit_s = min(self._backoff.take_s() + _PAUSE_ROUND_TRIPS * round_trip_s, self._timeout_s / 8)
-        share = os.urandom(1)[0] / 255  # The module random would disturb the program's own sequence.
-        await asyncio.sleep(min(limit_s * share, self._deadline_s - monotonic()))
+        jitter = os.urandom(1)[0] / 255  # The module random would disturb the program's own sequence.
+        await asyncio.sleep(min(limit_s * jitter, self._deadline_s - monotonic()))
 
     def _attach_shared(self) -> None:
         shared = _shared.get(self._client._connections)
         epoch = asyncio.get_running_loop(), self._client._connections.restarts
         if shared is None or shared.epoch != epoch:
             shared = _shared[self._client._connections] = _Shared(epoch)
-        self._pool = shared.receipts
-        if self._is_default:
-            folder = self._client._connections.receipts or RECEIPTS
-            self._folder = None if folder == self._pool.denied else folder
+        self._receipt_pool = shared.receipts
+        if self._uses_default_prefix:
+            receipt_prefix = self._client._connections.receipts or RECEIPTS
+            self._receipt_prefix = None if receipt_prefix == self._receipt_pool.denied else receipt_prefix
         self._turn = Turn(shared.queues, list(self._records))
 
     @contextmanager
-    def _preparing(self) -> Iterator[None]:
+    def _before_commit(self) -> Iterator[None]:
         """Wrap requests that can't apply the update, so that their errors say "not applied"."""
         try:
             yield
@@ -211,9 +211,9 @@ class Update:
             raise
 
     async def _take_receipt(self) -> None:
-        if self._folder is not None and self._receipt is None:
+        if self._receipt_prefix is not None and self._receipt is None:
             try:
-                self._receipt = await self._pool.take(self._client)
+                self._receipt = await self._receipt_pool.take(self._client)
             except KvClientError as error:
                 # After other errors, continue without a receipt: a full store grants no lease, but allows
                 # deletions.
@@ -237,7 +237,7 @@ class Update:
     async def _commit_with_lease(self, writes: Writes) -> int:
         if self._ttl_s is None or all(self._records[key] for key in writes):
             return await self._commit_with_receipt(writes)
-        with self._preparing():
+        with self._before_commit():
             self._lease_id = (await self._client.lease.grant(self._ttl_s)).ID
         is_unused = False
         try:
@@ -254,13 +254,13 @@ class Update:
 
     async def _commit_with_receipt(self, writes: Writes) -> int:
         """Commit.  If a quota, a limit or a permission refuses the receipt, commit without it."""
-        folder = self._folder
+        receipt_prefix = self._receipt_prefix
         was_denied = False
         if self._receipt:
             try:
-                return await self._commit(writes, folder)
+                return await self._commit(writes, receipt_prefix)
             except PermissionDeniedError:
-                if not self._is_default:
+                if not self._uses_default_prefix:
                     raise
                 was_denied = True
             except KvClientError as error:
@@ -270,45 +270,45 @@ class Update:
             revision = await self._commit(writes, None)
         except QuotaExceededError as error:
             # Receipts in the user's own prefix count against its quota, so deleting them may make room.
-            has_own_receipts = folder != RECEIPTS and not was_denied
-            if folder is None or not has_own_receipts or without_frames(error).retry_s is not None:
+            has_own_receipts = receipt_prefix != RECEIPTS and not was_denied
+            if receipt_prefix is None or not has_own_receipts or without_frames(error).retry_s is not None:
                 raise
-            with self._preparing():
-                await self._pool.delete_all(self._client, folder)
+            with self._before_commit():
+                await self._receipt_pool.delete_all(self._client, receipt_prefix)
             revision = await self._commit(writes, None)
         # The commit was permitted without the receipt, so the receipt was the reason for the denial.
-        if was_denied and folder and folder != self._pool.denied:
-            self._pool.denied = folder
-            warn_of_denied_receipts(folder)
+        if was_denied and receipt_prefix and receipt_prefix != self._receipt_pool.denied:
+            self._receipt_pool.denied = receipt_prefix
+            warn_of_denied_receipts(receipt_prefix)
         return revision
 
-    async def _commit(self, writes: Writes, folder: str | None) -> int:
+    async def _commit(self, writes: Writes, receipt_prefix: str | None) -> int:
         """Return the revision of the writes, or 0 if they were not applied and never will be."""
         compare = [
             compare_mod(key, "=", old.mod_revision if old else 0) for key, old in self._records.items()
         ]
         success = [self._operation(key, value) for key, value in writes.items()]
         failure = []  # Without a receipt, the request is as small as it can be.
-        if receipt := (None if folder is None else self._receipt):
-            # A cancelled update's request may still write the same receipt, but with another mark.
-            receipt_key = f"{folder}{receipt.name}"
-            mark = os.urandom(8).hex().encode()
+        if receipt := (None if receipt_prefix is None else self._receipt):
+            # A cancelled update's request may still write the same receipt, but with another nonce.
+            receipt_key = f"{receipt_prefix}{receipt.name}"
+            nonce = os.urandom(8).hex().encode()
             is_receipt_unused = compare_mod(receipt_key, "<", self._revision + 1)
             compare.append(is_receipt_unused)
-            success.append(op_put(receipt_key, mark, lease_id=receipt.lease_id))
+            success.append(op_put(receipt_key, nonce, lease_id=receipt.lease_id))
             failure = [op_get(key) for key in self._records]
         try:
             answer = await self._client.txn(compare, success, failure)
             if receipt and answer.succeeded:
-                self._pool.note_written(self._client, receipt, receipt_key)
+                self._receipt_pool.note_written(self._client, receipt, receipt_key)
             elif receipt:
-                self._conflict = answer
+                self._conflict_response = answer
             return answer.header.revision if answer.succeeded else 0
         except KvClientError as error:
             txn_error = without_frames(error)
         # etcd may apply the write that fills its quota, and still return this error.
         if receipt and isinstance(txn_error, NoSpaceError):
-            if revision := _revision_of(mark, await self._txn_with_retries([], [op_get(receipt_key)], [])):
+            if revision := _revision_of(nonce, await self._txn_with_retries([], [op_get(receipt_key)], [])):
                 return revision
             raise txn_error
         if not txn_error.is_maybe_applied:
@@ -319,9 +319,9 @@ class Update:
             cancel = op_put(receipt_key, "cancelled", lease_id=receipt.lease_id, prev_kv=True)
             answer = await self._txn_with_retries([is_receipt_unused], [cancel], [op_get(receipt_key)])
             was_missing = answer.succeeded and not answer.responses[0].response_put.HasField("prev_kv")
-            if was_missing and receipt_key in self._pool.written:
+            if was_missing and receipt_key in self._receipt_pool.written:
                 raise _unknown_outcome(txn_error, ", and somebody has deleted its receipt")
-            return _revision_of(mark, answer)
+            return _revision_of(nonce, answer)
         # Without a receipt, send the transaction again.  A key's mod revision never repeats, so only one copy
         # can succeed.  That doesn't hold for a missing key, which can be created and deleted again.
         if any(self._records[key] for key in writes):
@@ -363,9 +363,9 @@ class Update:
         return Record(key, value, revision, old.create_revision, old.version + 1, old.lease_id)
 
 
-def _revision_of(mark: bytes, answer: rpc_pb2.TxnResponse) -> int:
+def _revision_of(nonce: bytes, answer: rpc_pb2.TxnResponse) -> int:
     found = answer.responses[0].response_range.kvs
-    return found[0].mod_revision if found and found[0].value == mark else 0
+    return found[0].mod_revision if found and found[0].value == nonce else 0
 
 
 def _unknown_outcome(cause: KvClientError, advice: str = "") -> KvClientError:

@@ -107,25 +107,25 @@ class AuthCalls:
         self, role: str, access: Access, keys: Keys
     ) -> rpc_pb2.AuthRoleGrantPermissionResponse:
         """Allow a role to read or write ``keys``.  Granting the same range again replaces the access."""
-        wanted = _permission_range(keys)
+        bounds = _permission_range(keys)
         request = rpc_pb2.AuthRoleGrantPermissionRequest(
             name=role,
             perm=auth_pb2.Permission(
-                permType=one_of("access", access, _ACCESS), key=wanted.key, range_end=wanted.range_end
+                permType=one_of("access", access, _ACCESS), key=bounds.key, range_end=bounds.range_end
             ),
         )
         return await self._connections.unary(methods.ROLE_GRANT_PERMISSION, request)
 
     async def revoke_permission(self, role: str, keys: Keys) -> rpc_pb2.AuthRoleRevokePermissionResponse:
         """Revoke the permission on exactly this range."""
-        wanted = _permission_range(keys)
+        bounds = _permission_range(keys)
         request = rpc_pb2.AuthRoleRevokePermissionRequest(
-            role=role, key=wanted.key, range_end=wanted.range_end
+            role=role, key=bounds.key, range_end=bounds.range_end
         )
         return await self._connections.unary(methods.ROLE_REVOKE_PERMISSION, request)
 
 
 def _permission_range(keys: Keys) -> KeyRange:
     """Return the range of a permission.  Its key can't be empty, so the lowest key is a NUL byte."""
-    wanted = key_range(keys)
-    return wanted if wanted.key else KeyRange(b"\x00", wanted.range_end)
+    bounds = key_range(keys)
+    return bounds if bounds.key else KeyRange(b"\x00", bounds.range_end)

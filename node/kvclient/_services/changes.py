@@ -66,12 +66,12 @@ class CallingWatcher(Watcher):
 
     def start(self, callback: OnChange) -> Self:
         self._start_now()
-        self._starting = in_background(self._started())
-        self._calling = in_background(self._call(callback))
+        self._start_task = in_background(self._started())
+        self._callback_task = in_background(self._run_callbacks(callback))
         return self
 
     async def __aenter__(self) -> Self:
-        return await isolated(self._starting)
+        return await isolated(self._start_task)
 
     async def __anext__(self) -> NoReturn:
         raise RuntimeError(NOT_ITERABLE)
@@ -79,14 +79,14 @@ class CallingWatcher(Watcher):
     async def close(self) -> None:
         """End the watch, and wait for a running callback.  Raise the error that has ended it earlier."""
         await super().close()
-        if asyncio.current_task() is not self._calling:
-            await asyncio.wait([self._calling])
+        if asyncio.current_task() is not self._callback_task:
+            await asyncio.wait([self._callback_task])
         if self._failure:
             raise self._failure
 
-    async def _call(self, callback: OnChange) -> None:
+    async def _run_callbacks(self, callback: OnChange) -> None:
         try:
-            await self._starting
+            await self._start_task
             while True:
                 for change in (await super().__anext__()).changes:
                     await notify_async(callback, change)

@@ -54,7 +54,7 @@ class NoHistoryError(KvClientError):
 
 
 class UnknownTimeError(KvClientError):
-    """The cluster can't name the revision of a time.  ``hole`` has the reason, and the points around it."""
+    """No revision is known for a time.  ``hole`` has the reason, and the nearest known times around it."""
 
     def __init__(self, time_ms: int, hole: Hole) -> None:
         text = f"no revision is known for {_time_text(time_ms)}: {_REASONS.get(hole.reason, 'it is unknown')}"
@@ -80,7 +80,7 @@ class Position(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read what ``str`` has made of a position.  Raises ValueError."""
+        """Parse the output of ``str(position)``.  Raises ValueError."""
         try:
             history_id, term_id, revision = text.split("-")
             return cls(int(history_id, 16), int(term_id, 16), int(revision))
@@ -92,7 +92,7 @@ class Ancestry(Enum):
     """How a position relates to a lineage.  Only ANCESTOR proves that the lineage continues it."""
 
     ANCESTOR = "ancestor"
-    #: The cluster was created again, restored or recovered, or it is another one.
+    #: The cluster was created again, restored or recovered, or is a different cluster.
     OTHER_HISTORY = "other history"
     #: The history ID is the same, but the revision is missing or from another term, as after a volume was
     #: rolled back or copied.
@@ -102,7 +102,7 @@ class Ancestry(Enum):
 
 
 def position_of(lineage: Lineage, revision: int = 0) -> Position:
-    """Return the position of a revision, even a compacted one; by default, of the last."""
+    """Return the position of a revision, even a compacted one; the default is the latest revision."""
     revision = revision or lineage.revision
     if not 0 < revision <= lineage.revision:
         raise ValueError(f"revision {revision} is not in a history that ends at {lineage.revision}")

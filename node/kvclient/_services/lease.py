@@ -197,7 +197,7 @@ class LeaseKeeper:
         self._task = in_background(self._renew_forever(ttl_s))
 
     async def _renew_forever(self, ttl_s: int) -> None:
-        renewals = self._calls.keep_alive(self.lease_id, ttl_s=ttl_s, on_renewal=self._renewed)
+        renewals = self._calls.keep_alive(self.lease_id, ttl_s=ttl_s, on_renewal=self._on_renewal)
         try:
             async with aclosing(renewals):
                 async for _ in renewals:
@@ -210,7 +210,7 @@ class LeaseKeeper:
         if not self._reporters:
             logger.warning("the lease %x was lost, and its keys with it: %s", self.lease_id, reason)
 
-    def _renewed(self, remaining_s: float) -> None:
+    def _on_renewal(self, remaining_s: float) -> None:
         self._expires_s = time.monotonic() + remaining_s
 
 

@@ -1,6 +1,6 @@
 """A client that never reconnects, for programs that must know which server they talk to.
 
-After a reconnect, the same address may belong to a cluster that was restored or made anew.
+After a reconnect, the same address may belong to a cluster that was restored or recreated.
 """
 
 from collections.abc import AsyncIterator

@@ -1,8 +1,9 @@
 """Checks that a watch can continue after a reconnect: the cluster may be a standby, restored or new.
 
-A position is a revision with two random IDs: the history's ID, and the ID of the term that wrote it.
-The watch may go on if the cluster's lineage, its list of those IDs, includes the last position (see
-`history`).
+Such a cluster may use the same revisions for other writes, so the watch would silently miss changes.  To
+detect that, the watch remembers its position, a revision with two random IDs: the history's ID, and the ID of
+the term that wrote it.  The watch may go on if the cluster's lineage, its list of those IDs, includes the
+last position (see `history`).
 """
 
 from typing import Final
@@ -52,13 +53,13 @@ class Origin:
         if raft_term > self._raft_term:
             self._raft_term = raft_term
             self._term_id = 0
-            in_background(self._learn_term(position, raft_term))
+            in_background(self._fetch_term_id(position, raft_term))
         elif self._term_id and raft_term == self._raft_term:
             self._position = Position(position.history_id, self._term_id, revision)
 
     async def continue_at(self, endpoint: str, header: rpc_pb2.ResponseHeader, next_revision: int) -> None:
         """Accept the server that has created the watch.  Raise WatchCanceledError for another history."""
-        seen = min(self._revision, next_revision - 1)  # A watch may start in the future.
+        seen_revision = min(self._revision, next_revision - 1)  # A watch may start in the future.
         if self._endpoint and header.cluster_id != self._cluster_id:
             state = await self._follow_state(endpoint)
             is_standby = state.source_id == self._cluster_id
@@ -68,22 +69,27 @@ class Origin:
                 raise _canceled_error(
                     "the Secret names another cluster, which is no standby of the last", endpoint
                 )
-            if state.was_forced and state.switched_revision < seen:
-                raise _behind_error("a standby has taken over", state.switched_revision, seen, endpoint)
+            if state.was_forced and state.switched_revision < seen_revision:
+                raise _behind_error(
+                    "a standby has taken over", state.switched_revision, seen_revision, endpoint
+                )
             if is_standby:
                 self._position = None  # It has the same revisions under another history ID.
         # The member may only be lagging, so confirm its low revision with a linearizable read.
-        if header.revision < seen and (revision := await self._newest_revision(endpoint)) < seen:
-            raise _behind_error("the cluster is back", revision, seen, endpoint)
+        if (
+            header.revision < seen_revision
+            and (revision := await self._newest_revision(endpoint)) < seen_revision
+        ):
+            raise _behind_error("the cluster is back", revision, seen_revision, endpoint)
         if self._checks_history:
-            await self._check_history(endpoint, seen, next_revision)
+            await self._check_history(endpoint, seen_revision, next_revision)
         self._raft_term = header.raft_term
         self._endpoint = endpoint
         self._cluster_id = header.cluster_id
         self.note(header.revision, header.raft_term)
 
-    async def _check_history(self, endpoint: str, seen: int, next_revision: int) -> None:
-        """Raise if the cluster was restored, and may have reused revisions up to ``seen``."""
+    async def _check_history(self, endpoint: str, seen_revision: int, next_revision: int) -> None:
+        """Raise if the cluster was restored, and may have reused revisions up to ``seen_revision``."""
         try:
             status = await HistoryCalls(self._connections).status(endpoint=endpoint)
         except KvClientError as error:
@@ -92,13 +98,18 @@ class Origin:
             self._term_id = 0
             return  # etcd, or a cluster that has no history ID yet
         is_compacted = status.compact_revision > next_revision  # The server reports that itself.
-        if self._position and not is_compacted and not _continues(status.lineage, self._position, seen):
+        if (
+            self._position
+            and not is_compacted
+            and not _continues(status.lineage, self._position, seen_revision)
+        ):
             raise _canceled_error(
-                f"the cluster was restored or replaced after this watch had reached revision {seen}", endpoint
+                f"the cluster was restored or replaced after this watch had reached revision {seen_revision}",
+                endpoint,
             )
         self._move_to(status.lineage)
 
-    async def _learn_term(self, position: Position, raft_term: int) -> None:
+    async def _fetch_term_id(self, position: Position, raft_term: int) -> None:
         """Ask for the new leader's term ID, without holding up the events."""
         try:
             lineage = (await HistoryCalls(self._connections).status(endpoint=self._endpoint)).lineage
@@ -131,15 +142,17 @@ class Origin:
             raise KvClientError(error.text, code=StatusCode.UNAVAILABLE, endpoint=endpoint) from None
 
 
-def _continues(lineage: Lineage, position: Position, seen: int) -> bool:
+def _continues(lineage: Lineage, position: Position, seen_revision: int) -> bool:
     if lineage.id == position.history_id:
         return ancestry(position, lineage) is not Ancestry.DIVERGED
-    is_empty = seen <= 1
-    return is_empty or (lineage.parent_id == position.history_id and lineage.branch_revision >= seen)
+    is_empty = seen_revision <= 1
+    return is_empty or (lineage.parent_id == position.history_id and lineage.branch_revision >= seen_revision)
 
 
-def _behind_error(what: str, revision: int, seen: int, endpoint: str) -> WatchCanceledError:
-    return _canceled_error(f"{what} at revision {revision}, but this watch had reached {seen}", endpoint)
+def _behind_error(what: str, revision: int, seen_revision: int, endpoint: str) -> WatchCanceledError:
+    return _canceled_error(
+        f"{what} at revision {revision}, but this watch had reached {seen_revision}", endpoint
+    )
 
 
 def _canceled_error(reason: str, endpoint: str) -> WatchCanceledError:

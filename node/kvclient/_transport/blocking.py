@@ -1,8 +1,8 @@
 """Sends the calls of a busy synchronous client from the caller's own thread, which halves their CPU time.
 
-This is a shortcut for a healthy endpoint, on a second connection.  `Connections` still chooses the endpoint,
-logs in and repeats calls.  At least once a second a call goes through it, and only a quick answer there opens
-the shortcut for the next second.
+This is a fast path for a healthy endpoint, on a second connection.  `Connections` still chooses the endpoint,
+logs in and repeats calls.  At least once a second a call goes through it, and only a quick answer there
+enables the fast path for the next second.
 
 No lock is used, because a signal handler may interrupt a call and make its own.
 """
@@ -74,7 +74,7 @@ class _Channel:
 
 
 class BlockingCalls:
-    """The shortcut of one client in one process.  Any thread may use it."""
+    """The fast path of one client in one process.  Any thread may use it."""
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
@@ -82,19 +82,19 @@ class BlockingCalls:
         self._channel: _Channel | None = None
         #: The thread of each running call.
         self._callers: list[int] = []
-        self._open_until_s = -inf
+        self._enabled_until_s = -inf
         self._quick_calls = 0
         self._is_paused = self._is_closed = False
 
     def note_answer(self, sent_s: float) -> None:
-        """Count a call that `Connections` has answered.  Open the shortcut if it was quick, else close it."""
+        """Count a call that went through `Connections`.  Enable the fast path only if the call was quick."""
         now_s = monotonic()
-        self._quick_calls = self._quick_calls + 1 if sent_s < self._open_until_s else 1
-        self._open_until_s = now_s + _OPEN_S if now_s - sent_s < self._quick_s else -inf
+        self._quick_calls = self._quick_calls + 1 if sent_s < self._enabled_until_s else 1
+        self._enabled_until_s = now_s + _OPEN_S if now_s - sent_s < self._quick_s else -inf
 
     def call(self, method: Method[Req, Resp], request: Req, now_s: float) -> Resp | None:
         """Return the answer, or None if the request must go through `Connections`."""
-        if now_s > self._open_until_s or may_be_faked():
+        if now_s > self._enabled_until_s or may_be_faked():
             return None
         caller = get_ident()
         try:
@@ -135,13 +135,13 @@ class BlockingCalls:
         if not connection.is_ready:
             return None
         if channel is not None:
-            is_twin = channel.connection is connection and channel.dials == connection.dials
-            if is_twin and now_s < channel.used_s + _MAX_IDLE_S:
+            is_same_server = channel.connection is connection and channel.dials == connection.dials
+            if is_same_server and now_s < channel.used_s + _MAX_IDLE_S:
                 if not channel.is_ready():
                     return None
                 channel.used_s = now_s
                 return channel
-            channel.dials = -1  # From here on, no further caller uses it.
+            channel.dials = -1  # This matches no connection, so no new call uses the channel.
         if len(self._callers) == 1 and self._channel is channel:
             self._disconnect()
             if self._quick_calls >= _MIN_CALLS:
@@ -174,7 +174,7 @@ class BlockingCalls:
             raise ClientClosedError
         is_slow_read = is_read and error.code in (StatusCode.DEADLINE_EXCEEDED, StatusCode.CANCELLED)
         if blames_endpoint(error):
-            self._open_until_s = -inf
+            self._enabled_until_s = -inf
             if error.code is StatusCode.DEADLINE_EXCEEDED:  # Only this connection may be dead.
                 channel.dials = -1
             if not is_slow_read:

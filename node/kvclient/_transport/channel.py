@@ -75,7 +75,7 @@ class Connection:
         self._channel: aio.Channel | None = None
         #: The stubs of ``_channel``, by their path.  A program may call one path with several decoders.
         self._stubs: dict[str, tuple[object, aio.UnaryUnaryMultiCallable[Any, Any]]] = {}
-        self._choosing = asyncio.Lock()
+        self._channel_lock = asyncio.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         #: The number of users of each channel.  A replaced channel stays open until its last user is done.
         self._users: dict[aio.Channel, int] = {}
@@ -83,7 +83,7 @@ class Connection:
         #: The state of the TLS files that the channel was made with.
         self.tls_stamp: object = None
         self.is_closed = False
-        #: Opens a blocking channel like the present one.
+        #: Opens a blocking channel with the current channel's settings.
         self.open_blocking: Callable[[], grpc.Channel] | None = None
         #: Counts the attempts to connect.  After each one, another process may be behind the endpoint.
         self.dials = 0
@@ -167,7 +167,7 @@ class Connection:
     async def close(self) -> None:
         self.is_closed = True
         await self.disconnect()
-        # When an old grpcio closes a channel, it lets the reads of its streams wait for ever.
+        # When an old grpcio closes a channel, it lets the reads of its streams wait forever.
         while self._streams and not FORKS.is_broken:
             await self._streams.pop()()
 
@@ -180,7 +180,7 @@ class Connection:
                 await _close(channel)
 
     def has_newer_files(self, tls_stamp: object) -> bool:
-        return tls_stamp is not None and _stamp(self._tls) not in (None, tls_stamp)
+        return tls_stamp is not None and _tls_files_stamp(self._tls) not in (None, tls_stamp)
 
     def _raise_if_closed(self) -> None:
         """If closed, raise `ClientClosedError` in place of grpc's CancelledError or other error."""
@@ -201,11 +201,11 @@ class Connection:
                 "this client is in use by the event loop of another thread."
                 " Give each loop its own client, or share a kvclient.sync.Client"
             )
-        self._loop, self._choosing = asyncio.get_running_loop(), asyncio.Lock()
+        self._loop, self._channel_lock = asyncio.get_running_loop(), asyncio.Lock()
         await self.disconnect()
 
     async def _current_channel(self) -> aio.Channel:
-        async with self._choosing:
+        async with self._channel_lock:
             channel = self._channel
             if channel is not None:
                 if not self._should_replace(channel):
@@ -216,7 +216,7 @@ class Connection:
                     await _close(channel)
             check_real_threads()
             prepare_for_uwsgi()
-            self.tls_stamp = _stamp(self._tls)
+            self.tls_stamp = _tls_files_stamp(self._tls)
             channel = await self._new_channel()
             FORKS.has_connected = True
             if self.is_closed:
@@ -236,17 +236,20 @@ class Connection:
         return state is not _READY and self.has_newer_files(self.tls_stamp)
 
     async def _new_channel(self) -> aio.Channel:
-        wanted = self._options
+        settings = self._options
         options: list[tuple[str, str | int]] = [
-            ("grpc.max_receive_message_length", wanted.max_receive_bytes or -1),
-            ("grpc.max_send_message_length", wanted.max_send_bytes or -1),
-            ("grpc.keepalive_time_ms", _option_ms(wanted.keepalive_s)),
-            ("grpc.keepalive_timeout_ms", _option_ms(wanted.keepalive_timeout_s)),
+            ("grpc.max_receive_message_length", settings.max_receive_bytes or -1),
+            ("grpc.max_send_message_length", settings.max_send_bytes or -1),
+            ("grpc.keepalive_time_ms", _option_ms(settings.keepalive_s)),
+            ("grpc.keepalive_timeout_ms", _option_ms(settings.keepalive_timeout_s)),
             # Newer versions of grpc use this instead, by default a minute.
-            ("grpc.http2.ping_timeout_ms", _option_ms(max(wanted.keepalive_timeout_s, self._dial_timeout_s))),
+            (
+                "grpc.http2.ping_timeout_ms",
+                _option_ms(max(settings.keepalive_timeout_s, self._dial_timeout_s)),
+            ),
             # By default, grpc sends only one ping a minute after two pings without data, as on a quiet watch.
             # 0 lifts that limit.  Keep it for intervals so short that the server would close the connection.
-            ("grpc.http2.max_pings_without_data", 0 if wanted.keepalive_s >= _KEEPALIVE_S else 2),
+            ("grpc.http2.max_pings_without_data", 0 if settings.keepalive_s >= _KEEPALIVE_S else 2),
             # grpc's minimum time for a connection attempt, by default 20 s.
             ("grpc.min_reconnect_backoff_ms", _option_ms(self._dial_timeout_s)),
             ("grpc.initial_reconnect_backoff_ms", 100),
@@ -256,8 +259,8 @@ class Connection:
             # Members are reached directly, never through an HTTP proxy from the environment.
             ("grpc.enable_http_proxy", 0),
         ]
-        own = self.endpoint.target
-        target = (wanted.tunnel and wanted.tunnel.local_address(own)) or own
+        direct_target = self.endpoint.target
+        target = (settings.tunnel and settings.tunnel.local_address(direct_target)) or direct_target
         if not self.endpoint.is_secure:
             self.open_blocking = partial(grpc.insecure_channel, target, options)
             return aio.insecure_channel(target, options=options)
@@ -267,8 +270,8 @@ class Connection:
         except ValueError as error:
             # The files may be in the middle of a renewal, so a later attempt can succeed.
             raise ConnectionFailedError([(self.endpoint.text, str(error))]) from None
-        if target != own and not names:
-            names = [("grpc.ssl_target_name_override", own.rpartition(":")[0])]
+        if target != direct_target and not names:
+            names = [("grpc.ssl_target_name_override", direct_target.rpartition(":")[0])]
         self.open_blocking = lambda: grpc.secure_channel(
             target, credentials if tls.skips_verification else tls.credentials(), [*options, *names]
         )
@@ -379,7 +382,7 @@ async def _close(channel: aio.Channel | None) -> None:
         await channel.close()
 
 
-def _stamp(tls: TlsConfig | None) -> object:
+def _tls_files_stamp(tls: TlsConfig | None) -> object:
     """Return a value that changes when one of the files is replaced."""
     paths = [path for path in (tls.ca_file, tls.cert_file, tls.key_file) if path] if tls else []
     try:

@@ -5,6 +5,8 @@ A request that was not sent, or that the server refused before proposing it, goe
 A write that was sent but got no clear answer is not repeated, and its error says so
 (`KvClientError.is_maybe_applied`).  Reads may always be repeated.  If a member doesn't answer a read for a
 while, the next one is asked too, and the first answer is used.  Later calls start with that member.
+
+"The Secret" is a mounted Kubernetes Secret with endpoints and credentials, which may change at run time.
 """
 
 import asyncio
@@ -90,14 +92,16 @@ class Connections:
         #: For the key of each active `Registration`: its lease, and the callback for a new value.
         self.registered: dict[bytes, tuple[int, Callable[[bytes], None]]] = {}
         self._watch_starts: set[asyncio.Future[None]] = set()
-        latest = None if self._secret is None else self._secret.credentials
-        self.tokens = Tokens(self._credentials, lambda request: self.unary(AUTHENTICATE, request), latest)
+        latest_credentials = None if self._secret is None else self._secret.credentials
+        self.tokens = Tokens(
+            self._credentials, lambda request: self.unary(AUTHENTICATE, request), latest_credentials
+        )
         self.tokens.has_certificate = self._may_use_certificate()
         self._connections = [
             Connection(endpoint, self._tls, self._options, self.gate) for endpoint in self._endpoints
         ]
         # Other endpoints, named by single calls.  Calls without an endpoint never use them.
-        self._others: dict[str, Connection] = {}
+        self._extra_connections: dict[str, Connection] = {}
 
     def reopen(self) -> None:
         if self._connections[0].is_closed and self.reconnects:
@@ -117,13 +121,13 @@ class Connections:
         try:
             await self.releases.wait(self.timeout_s)
         finally:
-            for connection in [*self._connections, *self._others.values()]:
+            for connection in [*self._connections, *self._extra_connections.values()]:
                 await connection.close()
 
     async def disconnect(self) -> None:
         """Before a fork, block new calls and close all channels.  Calls reconnect once ``gate`` reopens."""
         await self.gate.close()
-        for connection in [*self._connections, *self._others.values()]:
+        for connection in [*self._connections, *self._extra_connections.values()]:
             await connection.disconnect()
 
     def named(self, endpoint: str) -> Connection:
@@ -131,10 +135,10 @@ class Connections:
         for connection in self._connections:
             if connection.endpoint.text == endpoint:
                 return connection
-        if endpoint not in self._others:
+        if endpoint not in self._extra_connections:
             parsed = parse_endpoint(endpoint, has_tls=self._tls is not None)
-            self._others[endpoint] = Connection(parsed, self._tls, self._options, self.gate)
-        return self._others[endpoint]
+            self._extra_connections[endpoint] = Connection(parsed, self._tls, self._options, self.gate)
+        return self._extra_connections[endpoint]
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(
@@ -179,7 +183,7 @@ class Connections:
         start_deadline_s = self._start_deadline_s() if endpoint is None else 0.0
         is_read = method.is_read if is_read is None else is_read
         backoff = Backoff(_FIRST_BACKOFF_S, _MAX_BACKOFF_S)
-        answers: list[KvClientError] = []
+        server_errors: list[KvClientError] = []
         while True:
             order = self._order() if endpoint is None else [self.named(endpoint)]
             failures: list[KvClientError] = []
@@ -188,7 +192,9 @@ class Connections:
                 if is_read and len(order) > 1:
                     response = await self._hedged_round(order, method, request, deadline_s, failures)
                 else:
-                    response = await self._plain_round(order, method, request, deadline_s, failures, is_read)
+                    response = await self._sequential_round(
+                        order, method, request, deadline_s, failures, is_read
+                    )
             except KvClientError as error:
                 if (
                     endpoint is None
@@ -196,29 +202,30 @@ class Connections:
                     and is_fenced(error)
                     and loop.time() + LOOK_S < deadline_s
                 ):
-                    # This cluster refuses writes as after a switch to a standby, which the Secret may soon
-                    # name.
+                    # A standby cluster seems to have taken over.  Wait for the Secret to get its endpoints.
                     await asyncio.sleep(_MAX_BACKOFF_S)
                     continue
                 # The last attempt may have had almost no time left, so the previous error is more useful.
-                if answers and is_read and error.code is StatusCode.DEADLINE_EXCEEDED:
-                    raise answers[-1] from error
+                if server_errors and is_read and error.code is StatusCode.DEADLINE_EXCEEDED:
+                    raise server_errors[-1] from error
                 raise
             if response is not None:
                 return response
-            answers = [failure for failure in failures if not isinstance(failure, ConnectionFailedError)]
-            if not answers:
-                if endpoint is None and self._has_moved(order):
+            server_errors = [
+                failure for failure in failures if not isinstance(failure, ConnectionFailedError)
+            ]
+            if not server_errors:
+                if endpoint is None and self._reload_endpoints(order):
                     continue
                 if order[0].has_newer_files(tls_stamp) and loop.time() < deadline_s:
                     continue  # the connection may have ended just as the call began
                 if not may_be_starting(failures) or loop.time() + backoff.pause_s >= start_deadline_s:
-                    raise _merged(failures)
+                    raise _merge_failures(failures)
                 deadline_s += backoff.pause_s
             elif loop.time() + backoff.pause_s >= deadline_s or (
-                endpoint is not None and not was_refused(answers[-1].text)
+                endpoint is not None and not was_refused(server_errors[-1].text)
             ):
-                raise answers[-1]
+                raise server_errors[-1]
             await asyncio.sleep(backoff.take_s())
 
     async def channel(
@@ -245,10 +252,10 @@ class Connections:
                     return channel, connection.endpoint.text
                 except ConnectionFailedError as error:
                     failures.append(without_frames(error))
-            if endpoint is None and self._has_moved(order):
+            if endpoint is None and self._reload_endpoints(order):
                 continue
             if not may_be_starting(failures) or asyncio.get_running_loop().time() >= start_deadline_s:
-                raise _merged(failures)
+                raise _merge_failures(failures)
             await asyncio.sleep(_FIRST_BACKOFF_S)
 
     @property
@@ -283,7 +290,7 @@ class Connections:
         return self._secret is not None and self._secret.has_endpoints and not self._connections[0].is_closed
 
     def _poll_secret(self) -> None:
-        """Adopt other addresses from the Secret.  Other TLS settings wait until the present ones fail."""
+        """Adopt new addresses from the Secret.  New TLS settings alone wait until connecting fails."""
         if self._follows_secret and (now_s := asyncio.get_running_loop().time()) >= self._next_poll_s:
             self._next_poll_s = now_s + LOOK_S
             route = self._secret and self._secret.route()
@@ -294,7 +301,7 @@ class Connections:
         self._poll_secret()
         return connection.is_closed or connection.endpoint.target not in _targets(self._endpoints)
 
-    def _has_moved(self, tried: Sequence[Connection]) -> bool:
+    def _reload_endpoints(self, tried: Sequence[Connection]) -> bool:
         """Adopt the Secret's endpoints and TLS files.  Return whether ``tried`` has been replaced."""
         route = self._secret and self._secret.route()
         if route and route != (self._endpoints, self._tls):
@@ -303,14 +310,16 @@ class Connections:
 
     def _adopt(self, endpoints: Sequence[Endpoint], tls: TlsConfig | None) -> None:
         # Calls may still use the former connections.  They are closed with the client.
-        self._others.update({f"former {id(connection)}": connection for connection in self._connections})
+        self._extra_connections.update(
+            {f"former {id(connection)}": connection for connection in self._connections}
+        )
         self.tokens.expire()
         self._endpoints, self._tls, self._current = endpoints, tls, 0
         self._connections = [Connection(endpoint, tls, self._options, self.gate) for endpoint in endpoints]
         self.tokens.has_certificate = self._may_use_certificate()
 
     def _start_deadline_s(self) -> float:
-        """Return until when to try again, if all endpoints refuse connections."""
+        """Return the deadline for retries while all endpoints refuse connections."""
         options = self._options
         return asyncio.get_running_loop().time() + options.dial_timeout_s if options.waits_for_start else 0.0
 
@@ -318,7 +327,7 @@ class Connections:
         self._poll_secret()
         return self._connections[self._current :] + self._connections[: self._current]
 
-    async def _plain_round(
+    async def _sequential_round(
         self,
         order: Sequence[Connection],
         method: Method[Req, Resp],
@@ -376,7 +385,7 @@ class Connections:
         failures: list[KvClientError],
     ) -> Resp | None:
         if len(order) == 2:
-            response = await self._plain_round(order[1:], method, request, deadline_s, failures, True)
+            response = await self._sequential_round(order[1:], method, request, deadline_s, failures, True)
         else:
             response = await self._hedged_round(order[1:], method, request, deadline_s, failures)
         # Prefer the second endpoint, unless a later one has answered or another call has since chosen one.
@@ -442,7 +451,7 @@ def _may_repeat(error: KvClientError, *, is_read: bool) -> bool:
     return is_read and error.code is StatusCode.UNAVAILABLE
 
 
-def _merged(failures: Sequence[KvClientError]) -> KvClientError:
+def _merge_failures(failures: Sequence[KvClientError]) -> KvClientError:
     return ConnectionFailedError(
         [
             pair

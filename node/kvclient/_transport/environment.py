@@ -59,18 +59,18 @@ class Access:
         folder = _folder()
         if folder is None:
             return self
-        listed, name, password = _read(folder, "endpoints", "username", "password")
-        endpoints = _split(listed)
+        secret_endpoints, name, password = _read(folder, "endpoints", "username", "password")
+        endpoints = _split(secret_endpoints)
         if self.endpoints and endpoints and not _addresses(self.endpoints) <= _addresses(endpoints):
             return self
-        found = self
+        resolved = self
         if endpoints and list(self.endpoints) in ([], _split(os.environ.get("ETCDCTL_ENDPOINTS"))):
-            found = replace(found, endpoints=endpoints)
+            resolved = replace(resolved, endpoints=endpoints)
         # During a password rotation, the Secret may name a temporary user, NAME+next, with the new password.
         names = {user.removesuffix(STAND_IN_SUFFIX) for user in ((self.user or "").partition(":")[0], name)}
-        is_own = self.user == os.environ.get("ETCDCTL_USER") and len(names) == 1
-        if name and password and not self.password and (is_own or self.user in (None, name)):
-            found = replace(found, user=name, password=password)
+        is_user_from_secret = self.user == os.environ.get("ETCDCTL_USER") and len(names) == 1
+        if name and password and not self.password and (is_user_from_secret or self.user in (None, name)):
+            resolved = replace(resolved, user=name, password=password)
 
         def file(given: str | None, name: str) -> str | None:
             path = folder / name
@@ -79,7 +79,7 @@ class Access:
             return str(path) if path.exists() else None
 
         return replace(
-            found,
+            resolved,
             ca_file=file(self.ca_file, "ca.crt"),
             cert_file=file(self.cert_file, "tls.crt"),
             key_file=file(self.key_file, "tls.key"),
@@ -88,11 +88,11 @@ class Access:
 
     def has_endpoints_of_secret(self) -> bool:
         """Whether the endpoints come from the Secret, as a file or as a variable.  Raises ValueError."""
-        listed = Access().with_secret().endpoints
-        is_chosen = list(self.endpoints) not in ([], _split(os.environ.get("ETCDCTL_ENDPOINTS")))
-        if not listed or is_chosen:
+        secret_endpoints = Access().with_secret().endpoints
+        is_explicit = list(self.endpoints) not in ([], _split(os.environ.get("ETCDCTL_ENDPOINTS")))
+        if not secret_endpoints or is_explicit:
             return False
-        return _addresses(self.endpoints) <= _addresses(listed)
+        return _addresses(self.endpoints) <= _addresses(secret_endpoints)
 
     def required_endpoints(self) -> Sequence[str]:
         """Raises ValueError if there are none."""
@@ -126,7 +126,7 @@ class Access:
         return Credentials(name, password)
 
 
-class _Follower(Protocol):
+class _SecretConsumer(Protocol):
     def _follow(self, secret: "FollowedSecret") -> None: ...
 
 
@@ -134,25 +134,25 @@ class FollowedSecret:
     """Reads the mounted Secret again for a running client.  Its files may be in the middle of a change."""
 
     def __init__(self, given: Access) -> None:
-        self._found = given.with_secret()
+        self._resolved = given.with_secret()
         self.has_endpoints = given.has_endpoints_of_secret()
         """Whether the client takes its endpoints from the Secret, which may later name another cluster."""
         self._given = replace(given, endpoints=()) if self.has_endpoints else given
-        self._credentials = self._found.credentials()
+        self._credentials = self._resolved.credentials()
 
-    def attach(self, client: _Follower) -> None:
+    def attach(self, client: _SecretConsumer) -> None:
         """Make the client follow this Secret.  Call it before the client's first call."""
         client._follow(self)
 
     @property
     def receipts(self) -> str:
-        prefix = self._found.receipts_under
+        prefix = self._resolved.receipts_under
         return prefix and prefix + NESTED_RECEIPTS
 
     @property
     def may_be_late(self) -> bool:
         """Whether the password may be outdated: it comes from the Secret, which lags behind the cluster."""
-        return self._found.password != self._given.password or not self._found.user
+        return self._resolved.password != self._given.password or not self._resolved.user
 
     def credentials(self) -> Credentials | None:
         """Return the newest user and password that could be read."""
@@ -169,18 +169,20 @@ class FollowedSecret:
         return None
 
     def _read(self) -> Access:
-        self._found = self._given.with_secret()
-        return self._found
+        self._resolved = self._given.with_secret()
+        return self._resolved
 
 
-_Client = TypeVar("_Client", bound=_Follower)
+_Client = TypeVar("_Client", bound=_SecretConsumer)
 
 
 def client_from_env(kind: Callable[..., _Client], **options: object) -> _Client:
     """Return a client of this kind that follows the Secret.  Raises ValueError."""
     given = Access.from_variables()
-    found = given.with_secret()
-    client = kind(found.required_endpoints(), tls=found.tls(), credentials=found.credentials(), **options)
+    resolved = given.with_secret()
+    client = kind(
+        resolved.required_endpoints(), tls=resolved.tls(), credentials=resolved.credentials(), **options
+    )
     FollowedSecret(given).attach(client)
     return client
 

@@ -20,7 +20,7 @@ _REFUSED: Final = "Connection refused"
 _TIMED_OUT: Final = re.compile(r"timed out|Timeout occurred|Deadline Exceeded|\(Endpoint closing\)")
 
 # After these codes it is unknown whether a request that was sent has been applied.
-_UNCLEAR: Final = frozenset(
+_UNKNOWN_OUTCOME_CODES: Final = frozenset(
     {
         StatusCode.UNAVAILABLE,
         StatusCode.DEADLINE_EXCEEDED,
@@ -39,8 +39,8 @@ def error_from_rpc(error: RpcError, endpoint: str, *, is_write: bool = False) ->
         return ConnectionFailedError([(endpoint, connect_reason(text))])
     if code is StatusCode.DEADLINE_EXCEEDED and text == "Deadline Exceeded":
         text = "no answer within the timeout"
-    unclear = is_write and code in _UNCLEAR and not was_refused(text)
-    return error_from_status(code, text, endpoint=endpoint, is_maybe_applied=unclear)
+    is_maybe_applied = is_write and code in _UNKNOWN_OUTCOME_CODES and not was_refused(text)
+    return error_from_status(code, text, endpoint=endpoint, is_maybe_applied=is_maybe_applied)
 
 
 def may_be_starting(failures: Sequence[KvClientError]) -> bool:

@@ -1,6 +1,6 @@
 """Hedged requests: if an attempt is slow, a backup attempt starts, and the first answer wins.
 
-Most attempts are fast, so they run in the caller's task.  Only the backup gets a task of its own.
+Most attempts are fast, so they run in the caller's task.  Only the backup gets a separate task.
 """
 
 import asyncio
@@ -51,7 +51,7 @@ class Hedge(Generic[T]):
         self.context = copy_context()
         self._start_backup = backup
         self._backup: asyncio.Task[T | None] | None = None
-        self._racer: asyncio.Task[Any] | None = None
+        self._caller_task: asyncio.Task[Any] | None = None
         self._has_interrupted = False
 
     @property
@@ -60,21 +60,21 @@ class Hedge(Generic[T]):
 
     async def race(self, attempt: Awaitable[T], timer: HedgeTimer) -> T | None:
         """Return the result of ``attempt``, unless the backup answers or raises first."""
-        racer = self._racer = asyncio.current_task(timer.loop)
-        assert racer is not None
-        cancellations = racer.cancelling()
+        caller_task = self._caller_task = asyncio.current_task(timer.loop)
+        assert caller_task is not None
+        cancellations = caller_task.cancelling()
         timer.add(self)
         try:
             return await attempt
         except asyncio.CancelledError:
             # Swallow only the one cancellation that came from `_interrupt`.
-            if not self._has_interrupted or racer.cancelling() > cancellations + 1:
+            if not self._has_interrupted or caller_task.cancelling() > cancellations + 1:
                 raise
         finally:
             timer.discard(self)
-            self._racer = None
+            self._caller_task = None
             if self._has_interrupted:
-                racer.uncancel()
+                caller_task.uncancel()
         return self.backup().result()
 
     def backup(self) -> asyncio.Task[T | None]:
@@ -92,5 +92,9 @@ class Hedge(Generic[T]):
             self._backup.cancel()
 
     def _interrupt(self, backup: asyncio.Task[T | None]) -> None:
-        if self._racer and not backup.cancelled() and (backup.exception() or backup.result() is not None):
-            self._has_interrupted = self._racer.cancel()
+        if (
+            self._caller_task
+            and not backup.cancelled()
+            and (backup.exception() or backup.result() is not None)
+        ):
+            self._has_interrupted = self._caller_task.cancel()

@@ -1,4 +1,4 @@
-"""Helps a client to leave a cluster when its Secret names another, after a switch to a standby.
+"""Moves a client to a standby cluster that has taken over, once the mounted Secret has its endpoints.
 
 The old cluster still answers reads and keeps watches open, so the client sees no failure and must poll.
 """

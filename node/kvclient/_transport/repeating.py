@@ -18,8 +18,8 @@ T = TypeVar("T")
 class Repeater:
     """Sends one write until it is answered, for ``timeout_s`` or else for the client's timeout.
 
-    A frozen member takes a whole timeout.  So without ``timeout_s``, a majority of the endpoints is tried
-    however long that takes, and a single endpoint twice.
+    An attempt on a frozen member uses up the whole timeout.  So without ``timeout_s``, a majority of the
+    endpoints is tried however long that takes, and a single endpoint twice.
     """
 
     def __init__(self, connections: Connections, timeout_s: float | None = None) -> None:
@@ -43,8 +43,10 @@ class Repeater:
             except KvClientError as error:
                 attempts += 1
                 self.is_in_doubt |= error.is_maybe_applied
-                is_late = attempts >= self._min_attempts and self._now() + backoff.pause_s >= self._deadline_s
-                if is_late or not (self.is_in_doubt and is_temporary(error)):
+                is_out_of_time = (
+                    attempts >= self._min_attempts and self._now() + backoff.pause_s >= self._deadline_s
+                )
+                if is_out_of_time or not (self.is_in_doubt and is_temporary(error)):
                     error.is_maybe_applied = self.is_in_doubt
                     raise
                 without_frames(error)

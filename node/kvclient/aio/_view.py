@@ -27,35 +27,35 @@ class View:
         self._new_tracker = new_tracker
         self._tracker = new_tracker()
         self._callback = callback
-        self._calling: asyncio.Task[None] | None = None
+        self._callback_task: asyncio.Task[None] | None = None
 
     @property
     def state(self) -> State:
-        return self._started().state
+        return self._started_tracker().state
 
     @property
     def error(self) -> KvClientError | None:
         return self._tracker.error
 
     async def wait(self, condition: Callable[[State], object], *, timeout_s: float | None = None) -> State:
-        if (state := await self._started().wait(condition, timeout_s)) is None:
+        if (state := await self._started_tracker().wait(condition, timeout_s)) is None:
             raise ClientClosedError
         return state
 
     async def close(self) -> None:
-        calling, self._calling = self._calling, None
+        callback_task, self._callback_task = self._callback_task, None
         await self._tracker.close()
-        if calling and not calling.done() and calling is not asyncio.current_task():
-            await asyncio.wait([calling])
+        if callback_task and not callback_task.done() and callback_task is not asyncio.current_task():
+            await asyncio.wait([callback_task])
 
     async def start(self) -> Self:
         """Read the keys and follow them, unless the view does so already."""
         if self._tracker.is_closed:
             self._tracker = self._new_tracker()
-            self._calling = None
+            self._callback_task = None
         await self._tracker.start()
-        if self._callback is not None and self._calling is None:
-            self._calling = in_background(_call(self._tracker, self._callback))
+        if self._callback is not None and self._callback_task is None:
+            self._callback_task = in_background(_run_callbacks(self._tracker, self._callback))
         return self
 
     def __contains__(self, name: object) -> bool:
@@ -68,18 +68,18 @@ class View:
         await self.close()
 
     async def __aiter__(self) -> AsyncIterator[State]:
-        tracker = self._started()
+        tracker = self._started_tracker()
         state = None
         while (state := await tracker.news(state)) is not None:
             yield state
 
-    def _started(self) -> Tracker:
+    def _started_tracker(self) -> Tracker:
         if not self._tracker.state.revision:
             raise RuntimeError("the view has not read its keys yet: use `async with`, or await start()")
         return self._tracker
 
 
-async def _call(tracker: Tracker, callback: Callable[[State], object]) -> None:
+async def _run_callbacks(tracker: Tracker, callback: Callable[[State], object]) -> None:
     state = None
     while (state := await tracker.news(state, raises=False)) is not None:
         await notify_async(callback, state)

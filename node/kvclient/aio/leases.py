@@ -17,7 +17,7 @@ from kvclient.records import Record
 __all__ = ["Candidate", "Lease", "Leases", "Lock"]
 
 
-class _InLoop(Leased):
+class _AsyncLeased(Leased):
     def _caller(self) -> object:
         try:
             return asyncio.current_task() or threading.current_thread()
@@ -34,7 +34,7 @@ class _InLoop(Leased):
         return await holder.end()
 
 
-class Lease(_InLoop, BaseLease):
+class Lease(_AsyncLeased, BaseLease):
     """Like `kvclient.sync.Lease`, but ``remaining_ttl`` and ``keys`` are coroutine methods, not properties.
 
     Example:
@@ -94,7 +94,7 @@ class Leases(LeaseCalls):
         return Lease(self._client, ttl_s)
 
 
-class Lock(_InLoop, BaseLock):
+class Lock(_AsyncLeased, BaseLock):
     """Like `kvclient.sync.Lock`: one task of one process holds it at a time.
 
     Example:
@@ -144,8 +144,8 @@ class Lock(_InLoop, BaseLock):
         self._add(holder)
 
 
-class Candidate(_InLoop, BaseElection):
-    """Like `kvclient.sync.Election`.  `kvclient.aio.Election` is the class for a `Session` of your own.
+class Candidate(_AsyncLeased, BaseElection):
+    """Like `kvclient.sync.Election`.  `kvclient.aio.Election` takes an existing `Session` instead.
 
     Example:
         async with kv.election("scheduler") as election:
@@ -155,7 +155,7 @@ class Candidate(_InLoop, BaseElection):
 
     def __init__(self, client: Client, name: str, ttl_s: int, on_lost: OnLost | None) -> None:
         super().__init__(client, name, ttl_s, on_lost)
-        self._joining = asyncio.Lock()
+        self._join_lock = asyncio.Lock()
 
     async def campaign(self, value: str | bytes, *, timeout_s: float | None = None) -> bool:
         await self._join()
@@ -192,7 +192,7 @@ class Candidate(_InLoop, BaseElection):
         await self._leave()
 
     async def _join(self) -> None:
-        async with self._joining:
+        async with self._join_lock:
             if self.is_lost:
                 await self._leave()
             if self._own() is None:

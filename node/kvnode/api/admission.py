@@ -57,7 +57,7 @@ class Admission:
         self.serializable_reads = Window(soon, TURN_READS_US, 2 * MAX_WAITING, 0, RESERVE_US)
         #: All other calls wait here, but only once a turn has no time left.
         self.calls = Window(soon, TURN_READS_US, 2 * MAX_WAITING, 0, RESERVE_US)
-        self._answered: list[Ticket] = []
+        self._answered_tickets: list[Ticket] = []
         #: For puts with ``ignore_value``; see ``COPY_US``.
         self.copies = Window(soon, MAX_COPIES * COPY_US, MAX_WAITING)
         #: All windows by name, for the metrics.  Services add their own.
@@ -92,7 +92,7 @@ class Admission:
         self._sizing = Sizing(member.stats)
         self._has_timer = False
         #: The watchers of the last written key that had many watchers; see ``shares_messages``.
-        self._audience: object = None
+        self._last_watchers: object = None
         member.memory.keep_sized(self._resize)
 
     def _resize(self) -> None:
@@ -110,13 +110,13 @@ class Admission:
         window.enter(ticket)
 
     def shares_messages(self, key: bytes) -> bool:
-        """Whether a write to ``key`` has the same watchers as the last one, while writes are in flight.
+        """Whether a write to ``key`` has the same watchers as the previous write, while writes are in flight.
 
         Such writes are cheaper, because a watcher gets one message per batch.  This also remembers the
         watchers.
         """
-        former, self._audience = self._audience, self._member.hub.audience_of(key)
-        return self.writes.used_us > 0 and former == self._audience
+        former, self._last_watchers = self._last_watchers, self._member.hub.audience_of(key)
+        return self.writes.used_us > 0 and former == self._last_watchers
 
     def correction(self, client: bytes, kind: object) -> Correction:
         found = self._corrections.get((client, kind))
@@ -126,12 +126,12 @@ class Admission:
 
     def leave_after_turn(self, ticket: Ticket) -> None:
         """Keep an answered request in its window until the next turn of the event loop."""
-        if not self._answered:
+        if not self._answered_tickets:
             self._loop.call_soon(self._end_turn)
-        self._answered.append(ticket)
+        self._answered_tickets.append(ticket)
 
     def _end_turn(self) -> None:
-        answered, self._answered = self._answered, []
+        answered, self._answered_tickets = self._answered_tickets, []
         for ticket in answered:
             ticket.leave()
 
@@ -147,7 +147,7 @@ class Admission:
         self._cpu_s = time.thread_time()
 
     def end_period(self) -> None:
-        """Size the windows anew, and fail the requests that have waited too long."""
+        """Resize the windows, and fail the requests that have waited too long."""
         member = self._member
         windows = self._windows_with_timeout
         sizing = self._sizing

@@ -56,7 +56,7 @@ class AnswerQueue:
             await has_room.wait()
 
     def _is_over_threshold(self) -> bool:
-        """Whether unread answers hold more memory than their account has left, plus the tolerated bytes."""
+        """Whether unread answers hold more memory than their budget has left, plus the tolerated bytes."""
         answers = self._memory.answers
         excess_bytes = answers.held_bytes - max(answers.reserve_bytes, answers.room_bytes)
         if excess_bytes <= 0:

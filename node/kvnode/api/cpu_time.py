@@ -1,8 +1,9 @@
 """Attributes the process's CPU time to clients, replication and upkeep, for `kvctl top` and the metrics.
 
-Requests are charged for their own work where it runs.  Shared work serves many requests at once: sockets, the
-Raft log, peers and LevelDB.  Its time is split among clients by the number and cost of their requests.  Each
-share is capped, so that an idle member's heartbeats, or unmetered work, aren't blamed on a quiet client.
+Upkeep is the member's background maintenance.  Requests are charged for their own work where it runs.  Shared
+work serves many requests at once: sockets, the Raft log, peers and LevelDB.  Its time is split among clients
+by the number and cost of their requests.  Each share is capped, so that an idle member's heartbeats, or
+unmetered work, aren't blamed on a quiet client.
 """
 
 import time
@@ -28,12 +29,12 @@ class Shares:
         self.cpu_us = cpu_us
         self.upkeep_us = upkeep_us
         rows = [replication, *clients]
-        left_us = max(cpu_us - upkeep_us, 0)
+        remaining_us = max(cpu_us - upkeep_us, 0)
         counted_us = max(sum(row.cost_us for row in rows), 1)
         #: Below 1 if the estimates for small requests are too high for this machine.
-        self._own_factor = min(left_us / counted_us, 1.0)
+        self._own_factor = min(remaining_us / counted_us, 1.0)
         self._shared_factor = min(
-            max(left_us - counted_us, 0) / max(sum(map(_weight, rows)), 1), MAX_SHARED_FACTOR
+            max(remaining_us - counted_us, 0) / max(sum(map(_weight, rows)), 1), MAX_SHARED_FACTOR
         )
         self.replication_us = self.of(replication)
 
@@ -49,15 +50,15 @@ class CpuTime:
         self._stopwatch = stopwatch
         self._scheduler = this_scheduler()
         stopwatch.cpu_clock = time.thread_time
-        self._since = self._begun = self._totals()
+        self._last_period_start = self._period_start = self._totals()
 
     def begin_period(self) -> None:
-        self._since, self._begun = self._begun, self._totals()
+        self._last_period_start, self._period_start = self._period_start, self._totals()
 
     def shares(self) -> Shares:
         replication = Usage()
         cpu_us, upkeep_us, replication.writes, replication.cost_us = (
-            now - then for now, then in zip(self._totals(), self._since, strict=True)
+            now - then for now, then in zip(self._totals(), self._last_period_start, strict=True)
         )
         return Shares(cpu_us, upkeep_us, replication, [usage for _, usage in self._meter.clients.rows()])
 

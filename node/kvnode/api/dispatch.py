@@ -1,12 +1,12 @@
 """Passes a call to its handler, and turns a unary handler's errors into gRPC statuses.
 
-While auth is on, a unary call takes these steps first.  A stream takes only the first one.
+While auth is on, a unary call takes these steps first.  A stream takes only step 1.
 
 1. If its token may be newer than this member's state, the member catches up (see ``auth.token_wait``).
 2. A large request is authenticated before it is parsed, because parsing may take tens of milliseconds.
 3. If the method's policy asks for it, the member catches up to see whether the credentials are still valid.
 
-One wrapper does all this, because each further one would add a function call to every request.
+One wrapper does all this, because each extra wrapper would add a function call to every request.
 """
 
 from __future__ import annotations

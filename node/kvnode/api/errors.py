@@ -77,8 +77,8 @@ async def retryable_if_overloaded(work: Awaitable[ResultT]) -> ResultT:
 def after_write(error: KvError, revision: int) -> KvError:
     """Return the error for an answer that could not be built or sent.
 
-    ``revision`` is that of the applied write, or 0 for a read.  The error names it, so that the client
-    doesn't repeat the write.
+    ``revision`` is the revision of the applied write, or 0 for a read.  The error names it, so that the
+    client doesn't repeat the write.
     """
     if not revision:
         return error

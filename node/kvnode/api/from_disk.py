@@ -1,4 +1,9 @@
-"""Streams messages from disk, at the client's pace, if they are too large for the memory budget."""
+"""Streams messages from disk, at the client's pace, if they are too large for the memory budget.
+
+A message is a list of parts: encoded bytes, or references to stored key-value pairs or events.  The parts are
+measured first, because gRPC sends a message's length before its content.  Then they are read and sent in
+small pieces.  ``Records`` pins the stored data meanwhile, so that a compaction can't remove it.
+"""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
@@ -59,7 +64,7 @@ class QueuedEvents:
         self._timer = asyncio.get_running_loop().call_later(QUEUED_S, self.close)
 
     def take_records(self, engine: Engine) -> Records:
-        """Return the kept records, or else those that the current engine still has."""
+        """Return the pinned records.  If they have expired or the engine was replaced, pin them again."""
         records = None
         if self._records is not None and self._records.engine is engine:
             records, self._records = self._records, None
@@ -78,10 +83,10 @@ class FromDisk:
 
     def __init__(self, gate: Gate) -> None:
         self._member = gate.member
-        self._line = gate.answer_queue
+        self._answer_queue = gate.answer_queue
         #: Only one message prefetches at a time, so that an fsync of the Raft log waits behind only a few
         #: reads.
-        self._prefetching = asyncio.Lock()
+        self._prefetch_lock = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
 
     def records(self) -> Records:
@@ -116,11 +121,11 @@ class FromDisk:
         self, call: UnaryCall, steps: Steps[list[Part]], records: Records, revision: int
     ) -> None:
         try:
-            async with _reading() as timer:
+            async with _stall_timeout() as timer:
                 head, *parts = await this_scheduler().run(steps, Priority.CLIENT)
                 assert isinstance(head, bytes)
                 if len(head) + sum(map(len, parts)) > SMALL_BYTES:
-                    await self._line.wait(call)
+                    await self._answer_queue.wait(call)
                 async with aclosing(self._pieces(parts, records, timer, PIECE_BYTES)) as pieces:
                     if not await self._send_in_parts(call, head, parts, pieces):
                         call.reply(
@@ -142,7 +147,7 @@ class FromDisk:
         fragment_bytes = queued.fragment_bytes
         with closing(queued.take_records(self._member.applier.engine)) as records:
             async with (
-                _reading() as timer,
+                _stall_timeout() as timer,
                 aclosing(self._pieces([events], records, timer, fragment_bytes or PIECE_BYTES)) as pieces,
             ):
                 if fragment_bytes:
@@ -200,7 +205,7 @@ class FromDisk:
         scheduler = this_scheduler()
         for field in self._fields(parts, records):
             if not isinstance(field, bytes):
-                async with self._prefetching:
+                async with self._prefetch_lock:
                     await asyncio.to_thread(field)
                 continue
             if fields and size_bytes + len(field) > limit_bytes:
@@ -243,7 +248,7 @@ def counted(steps: Steps[list[Part]], count: Callable[[int], None]) -> Steps[lis
 
 
 @asynccontextmanager
-async def _reading() -> AsyncIterator[asyncio.Timeout]:
+async def _stall_timeout() -> AsyncIterator[asyncio.Timeout]:
     """Turn the reasons why a message can't be finished into errors for its client."""
     try:
         async with asyncio.timeout(STALLED_S) as timer:

@@ -53,7 +53,7 @@ _BEARER = "bearer "
 ANONYMOUS_BYTES: Final = 4096
 #: A cancellable call may wait for minutes beside thousands of others.  Its request is charged to the memory
 #: budget only above this size, because the charge for its stream covers that much.
-_WAITING_BYTES: Final = 256
+_UNCHARGED_BYTES: Final = 256
 #: A waiting request takes this many times its size: serialized, parsed, and the fields that were read.
 REQUEST_COPIES: Final = 3
 #: The most connections whose ``Flow`` (the client's identity) is cached.
@@ -80,7 +80,7 @@ class Gate:
         self.state_budget = member.memory.state
         self.state = member.state
         self._replica = member.consensus.replica
-        self._requests = member.memory.requests
+        self._request_memory = member.memory.requests
         self.now_s = asyncio.get_running_loop().time
         self.meter = Meter(self.now_s(), random.random)
         self._stopwatch = member.stats.operations.stopwatch
@@ -92,7 +92,7 @@ class Gate:
         #: The tasks of unary calls, because the event loop has only weak references to them.  Each maps to
         #: its call if that is cancellable.
         self._running: dict[asyncio.Task[None], UnaryCall | None] = {}
-        self._ids = ResponseHeader(
+        self._encoded_ids = ResponseHeader(
             cluster_id=member.cluster_id, member_id=member.member_id
         ).SerializeToString()
         #: The last header, and the revision and term that it contains: many answers share one.
@@ -203,7 +203,7 @@ class Gate:
         return self.flow(call).client.decode()
 
     def fail(self, call: UnaryCall, client: bytes, key: bytes | None, error: KvError) -> None:
-        """End a call, and count it if it was refused for a lack of resources."""
+        """End a call, and count it if it was refused for lack of resources."""
         if error.code is StatusCode.RESOURCE_EXHAUSTED or isinstance(error, MemoryBudgetError):
             self.meter.count_refusal(client, key)
         call.fail(error.code, error.message)
@@ -273,11 +273,11 @@ class Gate:
         if len(payload) <= small_bytes:
             return 0
         size_bytes = REQUEST_COPIES * len(payload)
-        self._requests.take_for((client,), size_bytes)
+        self._request_memory.take_for((client,), size_bytes)
         return size_bytes
 
     def release(self, client: bytes, size_bytes: int) -> None:
-        self._requests.add_for((client,), -size_bytes)
+        self._request_memory.add_for((client,), -size_bytes)
 
     def fill(self, header: ResponseHeader, *, has_revision: bool = True) -> None:
         """Complete a header; a revision that is already set stays."""
@@ -292,7 +292,7 @@ class Gate:
         """Return a complete header as field 1 of a serialized response."""
         term = self._replica.node.term
         if self._header_key[0] != revision or self._header_key[1] != term:
-            self._header = encode_header(revision, self._ids, term)
+            self._header = encode_header(revision, self._encoded_ids, term)
             self._header_key = (revision, term)
         return self._header
 
@@ -348,7 +348,7 @@ class Gate:
             self.admit(call, policy.access)
             client = self.flow(call).client
             charged_bytes = self.charge(
-                client, payload, _WAITING_BYTES if is_cancellable else ANONYMOUS_BYTES
+                client, payload, _UNCHARGED_BYTES if is_cancellable else ANONYMOUS_BYTES
             )
             task = asyncio.get_running_loop().create_task(answer(request, call, client, len(payload)))
             self._running[task] = call if is_cancellable else None

@@ -18,14 +18,14 @@ class Access(Enum):
     """Who may call a method while auth is on."""
 
     ANYBODY = auto()
-    #: The handler, or its command, checks the caller's permissions, usually those on keys.
+    #: The handler, or its command, checks the caller's permissions, usually on keys.
     BY_KEYS = auto()
     ANY_USER = auto()
     ROOT = auto()
 
 
 class Token(Enum):
-    """How a member that may lag judges the credentials of a unary call."""
+    """How a member that may lag checks the credentials of a unary call."""
 
     #: By what it has applied so far.  Commands on keys notice an outdated caller when they are applied.
     LOCAL = auto()

@@ -51,7 +51,7 @@ class Call(Protocol):
 
     @property
     def metadata(self) -> Mapping[str, str]:
-        """Text metadata by lower-case name; of a repeated name, the last value."""
+        """Text metadata by lower-case name; if a name repeats, the last value wins."""
         ...
 
     @property

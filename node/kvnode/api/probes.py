@@ -164,29 +164,29 @@ class Probes:
         """Read, but fail as soon as there is no leader, so that the probe is answered at once."""
         member = self._member
         await self._disk_io()
-        lost = asyncio.Event()
+        leader_lost = asyncio.Event()
 
         def check_leader() -> None:
             if member.consensus.node.leader_id == 0:
-                lost.set()
+                leader_lost.set()
 
         unsubscribe = member.consensus.on_leader_change(check_leader)
         check_leader()
-        reading = asyncio.ensure_future(member.consensus.confirm_linearizable(may_be_early=True))
-        losing = asyncio.ensure_future(lost.wait())
+        read_task = asyncio.ensure_future(member.consensus.confirm_linearizable(may_be_early=True))
+        loss_task = asyncio.ensure_future(leader_lost.wait())
         try:
-            while not (reading.done() or losing.done()):
+            while not (read_task.done() or loss_task.done()):
                 await asyncio.wait(
-                    (reading, losing), timeout=DISK_CHECK_S, return_when=asyncio.FIRST_COMPLETED
+                    (read_task, loss_task), timeout=DISK_CHECK_S, return_when=asyncio.FIRST_COMPLETED
                 )
                 await self._disk_io()
-            if not reading.done():
+            if not read_task.done():
                 raise NoLeaderError
-            reading.result()
+            read_task.result()
         finally:
             unsubscribe()
-            losing.cancel()
-            reading.cancel()
+            loss_task.cancel()
+            read_task.cancel()
 
     async def _data_corruption(self) -> None:
         if self._member.applier.is_corrupt or self._member.applier.is_suspect:

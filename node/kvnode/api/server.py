@@ -99,7 +99,7 @@ class Services:
         self.gate.end_cancellable_calls()
 
     def close(self) -> None:
-        """End streams, and calls that may wait for minutes, such as those for locks.  Other calls go on.
+        """End streams, and calls that may wait for minutes, such as Lock calls.  Other calls go on.
 
         From now on the probes report that this member is stopping.
         """

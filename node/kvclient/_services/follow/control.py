@@ -1,8 +1,8 @@
 """Reads the status of a standby cluster, and asks it to switch: to take over from the source that it copies.
 
-These calls go only to the standby.  Each change is a step: a request in its Raft log.  The follower, a
-process that runs `kvtools.migrate`, carries the switch out.  A fill copies a snapshot of the source into the
-standby, and a refill does so again.  A fence blocks the source's writes.
+These calls go only to the standby.  Each change is a step: a request in its Raft log.  The switch is carried
+out by the follower: not a Raft follower, but the replication process (`kvtools.migrate`).  A fill copies a
+snapshot of the source into the standby, and a refill does so again.  A fence blocks the source's writes.
 """
 
 import asyncio
@@ -52,11 +52,11 @@ _STEP: Final = Method(
 #: A step may delete 50,000 keys, on a slow disk.
 _STEP_TIMEOUT_S: Final = 30.0
 _POLL_INTERVAL_S: Final = 0.05
-#: How long a switch waits for a follower that isn't connected, or has trouble.
+#: How long a switch waits for a follower that isn't connected, or reports a problem.
 _FOLLOWER_WAIT_S: Final = 5.0
 _TRIES: Final = 5
 _RETRY_S: Final = 1.0
-_FENCED: Final = ".  The source refuses writes until the follower has reached it"
+_FENCED_NOTICE: Final = ".  The source refuses writes until the follower has reached it"
 
 
 def new_id() -> int:
@@ -141,7 +141,7 @@ async def switch(client: Client, *, timeout_s: float = 300.0, skips_hash: bool =
     deadline_s, follower_deadline_s = loop.time() + timeout_s, loop.time() + _FOLLOWER_WAIT_S
     while (response := await status(client)).state.phase == FollowState.FOLLOWING and response.problem:
         if loop.time() >= follower_deadline_s:
-            problem = response.problem + (_FENCED if response.state.fence_id else "")
+            problem = response.problem + (_FENCED_NOTICE if response.state.fence_id else "")
             advice = "" if response.has_rival else ".  If the source is gone for good, use --force"
             raise FollowError(f"can't switch: {problem}{advice}")
         await asyncio.sleep(_POLL_INTERVAL_S)
@@ -165,7 +165,7 @@ async def switch(client: Client, *, timeout_s: float = 300.0, skips_hash: bool =
     state = await _refuse(client, switch_id, reason)
     if state.phase == FollowState.SWITCHED:
         return state
-    fenced = _FENCED if state.fence_id else ""
+    fenced = _FENCED_NOTICE if state.fence_id else ""
     raise FollowError(f"the switch was refused: {state.refusal}{fenced}")
 
 

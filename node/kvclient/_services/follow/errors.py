@@ -6,7 +6,7 @@ __all__ = ["FollowError", "OtherSourceError", "SwitchedError"]
 
 
 class FollowError(Exception):
-    """The cluster can't follow or switch, and trying again at once is of no use.  The message says why."""
+    """The cluster can't follow or switch, and an immediate retry won't help.  The message says why."""
 
 
 class OtherSourceError(FollowError):
@@ -16,10 +16,10 @@ class OtherSourceError(FollowError):
     CODE = FollowState.Verdict.Name(FollowState.OTHER_HISTORY)
 
     def __init__(self, reason: str, *, replaceable_at: int = 0) -> None:
-        way = "start with a new cluster"
+        advice = "start with a new cluster"
         if replaceable_at:
-            way = f"give the copy up with --replace-copy-at={replaceable_at} (spec.follow.replaceCopyAt)"
-        super().__init__(f"{self.CODE}: {reason}.  The copy is kept.  To follow this source, {way}")
+            advice = f"give the copy up with --replace-copy-at={replaceable_at} (spec.follow.replaceCopyAt)"
+        super().__init__(f"{self.CODE}: {reason}.  The copy is kept.  To follow this source, {advice}")
 
 
 class SwitchedError(Exception):

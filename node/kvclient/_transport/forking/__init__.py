@@ -27,11 +27,11 @@ __all__ = ["FORKS", "Pausable", "check_real_threads", "prepare_for_uwsgi"]
 
 # How long a fork waits for grpc's threads.  They end within milliseconds, unless other code uses them or the
 # machine is overloaded.
-_PATIENCE_S: Final = 3.0
+_TIMEOUT_S: Final = 3.0
 # Only the thread of grpc.aio breaks a child, so wait less for the others.
-_NATIVE_PATIENCE_S: Final = 0.5
+_NATIVE_TIMEOUT_S: Final = 0.5
 # If they didn't end at the last fork, they probably won't at the next one either.
-_SHORT_PATIENCE_S: Final = 0.2
+_SHORT_TIMEOUT_S: Final = 0.2
 _COLLECT_AFTER_S: Final = 0.05
 
 _NATIVE_THREADS: Final = ("event_engine", "grpc_global_tim", "lifeguard")
@@ -61,12 +61,12 @@ class _Forks:
         self.channels: WeakSet[object] = WeakSet()
         self.has_connected = False
         self._pid = os.getpid()
-        self._noticing = threading.RLock()
+        self._pid_check_lock = threading.RLock()
         self._is_broken = self._skipped_hooks = False
         #: Whether the child will be unable to use grpc.  None unless `before` has prepared the fork.
         self._breaks_child: bool | None = None
-        self._patience_s = _PATIENCE_S
-        self._paused = ExitStack()
+        self._timeout_s = _TIMEOUT_S
+        self._resume_callbacks = ExitStack()
         # A child must never free its parent's event loops: that would unregister the parent's sockets.
         self._inherited: list[object] = []
 
@@ -74,7 +74,7 @@ class _Forks:
     def is_broken(self) -> bool:
         """Whether this process can't use grpc."""
         if self._pid != os.getpid():
-            with self._noticing:
+            with self._pid_check_lock:
                 if self._pid != os.getpid():
                     self.in_child()
         return self._is_broken
@@ -90,40 +90,40 @@ class _Forks:
         self._breaks_child = True  # in case Ctrl-C interrupts the rest
         threads = list(self.threads)
         for thread in threads:
-            self._paused.callback(thread.resume)
+            self._resume_callbacks.callback(thread.resume)
         if self.has_connected and not self.unguarded and not is_broken:
             for thread in threads:
                 thread.disconnect()
             self._wait_for_grpc()
         for thread in threads:
             thread.freeze()
-        self._breaks_child = is_broken or bool(self.unguarded) or _is_polling()
+        self._breaks_child = is_broken or bool(self.unguarded) or _has_aio_thread()
 
     def in_parent(self) -> None:
         self._breaks_child = None
         try:
-            self._paused.close()
+            self._resume_callbacks.close()
         finally:
             self.lock.release()
 
     def in_child(self) -> None:
         if self._breaks_child is not None:
             self._is_broken = self._breaks_child
-        elif self.channels or _is_polling():
+        elif self.channels or _has_aio_thread():
             self._is_broken = self._skipped_hooks = True
         self._inherited.append(self.threads)
-        self.lock, self.threads, self._paused = threading.RLock(), set(), ExitStack()
+        self.lock, self.threads, self._resume_callbacks = threading.RLock(), set(), ExitStack()
         self._pid, self._breaks_child = os.getpid(), None
 
     def _wait_for_grpc(self) -> None:
         pause_s = _COLLECT_AFTER_S
         while not _grpc_ends_within(pause_s):
-            if pause_s >= min(self._patience_s, _PATIENCE_S if _is_polling() else _NATIVE_PATIENCE_S):
-                self._patience_s = _SHORT_PATIENCE_S
+            if pause_s >= min(self._timeout_s, _TIMEOUT_S if _has_aio_thread() else _NATIVE_TIMEOUT_S):
+                self._timeout_s = _SHORT_TIMEOUT_S
                 return
             gc.collect()  # A call may be part of a reference cycle, and may have finished only just now.
             pause_s *= 4
-        self._patience_s = _PATIENCE_S
+        self._timeout_s = _TIMEOUT_S
 
 
 def check_real_threads() -> None:
@@ -150,14 +150,14 @@ def prepare_for_uwsgi() -> None:
 
 def _grpc_ends_within(timeout_s: float) -> bool:
     deadline_s = time.monotonic() + timeout_s
-    while _is_polling() or _has_native_threads():
+    while _has_aio_thread() or _has_native_threads():
         if time.monotonic() > deadline_s:
             return False
         time.sleep(0.001)
     return True
 
 
-def _is_polling() -> bool:
+def _has_aio_thread() -> bool:
     """Whether the thread of grpc.aio runs.  grpc can prepare its other threads for a fork."""
     return any("_poll_wrapper" in thread.name for thread in threading.enumerate())
 

@@ -23,31 +23,31 @@ class Gate:
         self.streams: set[DropStream] = set()
         #: The number of `uninterrupted` blocks that are running.
         self.exchanges = 0
-        self._inside = 0
+        self._active_users = 0
         self._open = asyncio.Event()
         self._open.set()
-        self._empty = asyncio.Event()
+        self._idle = asyncio.Event()
 
     async def enter(self) -> None:
         self.was_entered = True
         while not self._open.is_set():
             await self._open.wait()
-        self._inside += 1
+        self._active_users += 1
 
     def try_enter(self) -> bool:
         if is_open := self._open.is_set():
-            self._inside += 1
+            self._active_users += 1
         return is_open
 
     def leave(self) -> None:
-        self._inside -= 1
-        if not self._inside:
-            self._empty.set()
+        self._active_users -= 1
+        if not self._active_users:
+            self._idle.set()
 
     @contextmanager
     def uninterrupted(self) -> Iterator[None]:
         """Keep streams open during the block.  A write hangs in grpc if its new stream is cancelled."""
-        self._inside += 1
+        self._active_users += 1
         self.exchanges += 1
         try:
             yield
@@ -58,9 +58,9 @@ class Gate:
     async def close(self) -> None:
         """Hold up new calls, let the running ones finish, and end all streams."""
         self._open.clear()
-        while self._inside:
-            self._empty.clear()
-            await self._empty.wait()
+        while self._active_users:
+            self._idle.clear()
+            await self._idle.wait()
         for drop in list(self.streams):
             await drop()
 

@@ -66,7 +66,7 @@ class Passwords:
         self._threads: ThreadPoolExecutor | None = None
         #: At most half of the cores, because other work needs the rest.  The pool has one more thread, for
         #: the window's reserve: a few hosts can each let one login skip the queue, if its user has no other
-        #: waiting.
+        #: login waiting.
         self._workers = max(1, cpu_limit() // 2)
         self.window = Window(
             asyncio.get_running_loop().call_soon, self._workers, _MAX_WAITING, reserve_us=RESERVE_PARTS
@@ -176,5 +176,5 @@ def _matches(password: bytes, password_hash: bytes) -> bool:
     try:
         is_same = bcrypt.checkpw(password[:MAX_PASSWORD_BYTES], password_hash)
     except ValueError:
-        return False  # not a valid hash, such as that of an empty password
+        return False  # not a valid hash, for example if the user's password is empty
     return is_same and len(password) <= MAX_PASSWORD_BYTES

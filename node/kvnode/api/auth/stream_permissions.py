@@ -16,7 +16,8 @@ class StreamPermissions:
     """The permissions of the user who opened a stream.
 
     The token is checked only when the client sends a request.  After that, only the user's current
-    permissions and password matter.  So neither an expired token nor a change for other users ends it.
+    permissions and password matter.  So neither an expired token nor a change for other users ends the
+    stream.
     """
 
     __slots__ = ("_call", "_gate", "_password_id", "_user")

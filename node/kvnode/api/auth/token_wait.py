@@ -1,8 +1,8 @@
-"""Decides when a member must catch up with the log before it judges a call's credentials.
+"""Decides when a member must catch up with the log before it checks a call's credentials.
 
 A client may log in at one member and continue at another that has not applied the login yet.  That member
 then waits for the token instead of refusing it.  The token says at which log index it was made, and the
-quorum knows whether the log is that long.  So an invented token costs one ReadIndex round and no more.
+quorum knows whether the log is that long.  So a forged token costs one ReadIndex round and no more.
 A signed token that seems revoked costs a round too: it may be for a password that isn't applied here yet.
 """
 

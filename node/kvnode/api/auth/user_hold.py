@@ -66,8 +66,8 @@ class UserHold:
             return method
         if isinstance(method, UnaryMethod):
             return method._replace(handler=self._unary(method.handler))
-        series = None if method.series is None else self._opening(method.series)
-        return method._replace(handler=self._opening(method.handler), series=series)
+        series = None if method.series is None else self._stream(method.series)
+        return method._replace(handler=self._stream(method.handler), series=series)
 
     def _unary(self, handler: UnaryHandler) -> UnaryHandler:
         def serve(payload: bytes, call: UnaryCall) -> None:
@@ -77,7 +77,7 @@ class UserHold:
 
         return serve
 
-    def _opening(self, open_stream: Callable[[_CallT], _ResultT]) -> Callable[[_CallT], _ResultT]:
+    def _stream(self, open_stream: Callable[[_CallT], _ResultT]) -> Callable[[_CallT], _ResultT]:
         def serve(call: _CallT) -> _ResultT:
             if self._awaited_role:
                 self._check(call)

@@ -1,7 +1,7 @@
 """Estimates the work of requests, in microseconds of a compiled member's main thread.
 
-The numbers are rough, and only plain puts and gets rely on them.  Other requests are measured where they run,
-and a ``Correction`` scales the estimates for the same client's next requests by the result.
+The numbers are rough, and only simple puts and gets rely on them.  Other requests are measured where they
+run, and a ``Correction`` scales the estimates for the same client's next requests by the result.
 """
 
 from collections.abc import Callable, Iterator
@@ -85,7 +85,7 @@ def keys_cost_us(
 
 
 def walked_keys(store: Store, request: TxnRequest | DeleteRangeRequest | RangeRequest) -> int:
-    """Return how many keys a request visits in its ranges.  Of a transaction, the larger branch counts."""
+    """Return how many keys a request visits in its ranges.  In a transaction, the larger branch counts."""
     if not isinstance(request, TxnRequest):
         return _count_keys(store, request) if request.range_end else 0
     keys = 0

@@ -1,8 +1,8 @@
 """A queue that clients share equally by cost.  A client's connections share its part in the same way.
 
 This is fair queueing with a virtual time: how much service each waiting client would have had if all were
-served at once.  The item that would end first goes next.  So a cheap request overtakes the costly ones of
-others, nothing starves, and an idle client earns no credit.  The items of one connection keep their order.
+served at once.  The item that would end first goes next.  So a cheap request overtakes other clients' costly
+requests, nothing starves, and an idle client earns no credit.  The items of one connection keep their order.
 """
 
 import heapq
@@ -21,7 +21,7 @@ HEAVIEST_ONE_IN: Final = 64
 
 
 class _Node:
-    """A node of the queue's tree.  The root has clients, a client has connections, and those have items."""
+    """A node of the queue's tree, whose levels are root, client and connection.  Connections hold items."""
 
     def __init__(self, name: object) -> None:
         self.name = name
@@ -34,13 +34,13 @@ class _Node:
         self.children: dict[object, _Node] = {}
         #: The children, by the virtual time at which their next item ends.  Removed ones are dropped lazily.
         self._heap: list[tuple[float, int, _Node]] = []
-        self._entries = 0
-        self._time = 0.0
+        self._sequence_number = 0
+        self._virtual_time = 0.0
 
     def add(self, child: "_Node") -> None:
         if len(self.children) == 1:
             self._heap = [self._entry(self.first())]  # an only child's entry isn't kept up to date
-        child.start = self._time
+        child.start = self._virtual_time
         self.children[child.name] = child
         heapq.heappush(self._heap, self._entry(child))
 
@@ -51,7 +51,9 @@ class _Node:
 
     def charge_first(self, child: "_Node", cost: int, weight: int) -> None:
         end = child.start + cost
-        self._time = max(max(self._time, child.start), min(self._time + cost / len(self.children), end))
+        self._virtual_time = max(
+            max(self._virtual_time, child.start), min(self._virtual_time + cost / len(self.children), end)
+        )
         child.start = end
         self.reduce_weight(child, weight)
         if child.weight and len(self.children) > 1:
@@ -71,9 +73,9 @@ class _Node:
         return heapq.nlargest(1 + len(newest_first) // HEAVIEST_ONE_IN, newest_first, key=_weight_of)
 
     def _entry(self, child: "_Node") -> "tuple[float, int, _Node]":
-        self._entries += 1
+        self._sequence_number += 1
         items = child.items or child.first().items
-        return child.start + items[0][1], self._entries, child
+        return child.start + items[0][1], self._sequence_number, child
 
 
 def _weight_of(node: _Node) -> int:
@@ -93,7 +95,7 @@ class FairQueue(Generic[T]):
         return client is not None and flow.peer in client.children
 
     def push(self, flow: Flow, item: T, cost: int = 1, weight: int = 1, is_first: bool = False) -> None:
-        """With ``is_first``, the item goes before its connection's others, which must have the same cost."""
+        """With ``is_first``, the item precedes its connection's other items, which must cost the same."""
         client = self._root.children.get(flow.client) or _Node(flow.client)
         connection = client.children.get(flow.peer) or _Node(flow.peer)
         if is_first:
@@ -134,12 +136,12 @@ class FairQueue(Generic[T]):
             for connection in client.heaviest()
         ]
 
-    def drop_oldest(self, is_over: Callable[[T], bool]) -> list[T]:
-        """Remove items from the front of each connection for as long as ``is_over`` holds."""
+    def drop_oldest(self, is_expired: Callable[[T], bool]) -> list[T]:
+        """Remove items from the front of each connection for as long as ``is_expired`` holds."""
         dropped: list[T] = []
         for client in list(self._root.children.values()):
             for connection in list(client.children.values()):
-                while connection.items and is_over(connection.items[0][0]):
+                while connection.items and is_expired(connection.items[0][0]):
                     dropped.append(self._drop(client, connection, connection.items.popleft()))
         return dropped
 

@@ -1,7 +1,8 @@
 """Chooses how much work of writes and reads may be in flight, in microseconds of estimated CPU time.
 
-A large window gives large batches, and so a high rate.  A small one keeps the wait short for a heavy client's
-neighbours: the other clients of its member.  ``make bench-neighbours`` shows the effect.
+This limit is the admission window, and it is recomputed every period.  A large window gives large batches,
+and so a high rate.  A small window keeps the wait short for a heavy client's neighbours: the other clients of
+its member.  ``make bench-neighbours`` shows the effect.
 """
 
 import math
@@ -33,7 +34,7 @@ SMALL_SYNC_BYTES: Final = 256 * 1024
 
 
 class Sizing:
-    """Sizes each period's windows by what happened in the last."""
+    """Sizes each period's windows from the previous period's measurements."""
 
     def __init__(self, stats: MemberStats) -> None:
         self._stats = stats
@@ -45,14 +46,14 @@ class Sizing:
         #: How many times as long writes take as estimated, for example on a slow machine or uncompiled.
         self.slowness = 1.0
 
-    def calibrate(self, cost_us: int, own_part: float) -> None:
+    def calibrate(self, cost_us: int, local_fraction: float) -> None:
         """Update ``slowness`` by comparing the estimated cost of a period's writes with their apply time.
 
-        ``own_part`` is the fraction of all applied writes that came through this member.
+        ``local_fraction`` is the fraction of all applied writes that came through this member.
         """
         before_s, self._applied_s = self._applied_s, self._stats.apply_s.total
         if cost_us >= MIN_US:
-            measured = (self._applied_s - before_s) * own_part * 1e6 / cost_us
+            measured = (self._applied_s - before_s) * local_fraction * 1e6 / cost_us
             self.slowness = (self.slowness + min(max(measured, 1.0), MAX_SLOWNESS)) / 2
 
     def limit_us(self, peak_us: int, *, is_alone: bool, has_idled: bool) -> int:
@@ -73,7 +74,7 @@ class Sizing:
         return max(math.ceil(limit_us / self.slowness), MIN_US)
 
     def _delay_s(self) -> float:
-        """Return the latency of an fsync plus that of a peer round trip, each at its 10th percentile.
+        """Return the latency of an fsync plus a peer's round-trip time, each at its 10th percentile.
 
         Slower samples include waits for a busy event loop, so they would keep a large window large.
         """
@@ -82,14 +83,16 @@ class Sizing:
         before_bytes, self._log_bytes = self._log_bytes, self._stats.log_bytes
         counts = [now - then for now, then in zip(self._syncs, before, strict=True)]
         if any(counts):
-            sync_s = _fast_s(syncs.bounds, counts)
+            sync_s = _tenth_percentile_s(syncs.bounds, counts)
             are_small = self._log_bytes - before_bytes <= sum(counts) * SMALL_SYNC_BYTES
             self._sync_s = sync_s if are_small else min(sync_s, self._sync_s)
         trips = [peer.round_trip_s for peer in self._stats.peers.values() if peer.is_connected]
-        return self._sync_s + median_high([_fast_s(trip.bounds, trip.counts) for trip in trips] or [0.0])
+        return self._sync_s + median_high(
+            [_tenth_percentile_s(trip.bounds, trip.counts) for trip in trips] or [0.0]
+        )
 
 
-def _fast_s(bounds: Sequence[float], counts: Sequence[int]) -> float:
+def _tenth_percentile_s(bounds: Sequence[float], counts: Sequence[int]) -> float:
     """Return the lower bound of the histogram bucket that holds the 10th percentile."""
     left = sum(counts) / 10
     for bound, count in zip((0.0, *bounds), counts, strict=True):
@@ -104,12 +107,12 @@ def has_one_client(flows: Iterable[Flow], foreign_writes: int, changes_us: int) 
 
     ``foreign_writes`` came through other members.  ``changes_us`` is the cost of all members' changes.
     """
-    used = [flow for flow in flows if flow.cost_us]
-    own_us = sum(flow.cost_us for flow in used)
+    active_flows = [flow for flow in flows if flow.cost_us]
+    local_us = sum(flow.cost_us for flow in active_flows)
     # The margin of 25 % is for this member's writes that arrived in an earlier period.
-    foreign_us = max(foreign_writes * REQUEST_US, changes_us - 5 * own_us // 4)
+    remote_us = max(foreign_writes * REQUEST_US, changes_us - 5 * local_us // 4)
     return (
-        len({flow.client for flow in used}) == 1
-        and min(flow.cost_us for flow in used) * UNEVEN_FACTOR * len(used) >= own_us
-        and (foreign_writes <= 0 or foreign_us * UNEVEN_FACTOR >= own_us)
+        len({flow.client for flow in active_flows}) == 1
+        and min(flow.cost_us for flow in active_flows) * UNEVEN_FACTOR * len(active_flows) >= local_us
+        and (foreign_writes <= 0 or remote_us * UNEVEN_FACTOR >= local_us)
     )

@@ -37,7 +37,7 @@ REFUSAL: Final = 4
 #: folders, and to 150 % for requests that cost at least ``COSTLY_US``.
 ROWS: Final = 1000
 COSTLY_US: Final = 1000
-#: The shared row for all names without their own.  No client and no prefix has this name.
+#: The shared row for all names without a separate row.  No client and no prefix has this name.
 REST: Final = b"rest"
 
 

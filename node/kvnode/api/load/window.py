@@ -1,7 +1,9 @@
-"""Limits the cost of the requests that are under way.  Further ones wait in a fair queue.
+"""Limits the cost of the requests in flight.  Further requests wait in a fair queue.
 
 Started work is done in order, so the window's size is how long a new request waits behind others.  A cost is
 usually estimated CPU time in microseconds.  If each request costs 1, the window is a fair semaphore.
+
+Costs are counted per period, the interval between two resizes, so that a lost request soon frees its room.
 """
 
 from __future__ import annotations
@@ -120,11 +122,11 @@ class Window:
 
     Args:
         call_soon: Makes a call in the next turn of the event loop.
-        limit_us: Requests start while less than this is under way, so one of any cost can start.
-        max_waiting: Above this number of waiting requests, the heaviest client's newest is refused.
+        limit_us: Requests start while less than this is in flight, so a request of any cost can start.
+        max_waiting: Above this number of waiting requests, the heaviest client's newest request is refused.
         max_bytes: The same limit for the total size of the waiting requests; 0 means none.
         reserve_us: Further room for cheap requests from connections that have nothing waiting.  Root has a
-            part of its own.
+            separate share.
     """
 
     def __init__(
@@ -139,8 +141,8 @@ class Window:
         self.limit_us = limit_us
         self._reserve_us = reserve_us
         self.waiting: FairQueue[Ticket] = FairQueue()
-        self._is_woken = False
-        #: The highest cost that was under way in this period.
+        self._is_release_scheduled = False
+        #: The highest cost that was in flight in this period.
         self.peak_us = 0
         #: How many requests ever had to wait, and how many of them were refused or timed out.
         self.delayed = 0
@@ -198,15 +200,15 @@ class Window:
             ticket.refuse(RequestTimeoutError())
 
     def wake(self) -> None:
-        if self.waiting.count and not self._is_woken and self.used_us < self.limit_us:
-            self._is_woken = True
+        if self.waiting.count and not self._is_release_scheduled and self.used_us < self.limit_us:
+            self._is_release_scheduled = True
             self._call_soon(self._release)
 
     def _release(self) -> None:
         """Start half a window in each turn.  The disk then writes one half while the other is applied."""
-        left_us = (self.limit_us + 1) // 2
+        budget_us = (self.limit_us + 1) // 2
         try:
-            while self.waiting.count and left_us > 0 and self.used_us < self.limit_us:
+            while self.waiting.count and budget_us > 0 and self.used_us < self.limit_us:
                 ticket = self.waiting.peek()
                 ticket.update_cost()
                 self.waiting.pop(min(ticket.cost_us, MAX_QUEUED_US))
@@ -214,10 +216,10 @@ class Window:
                     self.refused += 1
                     ticket.refuse(RequestTimeoutError())
                 else:
-                    left_us -= ticket.cost_us
+                    budget_us -= ticket.cost_us
                     self._start(ticket)
         finally:
-            self._is_woken = False
+            self._is_release_scheduled = False
             self.wake()
 
     def _fits_reserve(self, ticket: Ticket) -> bool:

@@ -52,7 +52,7 @@ _Limit = tuple[Rule, bytes]
 
 
 class QuotaGuard:
-    """Keeps a member's token buckets, its sizes of history, and the writes that wait."""
+    """Keeps a member's token buckets, each prefix's history size, and the writes that wait."""
 
     def __init__(self, member: Member, meter: Meter) -> None:
         self._member = member
@@ -62,13 +62,13 @@ class QuotaGuard:
         self.now_s: Callable[[], float] = self._loop.time
         #: The key includes the rate, so changing a rule's rate starts a new bucket.
         self._buckets: dict[tuple[Rule, bytes, int], Bucket] = {}
-        self._with_queues: set[tuple[Rule, bytes, int]] = set()
+        self._buckets_with_waiters: set[tuple[Rule, bytes, int]] = set()
         self._history: HistorySizes | None = None
-        self._counting: Work | None = None
+        self._history_scan: Work | None = None
         #: The rules that this member has started with and that are not counted yet, as after a restore.
-        self._uncounted = member.applier.quotas.uncounted
-        self._held: list[RatePermit] = []
-        self._poll: asyncio.TimerHandle | None = None
+        self._uncounted_rules = member.applier.quotas.uncounted
+        self._awaiting_count: list[RatePermit] = []
+        self._poll_timer: asyncio.TimerHandle | None = None
         self._sweeper = Poller()
         self._first_rule = self._await_first_rule()
 
@@ -79,8 +79,8 @@ class QuotaGuard:
 
     def awaits_count(self) -> bool:
         """Whether a rule's keys are being counted.  Writes then need a ``permit`` even without rates."""
-        self._uncounted = [rule for rule in self._uncounted if self._will_be_counted(rule)]
-        return bool(self._uncounted)
+        self._uncounted_rules = [rule for rule in self._uncounted_rules if self._will_be_counted(rule)]
+        return bool(self._uncounted_rules)
 
     def crowded_bytes(self) -> int:
         """Return the store's ``retained_bytes`` above which writes need ``check_history``."""
@@ -94,10 +94,10 @@ class QuotaGuard:
         """Return the permit that a checked write must wait for, or None if it needs none."""
         applier = self._member.applier
         rules = {rule for key in intent.puts for rule in applier.quotas.table.covering(key)}
-        uncounted = rules.intersection(self._uncounted)
+        uncounted = rules.intersection(self._uncounted_rules)
         if not uncounted and not any(rule.rate for rule in rules):
             return None
-        if (request := self._permitted(intent, caller)) is None:
+        if (request := self._txn_to_check(intent, caller)) is None:
             return None
         permit = RatePermit(self, write, *self._sizes(request))
         permit.is_never_refused = all(_may_precede_deletion(put, request) for put in _puts(request))
@@ -122,7 +122,7 @@ class QuotaGuard:
         min_bytes = int((quota_bytes - self._member.state.db_size_bytes) * SMALL_HISTORY_FRACTION)
         room_bytes = max(quota_bytes - used_bytes, min_bytes, 0)
         for rule, prefix in {limit for key in intent.puts for limit in limiting(key)}:
-            if history.fits(prefix, room_bytes) or (request := self._permitted(intent, caller)) is None:
+            if history.fits(prefix, room_bytes) or (request := self._txn_to_check(intent, caller)) is None:
                 continue
             puts = [put for put in _puts(request) if put.key.startswith(prefix) and not _makes_room(put)]
             is_update = any(applier.store.index.latest(put.key) for put in puts)
@@ -153,40 +153,40 @@ class QuotaGuard:
         """Drop the buckets with the least debt.  A wildcard rule may match any number of prefixes."""
         buckets = self._buckets
         max_buckets = self._member.memory.ceilings.table // BUCKET_BYTES
-        if len(buckets) >= max_buckets + len(self._with_queues):
+        if len(buckets) >= max_buckets + len(self._buckets_with_waiters):
             kept = nlargest(max_buckets // 2, buckets, key=lambda name: buckets[name].debt_s(0))
-            self._buckets = {name: buckets[name] for name in (*kept, *self._with_queues)}
+            self._buckets = {name: buckets[name] for name in (*kept, *self._buckets_with_waiters)}
 
     def note_queue(self, rule: Rule, prefix: bytes) -> None:
-        self._with_queues.add((rule, prefix, rule.rate))
+        self._buckets_with_waiters.add((rule, prefix, rule.rate))
         self._poll_soon()
 
     def hold(self, permit: RatePermit) -> None:
         """Make a write wait until the keys of its rules are counted."""
-        self._held.append(permit)
+        self._awaiting_count.append(permit)
         self._poll_soon()
 
     def _poll_soon(self) -> None:
-        if self._poll is None and (self._with_queues or self._held):
-            self._poll = self._loop.call_later(POLL_INTERVAL_S, self.release)
+        if self._poll_timer is None and (self._buckets_with_waiters or self._awaiting_count):
+            self._poll_timer = self._loop.call_later(POLL_INTERVAL_S, self.release)
 
     def release(self) -> None:
         """Resume the writes whose turn has come, and refuse those that have waited too long."""
         now_s = self.now_s()
-        held, self._held = self._held, []
-        self._poll = None
-        for permit in held:
+        permits, self._awaiting_count = self._awaiting_count, []
+        self._poll_timer = None
+        for permit in permits:
             if not any(map(self._will_be_counted, permit.uncounted)):
                 permit.resume()
             elif now_s - permit.arrived_s > self._member.config.request_timeout_s:
                 permit.end(RequestTimeoutError())
             else:
-                self._held.append(permit)
-        for rule, prefix, rate in list(self._with_queues):
+                self._awaiting_count.append(permit)
+        for rule, prefix, rate in list(self._buckets_with_waiters):
             bucket = self.bucket(rule, prefix) if rule.rate == rate else self._buckets[rule, prefix, rate]
             bucket.release(now_s)
             if not bucket.waiting.count:
-                self._with_queues.remove((rule, prefix, rate))
+                self._buckets_with_waiters.remove((rule, prefix, rate))
         self._poll_soon()
 
     def _await_first_rule(self) -> asyncio.Future[None]:
@@ -234,15 +234,17 @@ class QuotaGuard:
             # Don't count older history, which is compacted automatically when the room is needed.
             if config.quota_compaction:
                 after = max(after, last - config.quota_compaction_min_revisions)
-            self._counting = this_scheduler().start(self._history.count_stored(after, last), Priority.UPKEEP)
+            self._history_scan = this_scheduler().start(
+                self._history.count_stored(after, last), Priority.UPKEEP
+            )
         return self._history
 
     def _forget_history(self) -> None:
-        if self._counting is not None:
-            self._counting.cancel()
-        self._history = self._counting = self._meter.on_changes = None
+        if self._history_scan is not None:
+            self._history_scan.cancel()
+        self._history = self._history_scan = self._meter.on_changes = None
 
-    def _permitted(self, intent: Intent, caller: Caller | None) -> TxnRequest | None:
+    def _txn_to_check(self, intent: Intent, caller: Caller | None) -> TxnRequest | None:
         """Return a write as a transaction, or None if no quota applies to it.
 
         None means that it has no puts, that its caller lacks permission, or that this cluster is a standby,
@@ -259,7 +261,7 @@ class QuotaGuard:
         return request
 
     def _sizes(self, request: TxnRequest) -> tuple[Counter[_Limit], Counter[_Limit]]:
-        """Return the bytes that each branch puts.  Of a nested transaction, the larger branch counts."""
+        """Return the bytes that each branch puts.  In a nested transaction, the larger branch counts."""
         branches = Counter[_Limit](), Counter[_Limit]()
         for sizes, ops in zip(branches, (request.success, request.failure), strict=True):
             for op in ops:
@@ -290,8 +292,8 @@ class RatePermit:
         self.flow = write.flow
         self.arrived_s = guard.now_s()
         self._guard = guard
-        self._success = success
-        self._failure = failure
+        self._success_bytes = success
+        self._failure_bytes = failure
         #: Nobody knows yet which branch will run, so the larger one counts.
         self._unpaid = list((success | failure).items())
         self._paid: list[tuple[_Limit, Bucket]] = []
@@ -320,7 +322,7 @@ class RatePermit:
                 continue
             bucket = guard.bucket(*limit)
             slot = Slot(
-                self.flow, partial(self._waited, limit, bucket, size_bytes), 1, size_bytes, self.arrived_s
+                self.flow, partial(self._after_wait, limit, bucket, size_bytes), 1, size_bytes, self.arrived_s
             )
             if rule.message.report_only:
                 if bucket.debt_s(now_s) > 0:
@@ -336,7 +338,7 @@ class RatePermit:
             self._paid.append((limit, bucket))
         self.end(None)
 
-    def _waited(self, limit: _Limit, bucket: Bucket, size_bytes: int, error: KvError | None) -> None:
+    def _after_wait(self, limit: _Limit, bucket: Bucket, size_bytes: int, error: KvError | None) -> None:
         if error is not None:
             if not self.is_never_refused:
                 self._guard.count("refused")
@@ -359,9 +361,9 @@ class RatePermit:
                 return  # it may have been applied
         elif result is not None:
             has_failed = isinstance(result, TxnResponse) and not result.succeeded
-            stored = self._failure if has_failed else self._success
+            stored = self._failure_bytes if has_failed else self._success_bytes
         for limit, bucket in paid:
-            if unused_bytes := max(self._success[limit], self._failure[limit]) - stored[limit]:
+            if unused_bytes := max(self._success_bytes[limit], self._failure_bytes[limit]) - stored[limit]:
                 bucket.charge(self.flow.client, -unused_bytes, self._guard.now_s())
 
 

@@ -29,7 +29,7 @@ FULL_FRACTION: Final = 0.85
 RECORD_BYTES: Final = 32
 #: A refused prefix may still use this fraction of the free space for new keys, and as much for updates.
 ALLOWANCE_FRACTION: Final = 1 / 16
-#: The sizes of this many prefixes take about a megabyte.  Small ones are dropped: only the largest are
+#: The sizes of this many prefixes take about a megabyte.  Small prefixes are dropped: only the largest are
 #: refused.
 MAX_PREFIXES: Final = 2000
 
@@ -40,12 +40,12 @@ class HistorySizes:
     def __init__(self, applier: Applier) -> None:
         self._store = applier.store
         self._ledger = applier.quotas
-        self._basis = _basis_of(applier)
+        self._cache_key = _cache_key_of(applier)
         self._sizes: Counter[bytes] = Counter()
-        self._allowed: Counter[tuple[bytes, bool]] = Counter()
+        self._used_allowance: Counter[tuple[bytes, bool]] = Counter()
 
     def is_current(self, applier: Applier) -> bool:
-        return self._basis == _basis_of(applier)
+        return self._cache_key == _cache_key_of(applier)
 
     def count_changes(self, changes: Sequence[Change]) -> None:
         for change in changes:
@@ -81,9 +81,9 @@ class HistorySizes:
 
         The allowance lets a rollback put back the values that were replaced.
         """
-        if self._allowed[prefix, is_update] + size_bytes > room_bytes * ALLOWANCE_FRACTION:
+        if self._used_allowance[prefix, is_update] + size_bytes > room_bytes * ALLOWANCE_FRACTION:
             return False
-        self._allowed[prefix, is_update] += size_bytes
+        self._used_allowance[prefix, is_update] += size_bytes
         return True
 
     @property
@@ -102,5 +102,5 @@ class HistorySizes:
             self._sizes = Counter(dict(self._sizes.most_common(MAX_PREFIXES // 2)))
 
 
-def _basis_of(applier: Applier) -> object:
+def _cache_key_of(applier: Applier) -> object:
     return applier.store, applier.store.compact_revision, applier.quotas.stored_rules.version

@@ -1,11 +1,11 @@
 """Shares a prefix's bytes per second among the clients that write there.
 
 Each member has a token bucket for each such prefix.  It charges its own clients' writes when they start, and
-those of other members once they are applied.  So the rate holds for the whole cluster.  While the bucket is
+other members' writes once they are applied.  So the rate holds for the whole cluster.  While the bucket is
 empty, writes wait in a fair queue.  Clients that write little skip the queue, by drawing on a reserve.
 
 For example, at 1,000 bytes a second, a put of 30 kB empties the bucket for 29 s.  Its client is refused
-meanwhile, but another one can still put 100 bytes each second.
+meanwhile, but another client can still put 100 bytes each second.
 """
 
 from math import ceil
@@ -51,10 +51,10 @@ class Bucket:
         self._huge_paid_s = -BURST_S
         #: A credit against the debt, which grows while other members take nearly all of the rate.  Without
         #: it, their buckets could always refill a moment earlier, and this member's queue would starve.
-        self._head_start_s = 0.0
+        self._credit_s = 0.0
 
     def debt_s(self, now_s: float) -> float:
-        return self._paid_s - self._head_start_s - now_s
+        return self._paid_s - self._credit_s - now_s
 
     def enter(self, ticket: Ticket, now_s: float) -> bool:
         """Charge a write and return True, or queue it until ``release`` starts or refuses it."""
@@ -92,11 +92,9 @@ class Bucket:
         if client is not None:
             paid_s = self._client_paid_s.get(client, -BURST_S)
             self._client_paid_s[client] = self._paid_after(paid_s, size_bytes / LIGHT_FRACTION, now_s)
-            self._head_start_s = max(
-                self._head_start_s - max(size_bytes, 0) / self.rate / RESERVE_FRACTION, 0
-            )
+            self._credit_s = max(self._credit_s - max(size_bytes, 0) / self.rate / RESERVE_FRACTION, 0)
         elif self.waiting.count:
-            self._head_start_s = min(self._head_start_s + size_bytes / self.rate, MAX_DELAY_S)
+            self._credit_s = min(self._credit_s + size_bytes / self.rate, MAX_DELAY_S)
 
     def forgive(self, now_s: float) -> None:
         """Cap the debt of a report-only rule, which would otherwise report long after the writes stop."""

@@ -1,5 +1,6 @@
-"""Answers ranges, also those of transactions.  A long one is read in short steps, from a fair queue.
+"""Serves range reads, including the ranges in transactions.
 
+Reading a long range in one go would block the event loop.  So it is read in short steps, from a fair queue.
 An answer shows the state at the moment when its read began, and compactions wait for it.
 
 Clients take turns while the unfinished answers are small enough to be held in memory.  Above that limit, one
@@ -46,7 +47,7 @@ from kvnode.storage.values.files import LARGE_BYTES
 
 __all__ = ["LongRanges"]
 
-#: At most this many reads wait in a queue.  Beyond that, the client with the most loses its newest read.
+#: At most this many reads wait in a queue.  Beyond that, the client with the most reads loses its newest.
 LIMIT_COUNT: Final = 10_000
 #: Reads stop taking turns once a queue's unfinished answers and unsorted pairs take this much memory.
 LIMIT_BYTES: Final = 64 * 2**20
@@ -93,7 +94,7 @@ class LongRanges:
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
         self._member = gate.member
-        self._short, self._long, self._late = _Queue(), _Queue(), _Queue()
+        self._short_queue, self._long_queue, self._late_queue = _Queue(), _Queue(), _Queue()
         self._from_disk = FromDisk(gate)
         self._look_ahead = LookAhead()
 
@@ -116,7 +117,7 @@ class LongRanges:
             step = next(steps)
         except StopIteration:
             return b"".join((self._gate.encoded_header(view.revision), *read.parts()))
-        queue = self._short if read.is_short else self._long
+        queue = self._short_queue if read.is_short else self._long_queue
         if queue.held_bytes > LIMIT_BYTES or self._member.memory.is_tight:
             # There is no room for what the first step has read.
             read, steps = self._begin(view, request)
@@ -141,7 +142,8 @@ class LongRanges:
         memory.requests.add_for((flow.client,), size_bytes)  # it is too late to refuse the write
         steps = late.steps(memory.ceilings.writes)
         self._enter(
-            self._late, _PendingRead(call, answer, late, steps, size_bytes, flow, requests[0].key, now_s)
+            self._late_queue,
+            _PendingRead(call, answer, late, steps, size_bytes, flow, requests[0].key, now_s),
         )
 
     def _begin(
@@ -200,7 +202,7 @@ class LongRanges:
         This happens only before their first step.  Return whether they were moved.
         """
         is_first, pending.has_begun = not pending.has_begun, True
-        if not (is_first and queue is self._late and self._gate.answer_queue.must_wait()):
+        if not (is_first and queue is self._late_queue and self._gate.answer_queue.must_wait()):
             return False
         queue.advance()
         self._gate.answer_queue.join(pending.call, partial(self._enter, queue, pending))
@@ -232,7 +234,7 @@ class LongRanges:
         if queue.held_bytes <= LIMIT_BYTES:
             # A connection's writes are completed in order.  If they took turns, their answers could fill the
             # memory.
-            queue.waiting.push(pending.flow, pending, is_first=queue is self._late)
+            queue.waiting.push(pending.flow, pending, is_first=queue is self._late_queue)
             queue.advance()
         return step
 
@@ -241,7 +243,7 @@ class LongRanges:
         memory, answers = self._member.memory, self._member.memory.answers
         owner = (pending.flow.client,)
         # A write's ranges allocate most of their charged memory only in their last step.
-        needed_bytes = pending.held_bytes if queue is self._late else range_read.STEP_BYTES
+        needed_bytes = pending.held_bytes if queue is self._late_queue else range_read.STEP_BYTES
         if (
             queue.held_bytes > answers.reserve_bytes
             and (answers.room_bytes < 0 or not memory.process_has_room(needed_bytes))

@@ -63,7 +63,7 @@ class RangeStreams:
         gate.admission.windows["range_streams"] = self._readers
         #: Only one stream prefetches at a time, so that an fsync of the Raft log waits behind only a few
         #: reads.
-        self._prefetching = asyncio.Lock()
+        self._prefetch_lock = asyncio.Lock()
         self._member.memory.keep_sized(self._resize)
 
     def _resize(self) -> None:
@@ -108,26 +108,26 @@ class RangeStreams:
             await call.write(stream_prefix(len(response)), response)
 
         async with slot_in(self._readers, flow):
-            count = await self._finish(cursor.count(), meter)
+            count = await self._run_steps(cursor.count(), meter)
         has_more = not request.count_only and 0 < request.limit < count
-        cursor.left = 0 if request.count_only else request.limit if has_more else count
-        wanted = FIRST_PIECE
-        while cursor.left:
+        cursor.remaining_pairs = 0 if request.count_only else request.limit if has_more else count
+        piece_pairs = FIRST_PIECE
+        while cursor.remaining_pairs:
             if fields:
-                wanted = _next_piece_pairs(wanted, sum(map(len, fields)), target_bytes)
+                piece_pairs = _next_piece_pairs(piece_pairs, sum(map(len, fields)), target_bytes)
                 await write()
             async with slot_in(self._readers, flow):
                 await self._gate.answer_queue.wait(call)
                 self._answers.add(self._piece_bytes)
                 try:
-                    # ``wanted`` is estimated from earlier pairs.  The next may be far larger.
-                    fields = await self._finish(cursor.piece(wanted, 2 * target_bytes), meter)
+                    # ``piece_pairs`` is estimated from earlier pairs.  The next may be far larger.
+                    fields = await self._run_steps(cursor.piece(piece_pairs, 2 * target_bytes), meter)
                 finally:
                     self._answers.add(-self._piece_bytes)
         # Only the last piece has a header, ``more`` and ``count``.
         await write(self._gate.encoded_header(cursor.revision), encode_ending(has_more, count))
 
-    async def _finish(self, steps: Steps[ResultT], meter: Callable[..., None]) -> ResultT:
+    async def _run_steps(self, steps: Steps[ResultT], meter: Callable[..., None]) -> ResultT:
         scheduler = this_scheduler()
         while True:
             await scheduler.pause()
@@ -139,7 +139,7 @@ class RangeStreams:
             finally:
                 meter(int((time.thread_time() - begun_s) * 1e6))
             if prefetch:
-                async with self._prefetching:
+                async with self._prefetch_lock:
                     await asyncio.to_thread(prefetch)
 
 
@@ -150,15 +150,15 @@ class _Cursor:
         self._member = member
         view = StoreView(member.applier.store)
         self.revision, self._compact_revision = view.revision, view.compact_revision
-        self._rest = RangeRequest(
+        self._next_request = RangeRequest(
             key=request.key,
             range_end=request.range_end or request.key + b"\0",
             revision=request.revision,
             keys_only=request.keys_only,
         )
-        #: How many pairs are still to be read, and the versions already looked up, which precede ``_rest``.
-        self.left = 0
-        self._ahead = versions_of()
+        self.remaining_pairs = 0
+        #: The versions that are already looked up but not yet read.  They precede ``_next_request``.
+        self._next_versions = versions_of()
         #: Whether the last piece had large values, and whether these came from all over the database.
         self._is_large = self._is_scattered = False
 
@@ -169,24 +169,29 @@ class _Cursor:
         return read.count
 
     def piece(self, pairs: int, room_bytes: int) -> Steps[list[bytes]]:
-        """Return the next pairs as fields.  Stop after the one that takes them above ``room_bytes``."""
-        if self._is_scattered and not self._ahead and pairs < self.left and not self._member.memory.is_tight:
-            read = self._begin(min(self.left, stored.records_ahead(self._member.applier.engine)))
+        """Return the next pairs as fields.  Stop after the pair that takes them above ``room_bytes``."""
+        if (
+            self._is_scattered
+            and not self._next_versions
+            and pairs < self.remaining_pairs
+            and not self._member.memory.is_tight
+        ):
+            read = self._begin(min(self.remaining_pairs, stored.records_ahead(self._member.applier.engine)))
             read.leave_on_disk()
-            self._ahead = yield from self._advance(read)
-            yield from stored.locate(read.view.check().engine, self._ahead)
-        read = self._begin(min(pairs, self.left), room_bytes)
+            self._next_versions = yield from self._advance(read)
+            yield from stored.locate(read.view.check().engine, self._next_versions)
+        read = self._begin(min(pairs, self.remaining_pairs), room_bytes)
         if self._is_large:
             # A doubled batch still takes only a millisecond, and a piece that fits one batch isn't copied
             # again.
             read.batch_bytes *= 2
-        if self._ahead:
-            yield from read.add_found(list(self._ahead[:pairs]))
-            del self._ahead[: len(read.stored.versions)]
+        if self._next_versions:
+            yield from read.add_found(list(self._next_versions[:pairs]))
+            del self._next_versions[: len(read.stored.versions)]
         else:
             yield from self._advance(read)
-        self.left -= len(read.stored.versions)
-        self._is_large = read.pair_bytes >= LARGE_BYTES and not self._rest.keys_only
+        self.remaining_pairs -= len(read.stored.versions)
+        self._is_large = read.pair_bytes >= LARGE_BYTES and not self._next_request.keys_only
         self._is_scattered = self._is_large and stored.is_scattered(read.stored.versions)
         return read.fields
 
@@ -194,7 +199,7 @@ class _Cursor:
         """Take the steps of a read, and return the versions that it has found."""
         yield from read.steps()
         assert read.stored.versions, "the range has fewer keys than were counted"
-        self._rest.key = read.last_key + b"\0"
+        self._next_request.key = read.last_key + b"\0"
         return read.stored.versions
 
     def _begin(self, pairs: int, room_bytes: int = sys.maxsize) -> RangeRead:
@@ -202,8 +207,8 @@ class _Cursor:
         view = StoreView(self._member.applier.store)
         view.revision = view.oldest_revision = self.revision
         view.compact_revision = self._compact_revision
-        self._rest.limit, self._rest.count_only = pairs, not pairs
-        return RangeRead(view, self._rest, room_bytes, self.left if pairs else None)
+        self._next_request.limit, self._next_request.count_only = pairs, not pairs
+        return RangeRead(view, self._next_request, room_bytes, self.remaining_pairs if pairs else None)
 
 
 def _check(request: RangeRequest) -> None:

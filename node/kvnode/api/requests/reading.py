@@ -1,7 +1,7 @@
 """Answers ranges and read-only transactions, which need no log entry.
 
 A waiting request is an object rather than closures.  Compiled closures that call each other form a reference
-cycle, and collecting those would take a tenth of a read's time.
+cycle, and collecting these cycles would take a tenth of a read's time.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Read(Ticket):
     """One checked request, until it is answered or ``long_ranges`` takes it over.
 
     Args:
-        request: the parsed request, or only the key of a plain get.
+        request: the parsed request, or only the key of a simple single-key get.
     """
 
     def __init__(
@@ -102,7 +102,7 @@ class Read(Ticket):
         """
         gate = self._gate
         try:
-            self._release()
+            self._release_memory()
             gate.check_filled()
             response = self._execute(may_wait)
             if isinstance(response, int):
@@ -131,7 +131,7 @@ class Read(Ticket):
             self._read(may_wait)
 
     def _leave_window(self) -> None:
-        self._release()
+        self._release_memory()
         if self._is_serializable:
             self._gate.admission.leave_after_turn(self)
         else:
@@ -158,7 +158,7 @@ class Read(Ticket):
             client, key, READ, cost_us, len(self._payload), sent_bytes, gate.now_s() - self.arrived_s
         )
 
-    def _release(self) -> None:
+    def _release_memory(self) -> None:
         if self._charged_bytes:
             self._gate.release(self.flow.client, self._charged_bytes)
             self._charged_bytes = 0
@@ -171,14 +171,14 @@ class Read(Ticket):
         begun_s = 0.0 if self._is_one_key else time.thread_time()
         # Nothing can change users or roles between this check and the end of a short read.
         if applier.auth.is_enabled:
-            self._check()
+            self._check_permission()
         request = self._request
         if isinstance(request, bytes):
             return self._get(request, None, may_wait)
         if self._is_one_key and isinstance(request, RangeRequest):
             return self._get(request.key, request, may_wait)
         try:
-            return self._long_ranges.read(self._call, request, self._check)
+            return self._long_ranges.read(self._call, request, self._check_permission)
         finally:
             self._scanned_us += int((time.thread_time() - begun_s) * 1e6)
 
@@ -187,7 +187,7 @@ class Read(Ticket):
         found = encode_key(view, key, request, may_wait)
         return found if isinstance(found, int) else self._gate.encoded_header(view.revision) + found
 
-    def _check(self) -> None:
+    def _check_permission(self) -> None:
         """Raise unless the caller has permission."""
         caller = self._gate.reader(self._call)
         request = self._request

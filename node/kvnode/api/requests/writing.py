@@ -44,7 +44,7 @@ __all__ = ["AwaitedWrite", "UnaryWrite", "is_permitted"]
 
 
 def is_permitted(gate: Gate, call: Call, intent: Intent) -> bool:
-    """Whether the caller may make a write of keys.
+    """Whether the caller has permission for all keys of a write.
 
     An error or a delay may reveal how many keys a range has, and so, bit by bit, their names.  So callers
     without permission skip such checks, and are refused when the write is applied.
@@ -68,7 +68,7 @@ class Write(Ticket):
         super().__init__(gate.flow(call), cost_us, size_bytes, gate.now_s())
         self._base_us = base_us
         #: The cost with only the keys that the request names.
-        self._named_us = cost_us
+        self._named_keys_us = cost_us
         self._gate = gate
         self._call = call
         self._intent = intent
@@ -77,7 +77,7 @@ class Write(Ticket):
         self._window = gate.admission.writes
         self._permit: RatePermit | None = None
         self._view: StoreView | None = None
-        #: The ranges that its response still lacks.
+        #: The ranges of its response that must still be read after the write is applied.
         self.late: LateRanges | None = None
 
     def submit(self) -> None:
@@ -90,7 +90,7 @@ class Write(Ticket):
             # Correct the estimates of writes with ranges separately, so that many cheap writes don't mask
             # their cost.
             self.correct_by(
-                admission.correction(self.flow.client, (intent.kind, self.cost_us > self._named_us))
+                admission.correction(self.flow.client, (intent.kind, self.cost_us > self._named_keys_us))
             )
         if self._gate.applier.quotas.has_rates or admission.awaits_count:
             self._permit = admission.quotas.permit(self, intent, self._caller)
@@ -146,16 +146,20 @@ class Write(Ticket):
             if is_permitted(self._gate, self._call, self._intent):
                 raise
 
-    def _wait_for(self, lack: Shortage) -> None:
+    def _wait_for(self, shortage: Shortage) -> None:
         """Wait outside the window, so that the writes which fit go on."""
         gate = self._gate
-        if lack is Shortage.MEMORY and self._intent.puts and not is_permitted(gate, self._call, self._intent):
+        if (
+            shortage is Shortage.MEMORY
+            and self._intent.puts
+            and not is_permitted(gate, self._call, self._intent)
+        ):
             raise PermissionDeniedError  # or a caller without permission could cause a compaction
         self.leave()
         gate.member.memory.requests.take_for((self.flow.client,), self.size_bytes + WAITING_BYTES)
-        gate.member.quota_compaction.wait_for_room(lack, self._intent, self.arrived_s, self._waited)
+        gate.member.quota_compaction.wait_for_room(shortage, self._intent, self.arrived_s, self._after_wait)
 
-    def _waited(self, error: KvError | None) -> None:
+    def _after_wait(self, error: KvError | None) -> None:
         self._gate.release(self.flow.client, self.size_bytes + WAITING_BYTES)
         self._enter_window(error)
 
@@ -190,7 +194,7 @@ class Write(Ticket):
             self._gate.admission.own_cost_us += self.cost_us
             # Count the watchers' cost only after success, or it would reveal them to users without
             # permission.
-            cost_us = max(cost_us, self._named_us)
+            cost_us = max(cost_us, self._named_keys_us)
         self.note_cost(cost_us)
         self._answer(result, cost_us)
 

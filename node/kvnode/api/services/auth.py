@@ -59,7 +59,7 @@ class AuthService:
         self._passwords = passwords
         self._hold = hold
         gate.admission.windows["logins"] = passwords.window
-        self._issuing = Window(asyncio.get_running_loop().call_soon, _LOGINS_IN_LOG, MAX_WAITING)
+        self._login_window = Window(asyncio.get_running_loop().call_soon, _LOGINS_IN_LOG, MAX_WAITING)
 
     def rpcs(self) -> Sequence[Rpc]:
         def admin(name: str, serve: Callable[[Any, Call], Awaitable[Message]], *, audit: str) -> Rpc:
@@ -119,7 +119,7 @@ class AuthService:
                 request.name, request.password, host_of(call.peer)
             )
             payload = encode_authenticate(request.name, member.tokens.new_prefix())
-            async with slot_in(self._issuing, Flow(host_of(call.peer), request.name)):
+            async with slot_in(self._login_window, Flow(host_of(call.peer), request.name)):
                 answer = await member.consensus.propose_and_wait(CommandKind.AUTHENTICATE, payload)
             if member.applier.auth.revision == auth_revision:
                 break

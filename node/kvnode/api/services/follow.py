@@ -1,4 +1,4 @@
-"""The Follow service, with which this cluster becomes a live copy of another one, its source.
+"""The Follow service, with which this cluster becomes a live copy of another cluster, its source.
 
 Its clients are `kvctl migrate` and the follower.  That is not a Raft follower, but the process that copies
 the source's changes to this cluster, and relays this cluster's calls to the source.  A fill copies a snapshot

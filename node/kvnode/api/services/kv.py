@@ -67,7 +67,7 @@ class KvService:
         self._max_request_bytes = gate.member.config.max_request_bytes
         self._long_ranges = LongRanges(gate)
         self._cold_gets = ColdGets(gate)
-        self._large = LargeResponses(gate)
+        self._large_responses = LargeResponses(gate)
         #: Cached, so that each write doesn't create a bound method.
         self._reply: Callable[[UnaryWrite, Message], None] = self._reply_with_ranges
         self._max_txn_ops = gate.member.config.max_txn_ops
@@ -188,13 +188,13 @@ class KvService:
 
     def _reply_with_pairs(self, write: UnaryWrite, response: Message) -> None:
         self._gate.fill(cast(PutResponse, response).header)
-        self._large.reply(response, write.call, write.count_answer)
+        self._large_responses.reply(response, write.call, write.count_answer)
 
 
 def _is_serializable(request: TxnRequest) -> bool:
     """Whether a read-only transaction may be answered from local state.
 
-    Only its ranges can ask for that.  So one with nothing but comparisons is linearizable, unlike in etcd.
+    Only its ranges can ask for that.  So a transaction with only comparisons is linearizable, unlike in etcd.
     """
     ops = [*request.success, *request.failure]
     return bool(ops) and all(op.request_range.serializable for op in ops)

@@ -73,7 +73,7 @@ class LeaseService:
         check_ttl(request.TTL)
         request.TTL = max(request.TTL, self._member.config.min_lease_ttl_s)
         if request.ID == 0:
-            request.ID = random.getrandbits(63) or 1  # two leases practically never get the same
+            request.ID = random.getrandbits(63) or 1  # two leases practically never get the same ID
         intent = Intent(CommandKind.LEASE_GRANT, request.SerializeToString(), [])
         write = AwaitedWrite(self._gate, call, intent, None)
         return cast(LeaseGrantResponse, await write.response())

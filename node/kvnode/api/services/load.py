@@ -102,9 +102,9 @@ class LoadService:
             ),
             (response.growth, self._grown_prefix, _Sums(meter.growth, shares, _GROWTH, may_read)),
         ]
-        for rows, naming, sums in lists:
+        for rows, name_fields, sums in lists:
             for name, counts in (yield from sums.heaviest(limit)):
-                rows.add(**({"is_rest": True} if name == REST else naming(name)), **counts)
+                rows.add(**({"is_rest": True} if name == REST else name_fields(name)), **counts)
                 yield None
         estimates = yield from self._sum_sample(caller, len(prefix), sample, shares)
         for rows, found in zip((response.folders, response.keys), estimates, strict=True):
@@ -220,12 +220,12 @@ class _Sums:
         for name, usage, cost_us in self._rows:
             sums[self._visible_name(name)].update(_counts(usage, self._fields, cost_us))
             yield None
-        unnamed = self._watches.total()
+        other_watches = self._watches.total()
         for name, watches in self._watches.most_common(ROWS):
             sums[self._visible_name(name)]["watches"] += watches
-            unnamed -= watches
+            other_watches -= watches
             yield None
-        rest = sums.pop(REST, Counter()) + Counter(watches=unnamed)
+        rest = sums.pop(REST, Counter()) + Counter(watches=other_watches)
         ordered = sorted(sums.items(), key=lambda row: (-row[1][self._fields[0]], -row[1]["watches"]))
         for _, counts in islice(ordered, limit, None):
             rest.update(counts)

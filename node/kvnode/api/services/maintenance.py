@@ -262,12 +262,12 @@ class MaintenanceService:
 
 def _wants_etcd_format(call: Call) -> bool:
     """Return whether the client gets etcd's format, which is the default, or ours."""
-    wanted = call.metadata.get(FORMAT_METADATA)
-    if wanted is None:
+    file_format = call.metadata.get(FORMAT_METADATA)
+    if file_format is None:
         return not may_be_tool_of_0_1_0(call.metadata.get("user-agent", ""))
-    if wanted not in ("etcd", "kvcluster"):
+    if file_format not in ("etcd", "kvcluster"):
         raise RpcError(StatusCode.INVALID_ARGUMENT, f"{FORMAT_METADATA} must be etcd or kvcluster")
-    return wanted == "etcd"
+    return file_format == "etcd"
 
 
 async def _send_part(call: StreamCall, part: SnapshotResponse) -> None:

@@ -92,8 +92,8 @@ class QuotaService:
                 usage.rule.owner = ""  # it may name another user
         return response
 
-    def _is_wanted(self, asked: bytes, caller: Caller | None, rule: Rule, prefix: bytes) -> bool:
-        if asked != rule.pattern and not prefix.startswith(asked):
+    def _is_wanted(self, requested_prefix: bytes, caller: Caller | None, rule: Rule, prefix: bytes) -> bool:
+        if requested_prefix != rule.pattern and not prefix.startswith(requested_prefix):
             return False
         try:
             if caller is not None:

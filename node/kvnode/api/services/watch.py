@@ -2,7 +2,7 @@
 
 Everything that a stream sends goes through one queue: "created" comes before the events of its watch, and a
 progress report after the events that it covers (etcd issue 15220).  The queue is limited.  When it is full,
-the watch hub, which distributes the store's events, keeps the refused ones and offers them again.  So a
+the watch hub, which distributes the store's events, keeps the refused events and offers them again.  So a
 client that does not read costs a fixed amount of memory and delays nobody else.
 
 A watch ends when its user loses the permission, before the hub delivers any later change.
@@ -90,8 +90,8 @@ class WatchService:
         """Serve one stream until the client cancels it."""
         flow = self._gate.flow(call)
         # While auth is on, an anonymous stream must not evict other clients' watches to get memory.
-        is_known = flow.client.startswith(USER) or not self._gate.member.applier.auth.is_enabled
-        self._budget.take(flow, STREAM_BYTES, may_displace=is_known)
+        is_authenticated = flow.client.startswith(USER) or not self._gate.member.applier.auth.is_enabled
+        self._budget.take(flow, STREAM_BYTES, may_displace=is_authenticated)
         stream = _WatchStream(
             self._gate,
             call,
@@ -193,7 +193,7 @@ class _WatchStream:
         self._queued_bytes = 0
         #: True while a response is being written, which no other may overtake.
         self._is_writing = False
-        self._refused_some = False
+        self._has_refused_events = False
         self._is_closed = False
         self._has_queued = asyncio.Event()
         self._has_room = asyncio.Event()
@@ -218,7 +218,7 @@ class _WatchStream:
             or (queue and (len(queue) >= self._queue_limit() or self._queued_bytes >= QUEUE_BYTES))
             or ((queue or self._is_writing) and self._member.memory.events.room_bytes <= 0)
         ):
-            self._refused_some = True
+            self._has_refused_events = True
             return False
         count = len(batch)
         if not count:
@@ -300,8 +300,8 @@ class _WatchStream:
                 self._is_writing = False
                 if len(self._queue) <= self._queue_limit() // 2 and self._queued_bytes <= QUEUE_BYTES // 2:
                     self._has_room.set()
-                    if self._refused_some:
-                        self._refused_some = False
+                    if self._has_refused_events:
+                        self._has_refused_events = False
                         self._catch_up.kick()
 
     async def _write_next(self) -> None:
@@ -516,7 +516,7 @@ def _go_status_text(error: AuthError) -> str:
     return f"rpc error: code = {_GO_NAMES[error.code]} desc = {error.message}"
 
 
-#: An empty key in a watch request means this one.
+#: An empty key in a watch request means this key.
 _SMALLEST_KEY = b"\0"
 
 #: Codes of refused watches as Go spells them.

@@ -7,8 +7,9 @@ decide from its own state whose turn it is.  Waiting needs neither polling nor t
 All callers that wait under one prefix share one watch and one queue.  So a change under the prefix costs the
 same, no matter how many callers wait.
 
-A lock's name may be a prefix of every key in the store.  So a queue keeps only the oldest keys, hashing long
-ones, and reads the prefix again once those are gone.  Its memory is charged like a watch of the first waiter.
+A lock's name may be a prefix of every key in the store.  So a queue keeps only the oldest keys, and reads the
+prefix again once they are gone.  Long keys are kept as hashes.  A queue is charged to the memory budget like
+a watch of its first waiter.
 """
 
 from __future__ import annotations
@@ -95,8 +96,8 @@ class _Queue:
         self._charge = partial(watches.add_for, owner)
         #: How many keys are charged to the memory budget.
         self._charged_keys = FEW_KEYS
-        self._own_bytes = QUEUE_BYTES + 2 * len(prefix)
-        watches.take_for(owner, self._own_bytes + FEW_KEYS * KEY_BYTES, "wait for fewer locks at a time")
+        self._base_bytes = QUEUE_BYTES + 2 * len(prefix)
+        watches.take_for(owner, self._base_bytes + FEW_KEYS * KEY_BYTES, "wait for fewer locks at a time")
         self._prefix = prefix
         self._loop = asyncio.get_running_loop()
         #: Create revision of the oldest keys, and whether there may be newer ones.
@@ -106,7 +107,7 @@ class _Queue:
         self._order: list[tuple[int, bytes]] = []
         #: The callers that wait, by the create revision of their key, and by their key.
         self._waiters: dict[int, set[asyncio.Future[bool]]] = {}
-        self._by_key: dict[bytes, dict[asyncio.Future[bool], int]] = {}
+        self._waiters_by_key: dict[bytes, dict[asyncio.Future[bool], int]] = {}
         #: None while the keys are being read.
         self._watcher: Watcher | None = None
         self._loading: Work | asyncio.TimerHandle = this_scheduler().start(self._load(), Priority.CLIENT)
@@ -119,7 +120,7 @@ class _Queue:
         """Return a future.  It gets True when it is the key's turn, or False if the key is deleted first."""
         waiter: asyncio.Future[bool] = self._loop.create_future()
         self._waiters.setdefault(create_revision, set()).add(waiter)
-        self._by_key.setdefault(key, {})[waiter] = create_revision
+        self._waiters_by_key.setdefault(key, {})[waiter] = create_revision
         if self._watcher is not None:
             try:
                 self._check_exists(key)
@@ -132,12 +133,12 @@ class _Queue:
         self._waiters[create_revision].remove(waiter)
         if not self._waiters[create_revision]:
             del self._waiters[create_revision]
-        del self._by_key[key][waiter]
-        if not self._by_key[key]:
-            del self._by_key[key]
+        del self._waiters_by_key[key][waiter]
+        if not self._waiters_by_key[key]:
+            del self._waiters_by_key[key]
 
     def close(self) -> None:
-        self._charge(-self._own_bytes - self._charged_keys * KEY_BYTES)
+        self._charge(-self._base_bytes - self._charged_keys * KEY_BYTES)
         self._loading.cancel()
         if self._watcher is not None:
             self._member.hub.cancel(self._watcher)
@@ -220,7 +221,7 @@ class _Queue:
         self._created = {key: created for created, key in oldest}
         spec = WatchSpec(self._prefix, end or b"\0", start_revision=view.revision + 1, reads_disk=True)
         self._watcher = self._member.hub.create(spec, self)
-        for key in self._by_key:
+        for key in self._waiters_by_key:
             self._check_exists(key)
         self._grant()
 
@@ -232,14 +233,14 @@ class _Queue:
 
     def _fail_waiters(self, key: bytes, revision: int) -> None:
         """Tell the waiters whose key was created before ``revision`` that it is gone."""
-        for waiter, created in self._by_key.get(key, {}).items():
+        for waiter, created in self._waiters_by_key.get(key, {}).items():
             if created < revision and not waiter.done():
                 waiter.set_result(False)
 
     def _grant(self) -> None:
         order, created = self._order, self._created
         if len(order) > 2 * len(created) + FEW_KEYS:
-            # While the oldest key stays, none of the deleted ones behind it reaches the front.
+            # While the oldest key stays, none of the deleted keys after it reaches the front.
             order[:] = [(revision, key) for key, revision in created.items()]
             heapify(order)
         while order and created.get(order[0][1]) != order[0][0]:

@@ -65,7 +65,7 @@ class ElectionService:
         leader = LeaderKey(name=request.name, key=place.key, rev=place.create_revision, lease=lease_id)
         if not await self._queueing.wait(place, call):
             raise _not_leader()
-        # With the revision at which the candidate began to campaign, even if it had to wait.
+        # The header has the revision at which the candidate began to campaign, even if it had to wait.
         return CampaignResponse(header=place.response.header, leader=leader)
 
     async def proclaim(self, request: ProclaimRequest, call: Call) -> ProclaimResponse:
@@ -75,25 +75,25 @@ class ElectionService:
         leader = LeaderKey()
         leader.CopyFrom(request.leader)
         leader.lease = await self._queueing.lease(leader.lease, call)
-        done = await self._proclaim(leader, request.value, call)
-        return ProclaimResponse(header=done.header)
+        txn_response = await self._proclaim(leader, request.value, call)
+        return ProclaimResponse(header=txn_response.header)
 
     async def leader(self, request: LeaderRequest, call: Call) -> LeaderResponse:
         """Return the current leader."""
-        found = await self._first(request.name + b"/", call)
+        found = await self._read_oldest_key(request.name + b"/", call)
         if not found.kvs:
             raise RpcError(StatusCode.UNKNOWN, "election: no leader")
-        return self._leader(found.kvs[0], found.header.revision)
+        return self._leader_response(found.kvs[0], found.header.revision)
 
     async def resign(self, request: ResignRequest, call: Call) -> ResignResponse:
         """Give up leadership; this has no effect if the caller doesn't lead any more."""
         if not request.HasField("leader"):
             raise _missing_leader()
-        done = await self._queueing.leave(request.leader.key, request.leader.rev, call)
-        return ResignResponse(header=done.header)
+        txn_response = await self._queueing.leave(request.leader.key, request.leader.rev, call)
+        return ResignResponse(header=txn_response.header)
 
     async def observe(self, call: StreamCall) -> None:
-        """Send each leader and each value that it proclaims; one that leads only briefly may be missed."""
+        """Send each leader and each value that it proclaims; a short-lived leader may be missed."""
         async for payload in call:
             prefix = parse(LeaderRequest, payload).name + b"/"
             watches = self._gate.member.memory.watches
@@ -111,7 +111,7 @@ class ElectionService:
                 leader, revision = await self._next_leader(prefix, call, check)
                 check()
                 key = leader.key
-                sending = call.write(self._leader(leader, revision).SerializeToString())
+                sending = call.write(self._leader_response(leader, revision).SerializeToString())
                 del leader  # a value may be large, and the memory budget doesn't count it here
                 await sending
                 await self._send_values(key, revision, call, check)
@@ -121,7 +121,7 @@ class ElectionService:
     ) -> tuple[KeyValue, int]:
         """Wait for a leader; return its key and value, and a revision at which it leads."""
         while True:
-            found = await self._first(prefix, call, check)
+            found = await self._read_oldest_key(prefix, call, check)
             if found.kvs:
                 return found.kvs[0], found.header.revision
             spec = WatchSpec(
@@ -149,13 +149,13 @@ class ElectionService:
                     await self._turn.next()
                     check()
                     await call.write(
-                        self._leader(
+                        self._leader_response(
                             KeyValue.FromString(event.record), event.mod_revision
                         ).SerializeToString()
                     )
                 del event, events
 
-    async def _first(
+    async def _read_oldest_key(
         self, prefix: bytes, call: Call, check: Callable[[], None] | None = None
     ) -> RangeResponse:
         request = RangeRequest(
@@ -169,14 +169,14 @@ class ElectionService:
 
     async def _proclaim(self, leader: LeaderKey, value: bytes, call: Call) -> TxnResponse:
         put = RequestOp(request_put=PutRequest(key=leader.key, value=value, lease=leader.lease))
-        done = await self._queueing.txn(
+        txn_response = await self._queueing.txn(
             TxnRequest(compare=[is_created_at(leader.key, leader.rev)], success=[put]), call
         )
-        if not done.succeeded:
+        if not txn_response.succeeded:
             raise _not_leader()
-        return done
+        return txn_response
 
-    def _leader(self, pair: KeyValue, revision: int) -> LeaderResponse:
+    def _leader_response(self, pair: KeyValue, revision: int) -> LeaderResponse:
         response = LeaderResponse(kv=pair)
         response.header.revision = revision
         self._gate.fill(response.header)

@@ -41,5 +41,5 @@ class LockService:
     async def unlock(self, request: UnlockRequest, call: Call) -> UnlockResponse:
         """Unlock: delete a key that ``lock`` returned."""
         delete = RequestOp(request_delete_range=DeleteRangeRequest(key=request.key))
-        done = await self._queueing.txn(TxnRequest(success=[delete]), call)
-        return UnlockResponse(header=done.header)
+        txn_response = await self._queueing.txn(TxnRequest(success=[delete]), call)
+        return UnlockResponse(header=txn_response.header)

@@ -1,4 +1,4 @@
-"""The queues of Lock and Election: callers take a place, wait until it is the first, and leave.
+"""The queues of Lock and Election: callers create a key (a ``Place``), and wait until it is the oldest.
 
 Each read or write needs the same permissions as if the caller sent it directly.  If one fails, the caller
 gets its error message, but with the code Unknown.  etcd does the same, because there these services are
@@ -93,7 +93,7 @@ class Queueing:
         self._leaving: dict[bytes, set[asyncio.Task[object]]] = {}
         #: By key, an event that is set once all those tasks have ended.  If each call waited for each task,
         #: memory would grow quadratically.
-        self._left: dict[bytes, asyncio.Event] = {}
+        self._cleanup_done: dict[bytes, asyncio.Event] = {}
 
     async def lease(self, lease_id: int, call: Call) -> int:
         """Return the lease that the request names, or a new one."""
@@ -118,19 +118,19 @@ class Queueing:
         count = RequestOp(request_range=everyone)
         request = TxnRequest(compare=[is_created_at(key, 0)], success=[put, count], failure=[get, count])
         while True:
-            place = await self._take(prefix, key, request, call)
+            place = await self._take_place(prefix, key, request, call)
             if place.is_new or await self._adopt(place, value, call):
                 return place
 
-    async def _take(self, prefix: bytes, key: bytes, request: TxnRequest, call: Call) -> Place:
-        # Otherwise this call could find the place of a cancelled one, and fail when that is deleted.
+    async def _take_place(self, prefix: bytes, key: bytes, request: TxnRequest, call: Call) -> Place:
+        # Otherwise this call could find the place of a cancelled call, and fail when its key is deleted.
         while key in self._leaving:
-            await self._left[key].wait()
-        taking = asyncio.create_task(self.txn(request, call))
+            await self._cleanup_done[key].wait()
+        txn_task = asyncio.create_task(self.txn(request, call))
         try:
-            return Place(prefix, key, await asyncio.shield(taking))
+            return Place(prefix, key, await asyncio.shield(txn_task))
         except asyncio.CancelledError:
-            self._start_leaving(key, self._leave_when_taken(prefix, key, taking))
+            self._start_leaving(key, self._leave_when_taken(prefix, key, txn_task))
             raise
 
     async def _adopt(self, place: Place, value: bytes | None, call: Call) -> bool:
@@ -235,9 +235,9 @@ class Queueing:
             correction.add(0, int((time.thread_time() - begun_s) * 1e6))
         return RangeResponse.FromString(answer or await reading.answer)
 
-    async def _leave_when_taken(self, prefix: bytes, key: bytes, taking: asyncio.Task[TxnResponse]) -> None:
+    async def _leave_when_taken(self, prefix: bytes, key: bytes, txn_task: asyncio.Task[TxnResponse]) -> None:
         try:
-            place = Place(prefix, key, await taking)
+            place = Place(prefix, key, await txn_task)
         except RpcError as error:
             error.without_frames()
             return  # if the key was written after all, it ends with its lease
@@ -245,17 +245,17 @@ class Queueing:
         if place.is_new:
             self._give_up(place)
 
-    def _start_leaving(self, key: bytes, leaving: Coroutine[object, object, object]) -> None:
-        task = asyncio.create_task(leaving)
+    def _start_leaving(self, key: bytes, cleanup: Coroutine[object, object, object]) -> None:
+        task = asyncio.create_task(cleanup)
         self._leaving.setdefault(key, set()).add(task)
-        self._left.setdefault(key, asyncio.Event())
-        task.add_done_callback(partial(self._ended, key))
+        self._cleanup_done.setdefault(key, asyncio.Event())
+        task.add_done_callback(partial(self._on_cleanup_done, key))
 
-    def _ended(self, key: bytes, task: asyncio.Task[object]) -> None:
+    def _on_cleanup_done(self, key: bytes, task: asyncio.Task[object]) -> None:
         self._leaving[key].remove(task)
         if not self._leaving[key]:
             del self._leaving[key]
-            self._left.pop(key).set()
+            self._cleanup_done.pop(key).set()
         error = None if task.cancelled() else task.exception()
         if isinstance(error, RpcError):
             log.warning("an abandoned lock or election key may stay until its lease ends: %s", error.message)
