@@ -94,20 +94,20 @@ class BaseLease(Leased):
     _id = 0
     #: The PID of the process that granted the lease outside a block, or 0.  Its next ``with`` block reuses
     #: the lease instead of granting a new one.
-    _granting_pid = 0
+    _granted_by = 0
 
     def _id_to_enter(self) -> int:
-        return self._id if self._granting_pid == os.getpid() else 0
+        return self._id if self._granted_by == os.getpid() else 0
 
     def _entered(self, holder: Holder) -> None:
         self._id = holder.session.lease_id
-        self._granting_pid = 0
+        self._granted_by = 0
         self._holders.append(holder)
 
     async def _grant(self) -> int:
         granted = await self._client.lease.grant(self._ttl_s)
         if not self._id:  # Otherwise another caller was faster, and this lease expires unused.
-            self._id, self._granting_pid = granted.ID, os.getpid()
+            self._id, self._granted_by = granted.ID, os.getpid()
         return self._id
 
     async def _revoke(self) -> None:
@@ -119,7 +119,7 @@ class BaseLease(Leased):
             await self._client._connections.releases.run(self._client.lease.revoke(self._id))
         except LeaseNotFoundError:
             pass
-        self._granting_pid = 0
+        self._granted_by = 0
 
     async def _keys(self, lease_id: int) -> list[str]:
         return sorted(map(as_text, (await self._client.lease.time_to_live(lease_id, keys=True)).keys))
