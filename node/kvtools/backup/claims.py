@@ -1,10 +1,11 @@
 """Lets one writer at a time add segments, without needing a lock from the store.
 
-A segment is a numbered file of changes.  A claim is an empty file whose name says who writes the next ones.
+A segment is a numbered file of changes.  A claim is an empty file whose name says which process writes the
+next segments.
 
 A writer looks for a higher claim before each upload.  So after a takeover, the former writer can finish only
 the one upload that it had begun, however long it was frozen.  That segment has the same number as the new
-writer's first.  The claim holds the digest of the valid segment, so readers ignore the other.
+writer's first.  The claim holds the digest of the valid segment, so readers ignore the former writer's.
 """
 
 import asyncio
@@ -38,7 +39,9 @@ class SupersededError(BackupError):
     """Another process has written to the archive, so this one must discard its buffered changes."""
 
 
-def take_over(archive: Archive, cluster_id: int, end: Segment, former: Claim | None) -> tuple[Claim, Segment]:
+def take_over(
+    archive: Archive, cluster_id: int, end: Segment, previous_claim: Claim | None
+) -> tuple[Claim, Segment]:
     """Become the writer after the segment ``end``.  Return the claim, and its first segment, which is empty.
 
     Raises:
@@ -46,12 +49,12 @@ def take_over(archive: Archive, cluster_id: int, end: Segment, former: Claim | N
     """
     first = Segment(end.number + 1, end.last, end.last, end.time_ms, end.fingerprint)
     name, data = archive.pack_segment(cluster_id, first, ())
-    sequence = former.sequence + 1 if former else 1
+    sequence = previous_claim.sequence + 1 if previous_claim else 1
     former_digest = digest_in(end.name) if end.name else 0
     claim = Claim(sequence, secrets.randbits(32), first.number, digest_in(name), former_digest)
     archive.put_note(cluster_id, claim)
-    listed = archive.catalog(generation=1)
-    if listed.last_number != end.number or listed.notes(Claim)[-1:] != [claim]:
+    catalog = archive.catalog(generation=1)
+    if catalog.last_number != end.number or catalog.notes(Claim)[-1:] != [claim]:
         raise SupersededError(f"another process is writing to {archive.store}")
     archive.store.put(name, data)
     return claim, first._replace(name=name)
@@ -61,7 +64,7 @@ class Guard:
     """Checks before each upload that the writer's claim still holds.
 
     It also stores the segment's `Origin`: the IDs of the history and the term that made its last revision.
-    ``client`` must be pinned to the connection from which the writer reads.
+    ``client`` must be pinned (never reconnect), and use the connection from which the writer reads.
     """
 
     def __init__(self, client: Client, archive: Archive, cluster_id: int, claim: Claim) -> None:
@@ -70,13 +73,14 @@ class Guard:
         self._cluster_id = cluster_id
         self._claim = claim
         self._origin = Origin(0, 0, 0, 0)
+        #: The cluster's history ID, and the ID of the term that made each revision.
         self._lineage: Lineage | None = None
         self._refreshed_s = 0.0
 
     async def learn_term(self, revision: int) -> None:
         """Fetch the term of a new revision now, because the member may be gone by the time of the upload."""
         is_due = asyncio.get_running_loop().time() > self._refreshed_s + _STATUS_INTERVAL_S
-        if (known := self._lineage) and revision > known.revision and is_due:
+        if (lineage := self._lineage) and revision > lineage.revision and is_due:
             with suppress(KvClientError, TimeoutError):
                 await self._refresh_lineage()
             self._refreshed_s = asyncio.get_running_loop().time()
@@ -111,10 +115,12 @@ class Guard:
 
     async def _store_origin(self, revision: int, auth_revision: int) -> None:
         """Store the revision's origin, unless the previous origin note still applies."""
-        known = self._lineage
-        history_id, term_id, _ = position_of(known, min(revision, known.revision)) if known else (0, 0, 0)
+        lineage = self._lineage
+        history_id, term_id, _ = (
+            position_of(lineage, min(revision, lineage.revision)) if lineage else (0, 0, 0)
+        )
         origin = Origin(revision, auth_revision or self._origin.auth_revision, history_id, term_id)
         if origin != self._origin._replace(revision=revision):
-            parent_id = known.parent_id if known else 0
+            parent_id = lineage.parent_id if lineage else 0
             await in_thread(partial(self._archive.put_origin, self._cluster_id, origin, parent_id))
             self._origin = origin

@@ -17,7 +17,7 @@ _TOLERANCE_MS: Final = 250
 
 @dataclass(slots=True)
 class ClusterClock:
-    """This machine's clock, corrected by the cluster's if the cluster tells its time."""
+    """This machine's clock, plus the offset to the cluster's clock if the cluster reports its time."""
 
     offset_ms: int = 0
 

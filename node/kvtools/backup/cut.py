@@ -1,8 +1,8 @@
 """Reads the archived changes after a snapshot, up to the revision or time to restore: the point.
 
 Users and quotas have no revision, so the archiver polls them, and ends each poll with a PROGRESS record.  A
-change before the point may therefore be archived after it.  To find such changes, `Cut` reads two polls
-beyond the point.
+change before the point may therefore be archived after it.  To find such changes, `WindowReader` reads two
+polls beyond the point.
 """
 
 import zlib
@@ -37,24 +37,27 @@ class _Poll(NamedTuple):
 class Cut:
     """One pass over a window: the segments (files of changes) that follow one snapshot.
 
-    Segments with numbers up to ``unclaimed`` are from version 0.2.0, which didn't record its outages.
+    Segments with numbers up to ``last_legacy_segment`` are from version 0.2.0, which didn't record its
+    outages.
     """
 
-    def __init__(self, archive: Archive, window: Window, point: Point, unclaimed: int) -> None:
+    def __init__(self, archive: Archive, window: Window, point: Point, last_legacy_segment: int) -> None:
         self._archive = archive
         self._window = window
         self._point = point
-        self._unclaimed = unclaimed
+        self._last_legacy_segment = last_legacy_segment
         #: The last change and the last poll before the point.
-        self._last = self._progress = Change(Kind.PROGRESS, window.snapshot.revision, window.first_time_ms)
+        self._last_change = self._last_poll = Change(
+            Kind.PROGRESS, window.snapshot.revision, window.first_time_ms
+        )
         self._poll_ms = DEFAULT_POLL_MS
-        self._former_progress = self._progress
+        self._previous_poll = self._last_poll
         #: The outages of a version 0.2.0 archiver before the point.
         self.interruptions = Interruptions(window.snapshot.revision, window.first_time_ms)
-        self._is_past = self._is_unclaimed = False
+        self._is_past_point = self._is_legacy_segment = False
         self._later_quotas: list[Change] = []
         self._later_polls: list[_Poll] = []
-        #: Whether the change that `settle_users` couldn't date may have revoked somebody's access.
+        #: Whether the change that `resolve_users` couldn't date may have revoked somebody's access.
         self.may_revive_access = False
         #: Whether a damaged file after the point has hidden the next polls.
         self.has_met_damage = False
@@ -65,25 +68,25 @@ class Cut:
         changes = self._read()
         for change in changes:
             if (revision and change.revision > revision) or (time_ms and change.time_ms > time_ms):
-                self._is_past = True
+                self._is_past_point = True
                 self._look_ahead(change, changes)
                 yield from self._quotas_polled_late()
                 return
             if change.kind is Kind.PROGRESS:
-                self._poll_ms = max(change.time_ms - self._progress.time_ms, DEFAULT_POLL_MS)
-                self._former_progress, self._progress = self._progress, change
-            if self._is_unclaimed:
+                self._poll_ms = max(change.time_ms - self._last_poll.time_ms, DEFAULT_POLL_MS)
+                self._previous_poll, self._last_poll = self._last_poll, change
+            if self._is_legacy_segment:
                 self.interruptions.add(
                     change.revision,
                     change.time_ms,
                     is_start=change.kind is Kind.ALL_LEASES,
                     ends_poll=change.kind is Kind.PROGRESS,
                 )
-            self._last = change
+            self._last_change = change
             yield change
 
     def settle_users(self, replay: Replay) -> UsersHole | None:
-        """Give the replay the users that changed before the point but were polled after it.
+        """Apply the changes of users that were made before the point, but polled after it.
 
         Return the period around the point in which the users are unknown, if there is one.
         """
@@ -98,7 +101,7 @@ class Cut:
             self.may_revive_access = may_withdraw_access(replay.users, records)
             period = period_of_change(progress.data, before, after)
             if period is None:
-                since = self._progress
+                since = self._last_poll
                 is_later = index > 0 or self._point.time_ms == since.time_ms
                 return (
                     None
@@ -116,8 +119,8 @@ class Cut:
         The result carries the previous poll's revision: the highest that certainly precedes the last poll.
         """
         *_, former, last = (
-            self._former_progress,
-            self._progress,
+            self._previous_poll,
+            self._last_poll,
             *(poll.progress for poll in self._later_polls),
         )
         return last._replace(revision=former.revision) if former.revision < replay.revision else None
@@ -127,10 +130,11 @@ class Cut:
 
         Return None if the users were read at the point or after it.
         """
-        known_ms = max(self._progress.time_ms, self._window.first_time_ms)
+        known_ms = max(self._last_poll.time_ms, self._window.first_time_ms)
         return None if self._later_polls or self._point.time_ms == known_ms else known_ms
 
     def is_just_before_writes(self, replay: Replay) -> bool:
+        """Return whether the polls just after the point saw revisions that the replay doesn't have."""
         return any(poll.progress.revision > replay.revision for poll in self._later_polls)
 
     def _quotas_polled_late(self) -> Iterator[Change]:
@@ -138,13 +142,13 @@ class Cut:
         for change in self._later_quotas:
             rules = QuotaRules.FromString(change.data)
             if self._includes(rules.revision, end_of_second(rules.time_ms or change.time_ms)):
-                yield self._last._replace(kind=Kind.QUOTAS, data=change.data)
+                yield self._last_change._replace(kind=Kind.QUOTAS, data=change.data)
 
     def _includes(self, revision: int, time_ms: int) -> bool:
         """Return whether the point includes a change of users or quotas, made after ``revision``."""
-        if revision == self._last.revision and self._point.time_ms is not None:
+        if revision == self._last_change.revision and self._point.time_ms is not None:
             return time_ms <= self._point.time_ms
-        return revision <= self._last.revision
+        return revision <= self._last_change.revision
 
     def _read(self) -> Iterator[Change]:
         """Yield the changes that the snapshot may lack."""
@@ -159,7 +163,7 @@ class Cut:
         )
         try:
             for segment, stored in zip(segments, downloads, strict=True):
-                self._is_unclaimed = segment.number <= self._unclaimed
+                self._is_legacy_segment = segment.number <= self._last_legacy_segment
                 for change in archive.changes(segment, stored):
                     # Skip the events of the snapshot's own revision, but not the polls after them.
                     if change.revision - (change.kind is Kind.EVENTS) >= snapshot.revision:
@@ -171,13 +175,13 @@ class Cut:
                         text = f"{archive.store.url(segment.name)} has another history than {snapshot.name}"
                         raise DamagedFileError(segment.name, text)
         except DamagedFileError:
-            if not self._is_past:
+            if not self._is_past_point:
                 raise
             self.has_met_damage = True
 
     def _look_ahead(self, first: Change, rest: Iterator[Change]) -> None:
         """Collect the polls just after the point.  Raise HoleError if the point is in an outage."""
-        is_unclaimed = self._is_unclaimed
+        is_legacy_segment = self._is_legacy_segment
         users = None
         has_restarted = False
         for change in chain([first], rest):
@@ -191,17 +195,17 @@ class Cut:
                 self._later_polls.append(_Poll(users, change))
                 if len(self._later_polls) == _LATER_POLLS:
                     break
-        if is_unclaimed:
+        if is_legacy_segment:
             self._refuse_outage(
                 first, self._later_polls[0].progress if self._later_polls else change, has_restarted
             )
 
     def _refuse_outage(self, first: Change, caught_up: Change, has_restarted: bool) -> None:
         """Raise HoleError for a time during an old archiver's outage (see `kvtools.old_releases`)."""
-        last = self._last
+        last = self._last_change
         time_ms = self._point.time_ms
-        was_away = is_outage(first.time_ms - last.time_ms, self._poll_ms, has_restarted=has_restarted)
-        missed_writes = was_away and caught_up.revision > last.revision
+        had_outage = is_outage(first.time_ms - last.time_ms, self._poll_ms, has_restarted=has_restarted)
+        missed_writes = had_outage and caught_up.revision > last.revision
         if missed_writes and time_ms and time_ms > last.time_ms + PRECISION_MS:
             raise HoleError(
                 self._point, Hole(last.time_ms, caught_up.time_ms, last.revision, caught_up.revision)

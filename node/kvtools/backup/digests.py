@@ -22,7 +22,7 @@ __all__ = ["Digests", "advance", "could_lead_to", "digests_of"]
 
 
 class Digests(NamedTuple):
-    """What `continuity.digest_at` gives for the revisions of a snapshot and of its replay."""
+    """The digests before and after a replay.  `continuity.digest_at` computes the same from a cluster."""
 
     snapshot: int
     result: int
@@ -35,7 +35,7 @@ class Digests(NamedTuple):
 def digests_of(replay: Replay, window: Window) -> Digests:
     # Create revision, version and digest of each key.  Packed into one integer, they need a third of a
     # tuple's memory.
-    live: dict[bytes, int] = {}
+    live_keys: dict[bytes, int] = {}
     leases, orphans = set[bytes](), set[bytes]()
     total = snapshot_total = misfit = 0
     for db_key, record in replay.records():
@@ -45,21 +45,21 @@ def digests_of(replay: Replay, window: Window) -> Digests:
             continue
         revision, _, is_deletion = split_revision_key(db_key)
         pair = parse_record(record)
-        packed, digest = divmod(live.pop(pair.key, 0), 1 << 64)
+        packed, digest = divmod(live_keys.pop(pair.key, 0), 1 << 64)
         created, version = divmod(packed, 1 << 64)
         total -= digest
         orphans.discard(pair.key)
         if is_deletion:
-            fits = version > 0
+            is_consistent = version > 0
         else:
-            fits = (pair.create_revision, pair.version) == (created or revision, version + 1)
+            is_consistent = (pair.create_revision, pair.version) == (created or revision, version + 1)
             total += (digest := digest_of(pair))
-            live[pair.key] = pair.create_revision << 128 | pair.version << 64 | digest
+            live_keys[pair.key] = pair.create_revision << 128 | pair.version << 64 | digest
             if pair.lease and lease_key(pair.lease % (1 << 64)) not in leases:
                 orphans.add(pair.key)
         if revision <= window.snapshot.revision:
             snapshot_total = total
-        elif not fits:
+        elif not is_consistent:
             misfit = misfit or revision
     return Digests(snapshot_total, total, misfit, bool(orphans))
 

@@ -1,8 +1,8 @@
-"""Warns or refuses if the archive is unsure of the state to restore.  All calls block.
+"""Warns or refuses if the state to restore is not known exactly.  All calls block.
 
 Users are polled, so their state at the point (the revision or time to restore) may be unknown.  Restoring an
-earlier state could bring back access that was revoked.  `Cut` collects the evidence while it reads the
-changes.
+earlier state could bring back access that was revoked.  `WindowReader` collects the evidence while it reads
+the changes.
 """
 
 import logging
@@ -29,26 +29,30 @@ logger = logging.getLogger(__name__)
 
 
 def report_inexact_time(point: Point, catalog: Catalog, revision: int) -> None:
+    """Warn if the cluster recorded no times, so that the archive has only the times of reading."""
     if not any(origin.history_id and origin.revision <= revision for origin in catalog.notes(Origin)):
         logger.warning(
             "the cluster recorded no times, so the last few seconds before %s may be missing", point
         )
 
 
-def report_interruptions(cut: Cut, catalog: Catalog, window: Window) -> None:
+def report_interruptions(reader: Cut, catalog: Catalog, window: Window) -> None:
+    """Warn if a version 0.2.0 archiver had an outage, during which the cluster may have been replaced."""
     later = next((snapshot for snapshot in catalog.snapshots if snapshot > window.snapshot), None)
-    if cut.interruptions.any_since(0) and is_unchecked(catalog, window, later):
+    if reader.interruptions.any_since(0) and is_unchecked(catalog, window, later):
         logger.warning(
             "version 0.2.0 archived these changes across an interruption, so they may join two histories;"
             " `kvctl backup verify` tells whether they are proven"
         )
 
 
-def settle_users(point: Point, cut: Cut, replay: Replay) -> None:
-    """Give the replay the users at the point.  Warn or refuse if they are uncertain."""
-    if doubt := cut.settle_users(replay):
-        _report_unknown_users(point, doubt, replay.revision, may_revive_access=cut.may_revive_access)
-    elif poll := cut.last_poll_before_end(replay):
+def settle_users(point: Point, reader: Cut, replay: Replay) -> None:
+    """Set the replay's users to their state at the point.  Warn or refuse if they are uncertain."""
+    if unknown_period := reader.settle_users(replay):
+        _report_unknown_users(
+            point, unknown_period, replay.revision, may_revive_access=reader.may_revive_access
+        )
+    elif poll := reader.last_poll_before_end(replay):
         text = "users and roles were last read at %s, after revision %d; any later changes are missing"
         if auth_state(replay.users) == auth_state({}):
             text += ". There were none then, and authentication was off"
@@ -56,24 +60,24 @@ def settle_users(point: Point, cut: Cut, replay: Replay) -> None:
 
 
 def refuse_lost_users(
-    files: Archive, catalog: Catalog, window: Window, point: Point, cut: Cut, replay: Replay
+    archive: Archive, catalog: Catalog, window: Window, point: Point, reader: Cut, replay: Replay
 ) -> None:
     """Refuse the restore if a damaged or missing file may have held a revocation of access."""
-    known_ms = cut.users_known_until()
+    known_ms = reader.users_known_until()
     if known_ms is None or point.allows_earlier_users:
         return
     users = replay.users
     state = auth_state(users)
     if any(origin.auth_revision > state[0] for origin in catalog.notes(Origin)) or any(
         auth_state(later) > state and may_withdraw_access(users, later)
-        for later in _users_since(files, catalog, replay.revision)
+        for later in _users_since(archive, catalog, replay.revision)
     ):
         hole = window.hole_at(known_ms)
-        instead = time_text(min(hole.from_ms if hole else known_ms, window.last_time_ms))
-        raise _unknown_users(point, f"the time {instead}", " because a file is damaged or missing")
+        alternative = time_text(min(hole.from_ms if hole else known_ms, window.last_time_ms))
+        raise _unknown_users_error(point, f"the time {alternative}", " because a file is damaged or missing")
 
 
-def _users_since(files: Archive, catalog: Catalog, revision: int) -> Iterator[dict[bytes, bytes]]:
+def _users_since(archive: Archive, catalog: Catalog, revision: int) -> Iterator[dict[bytes, bytes]]:
     """Yield each readable state of the users and roles, from ``revision`` up to the next snapshot.
 
     The auth revisions in `Origin` notes aren't enough: version 0.2.0 wrote none, and they don't show that
@@ -82,13 +86,13 @@ def _users_since(files: Archive, catalog: Catalog, revision: int) -> Iterator[di
 
     def users_in(segment: Segment) -> list[dict[bytes, bytes]]:
         with suppress(DamagedFileError):
-            changes = files.changes(segment, files.stored_segment(segment))
+            changes = archive.changes(segment, archive.stored_segment(segment))
             return [decode_records(change.data) for change in changes if change.kind is Kind.USERS]
         return []
 
     for snapshot in (file for file in catalog.snapshots if file.revision >= revision):
         with suppress(DamagedFileError, SnapshotError):
-            yield Replay(snapshot.name, files.snapshot(snapshot), tuple).users
+            yield Replay(snapshot.name, archive.snapshot(snapshot), tuple).users
             if snapshot.revision > revision:
                 return
     segments = (segment for segment in catalog.segments if segment.last >= revision)
@@ -96,10 +100,10 @@ def _users_since(files: Archive, catalog: Catalog, revision: int) -> Iterator[di
         yield from found
 
 
-def _unknown_users(point: Point, instead: str, cause: str = "") -> BackupError:
+def _unknown_users_error(point: Point, alternative: str, cause: str = "") -> BackupError:
     return BackupError(
         f"cannot restore {point}: its users are unknown{cause}, and the earlier ones may have access that was"
-        f" withdrawn. Restore {instead}, or use --allow-earlier-users (in a KVCluster: allowEarlierUsers)"
+        f" withdrawn. Restore {alternative}, or use --allow-earlier-users (in a KVCluster: allowEarlierUsers)"
     )
 
 
@@ -110,7 +114,7 @@ def _report_unknown_users(point: Point, period: Hole, revision: int, *, may_revi
         )
         raise HoleError(point, period, reason)
     if may_revive_access and not point.allows_earlier_users:
-        raise _unknown_users(point, f"{time_text(period.from_ms)} or {time_text(period.to_ms)}")
+        raise _unknown_users_error(point, f"{time_text(period.from_ms)} or {time_text(period.to_ms)}")
     logger.warning(
         "users or roles changed between %s and %s, and those of %s are unknown; it gets the earlier ones,"
         " so check them before clients connect",

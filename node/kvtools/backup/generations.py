@@ -1,9 +1,12 @@
 """Decides which generation of an archive a cluster writes to, so that two histories never mix.
 
 A generation is the part of an archive that holds one history.  A cluster that contradicts its archive, as
-after a restore, begins a new generation.  If a compaction only prevents the comparison, the generation goes
-on after a `Doubt`: a marker across which no changes are replayed.  The checks return a `Break` with the
-reason, or None if the cluster continues the generation.
+after a restore, begins a new generation.  If a compaction has made the comparison impossible, the generation
+continues after an `UnprovenBoundary`: a marker across which no changes are replayed.  The checks return a
+`Mismatch` with the reason, or None if the cluster continues the generation.
+
+A catalog lists a generation's files.  Its notes are metadata: an `Origin` names the history and the term that
+made a revision, and `Resumed` says that a generation was continued after a later one began.
 """
 
 import logging
@@ -61,65 +64,68 @@ async def join(
     catalogs = await in_thread(lambda: archive.catalogs(cluster_id))
     newest = catalogs[-1]
 
-    async def note(catalog: Catalog, new: Doubt | Resumed) -> Catalog:
-        if new in catalog.notes(type(new)):
+    async def add_note(catalog: Catalog, note: Doubt | Resumed) -> Catalog:
+        if note in catalog.notes(type(note)):
             return catalog
-        await in_thread(partial(archive.generation(catalog.generation).put_note, cluster_id, new))
+        await in_thread(partial(archive.generation(catalog.generation).put_note, cluster_id, note))
         return await in_thread(lambda: archive.catalog(generation=catalog.generation))
 
-    async def verdict(catalog: Catalog) -> Break | None:
+    async def find_mismatch(catalog: Catalog) -> Break | None:
         if witness is not None and witness.generation == catalog.generation and not catalog.history_ids:
             with suppress(KvClientError, ClientClosedError):
                 # The cluster is the same, but a clone may have added files.
                 manifest = await in_thread(lambda: _manifest_at(archive, catalog, catalog.last_revision))
                 mismatch = await check(
-                    witness.client, _mark(catalog, catalog.end, manifest)._replace(cluster_id=cluster_id)
+                    witness.client,
+                    _position_of(catalog, catalog.end, manifest)._replace(cluster_id=cluster_id),
                 )
                 return None if mismatch is None or mismatch.cause is Cause.UNPROVEN else mismatch
         return await check_end(client, archive, catalog, scratch)
 
-    if (mismatch := await verdict(newest)) is None:
+    if (mismatch := await find_mismatch(newest)) is None:
         return newest
     if mismatch.cause is Cause.UNPROVEN:
         logger.warning("%s; backups go on from a new snapshot", mismatch.text)
-        return await note(newest, Doubt(newest.last_snapshot_number, newest.last_number))
+        return await add_note(newest, Doubt(newest.last_snapshot_number, newest.last_number))
     # Try the earlier generations too.  Otherwise a cluster and its clone would each begin a generation with
     # every backup.
     for earlier in reversed(catalogs[-_TRIED_GENERATIONS:-1]):
         # Revision 1 is an empty store, which every cluster would match.
         if (end := earlier.last_revision) <= 1:
             continue
-        if other := await verdict(earlier):
-            if other.cause is not Cause.UNPROVEN or not await _sample_fits(
+        if earlier_mismatch := await find_mismatch(earlier):
+            if earlier_mismatch.cause is not Cause.UNPROVEN or not await _sample_matches(
                 client, archive, earlier, end, scratch
             ):
                 continue
-            await note(earlier, Doubt(earlier.last_snapshot_number, earlier.last_number))
+            await add_note(earlier, Doubt(earlier.last_snapshot_number, earlier.last_number))
         text = "this cluster continues generation %d, but a copy of it has written generation %d of %s"
         logger.warning(text, earlier.generation, newest.generation, archive.store)
         if max(earlier.generation, earlier.outlived) < newest.generation:
-            files = 0 if await _has_run_since(client, earlier) else newest.files_written
-            return await note(earlier, Resumed(newest.generation, files))
+            files_written = 0 if await _current_term_wrote(client, earlier) else newest.files_written
+            return await add_note(earlier, Resumed(newest.generation, files_written))
         return await in_thread(partial(archive.catalog, generation=earlier.generation))
-    has_clone = await _has_run_since(client, newest) or await _came_first(client, newest, mismatch)
-    begun = await in_thread(partial(archive.begin_generation, catalogs, mismatch.text))
+    has_clone = await _current_term_wrote(client, newest) or await _diverged_before_archived(
+        client, newest, mismatch
+    )
+    new_catalog = await in_thread(partial(archive.begin_generation, catalogs, mismatch.text))
     if has_clone:
-        await note(newest, Resumed(begun.generation, 0))
+        await add_note(newest, Resumed(new_catalog.generation, 0))
     logger.warning(
-        "%s; backups go on in generation %d, and the earlier ones stay", mismatch.text, begun.generation
+        "%s; backups go on in generation %d, and the earlier ones stay", mismatch.text, new_catalog.generation
     )
     return await join(client, archive, scratch)  # another writer may have begun it too
 
 
-async def _has_run_since(client: Client, catalog: Catalog) -> bool:
+async def _current_term_wrote(client: Client, catalog: Catalog) -> bool:
     """Whether the current term has written to the generation.  A restart from other disks ends a term."""
     status = await history_of(client)
     term_id = status.lineage.terms[-1].id if status else 0
     return term_id != 0 and any(origin.term_id == term_id for origin in catalog.notes(Origin))
 
 
-async def _came_first(client: Client, catalog: Catalog, mismatch: Break) -> bool:
-    """Whether the cluster made its own version of a generation's last revision before that was archived."""
+async def _diverged_before_archived(client: Client, catalog: Catalog, mismatch: Break) -> bool:
+    """Whether the cluster made its own version of a generation's last revision before it was archived."""
     if mismatch.cause is Cause.DIFFERENT:
         with suppress(NoHistoryError):
             for stamp in await client.history.stamps(catalog.end.revision, catalog.end.revision):
@@ -140,11 +146,11 @@ async def check_end(
             return Break(
                 Cause.OTHER_HISTORY, f"two histories were written to generation {catalog.generation}"
             )
-    mismatch = await _check(client, archive, catalog, end, scratch)
+    mismatch = await _check_revision(client, archive, catalog, end, scratch)
     if mismatch and mismatch.cause is Cause.BRANCHED:
         # A cluster forgets its earlier terms when it takes over from a source, or is recovered.  So compare
         # the keys instead.
-        return await _check(client, archive, catalog, end._replace(history_id=0, term_id=0), scratch)
+        return await _check_revision(client, archive, catalog, end._replace(history_id=0, term_id=0), scratch)
     return mismatch
 
 
@@ -155,23 +161,25 @@ async def check_cluster(client: Client, archive: Archive, generation: int, revis
     earlier = [origin._replace(revision=revision) for origin in origins if origin.revision <= revision]
     # A cluster that has a later revision of the generation has this one too.
     later = [origin for origin in origins if origin.revision > revision]
-    verdicts = []
+    mismatches = []
     for origin in [*(earlier[-1:] or [Origin(revision, 0, 0, 0)]), *later[:1], *later[1:][-1:]]:
         try:
-            mismatch = await _check(client, archive, catalog, origin._replace(auth_revision=0), None)
+            mismatch = await _check_revision(client, archive, catalog, origin._replace(auth_revision=0), None)
         except PermissionDeniedError:
             mismatch = Break(
                 Cause.UNPROVEN, "this user may not read enough to compare the cluster with the archive"
             )
         if mismatch is None or mismatch.cause is Cause.BRANCHED:
             return None
-        verdicts.append(mismatch)
-    return verdicts[0]
+        mismatches.append(mismatch)
+    return mismatches[0]
 
 
-async def _check(
+async def _check_revision(
     client: Client, archive: Archive, catalog: Catalog, origin: Origin, scratch: Path | None
 ) -> Break | None:
+    """Return None if the cluster is proven to have the archive's version of ``origin.revision``."""
+
     async def same_keys(revision: int) -> bool | None:
         if manifest and manifest.hash:
             with suppress(CompactedError):
@@ -179,38 +187,40 @@ async def _check(
                 if answer.hash == manifest.hash.value:
                     return True
         if not archive.can_read:
-            return await _has_noted_keys(client, catalog, revision)
+            return await _matches_stored_digest(client, catalog, revision)
         point = Point(revision)
         if not catalog.has(point):
             return None
         if (expected := await digest_at(client, revision)) is None:
-            return False if await _sample_fits(client, archive, catalog, revision, scratch) is False else None
+            return (
+                False if await _sample_matches(client, archive, catalog, revision, scratch) is False else None
+            )
         with suppress(BackupError):  # damage must not prevent the backup that replaces the file
-            found = await in_thread(
+            digests = await in_thread(
                 lambda: replayed(archive, point, digests_of, catalog=catalog, scratch=scratch)
             )
-            return found.result == expected
+            return digests.result == expected
         return None
 
     revision, _, history_id, term_id = origin
     manifest = await in_thread(lambda: _manifest_at(archive, catalog, revision))
-    found = await check(client, _mark(catalog, origin, manifest), same_keys)
-    status = await history_of(client) if found and found.cause is Cause.UNPROVEN else None
+    mismatch = await check(client, _position_of(catalog, origin, manifest), same_keys)
+    status = await history_of(client) if mismatch and mismatch.cause is Cause.UNPROVEN else None
     if status and ancestry(Position(history_id, term_id, revision), status.lineage) is Ancestry.DIVERGED:
         text = f"another leader made the source's revision {revision}: it is a clone, or has older disks"
         return Break(Cause.DIFFERENT, text)
-    return found
+    return mismatch
 
 
-def _mark(catalog: Catalog, origin: Origin, manifest: Manifest | None) -> Mark:
+def _position_of(catalog: Catalog, origin: Origin, manifest: Manifest | None) -> Mark:
     revision, auth_revision, history_id, term_id = origin
     last = catalog.last_segment
-    ending = manifest or (last if last and last.last == revision else None)
-    fingerprint = ending.fingerprint if ending else 0
+    last_file = manifest or (last if last and last.last == revision else None)
+    fingerprint = last_file.fingerprint if last_file else 0
     return Mark(catalog.cluster_id or 0, revision, history_id, term_id, fingerprint, auth_revision)
 
 
-async def _sample_fits(
+async def _sample_matches(
     client: Client, archive: Archive, catalog: Catalog, revision: int, scratch: Path | None
 ) -> bool | None:
     """Compare a sample of the cluster's keys with the backup.  Return None if that is impossible.
@@ -228,12 +238,12 @@ async def _sample_fits(
     return None
 
 
-async def _has_noted_keys(client: Client, catalog: Catalog, revision: int) -> bool | None:
-    """Compare the cluster's keys with the digest in a `Keys` note.  Return None if that is impossible."""
-    noted = {note.digest for note in catalog.notes(Keys) if note.revision == revision}
-    if not noted or (digest := await digest_at(client, revision)) is None:
+async def _matches_stored_digest(client: Client, catalog: Catalog, revision: int) -> bool | None:
+    """Compare the cluster's keys with the digest in a `KeysDigest` note.  Return None if impossible."""
+    stored_digests = {note.digest for note in catalog.notes(Keys) if note.revision == revision}
+    if not stored_digests or (digest := await digest_at(client, revision)) is None:
         return None
-    return noted == {digest}
+    return stored_digests == {digest}
 
 
 def _manifest_at(archive: Archive, catalog: Catalog, revision: int) -> Manifest | None:

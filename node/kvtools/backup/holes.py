@@ -22,20 +22,24 @@ class ClockHole(Hole):
 def outages(segments: Segments) -> Iterator[Hole]:
     """Yield the long pauses after which a version 0.2.0 archiver found new revisions."""
     if len(segments) > 1:
-        limit_ms = max_segment_pause_ms(step.to_ms - step.from_ms for step in _steps(segments))
-        for step in _steps(segments, longer_than_ms=limit_ms):
-            if step.to_revision > step.from_revision:
-                yield step
+        limit_ms = max_segment_pause_ms(
+            interval.to_ms - interval.from_ms for interval in _intervals(segments)
+        )
+        for interval in _intervals(segments, longer_than_ms=limit_ms):
+            if interval.to_revision > interval.from_revision:
+                yield interval
 
 
 def clock_jumps(segments: Segments) -> Iterator[Hole]:
     """Yield each forward clock jump that overlaps a backward jump.  One of the two was an error."""
     times_ms = (time_ms for _, _, _, time_ms in segments.spans())
-    repeated = [(later, former) for former, later in pairwise(times_ms) if is_ahead(former, later)]
-    for step in _steps(segments) if repeated else ():
-        overlaps = any(step.from_ms < to_ms and from_ms < step.to_ms for from_ms, to_ms in repeated)
-        if overlaps and is_ahead(step.to_ms, step.from_ms):
-            yield ClockHole(*step)
+    repeated_periods = [(later, former) for former, later in pairwise(times_ms) if is_ahead(former, later)]
+    for interval in _intervals(segments) if repeated_periods else ():
+        overlaps = any(
+            interval.from_ms < to_ms and from_ms < interval.to_ms for from_ms, to_ms in repeated_periods
+        )
+        if overlaps and is_ahead(interval.to_ms, interval.from_ms):
+            yield ClockHole(*interval)
 
 
 def merged(holes: Iterable[Hole]) -> list[Hole]:
@@ -49,7 +53,7 @@ def merged(holes: Iterable[Hole]) -> list[Hole]:
     return result
 
 
-def _steps(segments: Segments, longer_than_ms: float = float("-inf")) -> Iterator[Hole]:
+def _intervals(segments: Segments, longer_than_ms: float = float("-inf")) -> Iterator[Hole]:
     """Yield the period between each segment and the next."""
     for (_, _, _, from_ms), (number, after, last, to_ms) in pairwise(segments.spans()):
         if to_ms - from_ms > longer_than_ms:

@@ -28,77 +28,84 @@ logger = logging.getLogger(__name__)
 def check_history(archive: Archive, catalog: Catalog, scratch: Path | None) -> list[Unproven]:
     """Check that the changes fit their snapshot, and lead to the keys of the next one.
 
-    Return the revisions that neither a snapshot nor a writer has proven.  The caller must compare the newest
-    window with its last hash.
+    Return the unproven revisions: no snapshot confirms them, and no archiver has compared them with the
+    cluster.  The caller must compare the newest window with its last hash.
     """
     if len(catalog.last_history_ids) > 1:
         # Only warn: version 0.3.0 didn't record that a standby gets a new history ID when it takes over.  The
         # comparison of the keys below decides.
         logger.warning("%s has several history IDs, which a switch or a recovery explains", archive.store)
-    later = None
-    later_digest = None
+    next_snapshot = None
+    next_digest = None
     unproven = []
     for window in catalog.windows() if catalog.segments else ():
-        revision = min(window.last_revision, later.revision) if later else window.last_revision
-        has_next = later is not None and revision == later.revision and later_digest is not None
-        has_next = has_next and not catalog.doubt_after(window.snapshot, later)
-        is_unproven = not has_next and is_unchecked(catalog, window, later)
-        cut = _PolledCut(archive, window, Point(revision), catalog.unclaimed)
-        digests = _check_window(archive, window, cut, scratch, is_unproven=is_unproven)
-        if digests and has_next and later_digest != digests.result:
+        revision = (
+            min(window.last_revision, next_snapshot.revision) if next_snapshot else window.last_revision
+        )
+        has_next = (
+            next_snapshot is not None and revision == next_snapshot.revision and next_digest is not None
+        )
+        has_next = has_next and not catalog.doubt_after(window.snapshot, next_snapshot)
+        is_unproven = not has_next and is_unchecked(catalog, window, next_snapshot)
+        reader = _PollCountingReader(archive, window, Point(revision), catalog.unclaimed)
+        digests = _check_window(archive, window, reader, scratch, is_unproven=is_unproven)
+        if digests and has_next and next_digest != digests.result:
             raise _mixed_histories_error(
                 archive, f"the changes up to revision {revision} don't lead to its snapshot"
             )
-        proven = max(window.snapshot.revision, 0 if later else cut.hashed_revision)
-        if digests and is_unproven and proven < revision:
-            reason = Reason.INTERRUPTED if cut.interruptions.any_since(proven) else Reason.UNCHECKED
-            unproven.append(Unproven(proven + 1, revision, reason))
-        later = window.snapshot
-        later_digest = digests.snapshot if digests else None
+        proven_revision = max(window.snapshot.revision, 0 if next_snapshot else reader.hashed_revision)
+        if digests and is_unproven and proven_revision < revision:
+            reason = (
+                Reason.INTERRUPTED if reader.interruptions.any_since(proven_revision) else Reason.UNCHECKED
+            )
+            unproven.append(Unproven(proven_revision + 1, revision, reason))
+        next_snapshot = window.snapshot
+        next_digest = digests.snapshot if digests else None
     return unproven[::-1]
 
 
-class _PolledCut(Cut):
-    """A `Cut` that also tracks the last hash, the last auth revision, and the archiver's polls."""
+class _PollCountingReader(Cut):
+    """A `WindowReader` that also tracks the last hash, the last auth revision, and the archiver's polls."""
 
-    _users = (0, 0)
-    _polls = 0
+    #: The revision and the auth revision of the last change of users.
+    _last_users_change = (0, 0)
+    _polls_since_users = 0
     polls_since_leases = hashed_revision = 0
 
     def changes(self) -> Iterator[Change]:
         for change in super().changes():
             if change.kind is Kind.USERS:
                 users = change.revision, auth_state(decode_records(change.data))[0]
-                self._users = max(self._users, users)
-                self._polls = 0
+                self._last_users_change = max(self._last_users_change, users)
+                self._polls_since_users = 0
             elif change.kind in (Kind.LEASES, Kind.ALL_LEASES):
                 self.polls_since_leases = 0
             elif change.kind is Kind.PROGRESS:
-                self._polls += 1
+                self._polls_since_users += 1
                 self.polls_since_leases += 1
             yield change
 
-    def went_back_at(self, replay: Replay) -> int:
+    def auth_regression_revision(self, replay: Replay) -> int:
         """Return the revision at which the archived auth revision went backwards, or 0.
 
         Two polls of the users must confirm this.  A single poll may be older than the snapshot, or than
         another writer's poll.
         """
-        revision, auth_revision = self._users
-        return revision if self._polls > 1 and auth_revision < auth_state(replay.users)[0] else 0
+        revision, auth_revision = self._last_users_change
+        return revision if self._polls_since_users > 1 and auth_revision < auth_state(replay.users)[0] else 0
 
 
 def _check_window(
-    archive: Archive, window: Window, cut: _PolledCut, scratch: Path | None, *, is_unproven: bool
+    archive: Archive, window: Window, reader: _PollCountingReader, scratch: Path | None, *, is_unproven: bool
 ) -> Digests | None:
     """Replay a window, and return its digests.  Raise BackupError if its changes contradict each other.
 
     Return None if the window is encrypted with a former key, or retention has just deleted it.
     """
     try:
-        with replay_of(archive, window, cut, scratch) as replay:
+        with replay_of(archive, window, reader, scratch) as replay:
             digests = digests_of(replay, window)
-            cut.hashed_revision = replay.hash.revision if replay.hash else 0
+            reader.hashed_revision = replay.hash.revision if replay.hash else 0
     except SnapshotError as error:
         raise BackupError(str(error)) from error
     except DamagedFileError as error:
@@ -109,10 +116,10 @@ def _check_window(
         raise _mixed_histories_error(archive, f"revision {digests.misfit} doesn't fit the keys before it")
     # Keys without their lease count only after two polls.  A standby reports its source's leases, which end a
     # moment before the standby deletes their keys.
-    if is_unproven and digests.has_orphans and cut.polls_since_leases > 1:
+    if is_unproven and digests.has_orphans and reader.polls_since_leases > 1:
         raise _mixed_histories_error(archive, f"revision {replay.revision} has keys whose lease has ended")
-    if is_unproven and (back := cut.went_back_at(replay)) > window.snapshot.revision:
-        raise _mixed_histories_error(archive, f"the auth revision goes back at revision {back}")
+    if is_unproven and (regressed_at := reader.auth_regression_revision(replay)) > window.snapshot.revision:
+        raise _mixed_histories_error(archive, f"the auth revision goes back at revision {regressed_at}")
     return digests
 
 

@@ -21,12 +21,12 @@ __all__ = ["PROBE", "Barrier", "History", "Listing"]
 #: An empty file that is written to see whether the store lists it.
 PROBE: Final = "listing-probe"
 #: If two clusters ran at once, one counts as gone after this long without a file: a missed weekly backup.
-_RIVAL_SILENCE_MS: Final = 8 * 86_400_000
-_ARCHIVED: Final = re.compile(
+_ABANDONED_AFTER_MS: Final = 8 * 86_400_000
+_ARCHIVE_FILE: Final = re.compile(
     r"(?:([^/]+)/)??(?:generation-([1-9]\d{0,8})/)?(v\d+-[0-9a-f]{16}/.+|reason\.txt)"
 )
-_REPLACES: Final = re.compile(r"([^/]+)/replaces/([0-9a-f]+)-(\d+)")
-_BARRIER: Final = re.compile(r"(?:([^/]+)/)?(fences|standby)/(\d+)-(up|lifted)")
+_REPLACES_FILE: Final = re.compile(r"([^/]+)/replaces/([0-9a-f]+)-(\d+)")
+_BARRIER_FILE: Final = re.compile(r"(?:([^/]+)/)?(fences|standby)/(\d+)-(up|lifted)")
 
 
 class Barrier(StrEnum):
@@ -62,9 +62,9 @@ class History:
         spans = self.catalog.segments.spans()
         return bool(self.catalog.snapshots) or any(after < last for _, after, last, _ in spans)
 
-    def has_outlasted(self, rival: "History") -> bool:
-        """Whether this history went on long after ``rival`` ended.  False if ``rival`` has no file yet."""
-        return 0 < rival.end_ms < self.end_ms - _RIVAL_SILENCE_MS
+    def has_outlasted(self, other: "History") -> bool:
+        """Whether this history went on long after ``other`` ended.  False if ``other`` has no file yet."""
+        return 0 < other.end_ms < self.end_ms - _ABANDONED_AFTER_MS
 
     def is_named(self, names: Collection[str]) -> bool:
         path = f"{self.folder}/{folder_of_generation(self.catalog.generation)}"
@@ -118,23 +118,23 @@ class Listing:
         return listing
 
     def _add(self, file: Entry, is_one_archive: bool) -> None:
-        if (match := _ARCHIVED.fullmatch(file.name)) and not (is_one_archive and match[1]):
+        if (match := _ARCHIVE_FILE.fullmatch(file.name)) and not (is_one_archive and match[1]):
             generations = self._catalogs.setdefault(match[1] or "", {})
             number = int(match[2] or 1)
             if number not in generations:
                 generations[number] = Catalog((), number)
             generations[number].add(match[3], file.size)
             self.modified_s = max(self.modified_s, file.modified)
-        elif match := _BARRIER.fullmatch(file.name):
+        elif match := _BARRIER_FILE.fullmatch(file.name):
             key = match[1] or "", Barrier(match[2])
             self._barriers[key] = max(self.barrier(*key), (int(match[3]), match[4] == "up"))
-        elif match := _REPLACES.fullmatch(file.name):
+        elif match := _REPLACES_FILE.fullmatch(file.name):
             self._replacements.add((match[1], int(match[2], 16), int(match[3])))
             return
         self.names.add(file.name.partition("/")[0].removesuffix(".sha256"))
 
     def barrier(self, folder: str, kind: Barrier) -> tuple[int, bool]:
-        """Return how often the barrier has changed, and whether it is up."""
+        """Return how often the write barrier was set or lifted, and whether it is set now."""
         return self._barriers.get((folder, kind), (0, False))
 
     def of_cluster(self, cluster_id: int | None) -> list[History]:
@@ -147,21 +147,25 @@ class Listing:
         if A went on to revision 101.  It is also ignored until B has a snapshot or is the folder of the
         ``running`` cluster, because B's restore may have been abandoned.
         """
-        wanted = [history for history in self.histories if history.has_data and not history.is_named(ignored)]
-        successors = {running, *(history.folder for history in wanted if history.catalog.snapshots)}
+        candidates = [
+            history for history in self.histories if history.has_data and not history.is_named(ignored)
+        ]
+        successors = {running, *(history.folder for history in candidates if history.catalog.snapshots)}
         ends = dict(
-            sorted((former, end) for folder, former, end in self._replacements if folder in successors)
+            sorted(
+                (replaced_id, end) for folder, replaced_id, end in self._replacements if folder in successors
+            )
         )
         return [
             history
-            for history in wanted
+            for history in candidates
             if ends.get(history.catalog.cluster_id or 0, 0) < history.catalog.last_revision
         ]
 
     def predecessors(self, cluster_id: int | None) -> set[int]:
-        """Return the clusters whose place this one took, whatever they have written since."""
+        """Return the IDs of the clusters that this cluster has replaced, whatever they have written since."""
         folders = {f"{cluster_id or 0:x}", *(history.folder for history in self.of_cluster(cluster_id))}
-        return {former for folder, former, _ in self._replacements if folder in folders}
+        return {replaced_id for folder, replaced_id, _ in self._replacements if folder in folders}
 
     def add_successor(self, cluster_id: int, successor: str, revision: int = 0) -> list[str]:
         """Record that the cluster in the folder ``successor`` replaces ``cluster_id``.
@@ -171,8 +175,12 @@ class Listing:
         """
         histories = self.of_cluster(cluster_id)
         folders = {history.folder for history in histories}
-        new = {(successor, former, end) for folder, former, end in self._replacements if folder in folders}
+        new = {
+            (successor, replaced_id, end)
+            for folder, replaced_id, end in self._replacements
+            if folder in folders
+        }
         last = max([revision, *(history.catalog.last_revision for history in histories)])
         new = {*new, (successor, cluster_id, last)} - self._replacements
         self._replacements |= new
-        return [f"{successor}/replaces/{former:x}-{end}" for _, former, end in new]
+        return [f"{successor}/replaces/{replaced_id:x}-{end}" for _, replaced_id, end in new]

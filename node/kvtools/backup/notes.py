@@ -40,7 +40,7 @@ class Claim(NamedTuple):
 
 
 class Origin(NamedTuple):
-    """The history and the term that made a revision.  It also holds for later ones, up to the next note."""
+    """The history and the term that made a revision.  It also holds up to the next such note."""
 
     revision: int
     auth_revision: int
@@ -75,7 +75,7 @@ class Branch(NamedTuple):
 
 
 class Doubt(NamedTuple):
-    """The files after these numbers are not proven to continue the earlier ones."""
+    """The files after these numbers may be from another history: no comparison was possible."""
 
     snapshot: int
     segment: int
@@ -106,7 +106,7 @@ class Keys(NamedTuple):
 Note = Claim | Origin | Hole | Branch | Doubt | Resumed | Damage | Keys
 
 #: The file name prefix of each kind of note, and whether each field is decimal or hexadecimal.
-_FORMS: Final[dict[type[Note], tuple[str, str]]] = {
+_NAME_FORMATS: Final[dict[type[Note], tuple[str, str]]] = {
     Claim: ("writers/claim", "dxdxx"),
     Origin: ("notes/origin", "ddxx"),
     Hole: ("notes/hole", "ddddd"),
@@ -121,13 +121,13 @@ _FORMS: Final[dict[type[Note], tuple[str, str]]] = {
 
 
 def name_of(cluster_id: int, note: Note) -> str:
-    start, bases = _FORMS[type(note)]
+    start, bases = _NAME_FORMATS[type(note)]
     return "-".join([f"{folder_of(cluster_id)}/{start}", *map(format, note, bases)])
 
 
 def parse_note(name: str) -> Note | None:
     prefix, *fields = name.partition("/")[2].split("-")
-    for kind, (start, bases) in _FORMS.items():
+    for kind, (start, bases) in _NAME_FORMATS.items():
         if prefix == start:
             with suppress(ValueError):
                 pairs = zip(fields, bases, strict=True)

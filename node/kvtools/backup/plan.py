@@ -3,7 +3,7 @@
 A plan names one history of one cluster, and a window in it: a snapshot with the changes that lead to the
 point (the revision or time to restore).
 
-Every restore carries out such a plan, and every check and status asks for one.
+Every restore carries out such a plan, and every check and status computes one.
 """
 
 from collections.abc import Collection, Iterator
@@ -46,7 +46,7 @@ _HOW_TO_CHOOSE: Final = {
 }
 #: For each reason why a cluster took no writes: its description, and what to do before deleting its marker
 #: file.
-_BARRIERS: Final = {
+_BARRIER_TEXTS: Final = {
     Barrier.FENCE: (
         "was switched to a standby",
         "To go back to the data before the switch, stop that standby for good, and",
@@ -65,7 +65,7 @@ _BARRIERS: Final = {
 class Request:
     point: Point = field(default_factory=Point)
     purpose: Purpose = Purpose.COPY
-    #: The only history to consider, and those to leave out: FOLDER or FOLDER/generation-N.
+    #: The only history to consider, and the histories to ignore: FOLDER or FOLDER/generation-N.
     name: str | None = None
     ignored: Collection[str] = ()
     #: The ID and current revision of the requesting cluster.  Without ``name``, the plan uses that cluster's
@@ -97,11 +97,13 @@ def plan_restore(request: Request, listing: Listing) -> Plan:
     """Return what to restore.  Raises BackupError, which names the choices or the nearest points."""
     history = choose_history(request, listing)
     point = request.point
-    catalog, lost = history.catalog, history.catalog.without_data
+    catalog, lost_snapshots = history.catalog, history.catalog.without_data
     try:
-        window = catalog.choose(point, lost)
+        window = catalog.choose(point, lost_snapshots)
     except BackupError as error:
-        files = (f"{name.rpartition('-')[0]}.snapshot.zst[.age] does not exist" for name in lost[-1:])
+        files = (
+            f"{name.rpartition('-')[0]}.snapshot.zst[.age] does not exist" for name in lost_snapshots[-1:]
+        )
         text = "; ".join([*files, str(error)])
         if request.purpose is Purpose.AUTOMATIC:
             text += ". If the file can't come back, restore that revision with spec.bootstrap.restore"
@@ -112,41 +114,43 @@ def plan_restore(request: Request, listing: Listing) -> Plan:
     warnings = list(_warnings(point, listing, history, time_ms))
     first_revision = 0
     if request.purpose in (Purpose.IN_PLACE, Purpose.AUTOMATIC):
-        first_revision, wanted = _first_revision(request, listing, history)
-        if first_revision < wanted:
-            warnings.append(f"for the members' version, the revision is {first_revision} instead of {wanted}")
+        first_revision, uncapped = _first_revision(request, listing, history)
+        if first_revision < uncapped:
+            warnings.append(
+                f"for the members' version, the revision is {first_revision} instead of {uncapped}"
+            )
     return Plan(history, point, window, catalog.synced_ms(time_ms), first_revision, tuple(warnings))
 
 
 def choose_history(request: Request, listing: Listing) -> History:
     """The first step of a plan: return the only history that the request can mean."""
     if request.purpose is Purpose.AUTOMATIC:
-        return _lost_history(request, listing)
+        return _history_of_lost_cluster(request, listing)
     point = request.point
     candidates = _candidates(request, listing)
     if request.cluster_id is not None and request.name is None:
-        fitting = _own_past(request, listing, candidates)
+        matches = _own_or_predecessor_histories(request, listing, candidates)
     elif len(candidates) == 1:
-        fitting = candidates
+        matches = candidates
     elif point.is_latest and request.purpose is Purpose.COPY:
-        fitting = [
+        matches = [
             candidates[0],
             *(other for other in candidates[1:] if conflict(listing, candidates[0], other)),
         ]
     elif point.time_ms is None and len({history.folder for history in candidates}) > 1:
-        fitting = candidates  # revisions of different clusters have nothing in common
+        matches = candidates  # revisions of different clusters have nothing in common
     else:
-        # If no history has the point, take those whose range surrounds it.  Their error says why.
-        fitting = [history for history in candidates if history.catalog.has(point)]
-        fitting = fitting or [history for history in candidates if _surrounds(history.catalog, point)]
-    if not fitting:
+        # If no history has the point, take the histories whose range surrounds it.  Their error says why.
+        matches = [history for history in candidates if history.catalog.has(point)]
+        matches = matches or [history for history in candidates if _surrounds(history.catalog, point)]
+    if not matches:
         raise BackupError(f"cannot restore {point}: no history has it. There are: {_describe(candidates)}")
-    if len(fitting) > 1:
+    if len(matches) > 1:
         raise BackupError(
             f"{point} is ambiguous, because {listing.url} has several histories."
-            f" {_HOW_TO_CHOOSE[request.purpose]}: {_describe(fitting)}"
+            f" {_HOW_TO_CHOOSE[request.purpose]}: {_describe(matches)}"
         )
-    return fitting[0]
+    return matches[0]
 
 
 def conflict(listing: Listing, newest: History, other: History) -> str:
@@ -156,10 +160,10 @@ def conflict(listing: Listing, newest: History, other: History) -> str:
     if other.catalog.cluster_id in listing.predecessors(newest.catalog.cluster_id):
         return "took the place of a cluster that went on, so each may have writes that the other lacks"
     begun_ms = min((snapshot.time_ms for snapshot in newest.catalog.snapshots), default=newest.end_ms)
-    went_on = other.end_ms > max(begun_ms, newest.end_ms - _IDLE_MS)
+    kept_writing = other.end_ms > max(begun_ms, newest.end_ms - _IDLE_MS)
     is_earlier = other.folder == newest.folder and other.catalog.generation < newest.catalog.generation
-    is_rival = other.catalog.outlived >= newest.catalog.generation and not newest.has_outlasted(other)
-    if is_earlier and (went_on or is_rival):
+    was_resumed = other.catalog.outlived >= newest.catalog.generation and not newest.has_outlasted(other)
+    if is_earlier and (kept_writing or was_resumed):
         return "began while another one went on, so one of them may be a clone's"
     return ""
 
@@ -177,12 +181,14 @@ def _candidates(request: Request, listing: Listing) -> list[History]:
     raise BackupError(f"{name or f'generation {generation}'} has no backup. There are: {_describe(usable)}")
 
 
-def _own_past(request: Request, listing: Listing, candidates: list[History]) -> list[History]:
-    """Prefer the cluster's own archive.  Earlier points may be in that of a predecessor."""
+def _own_or_predecessor_histories(
+    request: Request, listing: Listing, candidates: list[History]
+) -> list[History]:
+    """Prefer the cluster's own archive.  Earlier points may be in a predecessor's archive."""
     with_point = [history for history in candidates if history.catalog.has(request.point)]
     for related in ({request.cluster_id}, listing.predecessors(request.cluster_id)):
-        if fitting := [history for history in with_point if history.catalog.cluster_id in related]:
-            return fitting
+        if matches := [history for history in with_point if history.catalog.cluster_id in related]:
+            return matches
     if with_point:
         raise BackupError(
             f"only clusters that this one doesn't continue have {request.point}."
@@ -192,7 +198,7 @@ def _own_past(request: Request, listing: Listing, candidates: list[History]) -> 
     return [history for history in candidates if history.catalog.cluster_id == request.cluster_id][:1]
 
 
-def _lost_history(request: Request, listing: Listing) -> History:
+def _history_of_lost_cluster(request: Request, listing: Listing) -> History:
     """Return the history for an automatic restore.  Raise BackupError if a person has to choose."""
     candidates = listing.unreplaced(request.ignored)
     advice = _HOW_TO_CHOOSE[request.purpose]
@@ -201,7 +207,7 @@ def _lost_history(request: Request, listing: Listing) -> History:
             raise BackupError(f"{listing.url} has files, but no archive to restore. {advice}: {others}")
         raise NoBackupError(f"there is no backup in {listing.url}")
     newest = candidates[0]
-    for barrier, (state, remedy) in _BARRIERS.items():
+    for barrier, (state, remedy) in _BARRIER_TEXTS.items():
         number, is_up = listing.barrier(newest.folder, barrier)
         if is_up:
             raise BackupError(
@@ -221,8 +227,8 @@ def _first_revision(request: Request, listing: Listing, history: History) -> tup
     is_lost = history.catalog.cluster_id != request.cluster_id and history in listing.unreplaced(
         request.ignored
     )
-    unseen_ms = max(request.now_ms - history.end_ms, 0) if is_lost else 0
-    wanted = highest + _REVISIONS_PER_MS * unseen_ms + _REVISION_MARGIN
+    unarchived_ms = max(request.now_ms - history.end_ms, 0) if is_lost else 0
+    uncapped = highest + _REVISIONS_PER_MS * unarchived_ms + _REVISION_MARGIN
     # Leave half of the remaining revisions for the cluster's writes, and for later restores.
     limit = (highest + request.max_revision) // 2
     if limit < highest + _REVISION_MARGIN:
@@ -230,7 +236,7 @@ def _first_revision(request: Request, listing: Listing, history: History) -> tup
             f"clients have seen revision {highest}, and these members serve none above"
             f" {request.max_revision}. Set spec.version to 0.4.0 or later"
         )
-    return min(wanted, limit), wanted
+    return min(uncapped, limit), uncapped
 
 
 def _warnings(point: Point, listing: Listing, history: History, time_ms: int) -> Iterator[str]:
@@ -243,7 +249,7 @@ def _warnings(point: Point, listing: Listing, history: History, time_ms: int) ->
         )
     if (synced_ms := history.catalog.synced_ms(time_ms)) < time_ms and point.revision is None:
         yield f"the cluster was a standby that lagged: writes after {time_text(synced_ms)} may be missing"
-    for barrier, (state, _) in _BARRIERS.items():
+    for barrier, (state, _) in _BARRIER_TEXTS.items():
         if point.is_latest and listing.barrier(history.folder, barrier)[1]:
             yield f"the cluster {state}, which may have later writes"
 

@@ -1,9 +1,12 @@
 """Watches a cluster, and uploads its changes to the archive in files called segments.
 
-Only the process with the newest claim uploads (see `claims`).  Any other stands by.
+Only the process that wrote the newest claim, a marker file, may upload (see `claims`).  Other processes stand
+by.
 
-Each connection begins with the proof that the cluster continues the archive.  If the store is slow, the
-recorder stops reading its watch.  The cluster then sends the rest from its history later.
+
+On each new connection, the recorder checks that the cluster still has the archived history.  If not, it
+begins a new generation: a separate part of the archive.  If the backup store is slow, the recorder stops
+reading its watch.  The cluster then sends the rest from its history later.
 """
 
 import asyncio
@@ -68,7 +71,7 @@ class Recorder:
         self._writer: SegmentWriter | None = None
         self._hash: Hash | None = None
         #: The digest of all keys at the writer's last revision; see `_digest_if_needed`.
-        self._keys: Keys | None = None
+        self._keys_digest: Keys | None = None
 
     @property
     def stands_by(self) -> bool:
@@ -90,11 +93,11 @@ class Recorder:
             await retry(self._status, "watch", self._reconnect_forever)
         finally:
             with suppress(*FAILURES):
-                await asyncio.wait_for(self._upload_rest(), _LAST_FLUSH_S)
+                await asyncio.wait_for(self._upload_remaining(), _LAST_FLUSH_S)
 
     async def _reconnect_forever(self) -> None:
         while True:
-            await self._upload_rest()
+            await self._upload_remaining()
             await spare_leader(self._client)
             try:
                 async with pinned(self._client) as client:
@@ -124,21 +127,23 @@ class Recorder:
         if newest is None or newest.problem or catalog.doubt_after(newest.snapshot):
             self._needs_snapshot.set()
         self.is_recording.set()
-        known = (
+        auth_revisions = (
             origin.auth_revision for origin in catalog.notes(Origin) if origin.revision <= writer.open.last
         )
-        reading = self._read(client, writer, max(known, default=0))
+        reading = self._read(client, writer, max(auth_revisions, default=0))
         self._hash = None
-        await until_one_fails(reading, self._upload(writer), self._ask_hashes(client, writer))
+        await until_one_fails(reading, self._upload(writer), self._fetch_hashes(client, writer))
 
     async def _open_writer(self, client: Client, catalog: Catalog) -> SegmentWriter:
         archive = self._archive.generation(catalog.generation)
         now_ms = self._status.clock.now_ms()
         header = await current(client)
         end = catalog.last_segment
-        doubt = max(catalog.notes(Doubt), default=Doubt(0, 0))
-        if end is None or end.number <= doubt.segment:
-            newest = max((file for file in catalog.snapshots if file.number > doubt.snapshot), default=None)
+        boundary = max(catalog.notes(Doubt), default=Doubt(0, 0))
+        if end is None or end.number <= boundary.segment:
+            newest = max(
+                (file for file in catalog.snapshots if file.number > boundary.snapshot), default=None
+            )
             revision, time_ms = (newest.revision, newest.time_ms) if newest else (header.revision, now_ms)
             end = Segment(0, revision, revision, time_ms, 0, end.name if end else "")
         end = end._replace(number=catalog.last_number)
@@ -169,7 +174,7 @@ class Recorder:
     async def _read(self, client: Client, writer: SegmentWriter, auth_revision: int) -> None:
         while True:
             try:
-                await self._read_to_gap(client, writer, auth_revision)
+                await self._read_until_compacted(client, writer, auth_revision)
             except ForeignArchiveError as error:
                 raise BackupError(str(error)) from error  # the next connection's check decides
             except CompactedError:
@@ -185,20 +190,20 @@ class Recorder:
                 self._status.gaps += 1
                 self._needs_snapshot.set()
 
-    async def _read_to_gap(self, client: Client, writer: SegmentWriter, auth_revision: int) -> None:
+    async def _read_until_compacted(self, client: Client, writer: SegmentWriter, auth_revision: int) -> None:
         """Pass the changes to the writer.  Raises CompactedError if the next revision was compacted."""
         poll_s = self._settings.interval_s
         reader = ChangeReader(client, writer.cluster_id, writer.open.last, poll_s=poll_s)
         timekeeper = Timekeeper(client, self._status.clock, writer.open, auth_revision, poll_s)
-        keys = self._keys = await self._digest_if_needed(client, writer.open.last)
-        keeps_digest = keys is not None
+        keys_digest = self._keys_digest = await self._digest_if_needed(client, writer.open.last)
+        keeps_digest = keys_digest is not None
         async with aclosing(reader.changes(prev_kv=keeps_digest)) as changes:
             async for untimed in changes:
                 change, holes = await timekeeper.timed(untimed)
                 if keeps_digest:
-                    keys, change = advance(keys, change)
+                    keys_digest, change = advance(keys_digest, change)
                 await writer.add(change, holes)
-                self._keys = keys
+                self._keys_digest = keys_digest
                 if change.kind is Kind.PROGRESS:
                     self._status.note_success("watch")
                     kv_hash, self._hash = self._hash, None
@@ -221,19 +226,19 @@ class Recorder:
             await retry(self._status, "upload", partial(self._flush, writer))
         raise SupersededError(f"generation {self._generation} has ended")
 
-    async def _upload_rest(self) -> None:
+    async def _upload_remaining(self) -> None:
         if self._writer is not None:
             self._writer.finish()
             with suppress(SupersededError):
                 await retry(self._status, "upload", partial(self._close, self._writer))
             self._status.note_success("upload")
-            self._writer = self._keys = None
+            self._writer = self._keys_digest = None
 
     async def _close(self, writer: SegmentWriter) -> None:
         await self._flush(writer)
-        if self._keys is not None:
+        if self._keys_digest is not None:
             files = self._archive.generation(self._generation)
-            await in_thread(partial(files.put_note, writer.cluster_id, self._keys))
+            await in_thread(partial(files.put_note, writer.cluster_id, self._keys_digest))
 
     async def _flush(self, writer: SegmentWriter) -> None:
         """Upload the buffered changes and update the status.  Request a snapshot if the clock went back."""
@@ -256,12 +261,12 @@ class Recorder:
             status.stored_ms, status.complete_ms = writer.stored.time_ms, writer.complete_ms
         status.revision = writer.stored.last
 
-    async def _ask_hashes(self, client: Client, writer: SegmentWriter) -> None:
+    async def _fetch_hashes(self, client: Client, writer: SegmentWriter) -> None:
         """Fetch the cluster's HashKV periodically.  It is archived for test restores to compare with."""
-        hashed = 0
+        hashed_revision = 0
         while True:
             await asyncio.sleep(self._settings.hash_interval_s)
-            if writer.open.last != hashed:
-                hashed = writer.open.last
+            if writer.open.last != hashed_revision:
+                hashed_revision = writer.open.last
                 with suppress(KvClientError):  # test restores use the previous hash meanwhile
-                    self._hash = await ask_hash(client, None, hashed)
+                    self._hash = await ask_hash(client, None, hashed_revision)

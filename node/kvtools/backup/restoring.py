@@ -99,12 +99,12 @@ def restore_directory(
         if isinstance(point, Plan) and point.first_revision:
             member.update(bump_revision=point.first_revision - replay.revision, is_marked_compacted=True)
         try:
-            made = restore_snapshot(replay, data_dir, **member)
+            restored = restore_snapshot(replay, data_dir, **member)
         except SnapshotFileError as error:
             if isinstance(error.__cause__, SnapshotError):
                 raise error.__cause__ from None  # `replayed` then tries an older snapshot
             raise
-        return Restored(replay.revision, replay.time_ms or window.snapshot.time_ms), made
+        return Restored(replay.revision, replay.time_ms or window.snapshot.time_ms), restored
 
     # Not /tmp, which is often small or in memory.
     scratch = scratch or next(parent for parent in data_dir.absolute().parents if parent.is_dir())
@@ -144,21 +144,21 @@ def replayed(
                 raise
             raise BackupError("; ".join([*list(damaged.values())[:1], str(error)])) from None
         try:
-            cut = Cut(files, window, point, catalog.unclaimed)
-            with replay_of(files, window, cut, scratch, on_progress) as replay:
+            reader = Cut(files, window, point, catalog.unclaimed)
+            with replay_of(files, window, reader, scratch, on_progress) as replay:
                 if needs_users:
-                    if damaged or window.lacks_files or cut.has_met_damage:
-                        refuse_lost_users(files, catalog, window, point, cut, replay)
-                    settle_users(point, cut, replay)
-                    report_interruptions(cut, catalog, window)
-                if point.time_ms is not None and cut.is_just_before_writes(replay):
+                    if damaged or window.lacks_files or reader.has_met_damage:
+                        refuse_lost_users(files, catalog, window, point, reader, replay)
+                    settle_users(point, reader, replay)
+                    report_interruptions(reader, catalog, window)
+                if point.time_ms is not None and reader.is_just_before_writes(replay):
                     report_inexact_time(point, catalog, replay.revision)
                 result = use(replay, window)
         except DamagedFileError as error:
             # Retention may have replaced the snapshot meanwhile.
-            listed = archive.catalog_for(Point(generation=catalog.generation))
-            if window.snapshot not in listed.snapshots:
-                catalog = listed
+            fresh_catalog = archive.catalog_for(Point(generation=catalog.generation))
+            if window.snapshot not in fresh_catalog.snapshots:
+                catalog = fresh_catalog
             else:
                 damaged[error.name] = str(error)
             if isinstance(error.__cause__, WrongKeyError) and not has_tried_key:
@@ -180,15 +180,15 @@ def replayed(
 
 @contextmanager
 def replay_of(
-    files: Archive, window: Window, cut: Cut, scratch: Path | None, on_progress: Progress = None
+    files: Archive, window: Window, reader: Cut, scratch: Path | None, on_progress: Progress = None
 ) -> Iterator[Replay]:
-    """Yield a replay of the window's snapshot and the changes that ``cut`` selects.
+    """Yield a replay of the window's snapshot and the changes that ``reader`` selects.
 
     ``files`` is the generation of the archive that holds the window.
     """
     # The replay reads the changes twice, so they are downloaded first.
     with tempfile.TemporaryFile(dir=scratch) as spool:
-        spool.writelines(change.encode() for change in cut.changes())
+        spool.writelines(change.encode() for change in reader.changes())
 
         def changes() -> Iterator[Change]:
             spool.seek(0)

@@ -1,7 +1,7 @@
 """Decides which files of an archive are no longer needed.
 
-A window is a snapshot with the segments of changes after it.  A doubt marks where the archiver couldn't prove
-that the cluster still had the same history.  `notes` describes the other markers.
+A window is a snapshot with the segments of changes after it.  An `UnprovenBoundary` marks where the archiver
+couldn't prove that the cluster still had the same history.  `notes` describes the other markers.
 """
 
 from bisect import bisect_left, bisect_right
@@ -15,7 +15,7 @@ from kvtools.backup.notes import Claim, Doubt, Hole, Keys, LagHole, Note, Origin
 
 __all__ = ["SPARED_DOUBTS", "Retention", "before_doubts", "files_before"]
 
-#: Keep the last window before each of this many doubts, because it may be the end of another history.
+#: Keep the last window before each of this many unproven boundaries.  It may be the end of another history.
 SPARED_DOUBTS = 2
 _DAY_MS = 86_400_000
 
@@ -48,7 +48,7 @@ class Retention:
 
 
 def before_doubts(catalog: Catalog, kept: Snapshot) -> Iterator[Window]:
-    """Yield the expired windows that end in a doubt, newest first."""
+    """Yield the expired windows that end at an unproven boundary, newest first."""
     for later, window in pairwise(catalog.windows()):
         if window.snapshot < kept and catalog.doubt_after(window.snapshot, later.snapshot):
             yield window
@@ -56,31 +56,37 @@ def before_doubts(catalog: Catalog, kept: Snapshot) -> Iterator[Window]:
 
 def files_before(catalog: Catalog, kept: Snapshot, spared: Sequence[Window] = ()) -> list[str]:
     """Return the files that this snapshot, the later ones and the spared windows don't need."""
-    rest = catalog.since(kept).segments
-    first = rest[0].number if rest else 0
-    snapshots = {window.snapshot[:2] for window in spared}
-    segments = {number for window in spared for number, *_ in window.segments.spans()}
-    segments |= {number - 1 for number in segments}  # also keep the previous segment; see `Catalog.since`
-    oldest = min([kept.number, *(window.snapshot.number for window in spared)])
-    # The last claim and the last origin before the kept files still hold for them.  The first claim tells
-    # which of the spared segments are from version 0.2.0.
-    claims = [claim for claim in catalog.notes(Claim) if claim.segment < first][bool(spared) : -1]
-    holes = [hole for hole in catalog.notes(Hole) if hole.segment < first]
+    kept_segments = catalog.since(kept).segments
+    first_kept = kept_segments[0].number if kept_segments else 0
+    # [:2] is a snapshot's revision and number, which its manifest and its data file share.
+    spared_snapshots = {window.snapshot[:2] for window in spared}
+    spared_segments = {number for window in spared for number, *_ in window.segments.spans()}
+    # Also keep the previous segment; see `Catalog.since`.
+    spared_segments |= {number - 1 for number in spared_segments}
+    oldest_kept = min([kept.number, *(window.snapshot.number for window in spared)])
+    # The last claim (who uploads) and the last origin (which history) before the kept files still apply to
+    # them.  The first claim tells which of the spared segments are from version 0.2.0.
+    claims = [claim for claim in catalog.notes(Claim) if claim.segment < first_kept][bool(spared) : -1]
+    holes = [hole for hole in catalog.notes(Hole) if hole.segment < first_kept]
     notes: set[Note] = {
-        *(claim for claim in claims if claim.segment not in segments),
+        *(claim for claim in claims if claim.segment not in spared_segments),
         *[origin for origin in catalog.notes(Origin) if origin.revision <= kept.revision][:-1],
-        *(hole for hole in holes if hole.segment not in segments),
-        *(lag for lag in catalog.notes(LagHole) if lag.to_ms < kept.time_ms and lag.segment not in segments),
+        *(hole for hole in holes if hole.segment not in spared_segments),
+        *(
+            lag
+            for lag in catalog.notes(LagHole)
+            if lag.to_ms < kept.time_ms and lag.segment not in spared_segments
+        ),
         *(keys for keys in catalog.notes(Keys) if keys.revision < kept.revision),
-        *(doubt for doubt in catalog.notes(Doubt) if doubt.snapshot < oldest),
+        *(boundary for boundary in catalog.notes(Doubt) if boundary.snapshot < oldest_kept),
     }
     files = (file for file in (*catalog.snapshots, *catalog.snapshot_data) if file[:2] < kept[:2])
-    expired = catalog.segments[: len(catalog.segments) - len(rest)]
+    expired = catalog.segments[: len(catalog.segments) - len(kept_segments)]
     return [
-        *(file.name for file in files if file[:2] not in snapshots),
-        *(segment.name for segment in catalog.strays if segment.number < first),
-        *(segment.name for segment in expired if segment.number not in segments),
-        *sorted(name_of(rest.cluster_id, note) for note in notes),
+        *(file.name for file in files if file[:2] not in spared_snapshots),
+        *(segment.name for segment in catalog.strays if segment.number < first_kept),
+        *(segment.name for segment in expired if segment.number not in spared_segments),
+        *sorted(name_of(kept_segments.cluster_id, note) for note in notes),
     ]
 
 

@@ -38,7 +38,7 @@ class _Upload(NamedTuple):
 
 
 class SegmentWriter:
-    """Continues the archive after the segment ``last``.  One task adds, and another one flushes."""
+    """Continues the archive after the segment ``last``.  One task adds, and another task flushes."""
 
     def __init__(
         self,

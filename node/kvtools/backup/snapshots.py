@@ -56,7 +56,7 @@ async def take_snapshot(
 async def save_snapshot(
     client: Client, archive: Archive, catalog: Catalog, on_progress: Progress
 ) -> Snapshot:
-    """Like `take_snapshot`, for a pinned client for which `join` has returned ``catalog``."""
+    """Like `take_snapshot`, for a pinned client.  ``catalog`` lists the generation that `join` chose."""
     archive = archive.generation(catalog.generation)
     lag_ms = await standby_lag_ms(client)
     await (clock := ClusterClock()).adjust(client)
@@ -77,10 +77,10 @@ async def save_snapshot(
         if (time_ms := clock.now_ms()) > asked_ms + PRECISION_MS:
             # This process may have stalled before or after the snapshot began, so the current time may be too
             # late.  Use the time of the request or of the revision, whichever is later.
-            made_ms = (
+            revision_ms = (
                 asked_ms if header.revision == before.revision else await _time_after(client, header.revision)
             )
-            time_ms = min(time_ms, max(asked_ms, made_ms or time_ms))
+            time_ms = min(time_ms, max(asked_ms, revision_ms or time_ms))
         snapshot = Snapshot(header.revision, number, catalog.last_number, steady(time_ms, former_ms))
         queue: asyncio.Queue[bytes | Exception] = asyncio.Queue(4)
         loop = asyncio.get_running_loop()
@@ -92,7 +92,7 @@ async def save_snapshot(
                 yield piece
 
         # Request the hash now, before the revision can be compacted.
-        hashing = asyncio.create_task(_identify(client, archive, header.revision))
+        hashing = asyncio.create_task(_store_origin_and_hash(client, archive, header.revision))
         feeding = asyncio.create_task(_feed(first, chunks, queue, on_progress))
         try:
             manifest = await in_thread(
@@ -134,7 +134,7 @@ async def _time_after(client: Client, revision: int) -> int:
     return 0
 
 
-async def _identify(client: Client, archive: Archive, revision: int) -> tuple[Hash | None, int]:
+async def _store_origin_and_hash(client: Client, archive: Archive, revision: int) -> tuple[Hash | None, int]:
     """Store which history and term made a revision.  Return its HashKV, and the CRC-32 of its events."""
     kv_hash = await ask_hash(client, None, revision)
     mark = await mark_of(client, revision)
@@ -158,18 +158,18 @@ async def _feed(
 ) -> None:
     """Put the snapshot into the queue, and then empty bytes or the error."""
     pending = [first.data]
-    done = len(first.data)
-    sent = 0
+    received_bytes = len(first.data)
+    queued_bytes = 0
     try:
         async for chunk in chunks:
             pending.append(chunk.data)
-            done += len(chunk.data)
-            if done - sent >= _PIECE_BYTES or chunk.is_digest:
+            received_bytes += len(chunk.data)
+            if received_bytes - queued_bytes >= _PIECE_BYTES or chunk.is_digest:
                 await queue.put(b"".join(pending))
                 pending = []
-                sent = done
+                queued_bytes = received_bytes
                 if on_progress is not None:
-                    on_progress(done, chunk.remaining_bytes)
+                    on_progress(received_bytes, chunk.remaining_bytes)
         await queue.put(b"")
     except Exception as error:
         await queue.put(error)

@@ -31,14 +31,14 @@ _STANDBY_PHASES: Final = (FollowState.FILLING, FollowState.FOLLOWING)
 
 
 async def standby_lag_ms(client: Client) -> int:
-    """Return how far the cluster is behind its source; 0 if it keeps up, or is no standby."""
+    """Return how far the cluster is behind its source; 0 if it keeps up, or is not a standby."""
     status = await _follow_status(client)
     keeps_up = control.is_lag_known(status) and status.lag_s <= _USUAL_LAG_S
     return 0 if keeps_up or status.state.phase not in _STANDBY_PHASES else int(1000 * status.lag_s) + 1
 
 
 class BarrierRecorder:
-    """Records each barrier, or reason why the cluster takes no writes, so that a restore can warn of it."""
+    """Records why the cluster refuses writes, so that a restore can warn of it."""
 
     def __init__(self, client: Client, store: Store) -> None:
         self._client = client
@@ -54,7 +54,7 @@ class BarrierRecorder:
         """Ask the cluster, and record what has changed."""
         status = await _follow_status(self._client)
         # Below feature level 2 (older members), the fence is an alarm.  This process owns no fence, so
-        # `has_rival` detects any.
+        # `has_rival` detects every fence.
         is_fenced = (
             bool(status.state.fenced_by) if status.has_level_2 else await Fence(self._client, 0).has_rival()
         )

@@ -63,8 +63,8 @@ class Status:
     """How an archiver is doing.  Times are since 1970, by ``clock``; 0 means never."""
 
     snapshot: Snapshot | None = None
-    #: The time of the last successful proof.  The archive doesn't store it, so a caller that does may set
-    #: this before the archiver runs.
+    #: The time of the last successful proof.  The archive doesn't store it, so a caller that has saved it may
+    #: set it before the archiver runs.
     proven_ms: int = 0
     #: The last listing: from the start, or after a snapshot or a deletion.
     catalog: Catalog | None = None
@@ -73,13 +73,14 @@ class Status:
     stored_ms: int = 0
     #: The store has all changes up to this time, so the time since then is the archive's lag.
     complete_ms: int = 0
-    #: How often a compaction has outrun the archiver.
+    #: How often revisions were compacted before the archiver had read them.
     gaps: int = 0
     #: The last error of each job that is failing.
     errors: dict[str, str] = field(default_factory=dict)
     clock: ClusterClock = field(default_factory=ClusterClock)
     #: The revisions that the last proof could not decrypt.
     unreadable: list[Unproven] = field(default_factory=list)
+    #: The revisions that version 0.2.0 archived, and that nothing has been compared with since.
     _loose_ends: list[Unproven] = field(default_factory=list, repr=False)
     _listing: asyncio.Lock = field(default_factory=asyncio.Lock, repr=False, compare=False)
     #: The plan for restoring the latest state, as of the last listing.  If it is None, ``refusal`` says why.

@@ -31,13 +31,13 @@ async def archive_until(stop: asyncio.Event, client: Client, archive: Archive, s
     archiver = Archiver(client, archive, settings)
     task = asyncio.create_task(archiver.run())
     task.add_done_callback(lambda _: stop.set())
-    wanted = 0
+    final_revision = 0
     try:
         await stop.wait()
         if settings.is_continuous and not task.done():
             async with asyncio.timeout(_CATCH_UP_S):
-                wanted = (await current(client)).revision
-                await archiver.catch_up(wanted)
+                final_revision = (await current(client)).revision
+                await archiver.catch_up(final_revision)
         return
     except KvClientError as error:
         if not is_temporary(error):
@@ -48,9 +48,9 @@ async def archive_until(stop: asyncio.Event, client: Client, archive: Archive, s
         task.cancel()  # It then uploads what it has read.
         with suppress(asyncio.CancelledError):
             await task
-    if (stored := archiver.restorable_revision) < max(wanted, 1):
+    if (stored := archiver.restorable_revision) < max(final_revision, 1):
         raise _incomplete("; ".join(archiver.status.errors.values()) or "it is too far behind")
-    if not wanted:
+    if not final_revision:
         logger.warning(
             "the backup ends at revision %d; no member answers to confirm that it is the last", stored
         )

@@ -93,8 +93,8 @@ class Archives:
     def save(self, state: Applier, header: SnapshotHeader) -> str:
         """Add a stopped member's state to its archive, and read it back.  Return its history's name."""
         cluster_id, revision = header.cluster_id, header.revision
-        own = self.listing.of_cluster(cluster_id)
-        folder = own[0].folder if own else f"{cluster_id:x}"
+        own_histories = self.listing.of_cluster(cluster_id)
+        folder = own_histories[0].folder if own_histories else f"{cluster_id:x}"
         archive = self.archive(folder)
         catalog = archive.catalog(cluster_id)
         if catalog.cluster_id is not None and not _continues(state, revision, catalog):
@@ -102,7 +102,7 @@ class Archives:
         files = archive.generation(catalog.generation)
         auth_revision = AuthStore.open(state.engine).revision
         files.put_note(cluster_id, Origin(revision, auth_revision, *_origin(state, revision)))
-        time_ms = steady(now_ms(), max((history.end_ms for history in own), default=0))
+        time_ms = steady(now_ms(), max((history.end_ms for history in own_histories), default=0))
         snapshot = Snapshot(revision, catalog.last_snapshot_number + 1, catalog.last_number, time_ms)
         writer = SnapshotWriter(BackupView(state.engine), header, data_bytes=state.store.retained_bytes)
         manifest = files.put_snapshot_data(cluster_id, snapshot, writer, writer.size_bytes)
@@ -118,5 +118,6 @@ def _origin(state: Applier, revision: int) -> tuple[int, int]:
 
 
 def _continues(state: Applier, revision: int, catalog: Catalog) -> bool:
+    """Return whether the member's history includes the archive's last revision, made in the same term."""
     end = catalog.end
     return end.term_id != 0 and end.revision <= revision and _origin(state, end.revision) == end[2:]

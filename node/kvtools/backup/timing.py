@@ -1,8 +1,9 @@
 """Gives each change the time at which the cluster made it, however late the archiver reads it.
 
-The cluster keeps stamps: the second in which each run of revisions was made.  A period for which the times
-are unknown is a hole, and can be restored only by revision.  A PROGRESS change ends each poll of leases and
-users.
+An archiver that lags or restarts reads a change long after its write, so the time of reading can be wrong.
+The archiver then uses the cluster's timestamps (`Stamp`): the second in which each run of revisions was made.
+A period for which the times are unknown is a hole, and can be restored only by revision.  A PROGRESS change
+ends each poll of leases and users.
 """
 
 from collections import deque
@@ -26,7 +27,7 @@ __all__ = ["Timekeeper"]
 
 
 class Timekeeper:
-    """Times the changes that follow the segment ``end``.
+    """Assigns times to the changes that follow ``end``, the archive's last file of changes.
 
     A revision gets the time at which it was read, which is never before its write.  If that may be over a
     second late, the cluster's stamp is used.  If there is no stamp, and the delay may exceed a poll interval,
@@ -45,13 +46,14 @@ class Timekeeper:
         #: The period between the last two status requests.  The revisions in it were made during that period.
         self._interval = Hole(end.time_ms, end.time_ms, end.last, end.last)
         self._stamps = deque[Stamp]()
-        self._last = self._progress = Change(Kind.PROGRESS, end.last, end.time_ms)
+        self._last_change = self._last_poll = Change(Kind.PROGRESS, end.last, end.time_ms)
         self._allowed_delay_ms = PRECISION_MS
         self._hole_end_ms = 0
         #: The end of the last period that the cluster's clock has repeated.  Later times are known again.
-        self._overlap = TimePoint()
+        self._repeated_until = TimePoint()
         #: The period since a standby fell behind its source.
         self._lag: LagHole | None = None
+        #: The auth revision, and whether authentication is on.
         self._auth = auth_revision, True
         self._new_auth: tuple[int, bool] | None = None
 
@@ -61,21 +63,21 @@ class Timekeeper:
         if change.kind is Kind.LEASES and all(decode_leases(change.data).values()):
             # A lease grant gets the previous change's time.  Archived times never decrease, so a late time
             # would also delay the revision that uses the lease.
-            return change._replace(time_ms=self._last.time_ms), holes
+            return change._replace(time_ms=self._last_change.time_ms), holes
         next_revision = change.revision + (change.kind is not Kind.EVENTS)
         is_stale = abs(change.time_ms + self._clock.offset_ms - self._interval.to_ms) > PRECISION_MS
         if is_stale and next_revision > self._interval.to_revision:
             holes += await self._fetch_stamps()
         change = change._replace(time_ms=change.time_ms + self._clock.offset_ms)
         if change.kind is Kind.EVENTS and change.revision <= self._interval.to_revision:
-            change = await self._stamped(change, holes)
+            change = await self._with_cluster_time(change, holes)
         elif change.kind is Kind.USERS:
             self._new_auth = auth_state(decode_records(change.data))
         elif change.kind is Kind.PROGRESS:
-            change = self._progress = await self._with_users_log(change, holes)
+            change = self._last_poll = await self._with_users_log(change, holes)
             self._allowed_delay_ms = self._poll_ms + 2 * PRECISION_MS
         holes += await self._lag_until(change)
-        self._last = change
+        self._last_change = change
         return change, holes
 
     async def _lag_until(self, change: Change) -> list[Hole]:
@@ -94,8 +96,10 @@ class Timekeeper:
         if status := await self._clock.adjust(self._client):
             now_ms = status.time_ms
             revision = status.lineage.revision
-            if revision > self._last.revision:
-                self._stamps = deque(await self._client.history.stamps(self._last.revision + 1, revision))
+            if revision > self._last_change.revision:
+                self._stamps = deque(
+                    await self._client.history.stamps(self._last_change.revision + 1, revision)
+                )
         else:
             revision = (await current(self._client)).revision
         self._interval = Hole(former.to_ms, now_ms, former.to_revision, revision)
@@ -108,7 +112,7 @@ class Timekeeper:
                 return [Hole(now_ms - step_ms, former.to_ms + PRECISION_MS, former.from_revision, revision)]
         return []
 
-    async def _stamped(self, change: Change, holes: list[Hole]) -> Change:
+    async def _with_cluster_time(self, change: Change, holes: list[Hole]) -> Change:
         """Return the change with the time of its stamp.  If it has none and is late, add to ``holes``."""
         stamps = self._stamps
         while stamps and stamps[0].last_revision < change.revision:
@@ -121,17 +125,17 @@ class Timekeeper:
         if next_ms := next((stamp.time_ms for stamp in stamps if stamp.time_ms), 0):
             change = change._replace(time_ms=min(change.time_ms, end_of_second(next_ms)))
         is_late = change.time_ms - self._interval.from_ms > self._allowed_delay_ms
-        if is_late and stamps and self._overlap.revision < stamps[0].first_revision == change.revision:
-            await self._find_overlap(change)
-        if change.revision <= self._overlap.revision:
-            change = change._replace(time_ms=min(change.time_ms, self._overlap.time_ms))
+        if is_late and stamps and self._repeated_until.revision < stamps[0].first_revision == change.revision:
+            await self._find_repeated_seconds(change)
+        if change.revision <= self._repeated_until.revision:
+            change = change._replace(time_ms=min(change.time_ms, self._repeated_until.time_ms))
             is_late = True
         if is_late:
             self._hole_end_ms = change.time_ms
             holes.append(self._interval._replace(to_ms=change.time_ms + 1, to_revision=change.revision))
         return change
 
-    async def _find_overlap(self, change: Change) -> None:
+    async def _find_repeated_seconds(self, change: Change) -> None:
         """Binary-search for the seconds that the cluster's clock repeated after it was set back.
 
         They bound the hole, which would otherwise extend to the next writes.
@@ -150,7 +154,7 @@ class Timekeeper:
                         self._interval = self._interval._replace(
                             from_ms=before.time_ms, from_revision=before.revision
                         )
-                    self._overlap = after
+                    self._repeated_until = after
                     return
                 revision = after.revision
             first_s, last_s = (
@@ -164,10 +168,10 @@ class Timekeeper:
         before, self._auth, self._new_auth = self._auth, after, None
         status = await history_of(self._client)
         log = encode_log(status.lineage.users_changes) if status else b""
-        polls = UsersHole(
-            self._progress.time_ms, progress.time_ms, self._progress.revision, progress.revision
+        between_polls = UsersHole(
+            self._last_poll.time_ms, progress.time_ms, self._last_poll.revision, progress.revision
         )
-        period = period_of_change(log, before, after) or polls
+        period = period_of_change(log, before, after) or between_polls
         if before[0] and before < after and period.to_ms - period.from_ms > MAX_DOUBT_MS:
             holes.append(period)
         return progress._replace(data=log)

@@ -53,8 +53,8 @@ def is_unchecked(catalog: Catalog, window: Window, later: Snapshot | None) -> bo
     last = window.segments[-1].number
     if later is not None and later.segment == last <= catalog.unclaimed:
         # With two snapshots of the revision, the origin may be the second one's.
-        has_twin = sum(snapshot.revision == later.revision for snapshot in catalog.snapshots) > 1
-        return has_twin or all(origin.revision != later.revision for origin in catalog.notes(Origin))
+        has_duplicate = sum(snapshot.revision == later.revision for snapshot in catalog.snapshots) > 1
+        return has_duplicate or all(origin.revision != later.revision for origin in catalog.notes(Origin))
     return last <= catalog.unclaimed
 
 

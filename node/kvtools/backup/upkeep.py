@@ -49,21 +49,21 @@ class Upkeep:
         retry_at_s = 0.0
         backoff = Backoff(_FIRST_RETRY_S, _MAX_RETRY_S)
         while True:
-            is_new = self.has_new_snapshot.is_set()
+            has_new_snapshot = self.has_new_snapshot.is_set()
             self.has_new_snapshot.clear()
-            is_unproven |= is_new
+            is_unproven |= has_new_snapshot
             wait_s = _MAX_RETRY_S
-            proven = None
+            proven_catalog = None
             if settings.proves and status.snapshot is not None:
                 if "proof" in status.errors:
-                    wait_s = 0 if is_new else retry_at_s - time.monotonic()
+                    wait_s = 0 if has_new_snapshot else retry_at_s - time.monotonic()
                 elif settings.proof_schedule is not None:
                     wait_s = settings.proof_schedule.wait_s(status.proven_ms, self._status.clock.now_ms())
                 elif is_unproven:
                     wait_s = 0
             if wait_s <= 0:
                 try:
-                    proven = await self._prove()
+                    proven_catalog = await self._prove()
                 except FAILURES as error:
                     status.note_failure("proof", error)
                     retry_at_s = time.monotonic() + backoff.take_s()
@@ -71,9 +71,9 @@ class Upkeep:
                     status.note_success("proof")
                     is_unproven = False
                     backoff.reset()
-            if (is_new or proven) and "proof" not in status.errors:
+            if (has_new_snapshot or proven_catalog) and "proof" not in status.errors:
                 try:
-                    await self._prune(proven)
+                    await self._prune(proven_catalog)
                 except FAILURES as error:
                     status.note_failure("prune", error)
                 else:
@@ -87,38 +87,44 @@ class Upkeep:
     async def _prove(self) -> Catalog:
         """Prove only the files that retention keeps.  A damaged old file must not block its own deletion."""
         catalog = await in_thread(self._list)
-        await in_thread(lambda: self._check_room(catalog))
-        kept = self._settings.retention.oldest_kept(catalog, self._status.clock.now_ms())
-        rest = catalog if kept is None else catalog.since(kept)
+        await in_thread(lambda: self._check_scratch_space(catalog))
+        oldest_kept = self._settings.retention.oldest_kept(catalog, self._status.clock.now_ms())
+        retained = catalog if oldest_kept is None else catalog.since(oldest_kept)
         # If files are missing, begin the proof at the next snapshot, which doesn't need them.
-        lost = rest.without_data
-        for later, window in pairwise(rest.windows()):
-            if window.lacks_files or window.snapshot.name in lost:
+        lost_snapshots = retained.without_data
+        for later, window in pairwise(retained.windows()):
+            if window.lacks_files or window.snapshot.name in lost_snapshots:
                 logger.warning(
                     "files are missing before the snapshot of revision %d", later.snapshot.revision
                 )
-                rest = rest.since(later.snapshot)
+                retained = retained.since(later.snapshot)
                 break
         # The proofs of version 0.2.0 didn't look for an archive that mixes two histories, so they don't
         # count.
-        has_old_segments = any(segment.number <= rest.unclaimed for segment in rest.segments[:1])
+        has_old_segments = any(segment.number <= retained.unclaimed for segment in retained.segments[:1])
         since_ms = None if has_old_segments and not self._has_proven else self._status.proven_ms
         scratch = self._settings.scratch
-        runs = list[Unproven]()
+        unproven_ranges = list[Unproven]()
         proof = await in_thread(
             lambda: prove(
-                self._archive, catalog=rest, scratch=scratch, since_ms=since_ms, on_unproven=runs.append
+                self._archive,
+                catalog=retained,
+                scratch=scratch,
+                since_ms=since_ms,
+                on_unproven=unproven_ranges.append,
             )
         )
-        for run in runs:
-            logger.warning("%s", run)
+        for revisions in unproven_ranges:
+            logger.warning("%s", revisions)
         self._has_proven = True
-        self._status.unreadable = [run for run in runs if run.reason is Reason.OTHER_KEY]
+        self._status.unreadable = [
+            revisions for revisions in unproven_ranges if revisions.reason is Reason.OTHER_KEY
+        ]
         self._status.proven_ms = self._status.clock.now_ms()
         logger.info("restored revision %d, and its hash is the cluster's", proof.restored_revision)
         return catalog
 
-    def _check_room(self, catalog: Catalog) -> None:
+    def _check_scratch_space(self, catalog: Catalog) -> None:
         """Refuse a proof that would exceed the pod's ephemeral storage.
 
         An eviction would interrupt the backup, and the next pod would begin the same proof.
@@ -131,10 +137,10 @@ class Upkeep:
                     " ephemeral storage. Set spec.backup.proof.storageClassName"
                 )
 
-    async def _prune(self, proven: Catalog | None) -> None:
+    async def _prune(self, proven_catalog: Catalog | None) -> None:
         if deleted := await in_thread(
             lambda: self._archive.prune(
-                self._settings.retention, self._status.clock.now_ms(), proven or self._list()
+                self._settings.retention, self._status.clock.now_ms(), proven_catalog or self._list()
             )
         ):
             logger.info("deleted %d old files", len(deleted))

@@ -1,4 +1,7 @@
-"""Proves that an archive can be restored, with checksums and a test restore.  All calls block."""
+"""Proves that an archive can be restored, with checksums and a test restore.  All calls block.
+
+One such verification is called a proof.  A segment is a file with the changes after a snapshot.
+"""
 
 import random
 import shutil
@@ -82,11 +85,11 @@ def prove(
     recent = catalog if since_ms is None else _recent(catalog, since_ms)
     sample = _sample(catalog, recent)
     files = len(sample) + len(recent.snapshots) + len(recent.segments)
-    damaged = _damaged(generation, chain(sample, recent.snapshots, recent.segments))
+    damaged = _find_damaged(generation, chain(sample, recent.snapshots, recent.segments))
     for name in damaged if since_ms is not None else ():
         with suppress(StoreError):
             generation.put_note(catalog.segments.cluster_id, Damage(digest_in(name)))
-    _report_damage(catalog, damaged)
+    _raise_if_damaged(catalog, damaged)
     unproven = check_history(generation, recent, scratch)
     with tempfile.TemporaryDirectory(prefix=_PREFIX, dir=scratch) as name:
         directory = Path(name)
@@ -107,7 +110,7 @@ def prove(
                     initial_cluster={"proof": ["http://localhost:2380"]},
                     initial_cluster_token="",
                 )
-                found = _hash_and_use(directory / "data", expected.revision)
+                found = _hash_and_test_write(directory / "data", expected.revision)
             except SnapshotError:
                 raise
             except (StorageError, MvccError, OverflowError) as error:
@@ -123,7 +126,9 @@ def prove(
             f" but the cluster had {proof.hash.value}"
         )
     if on_unproven is not None:
-        for run in sorted([*unproven, *_with_other_key(generation, catalog, tries_all=since_ms is None)]):
+        for run in sorted(
+            [*unproven, *_undecryptable_revisions(generation, catalog, tries_all=since_ms is None)]
+        ):
             on_unproven(run)
     return proof
 
@@ -134,7 +139,7 @@ def remove_leftovers(scratch: Path) -> None:
         shutil.rmtree(path, ignore_errors=True)
 
 
-def _hash_and_use(data_dir: Path, revision: int) -> int:
+def _hash_and_test_write(data_dir: Path, revision: int) -> int:
     """Return the hash of a restored copy at a revision.  Then write a key to the copy, and list it."""
     with DataDirectory(data_dir, DiskEngines()) as directory, closing(directory.open()) as opened:
         engine = opened.state_engine
@@ -154,21 +159,21 @@ def _hash_and_use(data_dir: Path, revision: int) -> int:
     return value
 
 
-def _with_other_key(archive: Archive, catalog: Catalog, *, tries_all: bool) -> Iterator[Unproven]:
+def _undecryptable_revisions(archive: Archive, catalog: Catalog, *, tries_all: bool) -> Iterator[Unproven]:
     """Yield the revisions that the present keys can't decrypt.
 
     A retired key has encrypted the oldest files.  So without ``tries_all``, stop at the first snapshot that
     can be decrypted.
     """
     for snapshot, later in pairwise(catalog.snapshots):
-        if _lacks_key(archive, snapshot):
+        if _needs_other_key(archive, snapshot):
             if snapshot.revision < later.revision:
                 yield Unproven(snapshot.revision, later.revision - 1, Reason.OTHER_KEY)
         elif not tries_all:
             return
 
 
-def _lacks_key(archive: Archive, snapshot: Snapshot) -> bool:
+def _needs_other_key(archive: Archive, snapshot: Snapshot) -> bool:
     try:
         if archive.manifest(snapshot).file.endswith(".age"):
             next(archive.snapshot(snapshot), None)
@@ -183,7 +188,7 @@ def _recent(catalog: Catalog, since_ms: int) -> Catalog:
 
 
 def _sample(catalog: Catalog, recent: Catalog) -> set[Snapshot | Segment]:
-    """Return some of the files before the recent ones, and those that seem to be damaged."""
+    """Return some of the files before the recent ones, plus all that seem to be damaged."""
     snapshots = catalog.snapshots[: -len(recent.snapshots)]
     segments = catalog.segments[: len(catalog.segments) - len(recent.segments)]
     suspects = {note.digest for note in catalog.notes(Damage)} | set(map(digest_in, catalog.without_data))
@@ -195,7 +200,7 @@ def _sample(catalog: Catalog, recent: Catalog) -> set[Snapshot | Segment]:
     }
 
 
-def _damaged(archive: Archive, files: Iterable[Snapshot | Segment]) -> dict[str, str]:
+def _find_damaged(archive: Archive, files: Iterable[Snapshot | Segment]) -> dict[str, str]:
     def damage_of(file: Snapshot | Segment) -> tuple[str, str]:
         try:
             archive.check(file)
@@ -210,7 +215,7 @@ def _damaged(archive: Archive, files: Iterable[Snapshot | Segment]) -> dict[str,
     return {name: text for name, text in map_ahead(damage_of, files, size_of) if text}
 
 
-def _report_damage(catalog: Catalog, damaged: dict[str, str]) -> None:
+def _raise_if_damaged(catalog: Catalog, damaged: dict[str, str]) -> None:
     lost = {window.problem for window in catalog.windows() if window.lacks_files}
     problems = [*damaged.values(), *sorted(lost)]
     if problems:

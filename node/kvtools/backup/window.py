@@ -32,7 +32,7 @@ class Point:
     time_ms: int | None = None
     #: Which of the archive's histories to use.  None means the only one that fits the point.
     generation: int | None = None
-    #: If the point's users are unknown, take the earlier ones even if they had more access.
+    #: If the point's users are unknown, restore the earlier users even if they had more access.
     allows_earlier_users: bool = False
 
     @property

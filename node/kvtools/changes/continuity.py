@@ -92,7 +92,7 @@ class Cause(StrEnum):
 
 
 class Break(NamedTuple):
-    """The verdict that a source has another history than a copy."""
+    """The result of a failed check: the source's history differs from the copy's, or may differ."""
 
     cause: Cause
     text: str
@@ -107,7 +107,7 @@ class OtherHistoryError(ForeignArchiveError):
 
 
 async def check(source: Client, mark: Mark, compare: Compare | None = None) -> Break | None:
-    """Return None if the source is proven to have passed through the mark.
+    """Return None if the source's history is proven to include ``mark``, the copy's position.
 
     The term IDs in the source's history prove this even after a compaction.  Without them, ``compare``
     decides.  The fingerprint covers only one revision, so a matching fingerprint is accepted only if the mark
@@ -117,7 +117,7 @@ async def check(source: Client, mark: Mark, compare: Compare | None = None) -> B
     """
     status = await history_of(source)
     header, lineage = (status.header, status.lineage) if status else (await current(source), Lineage())
-    if mismatch := _other_identity(mark, header.cluster_id, lineage):
+    if mismatch := _identity_mismatch(mark, header.cluster_id, lineage):
         return mismatch
     if header.revision < mark.revision:
         reached = f"the source is at revision {header.revision}, but had reached {mark.revision}"
@@ -138,7 +138,7 @@ async def require(source: Client, mark: Mark, compare: Compare | None = None) ->
 
 
 async def mark_of(source: Client, revision: int = 0) -> Mark:
-    """Return the mark of one of the source's revisions; by default, of the last."""
+    """Return the position of a revision in the source's history.  The default is the last revision."""
     auth_revision = await auth_revision_of(source)
     if status := await history_of(source):
         history_id, term_id, revision = position_of(status.lineage, revision)
@@ -208,7 +208,7 @@ async def fingerprint_at(client: Client, revision: int) -> int:
     return zlib.crc32(events or b"")
 
 
-def _other_identity(mark: Mark, cluster_id: int, lineage: Lineage) -> Break | None:
+def _identity_mismatch(mark: Mark, cluster_id: int, lineage: Lineage) -> Break | None:
     if 0 != mark.history_id == lineage.parent_id and mark.revision <= lineage.branch_revision:
         text = f"the source was restored or recovered at revision {lineage.branch_revision}"
         return Break(Cause.BRANCHED, text)

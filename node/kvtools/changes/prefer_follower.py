@@ -28,6 +28,6 @@ async def spare_leader(client: Client, timeout_s: float = _TIMEOUT_S) -> None:
     if any(answers):
         # `avoid_endpoint` only moves on from the current endpoint.  Two passes are needed, because the client
         # wraps around from the last endpoint to the first.
-        for endpoint, is_good in 2 * list(zip(endpoints, answers, strict=True)):
-            if not is_good:
+        for endpoint, is_voting_follower in 2 * list(zip(endpoints, answers, strict=True)):
+            if not is_voting_follower:
                 client.avoid_endpoint(endpoint)

@@ -36,7 +36,7 @@ T = TypeVar("T")
 
 #: How many leases to ask about at once.
 _PARALLEL_CALLS: Final = 64
-#: Give up on a watch that lacks revisions and sends nothing for this long.
+#: Give up on a watch that is behind and sends nothing for this long.
 _STALL_TIMEOUT_S: Final = 30.0
 
 
@@ -71,6 +71,7 @@ class _Poll(NamedTuple):
     leases: set[int]
     #: The TTLs of the new leases.
     granted: dict[int, int]
+    #: The changes of users, quotas and the compact revision.
     others: list[tuple[Kind, bytes]]
     #: When the poll ended, and the cluster's revision just after that.
     time_ms: int
@@ -105,7 +106,7 @@ class ChangeReader:
         self._used_leases: set[int] = set()
         self._auth = auth
         self._scratch = scratch
-        self._names: list[str] = []
+        self._user_and_role_names: list[str] = []
         #: How many polls have begun.  Each ends with a PROGRESS change.
         self.polls = 0
         self._is_poll_due = asyncio.Event()
@@ -143,13 +144,13 @@ class ChangeReader:
                     while not polling.done() and (batch := await _next_unless(watcher, polling)):
                         for change in await self._changes_of(batch):
                             yield change
-                    listed, granted, others, polled_ms, target = polling.result()
-                while self._revision < target:
+                    listed_leases, granted, others, polled_ms, polled_revision = polling.result()
+                while self._revision < polled_revision:
                     if (batch := await _next(watcher, loop.time() + _STALL_TIMEOUT_S)) is None:
                         raise BackupError(f"the watch did not send revision {self._revision + 1}")
                     for change in await self._changes_of(batch):
                         yield change
-                ended = dict.fromkeys(self._leases.keys() - listed - self._used_leases, 0)
+                ended = dict.fromkeys(self._leases.keys() - listed_leases - self._used_leases, 0)
                 self._leases = {
                     key: ttl_s for key, ttl_s in (self._leases | granted | ended).items() if ttl_s
                 }
@@ -180,10 +181,10 @@ class ChangeReader:
 
     async def _poll(self, is_whole: bool) -> _Poll:
         await self._current_revision()  # so that the member's list of leases is up to date
-        listed = {lease.ID for lease in (await self._client.lease.list()).leases}
-        granted = await self._ttls(listed if is_whole else listed - self._leases.keys())
+        listed_leases = {lease.ID for lease in (await self._client.lease.list()).leases}
+        granted = await self._ttls(listed_leases if is_whole else listed_leases - self._leases.keys())
         others = await self._poll_others(is_whole)
-        return _Poll(listed, granted, others, now_ms(), await self._current_revision())
+        return _Poll(listed_leases, granted, others, now_ms(), await self._current_revision())
 
     def _change(self, kind: Kind, data: bytes, time_ms: int = 0) -> Change:
         return Change(kind, self._revision, time_ms or now_ms(), data)
@@ -191,7 +192,7 @@ class ChangeReader:
     async def _current_revision(self) -> int:
         reached = self._revision
         header = await current(self._client)
-        self._check(header)
+        self._check_cluster_id(header)
         if header.revision < reached:
             raise ForeignArchiveError(
                 f"the cluster is at revision {header.revision}, but the archive has reached {reached}:"
@@ -199,14 +200,14 @@ class ChangeReader:
             )
         return header.revision
 
-    def _check(self, header: ResponseHeader) -> None:
+    def _check_cluster_id(self, header: ResponseHeader) -> None:
         if header.cluster_id != self._cluster_id:
             raise ForeignArchiveError(
                 f"the endpoints now belong to cluster {header.cluster_id:x}, not to {self._cluster_id:x}"
             )
 
     async def _changes_of(self, batch: WatchBatch) -> list[Change]:
-        self._check(batch.response.header)
+        self._check_cluster_id(batch.response.header)
         used = {event.kv.lease for event in batch.events} - {0}
         self._used_leases |= used
         ttls_s = await self._ttls(used - self._leases.keys())
@@ -225,10 +226,10 @@ class ChangeReader:
 
     async def _ttls(self, lease_ids: Iterable[int]) -> dict[int, int]:
         """Return the granted TTLs of those leases that still exist."""
-        wanted = list(lease_ids)
+        ids = list(lease_ids)
         ttls_s = {}
-        for start in range(0, len(wanted), _PARALLEL_CALLS):
-            calls = map(self._client.lease.time_to_live, wanted[start : start + _PARALLEL_CALLS])
+        for start in range(0, len(ids), _PARALLEL_CALLS):
+            calls = map(self._client.lease.time_to_live, ids[start : start + _PARALLEL_CALLS])
             ttls_s.update(
                 {lease.ID: lease.grantedTTL for lease in await asyncio.gather(*calls) if lease.grantedTTL}
             )
@@ -241,9 +242,9 @@ class ChangeReader:
         if (rules := await self._quotas()) != self.told_quotas and self.tells_quotas and rules is not None:
             self.told_quotas = rules
             changes.append((Kind.QUOTAS, rules))
-        if (mark := await self._compaction_mark()) > self._compact_revision:
-            self._compact_revision = mark
-            changes.append((Kind.COMPACTION, mark.to_bytes(8, "big", signed=True)))
+        if (compact_revision := await self._fetch_compact_revision()) > self._compact_revision:
+            self._compact_revision = compact_revision
+            changes.append((Kind.COMPACTION, compact_revision.to_bytes(8, "big", signed=True)))
         return changes
 
     async def _quotas(self) -> bytes | None:
@@ -268,9 +269,9 @@ class ChangeReader:
             users = await self._client.call(USER_LIST, AuthUserListRequest())
             roles = await self._client.call(ROLE_LIST, AuthRoleListRequest())
             names = [*users.users, "", *roles.roles]
-            if names == self._names and not is_whole:
+            if names == self._user_and_role_names and not is_whole:
                 return None
-            self._names = names
+            self._user_and_role_names = names
             return await read_users(self._client, self._scratch) if len(names) > 1 else {}
         if (auth := (status.authRevision, status.enabled)) == self._auth:
             return None
@@ -278,7 +279,7 @@ class ChangeReader:
         self._auth = auth_state(records)
         return records
 
-    async def _compaction_mark(self) -> int:
+    async def _fetch_compact_revision(self) -> int:
         """Return the compact revision.
 
         A failing read shows that it has advanced.  Only the error of a watch includes the new value.

@@ -45,8 +45,10 @@ async def learn_permissions(store: Store) -> None:
             if "root" not in roles:
                 granted = [perm for role in roles for perm in (await store.client.auth.role(role)).perm]
                 readable, writable = (
-                    merged([KeyRange(perm.key, perm.range_end) for perm in granted if perm.permType != other])
-                    for other in (auth_pb2.Permission.WRITE, auth_pb2.Permission.READ)
+                    merged(
+                        [KeyRange(perm.key, perm.range_end) for perm in granted if perm.permType != excluded]
+                    )
+                    for excluded in (auth_pb2.Permission.WRITE, auth_pb2.Permission.READ)
                 )
     except KvClientError:
         return  # The next read fails too, and the page shows why.
@@ -66,7 +68,7 @@ def _permission(granted: auth_pb2.Permission) -> Json:
 
 
 async def access(store: Store) -> Answers:
-    """Answer with all users and roles, or with the user's own if the others are forbidden."""
+    """Answer with all users and roles, or with only this user and its roles if listing is forbidden."""
     auth = store.client.auth
     names: Sequence[str]
     try:

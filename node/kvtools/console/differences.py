@@ -29,7 +29,7 @@ def _exact_form(*values: bytes) -> str:
 
 
 def _lines(text: str) -> list[str]:
-    """Split long lines too, so that a change at their end is shown."""
+    """Split the text into lines.  Long lines are split further, so that a change at their end is shown."""
     step = _MAX_LINE_CHARACTERS
     return [line[at : at + step] for line in text.split("\n") for at in range(0, len(line) or 1, step)]
 

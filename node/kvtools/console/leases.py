@@ -47,26 +47,26 @@ async def _hides_leases(store: Store, page: Sequence[kv_pb2.KeyValue]) -> bool:
 async def _leased_keys(store: Store) -> AsyncIterator[tuple[bytes, int]]:
     """Yield the readable keys that have a lease.  Values are read only if the server makes that necessary."""
     pages = store.pages(b"", keys_only=True)
-    has_leases = False
+    shows_lease_ids = False
     while page := await anext(pages, None):
-        if not has_leases and await _hides_leases(store, page):
+        if not shows_lease_ids and await _hides_leases(store, page):
             pages = store.pages(b"", page[0].key, keys_only=False)
-            has_leases = True
+            shows_lease_ids = True
             continue
         for record in page:
             if record.lease:
-                has_leases = True
+                shows_lease_ids = True
                 yield record.key, record.lease
 
 
 def _parsed_id(text: str) -> int:
-    """Return 0 if ``text`` is no lease ID."""
+    """Return 0 if ``text`` is not a lease ID."""
     return int(text, 16) if re.fullmatch(r"-?[0-7]?[0-9a-f]{1,15}", text) else 0
 
 
-async def _own_lease_ids(store: Store, wanted: str) -> set[int]:
-    """Return the leases of the user's keys.  If ``wanted`` is a complete ID, skip the scan."""
-    if (exact := _parsed_id(wanted)) and (await _lease(store, exact))[0].keys:
+async def _own_lease_ids(store: Store, query: str) -> set[int]:
+    """Return the leases of the user's keys.  If ``query`` is a complete ID, skip the scan."""
+    if (exact := _parsed_id(query)) and (await _lease(store, exact))[0].keys:
         return {exact}
     return {lease_id async for _, lease_id in _leased_keys(store)}
 
@@ -99,10 +99,10 @@ async def _each_lease(
 
 async def leases(store: Store, page: int = 0, text: str = "") -> Answers:
     """Answer with one page of the leases whose ID contains ``text``."""
-    wanted = text.strip().lower().lstrip("0")
+    query = text.strip().lower().lstrip("0")
     listed = await _lease_ids(store)
-    known = await _own_lease_ids(store, wanted) if listed is None else listed
-    ids = sorted(lease_id for lease_id in known if wanted in hex_id(lease_id))
+    known = await _own_lease_ids(store, query) if listed is None else listed
+    ids = sorted(lease_id for lease_id in known if query in hex_id(lease_id))
     pages = max(-(-len(ids) // _PAGE_LEASES), 1)
     page = min(max(page, 0), pages - 1)
     rows = [

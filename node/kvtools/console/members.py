@@ -18,7 +18,7 @@ __all__ = ["Members", "health"]
 # With the pause between two rounds, even a frozen leader is noticed within two seconds.
 _TIMEOUT_S: Final = 1.0
 _ALARM: Final = re.compile(r"alarm:\s*(\w+)")
-_SILENT: Final = ("no answer", "not started")
+_UNREACHABLE_ROLES: Final = ("no answer", "not started")
 
 _Answer = rpc_pb2.StatusResponse | KvClientError
 
@@ -32,38 +32,40 @@ class Members:
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._listed: Sequence[rpc_pb2.Member] = ()
-        self._ids: dict[str, int] = {}
+        self._members: Sequence[rpc_pb2.Member] = ()
+        self._id_by_endpoint: dict[str, int] = {}
         self.cluster_id = 0
         self.revision = 0
 
     async def ask(self) -> list[Json]:
         """Return a row for each member."""
-        asked = list(self._client.endpoints)
-        reached = {self._ids.get(endpoint) for endpoint in asked}
-        others = (url for member in self._listed if member.ID not in reached for url in member.clientURLs)
-        asked = list(dict.fromkeys([*asked, *others]))
-        is_first = not self._listed
-        _, found = await asyncio.gather(self._list(), asyncio.gather(*map(self._status, asked)))
-        if is_first and self._listed:
+        endpoints = list(self._client.endpoints)
+        reached_ids = {self._id_by_endpoint.get(endpoint) for endpoint in endpoints}
+        others = (
+            url for member in self._members if member.ID not in reached_ids for url in member.clientURLs
+        )
+        endpoints = list(dict.fromkeys([*endpoints, *others]))
+        is_first = not self._members
+        _, found = await asyncio.gather(self._list(), asyncio.gather(*map(self._status, endpoints)))
+        if is_first and self._members:
             # The member list has just arrived, so ask again with the advertised URLs too.
             return await self.ask()
-        answers = dict(zip(asked, found, strict=True))
+        answers = dict(zip(endpoints, found, strict=True))
         statuses = [answer for answer in found if isinstance(answer, rpc_pb2.StatusResponse)]
         self.revision = max([status.header.revision for status in statuses], default=self.revision)
-        # A deposed leader may not know it yet.  The answers with the highest term do.
+        # A deposed leader may not know it yet.  So trust the answer with the highest term.
         newest = max(statuses, key=lambda status: (status.raftTerm, status.leader != 0), default=None)
         commit_index = max((status.raftIndex for status in statuses), default=0)
         return [
             self._row(member, answers, newest.leader if newest else 0, commit_index)
-            for member in sorted(self._listed, key=lambda member: (member.name, member.ID))
+            for member in sorted(self._members, key=lambda member: (member.name, member.ID))
         ]
 
     async def _list(self) -> None:
         with suppress(KvClientError):  # The last list stays, and `health` shows why a read fails.
             # Not linearizable, because the list matters most when there is no quorum.
             listed = await self._client.cluster.list_members(is_linearizable=False, timeout_s=_TIMEOUT_S)
-            self._listed, self.cluster_id = listed.members, listed.header.cluster_id
+            self._members, self.cluster_id = listed.members, listed.header.cluster_id
 
     async def _status(self, endpoint: str) -> _Answer:
         try:
@@ -75,21 +77,23 @@ class Members:
                 listed = await self._client.cluster.list_members(
                     is_linearizable=False, endpoint=endpoint, timeout_s=_TIMEOUT_S
                 )
-                self._ids[endpoint] = listed.header.member_id
+                self._id_by_endpoint[endpoint] = listed.header.member_id
             return error
         except KvClientError as error:
             return error
         if self.cluster_id and status.header.cluster_id != self.cluster_id:
             return KvClientError("a member of another cluster answers at this address")
-        self._ids[endpoint] = status.header.member_id
+        self._id_by_endpoint[endpoint] = status.header.member_id
         return status
 
     def _row(
         self, member: rpc_pb2.Member, answers: dict[str, _Answer], leader: int, commit_index: int
     ) -> Json:
-        own = [url for url in answers if self._ids.get(url) == member.ID]
-        own += [url for url in member.clientURLs if url in answers and url not in self._ids]
-        endpoint = min(own, key=lambda url: isinstance(answers[url], KvClientError), default="")
+        member_urls = [url for url in answers if self._id_by_endpoint.get(url) == member.ID]
+        member_urls += [
+            url for url in member.clientURLs if url in answers and url not in self._id_by_endpoint
+        ]
+        endpoint = min(member_urls, key=lambda url: isinstance(answers[url], KvClientError), default="")
         answer = answers.get(endpoint)
         row = {
             "id": hex_id(member.ID),
@@ -124,10 +128,10 @@ def health(rows: Sequence[Json], failure: str, *, is_slow: bool = False) -> Json
 
     ``failure`` is the error of the last probe read, or empty.
     """
-    answering = sum(row["role"] not in _SILENT for row in rows)
+    answering = sum(row["role"] not in _UNREACHABLE_ROLES for row in rows)
     count = f"{answering} of {len(rows)} members answer." if len(rows) > 1 else "The only member answers."
     voters = [row for row in rows if not row["is_learner"]]
-    answering_voters = sum(row["role"] not in _SILENT for row in voters)
+    answering_voters = sum(row["role"] not in _UNREACHABLE_ROLES for row in voters)
     if answering < len(rows) and any(row.get("is_reader") for row in rows):
         count = f"{count[:-1]} ({answering_voters} of {len(voters)} voters)."
     if not answering:

@@ -32,26 +32,26 @@ class Monitor:
         self._scraper = Scraper(fetch)
         self._members = Members(store.client)
         self._rows: list[Json] = []
-        self._revision_at = (0, 0.0)
+        self._revision_and_time = (0, 0.0)
         self._metrics: dict[str, Metrics] = {}
         self._failure = ""
         self._is_slow = False
         self._samples: deque[Json] = deque(maxlen=_KEPT_SAMPLES)
         self._events: deque[Json] = deque(maxlen=_KEPT_EVENTS)
         self._open_pages = 0
-        self._is_watched = asyncio.Event()
+        self._has_open_pages = asyncio.Event()
         self._updated = asyncio.Event()
 
     async def run(self) -> None:
         """Sample until cancelled.  Two separate loops keep a slow read from delaying the status."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._follow_members())
-            tasks.create_task(self._follow_traffic())
+            tasks.create_task(self._poll_members())
+            tasks.create_task(self._sample_traffic())
 
     async def overview(self) -> Answers:
         """Answer after each round with the state, and with the samples that this page doesn't have yet."""
         self._open_pages += 1
-        self._is_watched.set()
+        self._has_open_pages.set()
         sent_s = 0.0
         try:
             while True:
@@ -70,24 +70,24 @@ class Monitor:
         finally:
             self._open_pages -= 1
             if not self._open_pages:
-                self._is_watched.clear()
+                self._has_open_pages.clear()
 
-    async def _follow_members(self) -> None:
-        while await self._is_watched.wait():
+    async def _poll_members(self) -> None:
+        while await self._has_open_pages.wait():
             rows = await self._members.ask()
             for row in rows:
                 # etcd before 3.6 has its quota only among its metrics.
                 if row.get("quota") == 0 and row["endpoint"] in self._metrics:
                     row["quota"] = self._metrics[row["endpoint"]].quota_bytes
-            self._note_events(rows)
+            self._record_events(rows)
             self._rows = rows
             if any("term" in row for row in rows):
-                self._revision_at = (self._members.revision, time.monotonic())
+                self._revision_and_time = (self._members.revision, time.monotonic())
             self._updated.set()
             self._updated = asyncio.Event()
             await asyncio.sleep(_STATUS_EVERY_S)
 
-    def _note_events(self, rows: list[Json]) -> None:
+    def _record_events(self, rows: list[Json]) -> None:
         before = {row["id"]: row for row in self._rows}
         events = []
         for row in rows if before else ():
@@ -105,17 +105,17 @@ class Monitor:
         events += [("warning", f"{old['name'] or old['id']} was removed") for old in before.values()]
         self._events.extendleft({"time": time.time(), "level": level, "text": text} for level, text in events)
 
-    async def _follow_traffic(self) -> None:
+    async def _sample_traffic(self) -> None:
         last_s = 0.0
         last_revision = (0, 0.0)
-        while await self._is_watched.wait():
+        while await self._has_open_pages.wait():
             if time.monotonic() - last_s > _MAX_SAMPLE_GAP_S:
                 await self._updated.wait()  # The probe needs a recent revision to compare with.
             due_s = time.monotonic() + _SAMPLE_EVERY_S
             # Probe first and scrape afterwards, because rendering the metrics would delay the probe.
             sample: Json = {"read_ms": await self._probe(), "time": time.time()}
             now_s = time.monotonic()
-            revision = self._revision_at
+            revision = self._revision_and_time
             up = [row["endpoint"] for row in self._rows if row["role"] not in ("no answer", "not started")]
             metrics = await self._scraper.read(up)
             # After a pause, a rate would be the average over a period that the chart doesn't show.

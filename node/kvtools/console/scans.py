@@ -28,10 +28,10 @@ async def search(
 
     After `_MAX_MATCHES` matches, stop and answer with the key at which to continue.
     """
-    wanted = as_text(text).casefold()
+    query = as_text(text).casefold()
 
     def has_text(data: bytes) -> bool:
-        return wanted in as_text(data).casefold()
+        return query in as_text(data).casefold()
 
     found: list[str] = []
     scanned = 0

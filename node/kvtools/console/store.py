@@ -31,7 +31,7 @@ def _is_before(key: bytes, end: bytes) -> bool:
     return end == NO_END or key < end
 
 
-def _first_end(end: bytes, other: bytes) -> bytes:
+def _min_end(end: bytes, other: bytes) -> bytes:
     return end if end != NO_END and _is_before(end, other) else other
 
 
@@ -44,7 +44,7 @@ def merged(ranges: Sequence[KeyRange]) -> list[KeyRange]:
         if result and (start == result[-1].range_end or _is_before(start, result[-1].range_end)):
             last = result.pop()
             start = last.key
-            end = end if _first_end(last.range_end, end) != end else last.range_end
+            end = end if _min_end(last.range_end, end) != end else last.range_end
         result.append(KeyRange(start, end))
     return result
 
@@ -52,7 +52,7 @@ def merged(ranges: Sequence[KeyRange]) -> list[KeyRange]:
 def overlap(ones: Sequence[KeyRange], others: Sequence[KeyRange]) -> list[KeyRange]:
     """Return the intersection of two lists of ranges.  Both must come from `merged`."""
     parts = (
-        KeyRange(max(own.key, other.key), _first_end(own.range_end, other.range_end))
+        KeyRange(max(own.key, other.key), _min_end(own.range_end, other.range_end))
         for own in ones
         for other in others
     )
@@ -111,8 +111,8 @@ class Cursor:
     would therefore take quadratic time.  So each request covers only a window of the key space.
 
     A key is read as a binary fraction between 0 and 1, and the window's width is ``2 ** -_bits``.  If a
-    window has too many keys, the next shrinks to the distance that the last page covered.  While windows have
-    too few keys they grow slowly, because a large step would cover the rest of the folder again.
+    window has too many keys, the next window shrinks to the distance that the last page covered.  While
+    windows have too few keys they grow slowly, because a large step would cover the rest of the folder again.
     """
 
     def __init__(self, store: Store, folder: bytes) -> None:
@@ -128,7 +128,7 @@ class Cursor:
         misses = 0
         while parts := self._store.ranges(self._folder, start):
             start = parts[0].key
-            end = _first_end(_window_end(start, self._bits), parts[0].range_end)
+            end = _min_end(_window_end(start, self._bits), parts[0].range_end)
             page = await self._range(KeyRange(start, end), limit, keys_only)
             if page.count > _WIDE_KEYS:
                 self._bits = _bits_between(origin, page.kvs[-1].key)

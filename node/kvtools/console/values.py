@@ -28,7 +28,7 @@ _PRINTABLE: Final = bytes(byte if 32 <= byte < 127 else ord(".") for byte in ran
 class View:
     """How the user wants to see a value."""
 
-    #: text, json, yaml or hex.  If the value has no such form, its best one is used.
+    #: text, json, yaml or hex.  If the value has no such form, the most readable form is used.
     form: str = ""
     #: Show the contents of Kubernetes Secrets.
     reveals: bool = False

@@ -139,12 +139,12 @@ def list_(archive: "Archive") -> None:
     windows = []
     for catalog in catalogs:
         files = archive.generation(catalog.generation)
-        lost = catalog.without_data
-        for name in lost:
+        lost_snapshots = catalog.without_data
+        for name in lost_snapshots:
             click.echo(f"Warning: the snapshot of {files.store.url(name)} is missing", err=True)
         if len(catalogs) > 1 or catalog.generation > 1:
             lines.append(f"Generation {catalog.generation}: {files.reason()}".strip())
-        for window in map(_fields_of, reversed(list(catalog.windows(lost)))):
+        for window in map(_fields_of, reversed(list(catalog.windows(lost_snapshots)))):
             windows.append(window)
             line = "{first_time} to {last_time}  revisions {first_revision} to {last_revision}"
             lines.append((line + "  (then {problem})" * bool(window["problem"])).format_map(window))
@@ -278,7 +278,7 @@ def restore(
             state = restore_file(archive, plan, snapshot_file, scratch=scratch_dir, on_progress=report)
         at = time_text(state.time_ms)
         print_result(
-            f"Restored revision {state.revision} of {at} to {snapshot_file}\n{_age_of(state, catalog)}",
+            f"Restored revision {state.revision} of {at} to {snapshot_file}\n{_age_text(state, catalog)}",
             revision=state.revision,
             time=at,
             generation=catalog.generation,
@@ -289,17 +289,17 @@ def restore(
     member["wal_dir"] = Path(member["wal_dir"]) if member["wal_dir"] else None
     try:
         with progress("snapshot") as report:
-            state, made = restore_directory(
+            state, restored = restore_directory(
                 archive, plan, data_dir, scratch=scratch_dir, on_progress=report, **member
             )
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     except SnapshotFileError as error:
         raise CommandFailedError(str(error)) from None
-    session().printer().snapshot_restored(made)
+    session().printer().snapshot_restored(restored)
     if session().is_plain:
         click.echo(
-            f"Restored revision {state.revision} of {time_text(state.time_ms)}\n{_age_of(state, catalog)}"
+            f"Restored revision {state.revision} of {time_text(state.time_ms)}\n{_age_text(state, catalog)}"
         )
 
 
@@ -350,7 +350,7 @@ def _fields_of(window: "Window") -> dict[str, Any]:
     }
 
 
-def _age_of(state: "Restored", catalog: "Catalog") -> str:
+def _age_text(state: "Restored", catalog: "Catalog") -> str:
     def ago(time_ms: int) -> str:
         age_s = round(time.time() - time_ms / 1000)
         return f"{timedelta(seconds=abs(age_s))} {'ago' if age_s >= 0 else 'ahead of this clock'}"

@@ -32,7 +32,7 @@ _CLEANUP_TIMEOUT_S: Final = 30.0
 _MAX_CONNECTIONS: Final = 8
 _MAX_SLOWEST_S: Final = 0.5
 _MAX_DEVIATION_S: Final = 0.1
-_MIN_SHARE: Final = 0.9
+_MIN_THROUGHPUT_RATIO: Final = 0.9
 _MEMORY_METRIC: Final = "process_resident_memory_bytes"
 
 _LOADS: Final = {
@@ -121,50 +121,50 @@ def perf(load: str, prefix: str, auto_compact: bool, auto_defrag: bool, duration
     kvctl can send only a few thousand writes a second.  With the loads l and xl, a low throughput may
     be the limit of kvctl and not of the cluster.
     """
-    wanted = _PERF[_LOADS[load]]
+    workload = _PERF[_LOADS[load]]
 
     async def measure() -> _Results:
-        async with _clients(wanted.clients) as clients:
+        async with _clients(workload.clients) as clients:
             await _require_unused(clients[0], prefix)
             try:
                 with _progress(int(duration_s)) as advance:
-                    return await _steady_load(clients, wanted, prefix, duration_s, advance)
+                    return await _steady_load(clients, workload, prefix, duration_s, advance)
             finally:
                 await _clean_up(clients[0], prefix, is_compacted=auto_compact)
                 if auto_defrag:
                     await _defragment(clients[0])
 
-    _print_verdict(asyncio.run(measure()), wanted)
+    _print_results(asyncio.run(measure()), workload)
 
 
-def _print_verdict(measured: _Results, wanted: _Load) -> None:
-    is_good = not measured.errors
-    _print_errors(measured)
-    rate = int(measured.writes_per_s) + 1
-    if measured.writes_per_s / wanted.writes <= _MIN_SHARE:
+def _print_results(results: _Results, workload: _Load) -> None:
+    is_good = not results.errors
+    _print_errors(results)
+    rate = int(results.writes_per_s) + 1
+    if results.writes_per_s / workload.writes <= _MIN_THROUGHPUT_RATIO:
         write_line(f"FAIL: Throughput too low: {rate} writes/s")
         is_good = False
     else:
         write_line(f"PASS: Throughput is {rate} writes/s")
-    if measured.slowest_s > _MAX_SLOWEST_S:
-        write_line(f"Slowest request took too long: {measured.slowest_s:f}s")
+    if results.slowest_s > _MAX_SLOWEST_S:
+        write_line(f"Slowest request took too long: {results.slowest_s:f}s")
         is_good = False
     else:
-        write_line(f"PASS: Slowest request took {measured.slowest_s:f}s")
-    if measured.deviation_s > _MAX_DEVIATION_S:
-        write_line(f"Stddev too high: {measured.deviation_s:f}s")
+        write_line(f"PASS: Slowest request took {results.slowest_s:f}s")
+    if results.deviation_s > _MAX_DEVIATION_S:
+        write_line(f"Stddev too high: {results.deviation_s:f}s")
         is_good = False
     else:
-        write_line(f"PASS: Stddev is {measured.deviation_s:f}s")
+        write_line(f"PASS: Stddev is {results.deviation_s:f}s")
     write_line("PASS" if is_good else "FAIL")
     if not is_good:
         raise CommandFailedError("")
 
 
-def _print_errors(measured: _Results) -> None:
-    if measured.errors:
+def _print_errors(results: _Results) -> None:
+    if results.errors:
         write_line("FAIL: too many errors")
-    for text, count in measured.errors.items():
+    for text, count in results.errors.items():
         write_line(f"FAIL: ERROR({text}) -> {count}")
 
 
@@ -172,30 +172,30 @@ def _print_errors(measured: _Results) -> None:
 @_common_options("/etcdctl-check-datascale/")
 def datascale(load: str, prefix: str, auto_compact: bool, auto_defrag: bool) -> None:
     """Measure how much memory the member at the first endpoint needs for many keys."""
-    wanted = _SCALE[_LOADS[load]]
+    workload = _SCALE[_LOADS[load]]
 
     async def measure() -> tuple[float, _Results]:
-        async with _clients(wanted.clients) as clients:
+        async with _clients(workload.clients) as clients:
             await _require_unused(clients[0], prefix)
             before = await _resident_bytes("before")
             write_line(
-                f"Start data scale check for work load [{wanted.writes} key-value pairs, "
-                f"{_SCALE_BYTES} bytes per key-value, {wanted.clients} concurrent clients]."
+                f"Start data scale check for work load [{workload.writes} key-value pairs, "
+                f"{_SCALE_BYTES} bytes per key-value, {workload.clients} concurrent clients]."
             )
             flush()
             try:
-                with _progress(wanted.writes) as advance:
-                    measured = await _bulk_load(clients, wanted, prefix, advance)
+                with _progress(workload.writes) as advance:
+                    results = await _bulk_load(clients, workload, prefix, advance)
                 after = await _resident_bytes("after")
             finally:
                 await _clean_up(clients[0], prefix, is_compacted=auto_compact)
             if auto_defrag:
                 await _defragment(clients[0])
-            return after - before, measured
+            return after - before, results
 
-    used_bytes, measured = asyncio.run(measure())
-    if measured.errors:
-        _print_errors(measured)
+    used_bytes, results = asyncio.run(measure())
+    if results.errors:
+        _print_errors(results)
         raise CommandFailedError("")
     write_line(f"PASS: Approximate system memory used : {used_bytes / (1 << 20):.2f} MB.")
 
@@ -222,14 +222,14 @@ async def _require_unused(client: Client, prefix: str) -> None:
 
 async def _steady_load(
     clients: Sequence[Client],
-    wanted: _Load,
+    workload: _Load,
     prefix: str,
     duration_s: float,
     advance: Callable[[int], None],
 ) -> _Results:
-    """Write at the rate of ``wanted.writes`` a second, with at most ``wanted.clients`` unfinished writes."""
-    measured = _Results()
-    semaphore = asyncio.Semaphore(wanted.clients)
+    """Make ``workload.writes`` writes a second, with at most ``workload.clients`` in flight."""
+    results = _Results()
+    semaphore = asyncio.Semaphore(workload.clients)
     value = bytes(1024)
     started_s = time.monotonic()
     tasks: set[asyncio.Task[None]] = set()
@@ -239,54 +239,54 @@ async def _steady_load(
             shown_s += 1
             advance(1)
         # Start several writes per pause, because a pause for each would be too slow for thousands per second.
-        due = int(passed_s * wanted.writes) + 1 - sent
+        due = int(passed_s * workload.writes) + 1 - sent
         for _ in range(due):
             await semaphore.acquire()
             client = clients[sent % len(clients)]
-            task = asyncio.create_task(_write(client, _key(prefix, 256), value, measured, semaphore))
+            task = asyncio.create_task(_write(client, _key(prefix, 256), value, results, semaphore))
             tasks.add(task)
             task.add_done_callback(tasks.discard)
             sent += 1
             if time.monotonic() - started_s >= duration_s:
                 break
-        await asyncio.sleep(min(1 / wanted.writes, 0.01))
+        await asyncio.sleep(min(1 / workload.writes, 0.01))
     if tasks:
         await asyncio.gather(*tasks)
-    measured.elapsed_s = time.monotonic() - started_s
-    return measured
+    results.elapsed_s = time.monotonic() - started_s
+    return results
 
 
 async def _bulk_load(
-    clients: Sequence[Client], wanted: _Load, prefix: str, advance: Callable[[int], None]
+    clients: Sequence[Client], workload: _Load, prefix: str, advance: Callable[[int], None]
 ) -> _Results:
-    """Make ``wanted.writes`` writes as fast as possible, ``wanted.clients`` at a time."""
-    measured = _Results()
-    left = wanted.writes
+    """Make ``workload.writes`` writes as fast as possible, ``workload.clients`` at a time."""
+    results = _Results()
+    writes_left = workload.writes
     value = bytes(_SCALE_BYTES // 2)
     started_s = time.monotonic()
 
     async def write_on(client: Client) -> None:
-        nonlocal left
-        while left > 0:
-            left -= 1
-            await _write(client, _key(prefix, _SCALE_BYTES // 2), value, measured, None)
+        nonlocal writes_left
+        while writes_left > 0:
+            writes_left -= 1
+            await _write(client, _key(prefix, _SCALE_BYTES // 2), value, results, None)
             advance(1)
 
-    await asyncio.gather(*(write_on(clients[n % len(clients)]) for n in range(wanted.clients)))
-    measured.elapsed_s = time.monotonic() - started_s
-    return measured
+    await asyncio.gather(*(write_on(clients[n % len(clients)]) for n in range(workload.clients)))
+    results.elapsed_s = time.monotonic() - started_s
+    return results
 
 
 async def _write(
-    client: Client, key: bytes, value: bytes, measured: _Results, semaphore: asyncio.Semaphore | None
+    client: Client, key: bytes, value: bytes, results: _Results, semaphore: asyncio.Semaphore | None
 ) -> None:
     started_s = time.monotonic()
     try:
         await client.put(key, value)
     except KvClientError as error:
-        measured.errors[error.text] += 1
+        results.errors[error.text] += 1
     else:
-        measured.took_s.append(time.monotonic() - started_s)
+        results.took_s.append(time.monotonic() - started_s)
     finally:
         if semaphore is not None:
             semaphore.release()

@@ -122,19 +122,21 @@ class LazyGroup(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find a command by its name or by an unambiguous prefix."""
         names = self.list_commands(ctx)
-        wanted = args[0]
-        found = [wanted] if wanted in names else [name for name in names if name.startswith(wanted)]
-        if found == ["role", "rollback"]:  # In existing scripts, these abbreviations mean `role`.
-            found = ["role"]
-        if len(found) != 1:
+        typed_name = args[0]
+        matches = (
+            [typed_name] if typed_name in names else [name for name in names if name.startswith(typed_name)]
+        )
+        if matches == ["role", "rollback"]:  # In existing scripts, these abbreviations mean `role`.
+            matches = ["role"]
+        if len(matches) != 1:
             if ctx.resilient_parsing:  # A shell asks for completions, and would show the traceback.
                 return None, None, args[1:]
-            suggestions = found or _close_names(wanted, names)
-            text = f'unknown command "{wanted}" for "{ctx.command_path}"'
+            suggestions = matches or _close_names(typed_name, names)
+            text = f'unknown command "{typed_name}" for "{ctx.command_path}"'
             if suggestions:
                 text += "\n\nDid you mean this?\n\t" + "\n\t".join(suggestions) + "\n"
             raise UnknownCommandError(text, ctx)
-        return found[0], self.get_command(ctx, found[0]), args[1:]
+        return matches[0], self.get_command(ctx, matches[0]), args[1:]
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         # List the commands first.  Below the many options, they would scroll off the screen.
@@ -158,12 +160,12 @@ class LazyGroup(click.Group):
                 formatter.write_dl([(name.ljust(width), texts[name]) for name in names])
 
 
-def load_command(place: str) -> click.Command:
+def load_command(import_path: str) -> click.Command:
     """Import a command from its ``module:attribute``."""
-    module, _, attribute = place.partition(":")
+    module, _, attribute = import_path.partition(":")
     command = getattr(import_module(f"kvtools.ctl.{module}"), attribute)
     if not isinstance(command, click.Command):
-        raise TypeError(f"{place} is not a command")
+        raise TypeError(f"{import_path} is not a command")
     return command
 
 

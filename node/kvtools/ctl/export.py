@@ -66,7 +66,7 @@ def export(
     if nested and prefix:
         prefix = prefix.removesuffix("/") + "/"
     start = as_bytes(prefix)
-    chosen = file_format or format_of(file) or "json"
+    output_format = file_format or format_of(file) or "json"
     counts = Counter[str]()
 
     def includes(pair: KeyValue) -> bool:
@@ -82,7 +82,7 @@ def export(
             pieces = export_keys(
                 client,
                 start,
-                chosen,
+                output_format,
                 revision=revision,
                 on_progress=report,
                 includes=includes,
@@ -100,8 +100,8 @@ def export(
         if not count:
             warning = f"Warning: no key to export under {prefix!r}"
             if _has_content(file):
-                with open(file, "rb") as former, replacing(Path(f"{file}.bak")) as kept:
-                    copyfileobj(former, kept)
+                with open(file, "rb") as former, replacing(Path(f"{file}.bak")) as backup:
+                    copyfileobj(former, backup)
                 warning += f". The former file is {file}.bak"
             click.echo(warning, err=True)
     click.echo(f"Exported {count} {'key' if count == 1 else 'keys'} at revision {revision}.", err=True)

@@ -107,7 +107,7 @@ def import_(
         raise click.UsageError("--under needs a prefix that isn't empty")
     if under and prefix is None:
         prefix = under.removesuffix("/") + "/"
-    if prune and not prefix:  # An empty one may be a shell variable that isn't set.
+    if prune and not prefix:  # An empty prefix may be a shell variable that isn't set.
         raise click.UsageError(
             "--prune needs a --prefix that isn't empty. For the whole cluster, use --prune-all"
         )
@@ -164,7 +164,7 @@ class _DoublePrefixCheck:
         self._under = under
         self._stem = as_bytes(under).removeprefix(b"/").removesuffix(b"/")
         self._folder = self._stem if self._stem.endswith((b":", b".", b"-", b"_")) else self._stem + b"/"
-        self._first_names: list[bytes] = []
+        self._sampled_names: list[bytes] = []
         self._has_other_names = self._is_export = False
 
     def sniff(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
@@ -176,13 +176,13 @@ class _DoublePrefixCheck:
         bare = name.removeprefix(b"/")
         # An export of `shop` also has the keys `shop` and `shopping`.
         self._has_other_names |= not bare.startswith(self._stem if self._is_export else self._folder)
-        if bare.startswith(self._folder) and len(self._first_names) < _SAMPLED_NAMES:
-            self._first_names.append(name)
+        if bare.startswith(self._folder) and len(self._sampled_names) < _SAMPLED_NAMES:
+            self._sampled_names.append(name)
 
     def check(self, file_name: str, prefix: str) -> None:
         """Refuse an export of the same prefix.  For any other file, only warn: it may be intended."""
         doubled = as_text(joined(as_bytes(self._under), self._stem))
-        if not self._first_names or prefix.startswith(doubled):
+        if not self._sampled_names or prefix.startswith(doubled):
             return
         text = (
             f"{file_name} has whole keys, as an export has, and --under moves them to {doubled}."
@@ -194,10 +194,10 @@ class _DoublePrefixCheck:
         click.echo(f"Warning: {text}", err=True)
 
     async def _is_mistake(self, client: Client) -> bool:
-        if await _has_any(client, self._first_names):
+        if await _has_any(client, self._sampled_names):
             return True
         # If the keys with the doubled prefix exist, the same import has run before.
-        doubled = [joined(as_bytes(self._under), name) for name in self._first_names]
+        doubled = [joined(as_bytes(self._under), name) for name in self._sampled_names]
         return self._is_export and not await _has_any(client, doubled)
 
 
@@ -236,10 +236,10 @@ def _write(job: Job, entries: SortedEntries, question: str | None) -> None:
 
 
 def _report(job: Job, *, is_dry_run: bool) -> None:
-    left = job.counts.total() - job.writes - job.counts[Outcome.UNCHANGED]
+    skipped = job.counts.total() - job.writes - job.counts[Outcome.UNCHANGED]
     if is_dry_run:
         text = "This was a dry run"
-    elif left:
+    elif skipped:
         text = "Partly imported"
     else:
         text = "Imported" if job.writes else "Nothing to import"
@@ -247,8 +247,8 @@ def _report(job: Job, *, is_dry_run: bool) -> None:
     print_result(
         f"{text}: {_tally(job)}.", from_revision=job.seen_revision, outcomes=outcomes, dry_run=is_dry_run
     )
-    problem = f"the import is incomplete: see the keys shown as changed, refused or lease-ended ({left})"
-    fail_for(job, [problem] if left and not is_dry_run else [])
+    problem = f"the import is incomplete: see the keys shown as changed, refused or lease-ended ({skipped})"
+    fail_for(job, [problem] if skipped and not is_dry_run else [])
 
 
 def _tally(job: Job) -> str:

@@ -197,11 +197,11 @@ def range_request(params: Mapping[str, Any]) -> rpc_pb2.RangeRequest:
         raise click.UsageError("--keys-only and --count-only can't be used together")
     if params["print_value_only"] and params["keys_only"]:
         raise click.UsageError("--print-value-only and --keys-only can't be used together")
-    wanted = key_range_of(params)
+    keys = key_range_of(params)
     order, target = params["order"] or "", params["sort_by"] or "KEY"
     return rpc_pb2.RangeRequest(
-        key=wanted.key,
-        range_end=wanted.range_end,
+        key=keys.key,
+        range_end=keys.range_end,
         limit=params["limit"],
         revision=params["rev"],
         sort_order=_ORDERS.get(order, rpc_pb2.RangeRequest.NONE),
@@ -257,8 +257,8 @@ def delete_request(params: Mapping[str, Any]) -> rpc_pb2.DeleteRangeRequest:
     Raises:
         click.UsageError: They contradict each other.
     """
-    wanted = key_range_of(params)
-    return rpc_pb2.DeleteRangeRequest(key=wanted.key, range_end=wanted.range_end, prev_kv=params["prev_kv"])
+    keys = key_range_of(params)
+    return rpc_pb2.DeleteRangeRequest(key=keys.key, range_end=keys.range_end, prev_kv=params["prev_kv"])
 
 
 def key_range_of(params: Mapping[str, Any]) -> KeyRange:

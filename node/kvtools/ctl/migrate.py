@@ -60,8 +60,10 @@ def _follow(**params: Any) -> None:
     context = click.get_current_context()
     warn_of_lone_password(params["from_user"], params["from_password"], "--from-")
     if context.invoked_subcommand is not None:
-        of_follower = "pass_on", "max_pause", "scratch_dir", "replace_copy_at", "old_password"
-        warn_of_options(of_follower, f"is for the kvctl that follows, not for {context.invoked_subcommand}")
+        follower_options = "pass_on", "max_pause", "scratch_dir", "replace_copy_at", "old_password"
+        warn_of_options(
+            follower_options, f"is for the kvctl that follows, not for {context.invoked_subcommand}"
+        )
         return
     warn_of_lone_password(session().user, session().password)
     if not params["from"]:
@@ -118,15 +120,15 @@ async def _run_until_signal(follower: "Follower", source: Client) -> None:
     On a signal, let it finish forwarded calls and a running switch.  A second signal cancels it at once.
     """
     signals: asyncio.Queue[int] = asyncio.Queue()
-    received = 0
+    received_signal = 0
     for number in (signal.SIGTERM, signal.SIGINT):
         if signal.getsignal(number) is not signal.SIG_IGN:
             asyncio.get_running_loop().add_signal_handler(number, signals.put_nowait, number)
 
     async def stop() -> None:
-        nonlocal received
-        received = await signals.get()
-        asyncio.get_running_loop().add_signal_handler(received, running.cancel)
+        nonlocal received_signal
+        received_signal = await signals.get()
+        asyncio.get_running_loop().add_signal_handler(received_signal, running.cancel)
         await follower.leave()
         running.cancel()
 
@@ -136,7 +138,7 @@ async def _run_until_signal(follower: "Follower", source: Client) -> None:
     stopping.cancel()
     if not running.cancelled():
         running.result()
-    elif received == signal.SIGINT:
+    elif received_signal == signal.SIGINT:
         raise click.Abort
 
 
@@ -266,9 +268,9 @@ def switch(force: bool, skip_hash_check: bool, timeout: float, watch_source: flo
 
     async def take_over(client: Client) -> None:
         before = await control.status(client)
-        lacks_users = False
+        users_changed = False
         if before.state.phase == FollowState.SWITCHED:
-            lacks_users = await _repeat_switch(before, source_options, force=force)
+            users_changed = await _repeat_switch(before, source_options, force=force)
         elif force:
             _print_forced(before, await control.force_switch(client))
         else:
@@ -278,7 +280,7 @@ def switch(force: bool, skip_hash_check: bool, timeout: float, watch_source: flo
                 warn(_ALARM_ONLY_WARNING)
         if watch_source:
             await _watch_source(before.state, source_options, watch_source)
-        if lacks_users:
+        if users_changed:
             raise FollowError(
                 "this cluster has taken over, but users or roles were changed at the source afterwards."
                 "  Make the same changes here, and shut the source down"
@@ -322,7 +324,7 @@ async def _repeat_switch(status: FollowStatusResponse, params: dict[str, Any], *
     try:
         async with _former_source(state, params) as source:
             await check_finished_move(source, state)
-            lacks_users = await has_missed_users(source, status)
+            users_changed = await has_missed_users(source, status)
             if not await has_own_fence(source):
                 warn(_ALARM_ONLY_WARNING)
     except FollowError as error:
@@ -333,7 +335,7 @@ async def _repeat_switch(status: FollowStatusResponse, params: dict[str, Any], *
             " follower's --from options before `switch`"
         ) from None
     _print_switched(state)
-    return lacks_users
+    return users_changed
 
 
 def _former_source(state: FollowState, params: dict[str, Any]) -> Client:
@@ -350,16 +352,16 @@ def _former_source(state: FollowState, params: dict[str, Any]) -> Client:
 
 def _print_forced(before: FollowStatusResponse, state: FollowState) -> None:
     warn("it is unknown whether the source still runs, or whether another standby has taken over too")
-    seen = max(before.source_revision, state.switched_revision)
+    source_revision = max(before.source_revision, state.switched_revision)
     if not session().is_plain:
-        revisions = {"revision": state.switched_revision, "source_revision": seen}
+        revisions = {"revision": state.switched_revision, "source_revision": source_revision}
         write_line(json.dumps(_fields(before) | _state_fields(state) | revisions))
         return
     _print_switched(state)
     age = f"It has all that the source had {before.lag_s:.1f} s ago."
     if not control.is_lag_known(before):
         age = f"The age of its data is unknown, but at least {before.lag_s:.1f} s."
-    write_line(f"{age}  The source was last seen at revision {seen}, and may have gone on since.")
+    write_line(f"{age}  The source was last seen at revision {source_revision}, and may have gone on since.")
     if before.problem:
         write_line(f"Before the switch: {before.problem}")
 
@@ -376,8 +378,8 @@ def _print_switched(state: FollowState) -> None:
     if not session().is_plain:
         write_line(json.dumps(_state_fields(state)))
     else:
-        unasked = "may or may not be stopped" if state.fence_id else "was not stopped"
-        source = unasked if state.was_forced else "takes no more writes of keys"
+        forced_text = "may or may not be stopped" if state.fence_id else "was not stopped"
+        source = forced_text if state.was_forced else "takes no more writes of keys"
         write_line(f"{_switched_text(state)}  The source {source}.")
     sys.stdout.flush()  # the command may go on to watch the source
 

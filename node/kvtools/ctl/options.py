@@ -15,7 +15,7 @@ __all__ = ["global_options"]
 def global_options(*, has_environment: bool) -> list[click.Option]:
     """Return the options that can be given before or after the command's name.
 
-    Options after the name take precedence.  So only those before it read the environment: otherwise a
+    Options after the name take precedence.  So only the options before it read the environment: otherwise a
     variable could override an option that was given before the name.
     """
 

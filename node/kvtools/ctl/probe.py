@@ -102,11 +102,11 @@ def get(arguments: Sequence[str]) -> int | None:
 
 
 def _parsed(
-    arguments: Sequence[str], texts: Sequence[str], switches: Sequence[str]
+    arguments: Sequence[str], value_options: Sequence[str], flags: Sequence[str]
 ) -> tuple[list[str], Options]:
     """Return the positional arguments and the options, including those from the environment.
 
-    ``texts`` names the options with a value, and ``switches`` the flags.  Raise ValueError for any other.
+    Raise ValueError for an option that is in neither ``value_options`` nor ``flags``.
     """
     given: Options = {}
     words = []
@@ -119,7 +119,7 @@ def _parsed(
         elif name in given:
             raise ValueError("a repeated option")
         else:
-            given[name] = value if has_value else "true" if name in switches else rest.pop(0)
+            given[name] = value if has_value else "true" if name in flags else rest.pop(0)
     options = {
         name.removeprefix(start).lower().replace("_", "-"): value
         for start in ("ETCDCTL_", "KVCTL_")
@@ -130,8 +130,8 @@ def _parsed(
         and not name.endswith("_PRINT_VALUE_ONLY")
     } | given
     if (
-        options.keys() - {*texts, *switches}
-        or any(options.get(name, "true") not in ("true", "false") for name in switches)
+        options.keys() - {*value_options, *flags}
+        or any(options.get(name, "true") not in ("true", "false") for name in flags)
         or options.get("write-out", "simple") not in ("simple", "json")
         or os.environ.get("KVCLUSTER_CREDENTIALS")
         or os.path.isdir("/etc/kvcluster/client")

@@ -160,10 +160,10 @@ def _confirm(job: Job, prefix: str, past: Past, *, asks: bool) -> None:
 
 def _report(job: Job, past: Past, *, is_dry_run: bool) -> None:
     revision = past.revision
-    left = job.counts[Outcome.CHANGED] + job.counts[Outcome.REFUSED] + job.with_newer_value
+    skipped = job.counts[Outcome.CHANGED] + job.counts[Outcome.REFUSED] + job.with_newer_value
     if is_dry_run:
         text = f"This was a dry run. From revision {job.seen_revision} back"
-    elif left:
+    elif skipped:
         text = "Partly rolled back"
     else:
         text = "Rolled back" if job.writes else "Nothing to roll back"
@@ -175,9 +175,9 @@ def _report(job: Job, past: Past, *, is_dry_run: bool) -> None:
         dry_run=is_dry_run,
     )
     problems = []
-    if left and not is_dry_run:
+    if skipped and not is_dry_run:
         problems.append(
-            f"the rollback is incomplete: see the keys shown as changed, refused or lease-ended ({left})"
+            f"the rollback is incomplete: see the keys shown as changed, refused or lease-ended ({skipped})"
         )
     if job.counts[Outcome.REFUSED] and not past.generation:
         problems.append(f"before any compaction, save the old state with `kvctl export --rev {revision}`")

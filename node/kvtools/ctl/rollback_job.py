@@ -1,4 +1,8 @@
-"""The phases and the per-key output that `kvctl rollback`, `import` and `backup undelete` share."""
+"""The phases and the per-key output that `kvctl rollback`, `import` and `backup undelete` share.
+
+Each command compares a desired state of a prefix with the cluster.  The result is a plan with one `Step` per
+key.  It is kept in a temporary file (`Spool`), so that memory doesn't grow with the data.
+"""
 
 import json
 from base64 import b64encode
@@ -57,12 +61,12 @@ class Job(ExitStack):
             # Plain tuples, because pickling named ones takes several times as long.
             self._steps = opened.enter_context(Spool[tuple[object, ...]](scratch))
             #: The keys, values and leases that a rollback must end with.
-            self._wanted = opened.enter_context(Spool[tuple[bytes, bytes, int]](scratch))
+            self._expected_pairs = opened.enter_context(Spool[tuple[bytes, bytes, int]](scratch))
             self._link = Link(self._prefix, opened)
             self.push(opened.pop_all())
         #: Changes after this revision are never overwritten.
         self.seen_revision = self._link.start.header.revision
-        #: The planned outcomes; after `write`, the real ones.
+        #: The planned outcomes; after `write`, the actual outcomes.
         self.counts = Counter[Outcome]()
         self.removed_with_lease = self.with_newer_value = 0
         #: Whether keys were put back without knowing what others had deleted meanwhile.
@@ -144,22 +148,22 @@ class Job(ExitStack):
         rounds = Rounds(self._prefix, self._link.start, self.seen_revision)
 
         async def work(client: Client) -> None:
-            wanted = WRITES if was_shown else frozenset(Outcome)
-            puts_first = self.counts[Outcome.REMOVED] and await self._may_lack_room(client)
-            for outcome in wanted:
+            outcomes = WRITES if was_shown else frozenset(Outcome)
+            puts_first = self.counts[Outcome.REMOVED] and await self._may_run_out_of_space(client)
+            for outcome in outcomes:
                 del self.counts[outcome]
             if puts_first:
-                await send(client, wanted - {Outcome.REMOVED})
+                await send(client, outcomes - {Outcome.REMOVED})
                 if self.counts[Outcome.REFUSED]:
                     raise CommandFailedError(
                         "the store is nearly full, so keys were refused, and none was removed. Raise its"
                         " quota, and repeat this. A compaction would delete the earlier revisions"
                     )
-            await send(client, frozenset({Outcome.REMOVED}) if puts_first else wanted)
+            await send(client, frozenset({Outcome.REMOVED}) if puts_first else outcomes)
 
-        async def send(client: Client, wanted: frozenset[Outcome]) -> None:
+        async def send(client: Client, outcomes: frozenset[Outcome]) -> None:
             planned = self._shrinking_steps_first() if was_shown else map(Step._make, self._steps.read())
-            batches = rounds.write(client, (step for step in planned if step.outcome in wanted))
+            batches = rounds.write(client, (step for step in planned if step.outcome in outcomes))
             async with aclosing(batches):
                 async for steps in batches:
                     self._count(steps)
@@ -178,7 +182,10 @@ class Job(ExitStack):
 
         async def work(client: Client) -> None:
             revision = (await status_of(client, self._prefix, self._link.start)).header.revision
-            pairs = (KeyValue(key=key, value=value, lease=lease) for key, value, lease in self._wanted.read())
+            pairs = (
+                KeyValue(key=key, value=value, lease=lease)
+                for key, value, lease in self._expected_pairs.read()
+            )
             async with aclosing(plan(client, self._prefix, pairs, revision, self._mode)) as batches:
                 async for steps in batches:
                     changed = [
@@ -195,7 +202,7 @@ class Job(ExitStack):
                 return self._link.run(work)
         raise CommandFailedError("the keys were written, but compactions kept the result from being checked")
 
-    async def _may_lack_room(self, client: Client) -> bool:
+    async def _may_run_out_of_space(self, client: Client) -> bool:
         """Whether the store may be too full for the puts, which must then come before the removals.
 
         Deleting frees no space until a compaction.  It adds to the prefix's history, and a nearly full member
@@ -203,9 +210,9 @@ class Job(ExitStack):
         """
         with suppress(KvClientError):  # not every user may ask
             status = await client.maintenance.status()
-            room_bytes = status.dbSizeQuota - max(status.dbSize, status.dbSizeInUse) - self._put_bytes
+            free_bytes = status.dbSizeQuota - max(status.dbSize, status.dbSizeInUse) - self._put_bytes
             needed_bytes = min(_LOW_SPACE_RATIO * status.dbSizeQuota, self._put_bytes / _PREFIX_SHARE)
-            return status.dbSizeQuota > 0 and room_bytes < needed_bytes
+            return status.dbSizeQuota > 0 and free_bytes < needed_bytes
         return False
 
     def _shrinking_steps_first(self) -> Iterator[Step]:
@@ -226,7 +233,7 @@ class Job(ExitStack):
         self._count(steps)
         if self._mode is Mode.ROLLBACK:
             old = (step for step in steps if step.outcome is not Outcome.REMOVED)
-            self._wanted.append([(step.key, step.value, step.lease_id) for step in old])
+            self._expected_pairs.append([(step.key, step.value, step.lease_id) for step in old])
         if self._shows_difference:
             steps = [step for step in steps if step.outcome is not Outcome.UNCHANGED]
             self.removed_with_lease += sum(step.outcome is Outcome.REMOVED for step in steps if step.lease_id)

@@ -93,7 +93,7 @@ class Session:
         return (self.write_out or "simple") == "simple"
 
     def require_format(self, command: str, formats: tuple[str, ...]) -> None:
-        """Fail if ``--write-out`` names another format than these."""
+        """Fail if ``--write-out`` names a format that is not in ``formats``."""
         if self.write_out not in (None, *formats):
             text = f"kvctl {command} has only the output formats {', '.join(formats[:-1])} and {formats[-1]}"
             raise CommandFailedError(text, exit_code=EXIT_BAD_FEATURE)
@@ -127,7 +127,7 @@ class Session:
         return client
 
     def default_to(self, credentials: "Credentials") -> None:
-        """Log in with these, unless the options or the mounted Secret name a user."""
+        """Log in with these credentials, unless the options or the mounted Secret name a user."""
         self.client()
         if not self.user and self._given is not None:
             self._given = replace(self._given, user=credentials.user, password=credentials.password)

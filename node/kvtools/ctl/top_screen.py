@@ -40,15 +40,15 @@ class Screen:
         self._console = Console(width=None if is_terminal() else _PIPE_WIDTH)
         self.can_redraw = self._console.is_terminal and not self._console.is_dumb_terminal
         #: How many lines of text and how many tables the last report had.
-        self._lines, self._tables = 6, 4
+        self._line_count, self._table_count = 6, 4
 
     @property
     def rows(self) -> int:
         """How many rows of each table fit, besides a blank line, its header and the row for all others."""
-        return max((self._console.height - self._lines - 1) // self._tables - 3, 1)
+        return max((self._console.height - self._line_count - 1) // self._table_count - 3, 1)
 
     def print(self, report: Report) -> None:
-        self._console.print(self._drawn(report, is_live=False))
+        self._console.print(self._render(report, is_live=False))
 
     async def follow(self, report: Report, next_report: Callable[[], Awaitable[Report]]) -> None:
         """Fill the window with one report after another, until the user quits."""
@@ -56,7 +56,7 @@ class Screen:
         async def redraw(report: Report) -> None:
             while True:
                 title = Text(f"{time.strftime('%H:%M:%S')}  Press {_QUIT_KEY} to quit.", "dim")
-                live.update(Group(title, self._drawn(report, is_live=True)), refresh=True)
+                live.update(Group(title, self._render(report, is_live=True)), refresh=True)
                 report = await next_report()
 
         drawing = asyncio.create_task(redraw(report))
@@ -66,12 +66,12 @@ class Screen:
         with _on_quit_key(drawing.cancel), live, suppress(asyncio.CancelledError):
             await drawing
 
-    def _drawn(self, report: Report, *, is_live: bool) -> Group:
+    def _render(self, report: Report, *, is_live: bool) -> Group:
         console = self._console
         tables = tables_of(report)
         lines = [Text(line.text, _STYLES[line.level]) for line in lines_of(report)]
-        self._lines = sum(len(line.wrap(console, console.width)) for line in lines)
-        self._tables = max(len(tables), 3)
+        self._line_count = sum(len(line.wrap(console, console.width)) for line in lines)
+        self._table_count = max(len(tables), 3)
         parts: list[RenderableType] = [*lines]
         for table in tables:
             parts += ["", _grid(table, console.width, cuts_names=is_live)]

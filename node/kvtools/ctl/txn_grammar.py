@@ -55,7 +55,7 @@ def parse_compare(line: str) -> rpc_pb2.Compare:
     """Parse a comparison.
 
     Raises:
-        ValueError: It isn't one; the message quotes the line.
+        ValueError: The line is malformed; the message quotes the line.
     """
     match = _COMPARE.fullmatch(line.strip(BLANKS))
     if match is None:
@@ -81,7 +81,7 @@ def parse_operation(line: str) -> Operation:
     """Parse a get, put or del request.
 
     Raises:
-        ValueError: It isn't one; the message quotes the line.
+        ValueError: The line is malformed; the message quotes the line.
     """
     words = split_words(line)
     if not words:

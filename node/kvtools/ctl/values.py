@@ -26,19 +26,19 @@ __all__ = [
 #: keys.
 BLANKS = " \t\n\f\r"
 
-_AGE = re.compile(r"(?=[\d.])(?:(?P<days>\d+)d)?(?P<rest>[\d.][\w.]*[smh])?(?: +ago)?")
+_TIME_AGO = re.compile(r"(?=[\d.])(?:(?P<days>\d+)d)?(?P<rest>[\d.][\w.]*[smh])?(?: +ago)?")
 _UNIT_WORD = re.compile(r" *(second|sec|minute|min|hour|day)s?\b")
-#: `_SPELLING` admits only unambiguous times, because `fromisoformat` is too lenient.  That function accepts
-#: any character after the date, reads ``14-05`` as an hour and a zone, and ``14.30`` as 0.3 s past the hour.
-#: It also reads a zone in ``1405-10``, where the user may mean seconds, and a time in ``+02:00`` after a
-#: date, where the user may mean a zone.
+#: `_TIME_FORMAT` admits only unambiguous times, because `fromisoformat` is too lenient.  That function
+#: accepts any character after the date, reads ``14-05`` as an hour and a zone, and ``14.30`` as 0.3 s past
+#: the hour.  It also reads a zone in ``1405-10``, where the user may mean seconds, and a time in ``+02:00``
+#: after a date, where the user may mean a zone.
 _DATE = r"\d{4}(-\d\d-\d\d|\d{4}|-?W\d\d(-?\d)?)"
 _ZONE = r" ?(Z|[+-]\d\d:[0-5]\d(:\d\d)?|\+\d\d([0-5]\d){0,2})"
 _CLOCK = (
     rf"\d\d(:?\d\d)?({_ZONE})?|\d\d:?\d\d ?-\d\d[0-5]\d|\d\d:\d\d ?-(0\d|1[0-2])"
     rf"|\d\d(:\d\d:|\d\d)\d\d([.,]\d+)?({_ZONE}| ?-\d\d([0-5]\d)?)?"
 )
-_SPELLING = re.compile(rf"{_DATE}(([^\dZ+]|\+(?=\d\d:\d\d:|\d{{6}}))({_CLOCK}))?|{_CLOCK}", re.ASCII)
+_TIME_FORMAT = re.compile(rf"{_DATE}(([^\dZ+]|\+(?=\d\d:\d\d:|\d{{6}}))({_CLOCK}))?|{_CLOCK}", re.ASCII)
 
 
 class _Duration(click.ParamType[float]):
@@ -149,11 +149,11 @@ def parse_time(text: str, now: datetime | None = None) -> int:
 
 
 def _moment(text: str, now: datetime) -> datetime:
-    if age := _AGE.fullmatch(_UNIT_WORD.sub(lambda unit: unit[1][0], text)):
-        return now - timedelta(days=int(age["days"] or 0), seconds=parse_duration_s(age["rest"] or "0"))
+    if ago := _TIME_AGO.fullmatch(_UNIT_WORD.sub(lambda unit: unit[1][0], text)):
+        return now - timedelta(days=int(ago["days"] or 0), seconds=parse_duration_s(ago["rest"] or "0"))
     text = re.sub(r" *UTC$", "Z", text.upper())
     text = re.sub(r"^(?=\d:)", "0", text)
-    if not _SPELLING.fullmatch(text):
+    if not _TIME_FORMAT.fullmatch(text):
         raise ValueError(text)
     text = re.sub(r" (?=[Z+-])", "", text)
     if text[2:3] != ":":

@@ -76,12 +76,12 @@ class _Reader:
         """Read a top-level object.  Its first fields show whether it is etcdctl's output or a mapping."""
         fields = self._fields()
         # A formatter may have moved etcdctl's "count" and "more" to the front, where they look like keys.
-        first: list[Entry] = []
+        leading_entries: list[Entry] = []
         names: list[bytes] = []
         while field := next(fields, None):
             line, name = field
             if (name, self.stream.peek()) == ("kvs", "["):
-                yield from self._etcdctl(chain([(line, name)], fields), first)
+                yield from self._etcdctl(chain([(line, name)], fields), leading_entries)
                 return
             entries = list(self._entries(from_string(name, line), line))
             if _is_header(name, entries):
@@ -89,15 +89,15 @@ class _Reader:
                 fields = chain(following, fields)
                 if all(other in ("kvs", "count", "more") for _, other in following):
                     self.is_from_etcdctl = True
-                    yield from self._etcdctl(fields, first)
+                    yield from self._etcdctl(fields, leading_entries)
                     return
-            first += entries
+            leading_entries += entries
             names.append(from_string(name, line))
             if name not in ("count", "more"):
                 break
         for key in names:
             self.on_name(key)
-        yield from first
+        yield from leading_entries
         for line, name in fields:
             self.on_name(key := from_string(name, line))
             yield from self._entries(key, line)

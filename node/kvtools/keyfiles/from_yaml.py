@@ -27,7 +27,7 @@ _TAG: Final = "tag:yaml.org,2002:"
 _TAGS: Final = {None, *(_TAG + name for name in ("str", "binary", "int", "float", "bool", "map", "seq"))}
 #: The most nodes that aliases may expand to.  With nested aliases, a few lines can stand for billions of
 #: values.
-_MAX_COPIES: Final = 200_000
+_MAX_ALIASED_NODES: Final = 200_000
 
 #: A parsed value.  Each item of a mapping or list is paired with its line number.
 Node: TypeAlias = "bytes | dict[bytes, tuple[int, Node]] | list[tuple[int, Node]] | None"
@@ -51,7 +51,7 @@ def read_yaml(
         if has_mapping:
             raise BadFileError(_line(event), "a second document begins. Remove the --- before it")
         has_mapping = True
-        composer = _Composer(events, knows_null=nulls is not None)
+        composer = _Composer(events, parses_null=nulls is not None)
         if isinstance(event, yaml.SequenceStartEvent):
             yield from read_records(composer.records_as_json())
             continue
@@ -70,27 +70,27 @@ def _checked_for_truncation(pieces: Iterator[str]) -> Iterator[str]:
     """Yield the pieces unchanged.  Raise at the end if they are a truncated export."""
     window = "\n"
     lines = 0
-    is_open = False
+    awaits_end_line = False
     for piece in pieces:
         window = window[-len(YAML_START) :] + piece
         lines = lines + piece.count("\n")
         start, end = (window.rfind("\n" + mark.rstrip()) for mark in (YAML_START, YAML_END))
-        is_open = is_open if start == end else start > end
+        awaits_end_line = awaits_end_line if start == end else start > end
         yield piece
-    if is_open:
+    if awaits_end_line:
         raise BadFileError(lines, f"this export is cut off: the line {YAML_END.rstrip()!r} is missing")
 
 
 class _Composer:
     """Builds one top-level value at a time, so that a flat file may have any size."""
 
-    def __init__(self, events: Iterator[Any], *, knows_null: bool) -> None:
+    def __init__(self, events: Iterator[Any], *, parses_null: bool) -> None:
         #: Without --nulls, and outside a list of records, the word null is text like any other.
-        self._knows_null = knows_null
+        self._parses_null = parses_null
         self._events = events
         #: For each anchor, its node and the number of nodes that it expands to.
         self._anchors: dict[str, tuple[Node, int]] = {}
-        self._nodes = self._copies = 0
+        self._nodes = self._aliased_nodes = 0
 
     def fields(self, depth: int) -> Iterator[tuple[bytes | None, int, Node]]:
         """Yield the fields up to the end of a mapping.  The name of a merge (<<) is None."""
@@ -106,7 +106,7 @@ class _Composer:
         """Yield the rest of a list, with each record on the line that it has in the file."""
         line = 1
         separator = ""
-        self._knows_null = True
+        self._parses_null = True
         yield "["
         while not isinstance(event := next(self._events), yaml.SequenceEndEvent):
             node = self._node(event, 0)
@@ -124,7 +124,7 @@ class _Composer:
 
     def _node(self, event: Any, depth: int, *, is_name: bool = False) -> Node:
         line = _line(event)
-        nodes_before = self._nodes + self._copies
+        nodes_before = self._nodes + self._aliased_nodes
         if isinstance(event, yaml.AliasEvent):
             return self._alias(str(event.anchor), line)
         if event.tag not in _TAGS:
@@ -140,20 +140,22 @@ class _Composer:
             while not isinstance(item := next(self._events), yaml.SequenceEndEvent):
                 node.append((_line(item), self._node(item, depth + 1)))
         elif _is_null(event) and not is_name:
-            node = None if self._knows_null else event.value.encode()
+            node = None if self._parses_null else event.value.encode()
         elif not _is_empty_scalar(event):
             node = (from_base64 if event.tag == _TAG + "binary" else from_string)(event.value, line)
         if event.anchor:
-            self._anchors[event.anchor] = node, self._nodes + self._copies - nodes_before
+            self._anchors[event.anchor] = node, self._nodes + self._aliased_nodes - nodes_before
         return node
 
     def _alias(self, anchor: str, line: int) -> Node:
         if anchor not in self._anchors:
             raise BadFileError(line, f"no anchor &{anchor} ends before this. Quote text that begins with *")
         node, size = self._anchors[anchor]
-        self._copies += size
-        if self._copies > _MAX_COPIES:
-            raise BadFileError(line, f"the aliases stand for more than {_MAX_COPIES:,} names and values")
+        self._aliased_nodes += size
+        if self._aliased_nodes > _MAX_ALIASED_NODES:
+            raise BadFileError(
+                line, f"the aliases stand for more than {_MAX_ALIASED_NODES:,} names and values"
+            )
         return node
 
     def _mapping(self, depth: int) -> Node:

@@ -24,15 +24,15 @@ class JsonStream:
     def __init__(self, pieces: Iterator[str]) -> None:
         self._pieces = pieces
         self._text = ""
-        self._position = self._counted = 0
+        self._position = self._lines_counted_to = 0
         self._line = 1
         self._decode = json.JSONDecoder(
             parse_int=Number, parse_float=Number, parse_constant=Number, object_pairs_hook=self._object
         ).raw_decode
 
     def line(self) -> int:
-        self._line += self._text.count("\n", self._counted, self._position)
-        self._counted = self._position
+        self._line += self._text.count("\n", self._lines_counted_to, self._position)
+        self._lines_counted_to = self._position
         return self._line
 
     def peek(self) -> str:
@@ -97,7 +97,7 @@ class JsonStream:
             return False
         self.line()
         self._text = self._text[self._position :] + piece
-        self._position = self._counted = 0
+        self._position = self._lines_counted_to = 0
         return True
 
     def _object(self, fields: list[tuple[str, object]]) -> dict[str, object]:

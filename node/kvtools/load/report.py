@@ -37,7 +37,7 @@ ORDERS: Final = {
     "refused": ("refused_per_s",),
 }
 
-#: "rest" is the row that sums up everything without a row of its own.
+#: "rest" is the row that sums up everything that has no separate row.
 Kind = Literal["user", "host", "prefix", "rest"]
 
 
@@ -235,7 +235,7 @@ def _load(kind: Kind, name: str, rows: Sequence[tuple[LoadRow, int]]) -> Load:
     def rate(counter: str) -> float:
         return sum(_rate(getattr(row, counter), period_ms) for row, period_ms in rows)
 
-    timed = rate("reads") + rate("writes")
+    requests_per_s = rate("reads") + rate("writes")
     return Load(
         kind=kind,
         name=name,
@@ -248,7 +248,9 @@ def _load(kind: Kind, name: str, rows: Sequence[tuple[LoadRow, int]]) -> Load:
         sent_bytes_per_s=rate("sent_bytes"),
         events_per_s=rate("events"),
         watches=sum(row.watches for row, _ in rows),
-        latency_ms=rate("duration_us") / timed / 1000 if timed and rate("duration_us") else None,
+        latency_ms=rate("duration_us") / requests_per_s / 1000
+        if requests_per_s and rate("duration_us")
+        else None,
     )
 
 
@@ -293,11 +295,11 @@ def _space(answers: Sequence[TopResponse], reference: TopResponse) -> Space:
     fullest = min(
         answers, key=lambda answer: (not answer.quota_bytes, answer.quota_bytes - answer.used_bytes)
     )
-    room_bytes = fullest.quota_bytes - fullest.used_bytes
+    free_bytes = fullest.quota_bytes - fullest.used_bytes
 
     def forecast(trend: Trend) -> Forecast:
         pace = _rate(trend.grown_bytes, trend.period_ms)
-        full_in_s = 0.0 if room_bytes <= 0 else room_bytes / pace if pace > 0 else None
+        full_in_s = 0.0 if free_bytes <= 0 else free_bytes / pace if pace > 0 else None
         return Forecast(trend.period_ms / 1000, pace, full_in_s if fullest.quota_bytes else None)
 
     return Space(

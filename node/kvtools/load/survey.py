@@ -28,7 +28,7 @@ async def survey(client: Client, limit: int, order: str = "cost", prefix: bytes 
     Failures are part of the report.
     """
     report, usage = await asyncio.gather(
-        _load(client, limit, order, prefix), _outcome(client.quotas.usage(limit=limit))
+        _load(client, limit, order, prefix), _result_or_error(client.quotas.usage(limit=limit))
     )
     report.inside = as_text(prefix)
     if not isinstance(usage, KvClientError):
@@ -47,11 +47,11 @@ async def _load(client: Client, limit: int, order: str, prefix: bytes) -> Report
         calls = (
             client.maintenance.load(url, limit=max(limit, _ROWS_PER_MEMBER), prefix=prefix) for url in new
         )
-        outcomes.update(zip(new, await asyncio.gather(*map(_outcome, calls)), strict=True))
+        outcomes.update(zip(new, await asyncio.gather(*map(_result_or_error, calls)), strict=True))
 
-    # The user's endpoints go first, because the advertised ones may be unreachable from here.
+    # The user's endpoints go first, because the advertised URLs may be unreachable from here.
     listed, _ = await asyncio.gather(
-        _outcome(client.cluster.list_members(is_linearizable=False)), ask(client.endpoints)
+        _result_or_error(client.cluster.list_members(is_linearizable=False)), ask(client.endpoints)
     )
     if isinstance(listed, KvClientError):
         return Report(error=str(listed))
@@ -59,7 +59,9 @@ async def _load(client: Client, limit: int, order: str, prefix: bytes) -> Report
     await ask(url for member in listed.members if member.ID not in answers for url in member.clientURLs)
     answers = _by_member(outcomes.values(), listed)
     failures = {url: outcome for url, outcome in outcomes.items() if isinstance(outcome, KvClientError)}
-    report = add_up(list(answers.values()), limit, order) if answers else Report(error=_why_none(failures))
+    report = (
+        add_up(list(answers.values()), limit, order) if answers else Report(error=_no_answer_reason(failures))
+    )
     # A member that was added, but has never started, has no clients.
     started = (member for member in listed.members if member.clientURLs or member.ID in answers)
     report.members = sorted(
@@ -69,7 +71,7 @@ async def _load(client: Client, limit: int, order: str, prefix: bytes) -> Report
     return report
 
 
-async def _outcome(call: Awaitable[T]) -> T | KvClientError:
+async def _result_or_error(call: Awaitable[T]) -> T | KvClientError:
     try:
         return await call
     except KvClientError as error:
@@ -90,7 +92,7 @@ def _by_member(outcomes: Iterable[object], listed: rpc_pb2.MemberListResponse) -
     }
 
 
-def _why_none(failures: Mapping[str, KvClientError]) -> str:
+def _no_answer_reason(failures: Mapping[str, KvClientError]) -> str:
     if any(error.code is StatusCode.UNIMPLEMENTED for error in failures.values()):
         return f"the server is etcd or an older kvcluster: {_UNSUPPORTED}"
     return str(next(iter(failures.values()), "another cluster answers at the members' addresses"))

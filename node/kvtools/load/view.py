@@ -13,7 +13,7 @@ Level = Literal["", "warning", "bad"]
 
 _DAY_S: Final = 86400
 _NEARLY_FULL: Final = 0.8
-#: A narrow terminal drops the last ones first.
+#: A narrow terminal drops the last columns first.
 _LOAD_COLUMNS: Final = (
     "Cores", "Reads/s", "Writes/s", "Refused/s", "Watches", "Bytes/s", "Latency", "Other/s", "Events/s",
 )  # fmt: skip
@@ -55,7 +55,7 @@ def lines_of(report: Report) -> Iterator[Line]:
     if report.memory is not None:
         yield from _memory(report.memory)
     yield from _space(report.space)
-    yield from _fastest(report)
+    yield from _fastest_growing(report)
     if report.quota_error:
         yield Line(f"The quotas are unknown: {_printable(report.quota_error)}", "warning")
     if report.is_counting_quotas:
@@ -128,8 +128,8 @@ def _space(space: Space) -> Iterator[Line]:
         yield Line(f"The store is full: it has {used}.", "bad")
         return
     yield Line(f"The store has {used} ({int(100 * ratio)}%).", "warning" if ratio >= _NEARLY_FULL else "")
-    has_lasting = space.lasting.period_s > 2 * space.recent.period_s
-    for forecast in (space.recent, space.lasting) if has_lasting else (space.recent,):
+    has_long_term = space.lasting.period_s > 2 * space.recent.period_s
+    for forecast in (space.recent, space.lasting) if has_long_term else (space.recent,):
         period = f"the last {_duration(forecast.period_s)}"
         if forecast.full_in_s is None:
             yield Line(f"The store has not grown in {period}.")
@@ -139,7 +139,7 @@ def _space(space: Space) -> Iterator[Line]:
             yield Line(f"{pace}, the store is full in {_duration(forecast.full_in_s)}.", level)
 
 
-def _fastest(report: Report) -> Iterator[Line]:
+def _fastest_growing(report: Report) -> Iterator[Line]:
     paces: dict[str, list[str]] = {}
     for row in report.growth[:1]:
         if row.kind == "prefix" and row.written_bytes_per_s:

@@ -123,20 +123,22 @@ class LocalCluster(Members[Member]):
         self, size: int | None, first_port: int | None, preferred_port: int
     ) -> list[list[int]]:
         path = self.directory / _PORTS_FILE
-        saved = _read_ports(path)
-        if not saved:
+        saved_ports = _read_ports(path)
+        if not saved_ports:
             _check_no_data(self.directory)
-        if saved and size not in (None, len(saved)):
-            raise ValueError(f"the cluster in {self.directory} has the size {len(saved)}, not {size}")
-        wanted = saved or [[0, 0, 0] for _ in range(size or 1)]
-        _check_range("the port", first_port, _MAX_PORT + 1 - len(wanted))
+        if saved_ports and size not in (None, len(saved_ports)):
+            raise ValueError(f"the cluster in {self.directory} has the size {len(saved_ports)}, not {size}")
+        requested_ports = saved_ports or [[0, 0, 0] for _ in range(size or 1)]
+        _check_range("the port", first_port, _MAX_PORT + 1 - len(requested_ports))
         if first_port:
-            wanted = [[first_port + n, *member_ports[1:]] for n, member_ports in enumerate(wanted)]
-        elif preferred_port and not saved and reserve_port(preferred_port):
+            requested_ports = [
+                [first_port + n, *member_ports[1:]] for n, member_ports in enumerate(requested_ports)
+            ]
+        elif preferred_port and not saved_ports and reserve_port(preferred_port):
             release_port(preferred_port)
-            wanted[0][0] = preferred_port
-        ports = [[self._reserve(port) for port in member_ports] for member_ports in wanted]
-        if ports != saved:
+            requested_ports[0][0] = preferred_port
+        ports = [[self._reserve(port) for port in member_ports] for member_ports in requested_ports]
+        if ports != saved_ports:
             write_file(path, json.dumps(ports).encode())
         return ports
 

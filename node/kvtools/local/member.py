@@ -180,13 +180,13 @@ class Member:
     def leads(self) -> bool:
         """Return whether the member is the leader of a quorum."""
 
-        def says_so() -> bool:
+        def reports_leading() -> bool:
             return "\netcd_server_is_leader 1" in self.http_get("/metrics", timeout_s=5.0)[1]
 
         try:
             # Check again after /readyz: a leader that was frozen learns of its successor only when it
             # contacts the other members.
-            return not self.is_paused and says_so() and self.passes("/readyz") and says_so()
+            return not self.is_paused and reports_leading() and self.passes("/readyz") and reports_leading()
         except NO_ANSWER:
             return False
 
@@ -223,7 +223,7 @@ class Member:
         # Variables such as ETCD_NAME are meant for another server, and would conflict with the flags.
         foreign = ("ETCD_", "NOTIFY_SOCKET")
         environment = {name: text for name, text in os.environ.items() if not name.startswith(foreign)}
-        # In a process group of its own, the member survives a Ctrl-C that the parent handles.
+        # In a separate process group, the member survives a Ctrl-C that the parent handles.
         return subprocess.Popen(
             argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment, process_group=0
         )

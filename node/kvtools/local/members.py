@@ -15,9 +15,9 @@ class Members(Generic[M]):
 
     def __init__(self, members: Iterable[M]) -> None:
         self.members = list(members)
-        everyone = ",".join(f"{member.name}={member.peer_url}" for member in self.members)
+        initial_cluster = ",".join(f"{member.name}={member.peer_url}" for member in self.members)
         for member in self.members:
-            member.flags["initial-cluster"] = everyone
+            member.flags["initial-cluster"] = initial_cluster
 
     @property
     def endpoints(self) -> list[str]:
@@ -42,12 +42,12 @@ class Members(Generic[M]):
                 member.resume()
         for member in self.members:
             member.wait_serving(timeout_s)
-        # A member may serve before the others know its client URL. A client would then find too few.
-        everyone = {
+        # A member may serve before the others know its client URL. A client would then miss that member.
+        client_urls = {
             url for member in self.members for url in member.flags["advertise-client-urls"].split(",")
         }
         for member in self.members:
-            member.wait_knowing(everyone, timeout_s)
+            member.wait_knowing(client_urls, timeout_s)
 
     def stop(self) -> None:
         """Kill all running members, including frozen ones."""

@@ -23,7 +23,7 @@ _PORTS: Final = range(20_000, 32_000)
 _ATTEMPTS: Final = 400
 
 # File locks don't exclude the threads of one process.
-_held: Final[dict[int, object]] = {}
+_reserved_ports: Final[dict[int, object]] = {}
 
 
 def free_port() -> int:
@@ -38,8 +38,8 @@ def free_port() -> int:
 def reserve_port(port: int) -> bool:
     """Reserve ``port``; return False if it is reserved or in use."""
     locks = _lock_file()
-    mine = object()
-    if _held.setdefault(port, mine) is not mine:
+    token = object()
+    if _reserved_ports.setdefault(port, token) is not token:
         return False
     try:
         fcntl.lockf(locks, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
@@ -54,7 +54,7 @@ def reserve_port(port: int) -> bool:
 
 def release_port(port: int) -> None:
     fcntl.lockf(_lock_file(), fcntl.LOCK_UN, 1, port)
-    del _held[port]
+    del _reserved_ports[port]
 
 
 @functools.cache

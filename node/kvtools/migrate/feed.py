@@ -25,7 +25,7 @@ _QUEUED_BYTES: Final = 8 << 20
 class Feed:
     """A queue between `read` and `write`.
 
-    One request is in flight at a time, and the next batches the backlog.
+    One request is in flight at a time, and the next request carries the changes that were queued meanwhile.
     """
 
     def __init__(self, reader: ChangeReader, steps: Steps, revision: int) -> None:

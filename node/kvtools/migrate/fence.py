@@ -6,9 +6,9 @@ kinds:
 - A kvcluster whose members all support fences (feature level 2) stores the owner itself, and stays healthy.
 - etcd gets a CORRUPT alarm with the owner as its member ID.  NOSPACE would allow deletions and expiries.
 - An older kvcluster stores any alarm that a client raises under member ID 0, like a real alarm.  So the
-  switch first grants a lease as its claim.  During the alarm no lease can begin or end, and the lowest claim
-  owns the alarm.  A source that is out of space grants no leases, so there the claim is an additional NOSPACE
-  alarm, which keeps its ID.
+  switch first grants a lease whose ID names the switch: its claim.  During the alarm no lease can begin or
+  end, and the lowest claim owns the alarm.  A source that is out of space grants no leases, so there the
+  claim is an additional NOSPACE alarm, which keeps its ID.
 """
 
 import asyncio
@@ -44,7 +44,7 @@ __all__ = ["FENCED", "HASH_TIMEOUT_S", "Fence", "has_own_fence", "is_claim", "ne
 FENCED: Final = "etcdserver: corrupt cluster"
 _NO_ID: Final = 0
 #: The upper 32 bits of each claim's ID: "kvfc" in ASCII.
-_CLAIM: Final = 0x6B766663
+_CLAIM_PREFIX: Final = 0x6B766663
 #: If a follower (the `kvctl migrate` process) dies between its claim and its alarm, the claim blocks other
 #: switches for this long.
 _CLAIM_TTL_S: Final = 30
@@ -56,14 +56,14 @@ class Fence:
 
     Args:
         raised: The switches that are known to have raised an alarm without an ID; `put_up` adds to it.
-            A claim alone is no proof: its follower may have died, and a real alarm may have come then.
+            A claim alone doesn't prove that: its process may have died before a real alarm was raised.
     """
 
     def __init__(self, source: Client, owner: int, raised: set[int] | None = None) -> None:
         self._source = source
         self._owner = owner
         self._alarm_owners = set() if raised is None else raised
-        self._claim = _CLAIM << 32 | owner & 0xFFFFFFFF
+        self._claim_id = _CLAIM_PREFIX << 32 | owner & 0xFFFFFFFF
 
     async def obstacle(self) -> str:
         """Return a message if another fence or a CORRUPT alarm blocks the source's writes, and else ""."""
@@ -86,7 +86,7 @@ class Fence:
             return True
         owners = {alarm.memberID for alarm in await self._alarms()} - await member_ids(self._source)
         if _NO_ID in owners:
-            return bool(claims := await self._winning_claims()) and self._claim not in claims
+            return bool(claims := await self._winning_claims()) and self._claim_id not in claims
         return bool(owners - {self._owner})
 
     async def check_in_charge(self) -> None:
@@ -135,16 +135,17 @@ class Fence:
             resume = FollowRequest(step=FollowRequest.RESUME_WRITES, switch_id=self._owner)
             await control.step(self._source, resume)
         while True:
-            # While the claim exists, the alarm of a rival that has lost can still become this switch's.
+            # While the claim exists, an alarm that a losing switch raises can still count as this switch's
+            # alarm.
             await self._revoke_claim()
-            own = [alarm for alarm in await self._alarms() if await self._owns(alarm)]
-            if not own:
+            own_alarms = [alarm for alarm in await self._alarms() if await self._owns(alarm)]
+            if not own_alarms:
                 return
-            if own[0].memberID == _NO_ID and await _members_differ(self._source):
+            if own_alarms[0].memberID == _NO_ID and await _members_differ(self._source):
                 # The members' data really differ, so the alarm may be real and must stay.
                 self._alarm_owners.discard(self._owner)
             else:
-                await self._source.maintenance.disarm(own[0])
+                await self._source.maintenance.disarm(own_alarms[0])
 
     async def _alarms(self, kind: int = AlarmType.CORRUPT) -> list[AlarmMember]:
         alarms = (await self._source.maintenance.alarms()).alarms
@@ -153,9 +154,9 @@ class Fence:
     async def _owns(self, alarm: AlarmMember) -> bool:
         if alarm.memberID != _NO_ID:
             return alarm.memberID == self._owner
-        return self._owner in self._alarm_owners and self._claim in await self._winning_claims()
+        return self._owner in self._alarm_owners and self._claim_id in await self._winning_claims()
 
-    async def _claims(self) -> set[int]:
+    async def _lease_claims(self) -> set[int]:
         return {lease.ID for lease in (await self._source.lease.list()).leases if is_claim(lease.ID)}
 
     async def _alarm_claims(self) -> set[int]:
@@ -167,13 +168,13 @@ class Fence:
         A switch proceeds only if its alarm was the sole claim.  That is true for at most one of these claims,
         and only that switch is in `_alarm_owners`.
         """
-        return {min(leases)} if (leases := await self._claims()) else await self._alarm_claims()
+        return {min(leases)} if (leases := await self._lease_claims()) else await self._alarm_claims()
 
     async def _claim_by_alarm(self) -> None:
         self._alarm_owners.discard(self._owner)
-        claim = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=self._claim, alarm=AlarmType.NOSPACE)
+        claim = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=self._claim_id, alarm=AlarmType.NOSPACE)
         await self._source.call(ALARM, claim)
-        if await self._winning_claims() != {self._claim} or await self._alarms():
+        if await self._winning_claims() != {self._claim_id} or await self._alarms():
             raise FollowError(
                 "another cluster has begun to take over from the source.  If that cluster is gone, run"
                 " `kvctl alarm disarm` at the source"
@@ -184,21 +185,23 @@ class Fence:
         self._alarm_owners.add(self._owner)
         await self._revoke_claim()  # an earlier follower's claim may be about to expire
         try:
-            await self._source.call(LEASE_GRANT, LeaseGrantRequest(ID=self._claim, TTL=_CLAIM_TTL_S))
+            await self._source.call(LEASE_GRANT, LeaseGrantRequest(ID=self._claim_id, TTL=_CLAIM_TTL_S))
         except NoSpaceError:
             await self._claim_by_alarm()
             return
-        if await self._claims() != {self._claim}:
+        if await self._lease_claims() != {self._claim_id}:
             raise FollowError(
                 f"another cluster has begun to take over from the source in the last {_CLAIM_TTL_S} s"
             )
 
     async def _revoke_claim(self) -> None:
-        if self._claim in await self._alarm_claims() and not await self.is_up():
-            await self._source.maintenance.disarm(AlarmMember(memberID=self._claim, alarm=AlarmType.NOSPACE))
-        if self._owner in self._alarm_owners and self._claim in await self._claims():
+        if self._claim_id in await self._alarm_claims() and not await self.is_up():
+            await self._source.maintenance.disarm(
+                AlarmMember(memberID=self._claim_id, alarm=AlarmType.NOSPACE)
+            )
+        if self._owner in self._alarm_owners and self._claim_id in await self._lease_claims():
             try:
-                await self._source.lease.revoke(self._claim)
+                await self._source.lease.revoke(self._claim_id)
             except KvClientError as error:
                 if error.text != FENCED:
                     raise
@@ -217,7 +220,7 @@ class Fence:
 
 def is_claim(number: int) -> bool:
     """Whether this ID of a lease or an alarm is a switch's claim."""
-    return number >> 32 == _CLAIM
+    return number >> 32 == _CLAIM_PREFIX
 
 
 async def needs_alarm(source: Client) -> bool:

@@ -122,7 +122,7 @@ def fill_requests(
     #: to empty bytes if the cluster lacks that version.  The cluster deletes all other keys.  This is needed
     #: only if the source has compacted the deletions since ``revision``.
     kept: dict[int, bytes] | None = {} if 1 < revision < compact_revision else None
-    newer: Iterable[Record] = ()
+    newer_records: Iterable[Record] = ()
     rest = (record for record in records if record[0] < REVISION_PREFIX or not is_seal_key(record[0]))
     for key, value in rest:
         if key.startswith(LEASE_PREFIX):
@@ -132,13 +132,13 @@ def fill_requests(
         elif key >= REVISION_PREFIX:
             main, _, is_deletion = split_revision_key(key)
             if main > revision:
-                newer = chain([(key, value)], rest)
+                newer_records = chain([(key, value)], rest)
                 break
             if kept is not None and is_deletion:
                 kept.pop(hash(key_of_record(value)), None)
             elif kept is not None:
-                is_there = digests is None or digest_of(KeyValue.FromString(value)) in digests
-                kept[hash(key_of_record(value))] = key[1:] if is_there else b""
+                is_in_copy = digests is None or digest_of(KeyValue.FromString(value)) in digests
+                kept[hash(key_of_record(value))] = key[1:] if is_in_copy else b""
     if kept and not all(kept.values()):
         raise OtherSourceError(
             f"the source's keys from before revision {revision + 1} differ from the copy's"
@@ -148,7 +148,7 @@ def fill_requests(
         # Send the users first to an empty cluster (revision 1).  Without authentication, anybody could end
         # the fill and read the keys that have arrived.
         yield FollowRequest(step=FollowRequest.CHANGES, data=users_change.encode())
-    revisions = ((main, dict(group)) for main, group in groupby(newer, _main_revision))
+    revisions = ((main, dict(group)) for main, group in groupby(newer_records, _main_revision))
     pieces: Iterable[tuple[int, dict[bytes, bytes]]] = revisions
     if kept is not None:
         first = next(revisions, (0, {}))

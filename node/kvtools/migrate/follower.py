@@ -4,12 +4,12 @@ It is a client of both, not a Raft follower, and keeps all its state in the targ
 
 1.  Attach: register with the target, which then refuses the requests (`Steps`) of earlier attempts.
 2.  Fill: copy a snapshot of the source, if the target has no complete copy yet.
-3.  Prove that the source still has the history from which the copy was made (`Proof`).
+3.  Check that the source still has the history from which the copy was made (`HistoryCheck`).
 4.  Follow: apply the source's changes (`Feed`), and forward clients' writes to it (`Relays`, `Forwarder`).
 5.  Switch, on request: block the source's writes with a `Fence`, and promote the target (`Switch`).
 
 An error ends the attempt, and the next one starts from what the target has.  All calls to the source use one
-connection.  A new connection needs a new proof, because the source may have been restored meanwhile.
+connection.  A new connection needs a new check, because the source may have been restored meanwhile.
 """
 
 import asyncio
@@ -94,12 +94,12 @@ class Follower:
         #: Set once this follower has attached.
         self._steps: Steps | None = None
         self._replace_copy_at = replaces_at
-        self._proof: Proof | None = None
+        self._history_check: Proof | None = None
         #: The IDs of the switches that have raised an alarm without a member ID at the source; see `Fence`.
         self._alarm_owners: set[int] = set()
         #: Whether another fence or an alarm blocks the source's writes.  The source's revision then says
         #: nothing about the lag.
-        self._is_source_stopped = False
+        self._is_source_blocked = False
         #: False if the target may have switched before this process started.
         self._saw_unswitched = False
         self._backoff = Backoff(_FIRST_RETRY_S, _MAX_RETRY_S)
@@ -157,17 +157,19 @@ class Follower:
                 await self._back_off(error)
 
     async def _retry_on_connection(self, source: Client) -> None:
-        """Repeat attempts until the connection is lost.  They share one proof, which can take long."""
-        proof = self._proof = Proof(source, self._target, self._replace_copy_at, self._scratch)
+        """Repeat attempts until the connection is lost.  They share one history check, which can be slow."""
+        history_check = self._history_check = Proof(
+            source, self._target, self._replace_copy_at, self._scratch
+        )
         while True:
             try:
-                await self._attempt(proof)
+                await self._attempt(history_check)
             except FollowError as error:
                 with suppress(KvClientError, FollowError):
                     await self._give_up(source, error)
                 raise
             except (ConnectionLostError, ForeignArchiveError):
-                self._proof = None
+                self._history_check = None
                 with suppress(TimeoutError):  # the writes under way may still get their answers
                     await asyncio.wait_for(self._forwarder.drain(), _STATUS_INTERVAL_S)
                 raise
@@ -199,7 +201,8 @@ class Follower:
     async def _checked_status(self) -> FollowStatusResponse:
         """Return the target's status.  Raise if it has switched, or if this follower must stop.
 
-        Also copy from the status whether a switch may have fenced the source, and which one raised an alarm.
+        Also copy from the status whether a switch may have fenced the source, and which switch raised an
+        alarm.
         """
         status = await control.status(self._target)
         state = status.state
@@ -213,8 +216,7 @@ class Follower:
         self._forwarder.is_fencing = bool(state.fence_id)
         if state.alarm_id:
             self._alarm_owners.add(state.alarm_id)
-        # A verdict means that the source was not proven to continue the copy.  Only --replace-copy-at
-        # overrides it.
+        # The target remembers a failed history check.  Only --replace-copy-at overrides that result.
         if control.has_verdict(state) and status.header.revision != self._replace_copy_at:
             raise FollowError(state.problem)
         return status
@@ -232,31 +234,31 @@ class Follower:
                 f" {state.switched_revision}.  Another move needs a new cluster ({error})"
             ) from None
 
-    async def _attempt(self, proof: Proof) -> None:
-        source = proof.source
+    async def _attempt(self, history_check: Proof) -> None:
+        source = history_check.source
         forwarder = self._forwarder
-        steps, state = await self._attach(proof)
+        steps, state = await self._attach(history_check)
         if _has_stale_fence(state):
             await lift_fence(source, steps, state.fence_id, self._alarm_owners)
         await control.finish_refill(self._target, state)
         status = await self._checked_status()
         if status.state.phase == FollowState.FILLING:
             forwarder.problem = ""
-            await proof.complete(steps, status)
-        if not proof.is_proven:
+            await history_check.complete(steps, status)
+        if not history_check.is_proven:
             forwarder.problem = "the follower is comparing the source's history with the copy"
             self._relays.report()
-        await proof.prepare(steps, await self._checked_status())
+        await history_check.prepare(steps, await self._checked_status())
         if steps.attempt > control.UNCHECKED:
             # An attempt ID above UNCHECKED marks the copy as not yet compared with the source.  The
             # comparison has now passed, so start a new attempt, whose ID clears the mark.
             return
         forwarder.source = source
         forwarder.source_id = state.source_id
-        await self._follow(proof, steps)
+        await self._follow(history_check, steps)
 
-    async def _attach(self, proof: Proof) -> tuple[Steps, FollowState]:
-        source = proof.source
+    async def _attach(self, history_check: Proof) -> tuple[Steps, FollowState]:
+        source = history_check.source
         status = await self._checked_status()
         await prefer_voter(self._target)
         header = await current(source)
@@ -264,23 +266,23 @@ class Follower:
         # target is empty (revision 1), so a source with a higher revision is another cluster.
         if (header.cluster_id, header.revision) == (status.header.cluster_id, 1):
             raise FollowError("a cluster can't follow itself: --from and --endpoints name the same one")
-        wanted = FollowState(
+        new_state = FollowState(
             source_id=header.cluster_id,
             source=",".join(self._source.endpoints),
             follower=self._id,
-            attempt=proof.new_attempt(status),
+            attempt=history_check.new_attempt(status),
             passes_on=self._forwards_requests,
         )
-        attach = FollowRequest(step=FollowRequest.ATTACH, attach=wanted, revision=self._replace_copy_at)
+        attach = FollowRequest(step=FollowRequest.ATTACH, attach=new_state, revision=self._replace_copy_at)
         attached = await Steps(self._target, status.state.attempt).send(attach)
-        self._steps = Steps(self._target, wanted.attempt)
+        self._steps = Steps(self._target, new_state.attempt)
         return self._steps, attached.state
 
-    async def _follow(self, proof: Proof, steps: Steps) -> None:
-        source = proof.source
+    async def _follow(self, history_check: Proof, steps: Steps) -> None:
+        source = history_check.source
         status = await self._checked_status()
         revision = status.header.revision
-        auth = (status.auth_revision, status.is_auth_enabled) if proof.has_users else None
+        auth = (status.auth_revision, status.is_auth_enabled) if history_check.has_users else None
         reader = ChangeReader(
             source,
             status.state.source_id,
@@ -294,19 +296,19 @@ class Follower:
         # The target's quota rules are unknown, so the first poll must send the source's.
         reader.told_quotas = None
         if status.has_level_2:
-            await proof.note(steps, revision)
+            await history_check.note(steps, revision)
         feed = self._forwarder.feed = Feed(reader, steps, revision)
         try:
             await until_one_fails(
                 feed.read(),
                 feed.write(),
-                self._serve_switches(proof, steps, feed),
-                proof.keep_notes(steps, feed),
+                self._serve_switches(history_check, steps, feed),
+                history_check.keep_notes(steps, feed),
             )
         except CompactedError as error:
             if (error.compact_revision or 0) <= feed.revision + 1:
                 raise
-            proof.needs_refill = True
+            history_check.needs_refill = True
             self._set_problem(
                 f"the source has compacted its history up to revision {error.compact_revision}, but this"
                 f" cluster has only {feed.revision}; it is filled again from a snapshot"
@@ -315,14 +317,14 @@ class Follower:
             self._forwarder.feed = None
             feed.close()
 
-    async def _serve_switches(self, proof: Proof, steps: Steps, feed: Feed) -> None:
+    async def _serve_switches(self, history_check: Proof, steps: Steps, feed: Feed) -> None:
         """Poll the target for a request to switch, and carry it out.
 
         The same loop lifts stale fences, looks for other fences, and enables quotas once they are supported.
         """
-        source = proof.source
+        source = history_check.source
         await feed.sync()
-        proof.has_users = True
+        history_check.has_users = True
         self._backoff.reset()
         log.info("following at revision %d", feed.revision)
         for tick in count():
@@ -330,7 +332,7 @@ class Follower:
             state = status.state
             if status.has_level_2:
                 feed.allow_quotas()
-            if self._is_source_stopped or tick % _TICKS_PER_FENCE_CHECK == 0:
+            if self._is_source_blocked or tick % _TICKS_PER_FENCE_CHECK == 0:
                 await self._check_other_fences(source, state)
             if _has_stale_fence(state):
                 await lift_fence(source, steps, state.fence_id, self._alarm_owners)
@@ -350,7 +352,7 @@ class Follower:
         self._forwarder.spares_probes = not await needs_alarm(source)
         fence = Fence(source, state.fence_id, self._alarm_owners)
         obstacle = await fence.obstacle()
-        self._is_source_stopped = bool(obstacle)
+        self._is_source_blocked = bool(obstacle)
         self._set_problem(obstacle, has_rival=bool(obstacle) and await fence.has_rival())
 
     async def _report_forever(self) -> None:
@@ -360,13 +362,17 @@ class Follower:
 
     async def _source_revision(self) -> int:
         """Return the source's revision, from which members compute their lag; 0 if it can't be trusted."""
-        proof = self._proof
+        history_check = self._history_check
         loop = asyncio.get_running_loop()
-        if proof is not None and (proof.is_proven or proof.is_filling) and not self._is_source_stopped:
+        if (
+            history_check is not None
+            and (history_check.is_proven or history_check.is_filling)
+            and not self._is_source_blocked
+        ):
             deadline_s = loop.time() + _REPORT_TIMEOUT_S
             with suppress(KvClientError, ClientClosedError, TimeoutError):
                 async with asyncio.timeout_at(deadline_s):
-                    header = await current(proof.source)
+                    header = await current(history_check.source)
                 if loop.time() < deadline_s:  # this process may have been frozen
                     return header.revision
         return 0

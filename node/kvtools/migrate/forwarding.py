@@ -38,10 +38,10 @@ _PATHS: Final = {
     RelayCall.LEASE_TIME_TO_LIVE: methods.LEASE_TIME_TO_LIVE.path,
     RelayCall.LEASE_LEASES: methods.LEASE_LEASES.path,
 }
-_REPEATABLE: Final = frozenset(
+_IDEMPOTENT: Final = frozenset(
     {RelayCall.REVISION, RelayCall.LEASE_KEEP_ALIVE, RelayCall.LEASE_TIME_TO_LIVE, RelayCall.LEASE_LEASES}
 )
-#: The answers to these have the source's newest revision.
+#: The answers to these calls have the source's newest revision.
 _LINEARIZABLE: Final = frozenset({RelayCall.REVISION, RelayCall.PUT, RelayCall.DELETE_RANGE, RelayCall.TXN})
 
 
@@ -88,7 +88,7 @@ class Forwarder:
 
     async def answer(self, call: RelayCall) -> RelayAnswer:
         feed = self.feed
-        is_write = call.method not in _REPEATABLE
+        is_write = call.method not in _IDEMPOTENT
         if feed is None or (self._is_paused and is_write):
             return RelayAnswer(id=call.id, may_repeat=True, text=self.problem or "the switch is under way")
         self._writes_in_flight += is_write
@@ -101,12 +101,12 @@ class Forwarder:
         except (BackupError, ConnectionLostError) as error:
             return RelayAnswer(id=call.id, may_repeat=True, text=str(error))
         except KvClientError as error:
-            is_lost = error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
+            is_unavailable = error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
             was_not_applied = isinstance(error, ConnectionFailedError) or was_refused(error.text)
             is_fenced = error.text == FENCED or (was_fencing and error.code is StatusCode.FAILED_PRECONDITION)
-            if was_not_applied or is_fenced or (is_lost and not is_write):
+            if was_not_applied or is_fenced or (is_unavailable and not is_write):
                 return RelayAnswer(id=call.id, may_repeat=True, text=f"the source has failed: {error}")
-            if is_lost and not error.text.startswith("etcdserver: "):
+            if is_unavailable and not error.text.startswith("etcdserver: "):
                 text = f"{_TIMED_OUT}: {error.text}"
                 return RelayAnswer(id=call.id, code=StatusCode.UNAVAILABLE, text=text)
             return RelayAnswer(id=call.id, code=error.code, text=error.text)
@@ -115,7 +115,7 @@ class Forwarder:
             self._is_idle.set()
 
     async def _call(self, source: Client, call: RelayCall, feed: Feed) -> bytes:
-        reached = feed.read_revision
+        min_revision = feed.read_revision
         if call.method == RelayCall.COMPACT:
             # Catch up first, or the compaction could remove revisions that the standby still needs.
             await feed.reach((await current(source)).revision)
@@ -127,11 +127,11 @@ class Forwarder:
             feed.compacted(CompactionRequest.FromString(call.request).revision)
         elif call.method in _LINEARIZABLE:
             # All responses have their header in the same field, so any response type can parse it.
-            self._check(CompactionResponse.FromString(response).header, reached)
+            self._check_same_source(CompactionResponse.FromString(response).header, min_revision)
         return response
 
-    def _check(self, header: ResponseHeader, reached: int) -> None:
-        if header.cluster_id != self.source_id or header.revision < reached:
+    def _check_same_source(self, header: ResponseHeader, min_revision: int) -> None:
+        if header.cluster_id != self.source_id or header.revision < min_revision:
             raise KvClientError("the source was replaced or restored", code=StatusCode.UNAVAILABLE)
 
     async def _send(self, source: Client, path: str, request: bytes) -> bytes:

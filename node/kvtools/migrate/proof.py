@@ -1,7 +1,8 @@
 """Checks that a source still has the history of a standby's copy, before replicating from it.
 
-The standby stores a mark: the IDs of the source's history and term.  A fill copies a snapshot of the source.
-A refill does that again, if the source has compacted revisions that the copy lacks.
+A source that was restored or recreated reuses revisions for other data.  To detect that, the standby stores a
+mark: the IDs of the source's history and term.  A fill copies a snapshot of the source.  A refill does that
+again, if the source has compacted revisions that the copy lacks.
 
 Only a standby with feature level 2, which older members lack, can store a mark.
 """
@@ -39,8 +40,8 @@ __all__ = ["Proof", "check_finished_move", "has_missed_users"]
 
 #: How often to look for a new term of the source.
 _POLL_INTERVAL_S: Final = 1.0
-#: `note` runs at least this often.  After a restart, a member overstates its lag by at most that time.
-_POLLS_PER_NOTE: Final = 5
+#: `store_mark` runs at least this often.  After a restart, a member overstates its lag by at most that time.
+_POLLS_PER_MARK: Final = 5
 
 log = logging.getLogger(__name__)
 
@@ -59,7 +60,7 @@ class Proof:
         self._replaces_at = replaces_at
         self._scratch = scratch
         self._same_keys = partial(same_keys, source, target)
-        #: Whether the source has passed through the copy's state.
+        #: Whether the source's history is proven to include the copy's state.
         self.is_proven = False
         self.is_filling = self._is_unchecked = False
         #: Whether the users were read over this connection.  A rolled-back source reuses its auth revisions.
@@ -94,12 +95,12 @@ class Proof:
         return (await steps.send(FollowRequest(step=FollowRequest.NOTE, source_mark=mark))).state
 
     async def keep_notes(self, steps: Steps, feed: Feed) -> None:
-        """Call `note` periodically and after each new term, once the standby has feature level 2."""
+        """Call `store_mark` periodically and after each new term, once the standby has feature level 2."""
         while not (await control.status(self._target)).has_level_2:
             await asyncio.sleep(_POLL_INTERVAL_S)
         while True:
             state = await self.note(steps, feed.revision)
-            for _ in range(_POLLS_PER_NOTE if state.synced_ms else 1):
+            for _ in range(_POLLS_PER_MARK if state.synced_ms else 1):
                 await asyncio.sleep(_POLL_INTERVAL_S)
                 if (await self._source_mark(feed.revision)).encode() != state.source_mark:
                     break
@@ -143,8 +144,8 @@ class Proof:
             # An empty FILL step makes the standby refuse clients and switches again.
             await steps.send(FollowRequest(step=FollowRequest.FILL))
             raise OtherSourceError(f"{mismatch.text}.  The fill was unfinished, so the copy can't be used")
-        is_possible = mismatch.cause not in (Cause.DIFFERENT, Cause.OTHER_CLUSTER)
-        if not is_possible or (await current(self.source)).revision < revision:
+        is_replaceable = mismatch.cause not in (Cause.DIFFERENT, Cause.OTHER_CLUSTER)
+        if not is_replaceable or (await current(self.source)).revision < revision:
             raise OtherSourceError(mismatch.text)
         if revision != self._replaces_at:
             raise OtherSourceError(mismatch.text, replaceable_at=revision)
@@ -203,6 +204,6 @@ async def has_missed_users(source: Client, status: FollowStatusResponse) -> bool
 
     A fenced source refuses writes of keys, but still allows removals, such as deleting a user.
     """
-    # Below feature level 2, the auth revision at the switch is not stored.  Use the cluster's current one,
-    # which is at least as high.
+    # Below feature level 2, the auth revision at the switch is not stored.  Use the cluster's current auth
+    # revision, which is at least as high.
     return await auth_revision_of(source) > (_stored_mark(status.state).auth_revision or status.auth_revision)

@@ -31,7 +31,7 @@ class Deletions:
         self._keys = prefix_range(prefix)
         self._revision = revision
         self._watcher: Watcher | None = None
-        self._unanswered = 0
+        self._unanswered_requests = 0
         #: The revision of each key's first deletion.
         self.first: dict[bytes, int] = {}
         #: Whether a compaction has hidden some revisions.
@@ -47,7 +47,7 @@ class Deletions:
 
     async def catch_up(self, client: Client, revision: int) -> None:
         while self._revision < revision:
-            if self._unanswered == _MAX_UNANSWERED:
+            if self._unanswered_requests == _MAX_UNANSWERED:
                 raise BackupError(
                     "the endpoint doesn't report a watch's progress, so it may be a proxy. It is unknown"
                     " whether keys were deleted or the cluster was replaced meanwhile."
@@ -69,13 +69,13 @@ class Deletions:
 
     async def _read(self, watcher: Watcher) -> None:
         await watcher.request_progress()
-        self._unanswered += 1
+        self._unanswered_requests += 1
         with suppress(TimeoutError):
             batch = await asyncio.wait_for(anext(watcher), _PROGRESS_RETRY_S)
             for event in batch.events:
                 self.first.setdefault(event.kv.key, event.kv.mod_revision)
             self._revision = watcher.next_revision - 1
-            self._unanswered = 0
+            self._unanswered_requests = 0
 
     async def _close(self) -> None:
         watcher, self._watcher = self._watcher, None

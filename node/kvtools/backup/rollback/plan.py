@@ -24,7 +24,7 @@ class Mode(Enum):
     ROLLBACK = auto()
     #: Write the keys of a file.  Keys that exist keep their leases.
     IMPORT = auto()
-    #: Also remove the keys that the file doesn't have.  Those with a lease stay: they belong to a program.
+    #: Also remove the keys that the file doesn't have.  Keys with a lease stay: they belong to a program.
     PRUNE = auto()
 
 
@@ -91,18 +91,18 @@ async def plan(
         yield await check_leases(client, batch)
 
 
-def decide(old: KeyValue, now: KeyValue | None, mode: Mode) -> Step:
+def decide(old: KeyValue, current: KeyValue | None, mode: Mode) -> Step:
     """Return the step for a key of the earlier state, assuming that its lease still exists."""
     value = old.value
-    if now is None:
+    if current is None:
         return Step(Outcome.MISSING, old.key, value, old.lease, reason=_lease_text(old.lease, 0, mode))
-    if now.value == value and (now.lease == old.lease or mode is not Mode.ROLLBACK):
+    if current.value == value and (current.lease == old.lease or mode is not Mode.ROLLBACK):
         return Step(Outcome.UNCHANGED, old.key, value, old.lease)
     if mode is Mode.UNDELETE:
         return Step(Outcome.CHANGED, old.key, value, old.lease)
-    lease_id = now.lease if mode in (Mode.IMPORT, Mode.PRUNE) else old.lease
-    reason = _lease_text(lease_id, now.lease, mode)
-    return Step(Outcome.OVERWRITTEN, old.key, value, lease_id, now.mod_revision, now.value, reason)
+    lease_id = current.lease if mode in (Mode.IMPORT, Mode.PRUNE) else old.lease
+    reason = _lease_text(lease_id, current.lease, mode)
+    return Step(Outcome.OVERWRITTEN, old.key, value, lease_id, current.mod_revision, current.value, reason)
 
 
 def _lease_text(wanted_id: int, present_id: int, mode: Mode) -> str:
@@ -137,16 +137,18 @@ class _MergeJoin:
         self._old = next(past, None)
 
     def steps(self, present: Iterable[KeyValue]) -> Iterator[Step]:
-        for now in present:
-            key = now.key
+        for current in present:
+            key = current.key
             if self._old is not None and self._old.key < key:
                 yield from self.missing(before=key)
             if self._old is not None and self._old.key == key:
-                yield decide(self._old, now, self._mode)
+                yield decide(self._old, current, self._mode)
                 self._old = next(self._past, None)
-            elif self._mode is Mode.ROLLBACK or (self._mode is Mode.PRUNE and not now.lease):
-                reason = f"has lease {now.lease:x}" if now.lease else ""
-                yield Step(Outcome.REMOVED, key, now.value, now.lease, now.mod_revision, reason=reason)
+            elif self._mode is Mode.ROLLBACK or (self._mode is Mode.PRUNE and not current.lease):
+                reason = f"has lease {current.lease:x}" if current.lease else ""
+                yield Step(
+                    Outcome.REMOVED, key, current.value, current.lease, current.mod_revision, reason=reason
+                )
 
     def missing(self, before: bytes | None = None) -> Iterator[Step]:
         while self._old is not None and (before is None or self._old.key < before):

@@ -4,7 +4,7 @@ After each round, it checks for two things that a transaction can't detect: a ke
 and deleted again, and a cluster that was restored or replaced.
 
 The next round begins during that check.  After a failure, the unchecked batches are repeated on another
-connection, if the cluster there still has the checked ones.  If the cluster can't prove that (see
+connection, if the cluster there still has the checked batches.  If the cluster can't prove that (see
 `can_reconnect`), the whole run must use one connection.
 """
 
@@ -70,18 +70,18 @@ class Rounds:
         self._prefix = prefix
         self._status = status
         self.deletions = Deletions(prefix, revision)
-        self._unchecked = deque[list[Step]]()
+        self._unchecked_batches = deque[list[Step]]()
 
     async def write(self, client: Client, steps: Iterable[Step]) -> AsyncGenerator[list[Step], None]:
         """Yield the steps with their real outcomes.
 
-        Unless `can_reconnect`, the client must be the pinned one that has read the status.
+        Unless `can_reconnect`, the client must be pinned to the connection on which the status was read.
         """
         reconnects = can_reconnect(self._status)
         batches = batched(steps, Step.size_bytes)
-        self._unchecked.extend(islice(batches, 1))
+        self._unchecked_batches.extend(islice(batches, 1))
         failures = 0
-        while self._unchecked:
+        while self._unchecked_batches:
             try:
                 connection = pinned(client) if reconnects else nullcontext(client)
                 async with connection as connected, self.deletions.watching():
@@ -101,9 +101,9 @@ class Rounds:
         await self.deletions.catch_up(client, self._status.header.revision)
 
     def _to_send(self, batches: Iterator[list[Step]]) -> Iterator[list[Step]]:
-        yield from map(self._without_deleted, list(self._unchecked))
+        yield from map(self._without_deleted, list(self._unchecked_batches))
         for batch in batches:
-            self._unchecked.append(batch)
+            self._unchecked_batches.append(batch)
             yield self._without_deleted(batch)
 
     def _without_deleted(self, steps: list[Step]) -> list[Step]:
@@ -114,14 +114,16 @@ class Rounds:
     async def _check(self, client: Client, sent: list[Sent]) -> list[Step]:
         await self._catch_up(client)
         checked: list[Step] = []
-        for planned, (steps, written) in zip(self._unchecked, sent, strict=False):
+        for planned, (steps, written) in zip(self._unchecked_batches, sent, strict=False):
             start = len(checked)
             checked += steps
             for index, step in enumerate(planned if self.deletions.first else (), start):
-                if deleted := self._deleted_at(step):
-                    checked[index] = await _undo_late_put(client, step, deleted, written.get(step.key, 0))
+                if deleted_revision := self._deleted_at(step):
+                    checked[index] = await _undo_late_put(
+                        client, step, deleted_revision, written.get(step.key, 0)
+                    )
         for _ in sent:
-            self._unchecked.popleft()
+            self._unchecked_batches.popleft()
         self.deletions.forget(step.key for step in checked)
         return checked
 
@@ -136,24 +138,24 @@ async def _next_round(results: AsyncGenerator[Sent, None]) -> list[Sent]:
     return sent
 
 
-async def _undo_late_put(client: Client, step: Step, deleted: int, written: int) -> Step:
+async def _undo_late_put(client: Client, step: Step, deleted_revision: int, put_revision: int) -> Step:
     """Undo the rollback's put if it came after another client's deletion of the key.
 
-    ``deleted`` and ``written`` are the revisions of the two.  ``written`` is 0 if no put is known.
+    ``put_revision`` is 0 if no put is known.
     """
-    if 0 < written < deleted:
+    if 0 < put_revision < deleted_revision:
         return step
-    if written:
-        await write_batch(client, [step._replace(outcome=Outcome.REMOVED, seen_revision=written)])
-    now = await client.get(step.key)
+    if put_revision:
+        await write_batch(client, [step._replace(outcome=Outcome.REMOVED, seen_revision=put_revision)])
+    current = await client.get(step.key)
     # Somebody else may have written the same value, so the key stays.
-    may_be_ours = now is not None and (now.version, now.value) == (1, step.value)
+    may_be_ours = current is not None and (current.version, current.value) == (1, step.value)
     return step._replace(outcome=Outcome.CHANGED, reason=_MAY_BE_BACK if may_be_ours else "")
 
 
 def is_transient(error: KvClientError) -> bool:
-    is_silent = error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
-    return is_silent or error.is_maybe_applied or isinstance(error, ConnectionLostError)
+    is_unavailable = error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
+    return is_unavailable or error.is_maybe_applied or isinstance(error, ConnectionLostError)
 
 
 def _continues(now: HistoryStatusResponse, start: HistoryStatusResponse) -> bool:

@@ -78,7 +78,7 @@ async def write_batch(
         revision = await _commit(client, _request(writes)) if writes else 0
         if revision and written is not None:
             written |= {step.key: revision for step in writes}
-        if not writes or revision or await _are_done(client, writes):
+        if not writes or revision or await _are_applied(client, writes):
             return steps
         outcome = Outcome.CHANGED
         reason = ""
@@ -133,7 +133,7 @@ def _request(writes: list[Step]) -> TxnRequest:
 async def _commit(client: Client, request: TxnRequest, retries: int = _RETRIES) -> int:
     """Return the transaction's revision, or 0 if a comparison has failed."""
     try:
-        response = await _send_within_rates(client, request)
+        response = await _send_rate_limited(client, request)
         return response.header.revision if response.succeeded else 0
     except KvClientError as error:
         if not (error.is_maybe_applied and retries):
@@ -142,7 +142,7 @@ async def _commit(client: Client, request: TxnRequest, retries: int = _RETRIES) 
     return await _commit(client, request, retries - 1)
 
 
-async def _send_within_rates(client: Client, request: TxnRequest) -> TxnResponse:
+async def _send_rate_limited(client: Client, request: TxnRequest) -> TxnResponse:
     while True:
         try:
             return await client.call(TXN, request)
@@ -152,7 +152,7 @@ async def _send_within_rates(client: Client, request: TxnRequest) -> TxnResponse
             await asyncio.sleep(error.retry_s)
 
 
-async def _are_done(client: Client, writes: list[Step]) -> bool:
+async def _are_applied(client: Client, writes: list[Step]) -> bool:
     """Return whether the keys are as they should be, after a lost answer or an interrupted run."""
     puts = [step for step in writes if step.outcome is not Outcome.REMOVED]
     gone = [compare_mod(step.key, "=", 0) for step in writes if step.outcome is Outcome.REMOVED]
@@ -165,7 +165,7 @@ async def _are_done(client: Client, writes: list[Step]) -> bool:
 def _depends_on_batch(error: KvClientError, writes: list[Step]) -> bool:
     """Return whether the error may be specific to these keys or their number, so that splitting helps."""
     if isinstance(error, PermissionDeniedError):
-        # To use a lease, one must be allowed to write all its keys, also those outside the prefix.
+        # Using a lease needs write permission for all its keys, even outside the prefix.
         return any(step.lease_id and step.outcome is not Outcome.REMOVED for step in writes)
     is_limit = error.code in (StatusCode.INVALID_ARGUMENT, StatusCode.RESOURCE_EXHAUSTED)
     return (

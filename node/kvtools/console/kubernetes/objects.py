@@ -80,7 +80,7 @@ def _value(kind: str, content: Any) -> Any:
             return content > 0
     if kind in _schema()["messages"]:
         return _message(kind, content)
-    # The remaining types have a JSON form of their own.
+    # The remaining types have a custom JSON form.
     parts: dict[int, Any] = dict(fields(content))
     match kind:
         case "Time" | "MicroTime" if not parts:

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 __all__ = ["by_number", "fields", "guessed", "signed"]
 
+#: The sizes of the fixed-width wire types.  Type 0 is a varint, and type 2 is length-delimited.
 _FIXED_BYTES: Final = {1: 8, 5: 4}
 _MAX_DEPTH: Final = 30
 
