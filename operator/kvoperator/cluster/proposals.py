@@ -29,20 +29,20 @@ class LaneResult(NamedTuple):
 class Proposals:
     def __init__(self) -> None:
         self._running: dict[str, tuple[asyncio.Task[Proposal[Any]], Context]] = {}
-        self._idle: dict[str, object] = {}
+        self._idle_keys: dict[str, object] = {}
         """For lanes whose last proposal had no work: the `_validity_key` of that proposal."""
 
     async def gather(
         self, lanes: Iterable[str], propose: _Propose, context: Context, wait_s: float | None
     ) -> dict[str, LaneResult]:
-        """Start the lanes that don't run yet. Return the answers of those that have finished."""
+        """Start the lanes that aren't running yet. Return the results of all finished lanes."""
         started = []
         for lane in lanes:
             if lane in self._running:
-                task, earlier = self._running[lane]
+                task, task_context = self._running[lane]
                 if (
-                    _validity_key(earlier) == _validity_key(context)
-                    and context.now_s - earlier.now_s < _MAX_AGE_S
+                    _validity_key(task_context) == _validity_key(context)
+                    and context.now_s - task_context.now_s < _MAX_AGE_S
                 ):
                     continue
                 task.cancel()
@@ -51,25 +51,27 @@ class Proposals:
         try:
             if started:
                 await asyncio.wait(started, timeout=wait_s)
-            return {lane: self._take(lane) for lane, (task, _) in list(self._running.items()) if task.done()}
+            return {
+                lane: self._pop_result(lane) for lane, (task, _) in list(self._running.items()) if task.done()
+            }
         except BaseException:
             self.cancel()
             raise
 
     def may_have_work(self, lane: str, context: Context) -> bool:
         """Whether the cluster must not become Ready before this lane has answered."""
-        return not context.observed.was_ready and self._idle.get(lane) != _validity_key(context)
+        return not context.observed.was_ready and self._idle_keys.get(lane) != _validity_key(context)
 
     def cancel(self) -> None:
         for task, _ in self._running.values():
             task.cancel()
         self._running.clear()
 
-    def _take(self, lane: str) -> LaneResult:
+    def _pop_result(self, lane: str) -> LaneResult:
         task, context = self._running.pop(lane)
         proposal = task.result()
         has_work = proposal.waits_for or not all(change.is_routine for change in proposal.changes)
-        self._idle[lane] = None if has_work else _validity_key(context)
+        self._idle_keys[lane] = None if has_work else _validity_key(context)
         return LaneResult(proposal, context)
 
 

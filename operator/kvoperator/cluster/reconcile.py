@@ -64,7 +64,7 @@ _STATUS_INTERVAL_S: Final = 5.0
 """While short steps follow one another, the status is written at most this often, and not for each step."""
 _LANE_STALE_S: Final = 30.0
 """After this long without a proposal from a lane, its conditions with `Trait.EXPIRES` become Unknown."""
-_RETRY_LATE_S: Final = 1.0
+_RETRY_SLOW_LANE_S: Final = 1.0
 _RETRY_INVALID_S: Final = 60.0
 _RETRY_BUG_S: Final = 10.0
 
@@ -86,30 +86,30 @@ class ClusterReconciler:
                 tools.metrics.forget(namespace, name)
                 tools.known_roles.pop((namespace, name), None)
                 tools.known_quotas.pop((namespace, name), None)
-                if memory := self._memories.pop((namespace, name), None):
-                    memory.proposals.cancel()
+                if history := self._memories.pop((namespace, name), None):
+                    history.proposals.cancel()
                 return None
-            memory = self._memories.get((namespace, name))
+            history = self._memories.get((namespace, name))
             uid = cluster["metadata"]["uid"]
-            if memory is None or memory.uid != uid:
-                memory = self._memories[namespace, name] = PassHistory(
+            if history is None or history.uid != uid:
+                history = self._memories[namespace, name] = PassHistory(
                     uid, WarningReader(tools.cache, tools.clock)
                 )
-            if memory.checked_consent != tools.consent and await end_renewals(tools, cluster):
-                memory.checked_consent = tools.consent
+            if history.checked_consent != tools.consent and await end_renewals(tools, cluster):
+                history.checked_consent = tools.consent
             if is_deleted(cluster):
-                return await continue_deletion(tools, cluster, memory)
-            return await _Pass(tools, self._lanes, cluster, memory).run()
+                return await continue_deletion(tools, cluster, history)
+            return await _Pass(tools, self._lanes, cluster, history).run()
 
 
 class _Pass:
     def __init__(
-        self, tools: Tools, lanes: Mapping[str, Lane[Any]], cluster: Manifest, memory: PassHistory
+        self, tools: Tools, lanes: Mapping[str, Lane[Any]], cluster: Manifest, history: PassHistory
     ) -> None:
         self._tools = tools
         self._lanes = lanes
         self._cluster = cluster
-        self._memory = memory
+        self._history = history
         self._namespace: str = cluster["metadata"]["namespace"]
         self._name: str = cluster["metadata"]["name"]
 
@@ -124,33 +124,33 @@ class _Pass:
         spec = context.spec
         if observed.member_problem or not observed.statuses:
             self._tools.cache.forget_secrets(self._namespace)
-        answers = await self._memory.proposals.gather(
+        lane_results = await self._history.proposals.gather(
             self._lanes, self._propose, context, self._tools.lane_wait_s
         )
-        answered = {name: answer.proposal for name, answer in answers.items()}
+        new_proposals = {name: answer.proposal for name, answer in lane_results.items()}
         proposals = {
-            name: answered.get(name) or self._placeholder_proposal(name, context) for name in self._lanes
+            name: new_proposals.get(name) or self._placeholder_proposal(name, context) for name in self._lanes
         }
-        current = plan(context, proposals, self._memory.attempts)
-        status = current.status
-        problem = self._refusal(context, current, answered)
+        current_plan = plan(context, proposals, self._history.attempts)
+        status = current_plan.status
+        problem = self._prune_refusals(context, current_plan, new_proposals)
         try:
-            if await update_metadata(self._tools, self._cluster, spec, observed, status, self._memory):
+            if await update_metadata(self._tools, self._cluster, spec, observed, status, self._history):
                 return RETRY_CONFLICT_S
         except KubeError as error:
             if not is_refusal(error):
                 raise
             problem = str(error)
         if problem:
-            status = plan(context, proposals, self._memory.attempts, problem).status
-        if not await self._report(status, spec.replicas, is_brief=current.is_brief):
+            status = plan(context, proposals, self._history.attempts, problem).status
+        if not await self._report(status, spec.replicas, is_brief=current_plan.is_brief):
             return RETRY_CONFLICT_S
-        delays_s = [current.requeue_after_s]
-        if current.action is not None:
-            delays_s.append(await self._carry_out(SERIAL, change_of(current.action, observed), context))
-        for name, change in current.changes.items():
+        delays_s = [current_plan.requeue_after_s]
+        if current_plan.action is not None:
+            delays_s.append(await self._carry_out(SERIAL, change_of(current_plan.action, observed), context))
+        for name, change in current_plan.changes.items():
             try:
-                delays_s.append(await self._carry_out(name, change, answers[name].context))
+                delays_s.append(await self._carry_out(name, change, lane_results[name].context))
             except Exception as error:
                 delays_s.append(await self._handle_lane_error(name, error))
         return min(delays_s)
@@ -181,9 +181,9 @@ class _Pass:
         observed = await tools.zones.add_to(observed, tools.kube, now_s)
         observed = await with_upgrade_facts(kube, tools.connect, spec, observed)
         observed = await with_trial(tools.cache, observed)
-        observed = await self._memory.warnings.add_to(observed, spec)
-        observed = self._memory.with_refused_growth(observed, spec, now_s)
-        return observed, context_of(spec, observed, now_s, self._memory.attempts[SERIAL])
+        observed = await self._history.warnings.add_to(observed, spec)
+        observed = self._history.with_refused_growth(observed, spec, now_s)
+        return observed, context_of(spec, observed, now_s, self._history.attempts[SERIAL])
 
     async def _propose(self, name: str, context: Context) -> Proposal[Any]:
         """The lane's plan. If the lane fails, its conditions stay as they are."""
@@ -191,18 +191,18 @@ class _Pass:
         try:
             proposal = await lane.proposal(context, self._tools.cache, self._tools)
         except Exception as error:
-            return self._unchanged(name, context, await self._handle_lane_error(name, error))
-        self._memory.silent_since_s.pop(name, None)
+            return self._unchanged_proposal(name, context, await self._handle_lane_error(name, error))
+        self._history.silent_since_s.pop(name, None)
         return proposal
 
     def _placeholder_proposal(self, name: str, context: Context) -> Proposal[Any]:
-        waits_for = f"the check of {name}" if self._memory.proposals.may_have_work(name, context) else ""
-        return replace(self._unchanged(name, context, _RETRY_LATE_S), waits_for=waits_for)
+        waits_for = f"the check of {name}" if self._history.proposals.may_have_work(name, context) else ""
+        return replace(self._unchanged_proposal(name, context, _RETRY_SLOW_LANE_S), waits_for=waits_for)
 
-    def _unchanged(self, name: str, context: Context, retry_s: float) -> Proposal[Any]:
+    def _unchanged_proposal(self, name: str, context: Context, retry_s: float) -> Proposal[Any]:
         types = self._lanes[name].conditions
         kept = tuple(condition for condition in context.observed.status.conditions if condition.type in types)
-        if context.now_s - self._memory.silent_since_s.setdefault(name, context.now_s) >= _LANE_STALE_S:
+        if context.now_s - self._history.silent_since_s.setdefault(name, context.now_s) >= _LANE_STALE_S:
             kept = unchecked(kept, f"the lane {name} fails or hangs; see the operator's log")
         return Proposal(conditions=kept, requeue_after_s=retry_s)
 
@@ -210,36 +210,38 @@ class _Pass:
         """Report an error of one lane, so that the others can go on. Return the seconds until a retry."""
         if isinstance(error, LeadershipLostError):
             raise error
-        where = {"cluster": key_of(self._cluster), "lane": lane}
+        log_fields = {"cluster": key_of(self._cluster), "lane": lane}
         if not isinstance(error, OperatorError):
             self._tools.metrics.passes.labels("bug").inc()
-            logger.error("a lane failed with an unexpected error", extra=where, exc_info=error)
+            logger.error("a lane failed with an unexpected error", extra=log_fields, exc_info=error)
             return _RETRY_BUG_S
-        logger.warning("a lane failed; will retry", extra={**where, "error": str(error)})
+        logger.warning("a lane failed; will retry", extra={**log_fields, "error": str(error)})
         if isinstance(error, KubeRefusedError):
             await self._executor(lane).warn_once("ReadRefused", str(error))
         return RETRY_UNAVAILABLE_S
 
     # -- the status --------------------------------------------------------------
 
-    def _refusal(self, context: Context, current: Plan, proposals: Mapping[str, Proposal[Any]]) -> str:
+    def _prune_refusals(
+        self, context: Context, current_plan: Plan, proposals: Mapping[str, Proposal[Any]]
+    ) -> str:
         """Drop the recorded API refusals of changes that are no longer wanted.
 
         Return the message of the first remaining refusal, or "".
         """
-        refusals = self._memory.refusals
+        refusals = self._history.refusals
         for lane, refusal in list(refusals.items()):
             if lane != SERIAL:
                 if lane not in proposals:
                     continue
                 subjects = (change.subject for change in proposals[lane].changes)
-                is_wanted = current.admits_lanes and refusal.change.subject in subjects
+                is_wanted = current_plan.admits_lanes and refusal.change.subject in subjects
             else:
                 is_wanted = (
-                    current.action == refusal.change.action
+                    current_plan.action == refusal.change.action
                     # Refused steps are retried in turn, so another step doesn't mean that this one was
                     # dropped.
-                    or isinstance(current.action, BriefAction)
+                    or isinstance(current_plan.action, BriefAction)
                     or context.attempts.is_backing_off(refusal.change, context.now_s)
                 )
             if not is_wanted:
@@ -252,26 +254,26 @@ class _Pass:
         now_s = self._tools.clock()
         observed = await observe_objects(tools.cache, self._cluster, tools.default_images, now_s)
         tools.cache.forget_secrets(self._namespace)
-        self._memory.refusals.clear()
+        self._history.refusals.clear()
         is_written = await self._report(report_invalid(observed, message, now_s), None, is_brief=False)
         return _RETRY_INVALID_S if is_written else RETRY_CONFLICT_S
 
-    async def _report(self, status: ClusterStatus, wanted: int | None, *, is_brief: bool) -> bool:
+    async def _report(self, status: ClusterStatus, desired_replicas: int | None, *, is_brief: bool) -> bool:
         """Update the metrics and the status. Return False if the KVCluster has changed in the meantime."""
-        self._tools.metrics.show(self._namespace, self._name, status, wanted)
+        self._tools.metrics.show(self._namespace, self._name, status, desired_replicas)
         now_s = self._tools.clock()
-        if not is_brief or now_s - self._memory.written_s >= _STATUS_INTERVAL_S:
+        if not is_brief or now_s - self._history.written_s >= _STATUS_INTERVAL_S:
             try:
                 await write_status(self._tools, self._cluster, status)
             except (KubeConflictError, KubeNotFoundError):
                 return False
-            self._memory.written_s = now_s
+            self._history.written_s = now_s
         return True
 
     # -- acting ------------------------------------------------------------------
 
     def _executor(self, lane: str) -> Executor:
-        return Executor(self._tools, self._cluster, self._memory, lane)
+        return Executor(self._tools, self._cluster, self._history, lane)
 
     async def _carry_out(self, lane: str, change: Change[Any], context: Context) -> float:
         if change.needs_recheck:
@@ -284,19 +286,19 @@ class _Pass:
 
     async def _recheck(self, lane: str, change: Change[Any]) -> Context | None:
         """Plan the lane again from fresh objects. Return the new context if it asks for the same action."""
-        fresh = LiveReader(self._tools.cache, self._tools.kube)
-        cluster = await fresh.get(CLUSTERS, self._namespace, self._name)
-        if cluster is None or cluster["metadata"]["uid"] != self._memory.uid or is_deleted(cluster):
+        live_reader = LiveReader(self._tools.cache, self._tools.kube)
+        cluster = await live_reader.get(CLUSTERS, self._namespace, self._name)
+        if cluster is None or cluster["metadata"]["uid"] != self._history.uid or is_deleted(cluster):
             return None
         try:
-            _, context = await self._observe(cluster, fresh)
+            _, context = await self._observe(cluster, live_reader)
         except SpecError:
             return None
         if lane == SERIAL:
             is_same = plan(context).action == change.action
         else:
             proposal = await self._lanes[lane].proposal(context, self._tools.kube, self._tools)
-            second = plan(context, {lane: proposal}, self._memory.attempts).changes.get(lane)
+            second = plan(context, {lane: proposal}, self._history.attempts).changes.get(lane)
             is_same = second is not None and second.action == change.action
         if not is_same:
             logger.info(

@@ -32,16 +32,16 @@ def own_account_name(cluster: Manifest, account: Manifest | None, stateful_set: 
     ``account`` is the existing ServiceAccount with the cluster's name, if any.
     """
     name: str = cluster["metadata"]["name"]
-    other = f"{name}-kvnode"
+    fallback = f"{name}-kvnode"
     is_taken = (
         account is not None
         and not is_owned_by(account, cluster["metadata"]["uid"])
         and not has_labels(account, names.common_labels(name, "member"))
     )
-    is_given = _at(cluster, "spec", "podTemplate", "spec").get("serviceAccountName") == name
+    is_user_account = _at(cluster, "spec", "podTemplate", "spec").get("serviceAccountName") == name
     # Keep the fallback name once it is in use: the application may be reinstalled.
-    was_taken = _at(stateful_set, "spec", "template", "spec").get("serviceAccountName") == other
-    return other if is_taken or is_given or was_taken else name
+    was_taken = _at(stateful_set, "spec", "template", "spec").get("serviceAccountName") == fallback
+    return fallback if is_taken or is_user_account or was_taken else name
 
 
 def _at(obj: Any, *path: str) -> Any:

@@ -11,7 +11,7 @@ from kvoperator.model.spec import AntiAffinity, ClusterSpec
 
 __all__ = ["hashed_additions", "quota_annotations", "with_additions"]
 
-_REQUESTS: Final = {"cpu": "100m", "memory": "256Mi"}
+_DEFAULT_REQUESTS: Final = {"cpu": "100m", "memory": "256Mi"}
 _QUOTA_MOUNT: Final = "/etc/kvcluster/quota"
 
 
@@ -36,7 +36,7 @@ def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Coll
     """The PodSpec with all additions. ``limited`` names the resources that a LimitRange governs."""
     pod = dict(pod)
     member, *others = pod["containers"]
-    member = {**member, "env": [*member["env"], *_history_env(spec)]}
+    member = {**member, "env": [*member["env"], *_quota_compaction_env(spec)]}
     if spec.follow is not None:
         # Not in the spec's hash: the variable has no effect after a standby's initial copy (the fill), so
         # removing it needs no restart.
@@ -59,7 +59,7 @@ def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Coll
                 _with_requests(container, limited) for container in pod["initContainers"]
             ]
         if spec.anti_affinity is not AntiAffinity.NONE:
-            pod.setdefault("topologySpreadConstraints", [_over_zones(cluster)])
+            pod.setdefault("topologySpreadConstraints", [_zone_spread(cluster)])
     if (extras := spec.pod.extras) is not None:
         given = {variable["name"] for variable in extras.env}
         member["env"] = [
@@ -76,27 +76,29 @@ def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Coll
     return {**pod, "containers": [member, *others]}
 
 
-def _history_env(spec: ClusterSpec) -> list[Manifest]:
+def _quota_compaction_env(spec: ClusterSpec) -> list[Manifest]:
     """The variables for `quotaCompaction`. Members of version 0.1.0 would refuse these as flags."""
-    wanted = spec.config.quota_compaction or QuotaCompaction(is_enabled=spec.has_new_defaults)
-    if not wanted.is_enabled:
+    compaction = spec.config.quota_compaction or QuotaCompaction(is_enabled=spec.has_new_defaults)
+    if not compaction.is_enabled:
         return []
     env = [{"name": "ETCD_QUOTA_COMPACTION", "value": "true"}]
-    if wanted.min_revisions is not None:
-        env.append({"name": "ETCD_QUOTA_COMPACTION_MIN_REVISIONS", "value": str(wanted.min_revisions)})
+    if compaction.min_revisions is not None:
+        env.append({"name": "ETCD_QUOTA_COMPACTION_MIN_REVISIONS", "value": str(compaction.min_revisions)})
     return env
 
 
 def _with_requests(container: Manifest, limited: Collection[str]) -> Manifest:
     """Add default requests, except where Kubernetes derives a request from a LimitRange or a limit."""
     resources = container.get("resources", {})
-    decided = {*limited, *resources.get("limits", {})}
-    requests = {name: quantity for name, quantity in _REQUESTS.items() if name not in decided}
+    already_defaulted = {*limited, *resources.get("limits", {})}
+    requests = {
+        name: quantity for name, quantity in _DEFAULT_REQUESTS.items() if name not in already_defaulted
+    }
     requests |= resources.get("requests", {})
     return {**container, "resources": {**resources, "requests": requests}} if requests else container
 
 
-def _over_zones(cluster: str) -> Manifest:
+def _zone_spread(cluster: str) -> Manifest:
     return {
         "maxSkew": 1,
         "topologyKey": "topology.kubernetes.io/zone",

@@ -234,16 +234,16 @@ def near_archiver(pod: Manifest) -> Manifest:
         return pod
     affinity = pod.get("affinity") or {}
     kind = "preferredDuringSchedulingIgnoredDuringExecution"
-    near = dict(affinity.get("podAffinity") or {})
+    pod_affinity = dict(affinity.get("podAffinity") or {})
     term = {"labelSelector": {"matchLabels": labels}, "topologyKey": "kubernetes.io/hostname"}
-    near[kind] = [*near.get(kind, ()), {"weight": 100, "podAffinityTerm": term}]
-    return {**pod, "affinity": {**affinity, "podAffinity": near}}
+    pod_affinity[kind] = [*pod_affinity.get(kind, ()), {"weight": 100, "podAffinityTerm": term}]
+    return {**pod, "affinity": {**affinity, "podAffinity": pod_affinity}}
 
 
 def agent_resources(
     members: Mapping[str, Mapping[str, str]], bounded: Collection[str], **defaults: str
 ) -> Manifest:
-    """An agent's requests and limits: those of the members, capped.
+    """An agent's requests and limits: the members' values, capped.
 
     The agent names the same resources as the members, because a ResourceQuota may require them. The resources
     in ``bounded`` are not capped: their LimitRange might reject lower values, but has admitted the members'

@@ -150,7 +150,7 @@ class Archiver:
             f"--namespace={self.namespace}",
             f"--target={storage.location}",
             *storage.args,
-            *_settings(self.backup),
+            *_backup_flags(self.backup),
             f"--request-file={_REQUEST_MOUNT}/request",
             f"--scratch={_SCRATCH_MOUNT}",
         ]
@@ -171,14 +171,14 @@ class Archiver:
             {"name": "request", "mountPath": _REQUEST_MOUNT, "readOnly": True},
             {"name": "scratch", "mountPath": _SCRATCH_MOUNT},
         ]
-        side = transport_of(spec).client
-        if spec.has_tls and side.operator_secret is not None:
+        client_tls = transport_of(spec).client
+        if spec.has_tls and client_tls.operator_secret is not None:
             args.append(f"--tls-dir={CLIENT_TLS_MOUNT}")
             mounts.append({"name": "operator-tls", "mountPath": CLIENT_TLS_MOUNT, "readOnly": True})
-            secret = {"secretName": side.operator_secret, "defaultMode": 0o440}
+            secret = {"secretName": client_tls.operator_secret, "defaultMode": 0o440}
             volumes.append({"name": "operator-tls", "secret": secret})
-            if side.authorities:
-                env.append({"name": MORE_AUTHORITIES, "value": side.authorities})
+            if client_tls.authorities:
+                env.append({"name": MORE_AUTHORITIES, "value": client_tls.authorities})
         if spec.auth_secret is not None:
             env += secret_env(
                 spec.auth_secret, {names.AUTH_USER: "username", names.AUTH_PASSWORD: "password"}
@@ -229,7 +229,7 @@ class Archiver:
         return {"name": "scratch", "ephemeral": {"volumeClaimTemplate": {"spec": claim}}}
 
 
-def _settings(backup: BackupSpec) -> list[str]:
+def _backup_flags(backup: BackupSpec) -> list[str]:
     values = {
         "schedule": backup.schedule,
         "time-zone": backup.time_zone,

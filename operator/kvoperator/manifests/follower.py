@@ -1,6 +1,7 @@
 """The StatefulSet of the follower: the pod that replicates a source into a standby with `kvctl migrate`.
 
 A Deployment could run two followers at once. Each would take over from the other, and both would restart.
+This follower is unrelated to the Raft role.
 """
 
 from collections.abc import Collection
@@ -66,19 +67,20 @@ class Follower:
         """
         name = follower_name(self.cluster)
         pod = self._pod()
-        own = agent_labels("follower") | selector_labels(self.cluster)
-        labels = {**self.follow.labels, **own}
+        operator_labels = agent_labels("follower") | selector_labels(self.cluster)
+        labels = {**self.follow.labels, **operator_labels}
         annotations = {"kubectl.kubernetes.io/default-container": FOLLOWER_CONTAINER}
         annotations |= self.follow.annotations
         if self.spec.has_tls and (authorities := transport_of(self.spec).client.authorities):
             annotations[names.ANNOTATION_CLIENT_AUTHORITIES] = authorities
         annotations[names.ANNOTATION_SPEC_HASH] = short_hash([labels, annotations, pod, secrets_hash])
         if self.follow.auth_secret is not None and (login := self.spec.auth_secret) is not None:
-            # Not in the hash: only a new password at the source needs it, and that replaces the pod anyway.
+            # Not in the hash: the old password matters only after the source's password changes, and that
+            # change replaces the pod anyway.
             old_password = secret_env(login, {"KVCTL_OLD_PASSWORD": "password"}, is_optional=True)
             pod["containers"][0]["env"] += old_password
-        own |= {names.LABEL_CLUSTER: self.cluster}
-        metadata = owned(self.cluster, self.namespace, self.uid, name=name, labels=own)
+        operator_labels |= {names.LABEL_CLUSTER: self.cluster}
+        metadata = owned(self.cluster, self.namespace, self.uid, name=name, labels=operator_labels)
         template = {"metadata": {"labels": labels, "annotations": annotations}, "spec": pod}
         spec = single_pod_spec(name, replicas, selector_labels(self.cluster), template)
         manifest = {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": spec}
@@ -86,7 +88,7 @@ class Follower:
 
     def _pod(self) -> Manifest:
         spec, follow = self.spec, self.follow
-        args = [f"--from={','.join(follow.endpoints)}", *self._settings()]
+        args = [f"--from={','.join(follow.endpoints)}", *self._standby_flags()]
         volumes = list[Manifest]()
         mounts: list[Manifest] = [{"name": "tmp", "mountPath": "/tmp"}]
 
@@ -101,11 +103,11 @@ class Follower:
             secret = {"secretName": follow.tls_secret, "defaultMode": 0o440, "items": items}
             mount(_SOURCE_TLS_MOUNT, secret=secret)
             args += (f"--from-{TLS_OPTIONS[key]}={_SOURCE_TLS_MOUNT}/{key}" for key in self.source_tls_keys)
-        side = transport_of(spec).client
-        if spec.has_tls and side.operator_secret is not None:
-            mount(CLIENT_TLS_MOUNT, secret={"secretName": side.operator_secret, "defaultMode": 0o440})
+        client_tls = transport_of(spec).client
+        if spec.has_tls and client_tls.operator_secret is not None:
+            mount(CLIENT_TLS_MOUNT, secret={"secretName": client_tls.operator_secret, "defaultMode": 0o440})
             folders = dict.fromkeys(TLS_OPTIONS, CLIENT_TLS_MOUNT)
-            if side.authorities:
+            if client_tls.authorities:
                 file = {"path": "ca.crt", **annotation_ref(names.ANNOTATION_CLIENT_AUTHORITIES)}
                 mount(_AUTHORITIES_MOUNT, downwardAPI={"items": [file]})
                 folders["ca.crt"] = _AUTHORITIES_MOUNT
@@ -129,7 +131,7 @@ class Follower:
             pod["priorityClassName"] = spec.pod.priority_class_name
         return pod
 
-    def _settings(self) -> list[str]:
+    def _standby_flags(self) -> list[str]:
         # A copy of this pod in another namespace must not take over from the original.
         cluster = self.cluster
         namespace = "$(POD_NAMESPACE)"
@@ -156,5 +158,7 @@ class Follower:
         return env
 
     def _resources(self) -> Manifest:
-        own = {key: dict(quantities) for key, quantities in self.follow.resources.items()}
-        return own or agent_resources(self.spec.resources, self.limited_resources, cpu="100m", memory="128Mi")
+        configured = {key: dict(quantities) for key, quantities in self.follow.resources.items()}
+        return configured or agent_resources(
+            self.spec.resources, self.limited_resources, cpu="100m", memory="128Mi"
+        )

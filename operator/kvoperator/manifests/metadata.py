@@ -59,14 +59,14 @@ def owner_reference(kind: str, name: str, uid: str) -> Manifest:
     }
 
 
-def owned(cluster: str, namespace: str, uid: str, **given: object) -> Manifest:
-    """Metadata for an object that a KVCluster owns. ``given`` overrides fields such as name and labels."""
+def owned(cluster: str, namespace: str, uid: str, **overrides: object) -> Manifest:
+    """Metadata for an object that a KVCluster owns. ``overrides`` replaces fields such as the name."""
     return {
         "name": cluster,
         "namespace": namespace,
         "labels": common_labels(cluster, "member"),
         "ownerReferences": [owner_reference("KVCluster", cluster, uid)],
-        **given,
+        **overrides,
     }
 
 
@@ -127,45 +127,45 @@ def with_common(manifest: Manifest, common: CommonMetadata) -> Manifest:
     return stamped(result) if ANNOTATION_APPLIED_HASH in result["metadata"]["annotations"] else result
 
 
-def drift(wanted: object, live: object, path: str = "") -> str | None:
-    """Path of the first wanted field that is missing or different in the live object, or None.
+def drift(desired: object, live: object, path: str = "") -> str | None:
+    """Path of the first desired field that is missing or different in the live object, or None.
 
     These are not drift: fields that the API server adds (defaults, status, other managers' fields),
     quantities written differently, and zero values (false, 0, "", empty) that the server leaves out.
     """
-    if wanted == live or (not wanted and live is None):
+    if desired == live or (not desired and live is None):
         return None
-    if isinstance(wanted, Mapping):
+    if isinstance(desired, Mapping):
         if not isinstance(live, Mapping):
             return path
-        for key, value in wanted.items():
+        for key, value in desired.items():
             if key in _EXACT_FIELDS and live.get(key) != value:
                 return f"{path}.{key}"
             difference = drift(value, live.get(key), f"{path}.{key}" if path else str(key))
             if difference is not None:
                 return difference
         return None
-    if isinstance(wanted, list | tuple):
-        return _list_drift(list(wanted), live, path)
-    return None if _QUANTITY_PATH.search(path) and same_quantity(wanted, live) else path
+    if isinstance(desired, list | tuple):
+        return _list_drift(list(desired), live, path)
+    return None if _QUANTITY_PATH.search(path) and same_quantity(desired, live) else path
 
 
-def _list_drift(wanted: list[Any], live: object, path: str) -> str | None:
+def _list_drift(desired: list[Any], live: object, path: str) -> str | None:
     if not isinstance(live, list):
         return path
     # A volume can be mounted twice, so names don't always tell entries apart.
-    if len({entry["name"] for entry in wanted if isinstance(entry, Mapping) and "name" in entry}) == len(
-        wanted
+    if len({entry["name"] for entry in desired if isinstance(entry, Mapping) and "name" in entry}) == len(
+        desired
     ):
         by_name = {entry.get("name"): entry for entry in live if isinstance(entry, Mapping)}
-        for entry in wanted:
+        for entry in desired:
             difference = drift(entry, by_name.get(entry["name"]), f"{path}[{entry['name']}]")
             if difference is not None:
                 return difference
         return None
-    if len(wanted) != len(live):
+    if len(desired) != len(live):
         return path
-    for index, (entry, other) in enumerate(zip(wanted, live, strict=True)):
+    for index, (entry, other) in enumerate(zip(desired, live, strict=True)):
         difference = drift(entry, other, f"{path}[{index}]")
         if difference is not None:
             return difference

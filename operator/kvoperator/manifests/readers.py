@@ -23,7 +23,7 @@ def readers_stateful_set(
 ) -> Manifest:
     """Derive the readers' StatefulSet from ``voters``, the voters' StatefulSet.
 
-    ``voters`` must be that of a bootstrapped cluster with no recovery in progress.
+    ``voters`` must belong to a bootstrapped cluster with no recovery in progress.
     """
     cluster = voters["metadata"]["name"]
     manifest = deepcopy(voters)
@@ -41,21 +41,25 @@ def readers_stateful_set(
 
     member = pod["containers"][0]
     flags = dict(arg.partition("=")[::2] for arg in member["args"])
-    myself = f",$(POD_NAME)={flags['--initial-advertise-peer-urls']}"
-    member["args"] = [arg + myself if arg.startswith("--initial-cluster=") else arg for arg in member["args"]]
+    own_entry = f",$(POD_NAME)={flags['--initial-advertise-peer-urls']}"
+    member["args"] = [
+        arg + own_entry if arg.startswith("--initial-cluster=") else arg for arg in member["args"]
+    ]
     member["image"] = image
     member["lifecycle"] = delayed_stop(_DRAIN_S)
     # The probe can be strict, because the member itself waits a few seconds before it reports lag.
     member["readinessProbe"].update(periodSeconds=1, failureThreshold=2)
 
-    # Drop the rules that keep voters apart: with them, each reader would need a node of its own.
+    # Drop the rules that keep voters apart: with them, each reader would need a separate node.
     pod.pop("topologySpreadConstraints", None)
-    apart = {
+    anti_affinity_term = {
         "labelSelector": {"matchLabels": reader_selector(cluster)},
         "topologyKey": "kubernetes.io/hostname",
     }
     preferred = {
-        "preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "podAffinityTerm": apart}]
+        "preferredDuringSchedulingIgnoredDuringExecution": [
+            {"weight": 100, "podAffinityTerm": anti_affinity_term}
+        ]
     }
     pod["affinity"] = {**pod.get("affinity", {}), "podAntiAffinity": preferred}
     return stamped(manifest)

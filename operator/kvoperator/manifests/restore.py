@@ -74,14 +74,16 @@ class Founder:
         if (archive := wanted.archive) is not None:
             args += _flags(archive=True, time=archive.time, revision=archive.revision)
             args += _flags(allow_earlier_users=archive.allows_earlier_users)
-        return Restorer([self._restore(storage, args + _flags(sha256=sha256))], storage.volumes)
+        return Restorer([self._restore_container(storage, args + _flags(sha256=sha256))], storage.volumes)
 
     def from_newest(self, backup: BackupSpec, *, had_data: bool) -> Restorer:
         place = below(backup.target, self.folder)
         # The agent needs write access, though only for one empty file. Take the read-only environment, whose
         # Secrets are optional: the member must be able to restart after they are deleted.
         storage = replace(storage_of(place, is_read_only=False), env=storage_of(place, is_read_only=True).env)
-        return Restorer([self._restore(storage, self._newest(backup, had_data))], storage.volumes, backup)
+        return Restorer(
+            [self._restore_container(storage, self._newest_flags(backup, had_data))], storage.volumes, backup
+        )
 
     def in_place(self, progress: Progress) -> Restorer:
         if progress.phase is Phase.SWAPPING:
@@ -93,21 +95,21 @@ class Founder:
             return Restorer([discard])
         if progress.phase is not Phase.PREPARING or (backup := self.spec.backup) is None:
             return Restorer()
-        args = self._newest(backup, had_data=True)
+        args = self._newest_flags(backup, had_data=True)
         if progress.request:
-            asked = parse_request(progress.request)
-            args = _flags(cluster_id=asked.cluster_id, time=asked.time, revision=asked.revision)
-            args += _flags(history=asked.archive, allow_earlier_users=asked.allows_earlier_users)
+            request = parse_request(progress.request)
+            args = _flags(cluster_id=request.cluster_id, time=request.time, revision=request.revision)
+            args += _flags(history=request.archive, allow_earlier_users=request.allows_earlier_users)
         storage = storage_of(below(backup.target, self.folder), is_read_only=False)
         # The same point may be restored twice, and each result needs its own cluster ID.
-        prepare = replace(self, token=f"{self.token}/{progress.since_s}")._restore(storage, args)
+        prepare = replace(self, token=f"{self.token}/{progress.since_s}")._restore_container(storage, args)
         # Appended here, because `agent_container` would escape the $(POD_NAME) reference.
         prepare["args"].append("--in-place=$(POD_NAME)")
         # The hold container blocks the member's start: no member may run on the old data once it is archived.
         hold = {**self._container(restore.HOLD_CONTAINER, "", ["3650d"]), "command": ["sleep"]}
         return Restorer([prepare, hold], storage.volumes, backup, progress.phase)
 
-    def _newest(self, backup: BackupSpec, had_data: bool) -> list[str]:
+    def _newest_flags(self, backup: BackupSpec, had_data: bool) -> list[str]:
         return [
             *_flags(newest=True, had_data=had_data),
             *(f"--ignore={archive}" for archive in backup.ignored_archives),
@@ -115,7 +117,7 @@ class Founder:
             *(f"--ignore-standby={standby}" for standby in self.ignored_standbys),
         ]
 
-    def _restore(self, storage: AgentStorage, more: Sequence[str]) -> Manifest:
+    def _restore_container(self, storage: AgentStorage, extra_args: Sequence[str]) -> Manifest:
         args = _flags(
             source=storage.location,
             data_dir=self.data_dir,
@@ -124,7 +126,7 @@ class Founder:
             initial_cluster_token=self.token,
             initial_advertise_peer_urls=self.peer_url,
         )
-        args += [*storage.args, *more]
+        args += [*storage.args, *extra_args]
         env = [*storage.env, *self.env, *_access_env(self.spec)]
         if limit := max_revision(self.member_image or self.image, self.image):
             env.append({"name": MAX_REVISION, "value": str(limit)})

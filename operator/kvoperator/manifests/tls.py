@@ -23,8 +23,8 @@ __all__ = [
 ]
 
 _FOLDER: Final = "/etc/kvcluster"
-_OPTIONAL: Final = "ETCD_CLIENT_CERT_OPTIONAL"
-"""A variable, because members of version 0.1.0 would refuse to start with an unknown flag."""
+_CERT_OPTIONAL_VARIABLE: Final = "ETCD_CLIENT_CERT_OPTIONAL"
+"""An environment variable, because members of version 0.1.0 would refuse to start with an unknown flag."""
 
 
 def wanted_transport(spec: ClusterSpec, cluster: str) -> Transport:
@@ -37,12 +37,12 @@ def wanted_transport(spec: ClusterSpec, cluster: str) -> Transport:
         return Transport(peer=peer, has_peer_tls=True)
     # Members always trust a managed CA, so that the operator and users can log in with certificates.
     is_managed = tls.managed is not None
-    takes_passwords = spec.auth_secret is not None or not tls.requires_client_certificate
+    accepts_passwords = spec.auth_secret is not None or not tls.requires_client_certificate
     client = PortTls(
         secret=tls.client_secret,
         serves_plain=tls.allows_plaintext,
         checks_certificate=is_managed or tls.requires_client_certificate,
-        is_certificate_optional=is_managed and takes_passwords,
+        is_certificate_optional=is_managed and accepts_passwords,
         operator_secret=tls.operator_secret,
     )
     peer = PortTls(
@@ -52,12 +52,12 @@ def wanted_transport(spec: ClusterSpec, cluster: str) -> Transport:
 
 
 def transport_of(spec: ClusterSpec, cluster: str = "") -> Transport:
-    """The TLS settings for new pods: the current step of a change, or else those in the spec."""
+    """The TLS settings for new pods: the current step of a change, or else the spec's settings."""
     return spec.transport or wanted_transport(spec, cluster)
 
 
-def schemes(side: PortTls) -> list[str]:
-    return [*(["http"] if side.serves_plain else []), *(["https"] if side.serves_tls else [])]
+def schemes(port_tls: PortTls) -> list[str]:
+    return [*(["http"] if port_tls.serves_plain else []), *(["https"] if port_tls.serves_tls else [])]
 
 
 def tls_hash_input(transport: Transport) -> list[object] | None:
@@ -65,20 +65,22 @@ def tls_hash_input(transport: Transport) -> list[object] | None:
     client, peer = transport.client, transport.peer
     if not client.serves_tls and not peer.serves_tls:
         return None
-    later = [client.is_certificate_optional]
-    later += [flag for side in (client, peer) for flag in (side.serves_both, bool(side.authorities))]
+    newer_settings = [client.is_certificate_optional]
+    newer_settings += [
+        flag for port_tls in (client, peer) for flag in (port_tls.serves_both, bool(port_tls.authorities))
+    ]
     return [
         client.secret,
         peer.secret,
         client.checks_certificate,
         *([peer.host_name] if peer.host_name else []),
-        *([later, client.authorities, peer.authorities] if any(later) else []),
+        *([newer_settings, client.authorities, peer.authorities] if any(newer_settings) else []),
     ]
 
 
-def _secured(transport: Transport) -> Iterator[tuple[str, PortTls]]:
-    sides = (("client", transport.client), ("peer", transport.peer))
-    return ((port, side) for port, side in sides if side.serves_tls)
+def _tls_ports(transport: Transport) -> Iterator[tuple[str, PortTls]]:
+    ports = (("client", transport.client), ("peer", transport.peer))
+    return ((port, port_tls) for port, port_tls in ports if port_tls.serves_tls)
 
 
 def _authorities_annotation(port: str) -> str:
@@ -86,7 +88,9 @@ def _authorities_annotation(port: str) -> str:
 
 
 def tls_annotations(transport: Transport) -> dict[str, str]:
-    annotations = {_authorities_annotation(port): side.authorities for port, side in _secured(transport)}
+    annotations = {
+        _authorities_annotation(port): port_tls.authorities for port, port_tls in _tls_ports(transport)
+    }
     client = transport.client
     if client.operator_secret != client.secret:
         # The operator still needs this Secret after the spec has stopped naming it.
@@ -95,9 +99,9 @@ def tls_annotations(transport: Transport) -> dict[str, str]:
 
 
 def tls_volumes(transport: Transport) -> Iterator[Manifest]:
-    for port, side in _secured(transport):
-        yield {"name": f"{port}-tls", "secret": {"secretName": side.secret, "defaultMode": 0o440}}
-        if side.authorities:
+    for port, port_tls in _tls_ports(transport):
+        yield {"name": f"{port}-tls", "secret": {"secretName": port_tls.secret, "defaultMode": 0o440}}
+        if port_tls.authorities:
             items = [{"path": "ca.crt", **annotation_ref(_authorities_annotation(port))}]
             yield {"name": f"{port}-authorities", "downwardAPI": {"items": items}}
 
@@ -110,12 +114,16 @@ def tls_mounts(transport: Transport) -> list[Manifest]:
 
 
 def tls_env(transport: Transport) -> list[Manifest]:
-    return [{"name": _OPTIONAL, "value": "true"}] if transport.client.is_certificate_optional else []
+    return (
+        [{"name": _CERT_OPTIONAL_VARIABLE, "value": "true"}]
+        if transport.client.is_certificate_optional
+        else []
+    )
 
 
 def tls_args(transport: Transport) -> Iterator[str]:
     client, peer = transport.client, transport.peer
-    for port, _ in _secured(transport):
+    for port, _ in _tls_ports(transport):
         prefix = "peer-" if port == "peer" else ""
         yield f"--{prefix}cert-file={_FOLDER}/{port}-tls/tls.crt"
         yield f"--{prefix}key-file={_FOLDER}/{port}-tls/tls.key"
@@ -133,8 +141,8 @@ def tls_args(transport: Transport) -> Iterator[str]:
         yield "--client-cert-auth"
 
 
-def _authority_file(port: str, side: PortTls) -> str:
-    return f"{_FOLDER}/{port}-{'authorities' if side.authorities else 'tls'}/ca.crt"
+def _authority_file(port: str, port_tls: PortTls) -> str:
+    return f"{_FOLDER}/{port}-{'authorities' if port_tls.authorities else 'tls'}/ca.crt"
 
 
 def transport_in(pod: Mapping[str, Any]) -> Transport | None:
@@ -150,27 +158,27 @@ def transport_in(pod: Mapping[str, Any]) -> Transport | None:
         volume.get("name"): (volume.get("secret") or {}).get("secretName")
         for volume in spec.get("volumes") or ()
     }
-    sides = []
+    ports = []
     for port, prefix in (("client", "--"), ("peer", "--peer-")):
         urls = flags.get(f"--listen-{port}-urls", "")
         secret = secrets.get(f"{port}-tls") if "https://" in urls else None
         if secret is None and "http://" not in urls:
             return None
         is_client = port == "client"
-        side = PortTls(
+        port_tls = PortTls(
             secret=secret,
             serves_plain="http://" in urls,
             authorities=annotations.get(_authorities_annotation(port), ""),
             checks_certificate=f"{prefix}client-cert-auth" in flags,
             is_certificate_optional=is_client
-            and any(variable["name"] == _OPTIONAL for variable in member.get("env") or ()),
+            and any(variable["name"] == _CERT_OPTIONAL_VARIABLE for variable in member.get("env") or ()),
             host_name=None if is_client else flags.get("--peer-cert-allowed-hostname"),
             operator_secret=annotations.get(names.ANNOTATION_OPERATOR_SECRET, secret) if is_client else None,
         )
-        sides.append(side if secret else PortTls())
+        ports.append(port_tls if secret else PortTls())
     return Transport(
-        client=sides[0],
-        peer=sides[1],
+        client=ports[0],
+        peer=ports[1],
         has_client_tls=flags.get("--advertise-client-urls", "").startswith("https"),
         has_peer_tls=flags.get("--initial-advertise-peer-urls", "").startswith("https"),
     )

@@ -5,10 +5,10 @@ It never replaces a pod on its own (`OnDelete`), never waits for one pod before 
 knows.
 
 All members share one pod template. They differ only in the values that come from the pod's own name and
-annotations. One annotation says whether the member may found a cluster. The container reads it from its
-environment at every start. Only the first member may, because ``--initial-cluster`` lists no other.
-After the founding, the operator changes the pods' annotation from ``new`` to ``existing`` without restarting
-them. If the first member's directory is wiped later, it can't found a second cluster.
+annotations. One annotation says whether the member may bootstrap a cluster. The container reads it from its
+environment at every start. Only the first member can bootstrap, because ``--initial-cluster`` lists no other.
+After the bootstrap, the operator changes the pods' annotation from ``new`` to ``existing`` without restarting
+them. If the first member's directory is wiped later, it can't bootstrap a second cluster.
 """
 
 from collections.abc import Mapping
@@ -97,7 +97,7 @@ class WorkloadInputs:
     preferred_place: Mapping[str, str] | None = None
     """The `node` or `zone` that new pods prefer."""
     had_data: bool = False
-    """The KVCluster object was restored from a backup of a bootstrapped one, so it must not start empty."""
+    """The KVCluster object comes from a backup taken after its bootstrap, so it must not start empty."""
 
     @property
     def transport(self) -> Transport:
@@ -226,10 +226,10 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
             },
         }
     )
-    of_claims = spec.common_metadata if inputs.claim_metadata is None else inputs.claim_metadata
-    if of_claims:
+    claim_metadata = spec.common_metadata if inputs.claim_metadata is None else inputs.claim_metadata
+    if claim_metadata:
         (template,) = manifest["spec"]["volumeClaimTemplates"]
-        template["metadata"] = of_claims.added_to(template["metadata"])
+        template["metadata"] = claim_metadata.added_to(template["metadata"])
         manifest = stamped(manifest)
     return with_common(manifest, spec.common_metadata)
 
@@ -269,11 +269,11 @@ def _pod_spec(inputs: WorkloadInputs, restorer: Restorer) -> Manifest:
     if affinity is not None:
         pod["affinity"] = affinity
     if inputs.preferred_place:
-        pod["affinity"] = _preferring(pod.get("affinity") or {}, inputs.preferred_place)
+        pod["affinity"] = _with_node_preference(pod.get("affinity") or {}, inputs.preferred_place)
     return near_archiver(pod)
 
 
-def _preferring(affinity: Manifest, place: Mapping[str, str]) -> Manifest:
+def _with_node_preference(affinity: Manifest, place: Mapping[str, str]) -> Manifest:
     if "zone" in place:
         term = {"matchExpressions": [{"key": LABEL_ZONE, "operator": "In", "values": [place["zone"]]}]}
     else:
@@ -415,11 +415,13 @@ def _member_args(inputs: WorkloadInputs) -> list[str]:
     return args
 
 
-def _listen_urls(families: tuple[str, ...], side: PortTls, port: int) -> str:
+def _listen_urls(families: tuple[str, ...], port_tls: PortTls, port: int) -> str:
     """All addresses of the pod. Without IPv6 on the node, a member can't listen on [::]."""
     hosts = {"IPv4": "0.0.0.0", "IPv6": "[::]"}
     return ",".join(
-        f"{scheme}://{hosts[family]}:{port}" for family in sorted(families) for scheme in tls.schemes(side)
+        f"{scheme}://{hosts[family]}:{port}"
+        for family in sorted(families)
+        for scheme in tls.schemes(port_tls)
     )
 
 
@@ -448,7 +450,7 @@ def _restorer(inputs: WorkloadInputs) -> Restorer:
     if inputs.initial_state != STATE_NEW and inputs.in_place is None:
         return Restorer()
     cluster, namespace, spec = inputs.cluster, inputs.namespace, inputs.spec
-    founder = Founder(
+    builder = Founder(
         spec=spec,
         image=inputs.images.agent,
         folder=f"{namespace}/{cluster}",
@@ -463,11 +465,11 @@ def _restorer(inputs: WorkloadInputs) -> Restorer:
         member_image=node_image(spec.image, inputs.images.node),
     )
     if inputs.in_place is not None:
-        return founder.in_place(inputs.in_place)
+        return builder.in_place(inputs.in_place)
     if spec.restore is not None and inputs.restore is not None:
-        return founder.from_bootstrap(spec.restore, inputs.restore, inputs.restore_sha256)
+        return builder.from_bootstrap(spec.restore, inputs.restore, inputs.restore_sha256)
     if spec.backup is not None and spec.backup.has_auto_restore:
-        return founder.from_newest(spec.backup, had_data=inputs.had_data)
+        return builder.from_newest(spec.backup, had_data=inputs.had_data)
     return Restorer()
 
 

@@ -41,7 +41,7 @@ class Remedy:
 
 
 class Verdict(NamedTuple):
-    """What a condition says. The message includes the remedies."""
+    """A condition's reason and message. The message includes the remedies."""
 
     reason: str
     message: str
@@ -49,7 +49,7 @@ class Verdict(NamedTuple):
 
 
 def advise(reason: Reason, problem: str, *remedies: Remedy) -> Verdict:
-    """A verdict with alternative remedies. Put the safest first: people run the first command they see."""
+    """A diagnosis with alternative remedies. Put the safest first: people run the first command shown."""
     return Verdict(reason, ". ".join([problem, *map(str, remedies)]), remedies)
 
 

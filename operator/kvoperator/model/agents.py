@@ -8,7 +8,7 @@ from kvoperator.model.reading import Reader
 
 __all__ = ["AgentsSpec", "read_agents"]
 
-_OF_POD: Final = ("priorityClassName", "serviceAccountName")
+_POD_FIELDS: Final = ("priorityClassName", "serviceAccountName")
 _PROBES: Final = ("livenessProbe", "readinessProbe")
 
 
@@ -22,7 +22,7 @@ class AgentsSpec:
 
 def read_agents(reader: Reader) -> AgentsSpec:
     agents = AgentsSpec(
-        pod={name: text for name in _OF_POD if (text := reader.text(name))},
+        pod={name: text for name in _POD_FIELDS if (text := reader.text(name))},
         container={name: probe for name in _PROBES if (probe := reader.value(name))},
     )
     reader.refuse_others()

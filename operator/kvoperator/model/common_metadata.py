@@ -41,7 +41,9 @@ class CommonMetadata:
 
     def added_to(self, metadata: _Json) -> dict[str, Any]:
         """Merge the common labels and annotations into ``metadata``, whose own keys take precedence."""
-        added = {part: {**given, **metadata.get(part, {})} for part, given in self._parts().items() if given}
+        added = {
+            part: {**entries, **metadata.get(part, {})} for part, entries in self._parts().items() if entries
+        }
         return {**metadata, **added}
 
     def patch_for(self, live: _Json, own: _Json | None = None) -> dict[str, dict[str, str | None]]:
@@ -51,12 +53,14 @@ class CommonMetadata:
         """
         patch = {}
         before = recorded_in(live)._parts()
-        for part, given in self._parts().items():
-            has = live.get(part) or {}
-            spared = (own or {}).get(part, {})
-            wanted: dict[str, str | None] = {**dict.fromkeys(before[part]), **given}
+        for part, entries in self._parts().items():
+            current = live.get(part) or {}
+            own_keys = (own or {}).get(part, {})
+            wanted: dict[str, str | None] = {**dict.fromkeys(before[part]), **entries}
             if changed := {
-                key: value for key, value in wanted.items() if has.get(key) != value and key not in spared
+                key: value
+                for key, value in wanted.items()
+                if current.get(key) != value and key not in own_keys
             }:
                 patch[part] = changed
         return patch
@@ -64,7 +68,7 @@ class CommonMetadata:
     def _parts(self) -> dict[str, dict[str, str]]:
         parts = {"labels": dict(self.labels), "annotations": dict(self.annotations)}
         if self:
-            record = json.dumps({part: given for part, given in parts.items() if given}, sort_keys=True)
+            record = json.dumps({part: entries for part, entries in parts.items() if entries}, sort_keys=True)
             parts["annotations"][ANNOTATION_COMMON_METADATA] = record
         return parts
 

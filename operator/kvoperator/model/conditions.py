@@ -27,6 +27,8 @@ MAX_MESSAGE_LENGTH: Final = 8192
 
 
 class Trait(Flag):
+    """How a condition type affects Ready and Events."""
+
     REQUIRED = auto()
     """While the condition is False, so is Ready."""
     WARNS = auto()
@@ -42,7 +44,7 @@ class Trait(Flag):
 
 
 _REQUIRED, _WARNS, _INVERTED, _EXPIRES, _QUIET, _ANNOUNCED = tuple(Trait)
-_PLAIN: Final = Trait(0)
+_NO_TRAITS: Final = Trait(0)
 
 
 class ConditionType(StrEnum):
@@ -51,7 +53,7 @@ class ConditionType(StrEnum):
     traits: Trait
     meaning: str
 
-    def __new__(cls, word: str, traits: Trait = _PLAIN, meaning: str = "") -> Self:
+    def __new__(cls, word: str, traits: Trait = _NO_TRAITS, meaning: str = "") -> Self:
         kind = str.__new__(cls, word)
         kind._value_ = word
         kind.traits = traits
@@ -108,7 +110,7 @@ class Condition:
     observed_generation: int
     last_transition: str = ""
     remedies: tuple[Remedy, ...] = field(default=(), compare=False)
-    """The commands in the message. Those of Ready go into `status.advice`."""
+    """The commands in the message. Ready's remedies go into `status.advice`."""
 
     def has(self, trait: Trait) -> bool:
         return trait in _TRAITS.get(self.type, Trait.REQUIRED)
@@ -176,19 +178,19 @@ def merge_conditions(
 ) -> tuple[Condition, ...]:
     """The conditions ``now``, sorted by type, each with the time at which its status last changed.
 
-    For Available, only changes from and to True count. While a lost member starts and crashes in turns, the
+    For Available, only changes from and to True count. While a lost member is in a crash loop, the
     status alternates between False and Unknown, and the time still tells how long the quorum has been lost.
     """
-    known = {previous.type: previous for previous in before}
+    previous_by_type = {previous.type: previous for previous in before}
     merged = []
     for new in sorted(now, key=lambda new: new.type):
-        old = known.get(new.type)
-        since = old.last_transition if old is not None and _is_same(old, new) else ""
+        old = previous_by_type.get(new.type)
+        since = old.last_transition if old is not None and _has_same_status(old, new) else ""
         merged.append(replace(new, last_transition=since or now_text))
     return tuple(merged)
 
 
-def _is_same(old: Condition, new: Condition) -> bool:
+def _has_same_status(old: Condition, new: Condition) -> bool:
     if new.type == ConditionType.AVAILABLE:
         return (old.status == ConditionStatus.TRUE) == (new.status == ConditionStatus.TRUE)
     return old.status == new.status

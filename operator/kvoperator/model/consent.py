@@ -59,7 +59,7 @@ class MissingConsent:
 
 
 def consent_for_user(secret: _Json, user: str) -> MissingConsent | None:
-    return _missing(secret, "Secret", ALLOW_USERS, [user], "use by KVUser")
+    return _missing_consent(secret, "Secret", ALLOW_USERS, [user], "use by KVUser")
 
 
 def consent_for_snapshot(cluster: _Json, spec: _Json) -> MissingConsent | None:
@@ -68,25 +68,28 @@ def consent_for_snapshot(cluster: _Json, spec: _Json) -> MissingConsent | None:
     Raises:
         SpecError: a target is invalid.
     """
-    snapshot, own = Reader(spec, "spec"), Reader(cluster["spec"], "spec")
+    snapshot, cluster_spec = Reader(spec, "spec"), Reader(cluster["spec"], "spec")
     target = read_folder(snapshot.section("target"))
     needed = _target_entries(target) | _pod_entries(snapshot)
-    for section, field in ((own.section("backup"), "target"), (own.section("upgrade"), "snapshotTarget")):
+    for section, field in (
+        (cluster_spec.section("backup"), "target"),
+        (cluster_spec.section("upgrade"), "snapshotTarget"),
+    ):
         if section.has(field) and read_folder(section.section(field)) == target:
             needed -= _target_entries(target) | _pod_entries(section)
-    return _missing(cluster, "KVCluster", ALLOW_SNAPSHOTS, needed, "snapshots with")
+    return _missing_consent(cluster, "KVCluster", ALLOW_SNAPSHOTS, needed, "snapshots with")
 
 
-def _missing(
+def _missing_consent(
     obj: _Json, kind: str, annotation: str, needed: Iterable[str], use: str
 ) -> MissingConsent | None:
     metadata = obj["metadata"]
-    given = (metadata.get("annotations") or {}).get(annotation, "").replace(",", " ").split()
-    entries = tuple(sorted(set(needed).difference(given)))
-    if not entries or "*" in given:
+    allowed = (metadata.get("annotations") or {}).get(annotation, "").replace(",", " ").split()
+    entries = tuple(sorted(set(needed).difference(allowed)))
+    if not entries or "*" in allowed:
         return None
     name = metadata["name"]
-    value = ",".join([*given, *entries])
+    value = ",".join([*allowed, *entries])
     message = (
         f"{kind} {name} doesn't allow {use} {', '.join(entries)}. To allow it: kubectl annotate "
         f"{kind.lower()} {name} -n {metadata['namespace']} --overwrite {shlex.quote(f'{annotation}={value}')}"

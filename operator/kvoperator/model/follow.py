@@ -128,8 +128,8 @@ def is_following(follow: FollowSpec | None, status: PreviousStatus) -> bool:
     section = status.sections.get("follow")
     if section is None:
         return follow is not None
-    is_on_its_own = any(condition.reason == Reason.NOT_EMPTY for condition in status.conditions)
-    return section.get("phase") != Phase.PROMOTED and not is_on_its_own
+    has_own_data = any(condition.reason == Reason.NOT_EMPTY for condition in status.conditions)
+    return section.get("phase") != Phase.PROMOTED and not has_own_data
 
 
 def awaits_fill(follow: FollowSpec | None, status: PreviousStatus) -> bool:
@@ -152,7 +152,7 @@ def read_follow(
     annotations: Mapping[str, str],
     resources: Mapping[str, Mapping[str, str]],
 ) -> FollowSpec:
-    """Read `spec.follow` from the whole ``spec``. The other arguments are those for the follower's pod."""
+    """Read `spec.follow` from the whole ``spec``. The other arguments describe the follower's pod."""
     reader, auth = spec.section("follow"), spec.section("auth")
     follow = FollowSpec(
         endpoints=_endpoints(reader),

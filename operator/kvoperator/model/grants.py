@@ -77,8 +77,10 @@ def _read_grant(entry: Reader) -> Grant:
         raise SpecError(entry.path(""), None, "set to exactly one of namespace and namespaceSelector")
     prefix = entry.text("prefix") or f"/{_PLACEHOLDER}/"
     if not _PREFIX.fullmatch(prefix) or len(prefix) > _MAX_PREFIX_LENGTH:
-        bound = f"at most {_MAX_PREFIX_LENGTH} letters, digits and the characters _./:@=+-, and end with /"
-        raise SpecError(entry.path("prefix"), prefix, bound)
+        requirement = (
+            f"at most {_MAX_PREFIX_LENGTH} letters, digits and the characters _./:@=+-, and end with /"
+        )
+        raise SpecError(entry.path("prefix"), prefix, requirement)
     if namespace is None and _PLACEHOLDER not in prefix:
         raise SpecError(entry.path("prefix"), prefix, f"different for each namespace: add {_PLACEHOLDER}")
     limits = entry.section("quota")

@@ -8,7 +8,7 @@ __all__ = ["WITHOUT_PLUGIN", "for_plugin", "has_command", "shortened"]
 WITHOUT_PLUGIN: Final = ". Without the plugin: "
 """Separates a `kubectl kv` command from its equivalent in plain kubectl."""
 _COMMAND: Final = re.compile(r"\b(?:kubectl|etcdctl|kvctl) .*?(?:\. |; |$)", re.MULTILINE)
-_MORE: Final = "(cut off)"
+_TRUNCATION_MARK: Final = "(cut off)"
 
 
 def shortened(message: str, limit: int) -> str:
@@ -18,12 +18,12 @@ def shortened(message: str, limit: int) -> str:
     """
     if len(message) <= limit:
         return message
-    end = limit - len(_MORE) - 1
+    end = limit - len(_TRUNCATION_MARK) - 1
     end = next(
         (command.start() for command in _COMMAND.finditer(message) if command.start() < end < command.end()),
         end,
     )
-    return f"{message[:end].rstrip()} {_MORE}"
+    return f"{message[:end].rstrip()} {_TRUNCATION_MARK}"
 
 
 def for_plugin(message: str) -> str:

@@ -18,7 +18,7 @@ FINALIZER: Final = f"{GROUP}/finalizer"
 SNAPSHOT_APP: Final = "kvcluster-snapshot"
 """The label app.kubernetes.io/name of a snapshot's Job and its pods."""
 READER_APP: Final = "kvcluster-reader"
-"""The same label of the readers' StatefulSet and pods."""
+"""The value of that label on the readers' StatefulSet and pods."""
 OPERATED_LABELS: Final = {"app.kubernetes.io/name": ("kvcluster", SNAPSHOT_APP, READER_APP)}
 """Every object that the operator creates has this label with one of these values, and so do their pods."""
 

@@ -105,7 +105,7 @@ def policies_for(
                     limits_egress="Egress" in types,
                     selects_all=all(selected),
                     opens_peer_port=any(
-                        _has_peer_port(rule) and _has_others(rule, cluster) for rule in rules
+                        _has_peer_port(rule) and _admits_non_members(rule, cluster) for rule in rules
                     ),
                 )
             )
@@ -113,7 +113,7 @@ def policies_for(
 
 
 def _is_own(metadata: _Json, cluster: str) -> bool:
-    """Whether the operator made the policy. The user may have given one the same name."""
+    """Whether the operator made the policy. The user may have a policy with the same name."""
     return metadata["name"] == names.headless_name(cluster) and (
         any(owner.get("kind") == "KVCluster" for owner in metadata.get("ownerReferences") or ())
         or names.common_labels(cluster, "member").items() <= (metadata.get("labels") or {}).items()
@@ -127,12 +127,12 @@ def _cluster_of(selector: _Json) -> str | None:
 
 def selects(selector: _Json, labels: _Labels) -> bool:
     return (selector.get("matchLabels") or {}).items() <= labels.items() and all(
-        _holds(expression, labels.get(expression["key"]))
+        _matches_expression(expression, labels.get(expression["key"]))
         for expression in selector.get("matchExpressions") or ()
     )
 
 
-def _holds(expression: _Json, value: str | None) -> bool:
+def _matches_expression(expression: _Json, value: str | None) -> bool:
     operator = expression["operator"]
     is_found = value in expression["values"] if operator in ("In", "NotIn") else value is not None
     return is_found == (operator in ("In", "Exists"))
@@ -147,7 +147,7 @@ def _has_peer_port(rule: _Json) -> bool:
     return False
 
 
-def _has_others(rule: _Json, cluster: str) -> bool:
+def _admits_non_members(rule: _Json, cluster: str) -> bool:
     return any(
         peer.keys() != {"podSelector"} or _cluster_of(peer["podSelector"]) != cluster
         for peer in rule.get("from") or [{}]

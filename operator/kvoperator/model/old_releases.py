@@ -29,15 +29,15 @@ __all__ = [
     "request_before_0_3",
 ]
 
-_RELEASED_TEXTS: Final = {
+_OLD_MESSAGE_PATTERNS: Final = {
     ReasonCode.COPIED_DATA: "--peer-domain",
     ReasonCode.LEVEL_DELAY: r"must first run for (?P<delay_s>[0-9.]+) s.*; try again in (?P<left_s>[0-9]+) s",
     ReasonCode.NOT_ADDED: "add this member to the cluster first",
     ReasonCode.OTHER_SOURCE: "the endpoints are wrong, or the source was restored",
 }
 _FORMAT_OF_0_1: Final = "format version"
-_NEW: Final = "0.2.0"
-_OLD: Final = "0.1.0"
+_NEW_DEFAULTS: Final = "0.2.0"
+_OLD_DEFAULTS: Final = "0.1.0"
 """The values of the annotation that says whose defaults a cluster has."""
 _Json = Mapping[str, Any]
 
@@ -48,7 +48,11 @@ _Json = Mapping[str, Any]
 def find_reason(code: ReasonCode, message: str) -> dict[str, float] | None:
     """The numbers that come with this reason; None if the message has another reason."""
     numbers = code.numbers_in(message)
-    if numbers is None and code in _RELEASED_TEXTS and (match := re.search(_RELEASED_TEXTS[code], message)):
+    if (
+        numbers is None
+        and code in _OLD_MESSAGE_PATTERNS
+        and (match := re.search(_OLD_MESSAGE_PATTERNS[code], message))
+    ):
         return {name: float(value) for name, value in match.groupdict().items()}
     return numbers
 
@@ -87,7 +91,7 @@ def max_revision(member_image: str, agent_image: str) -> int | None:
 
 
 def can_wait_for_founder(member_image: str, agent_image: str) -> bool:
-    """Whether members can start before the first one has founded the cluster. That needs version 0.5.0."""
+    """Whether members can start before the first member has bootstrapped the cluster (since 0.5.0)."""
     return not _is_older(member_image, (0, 5), agent_image)
 
 
@@ -110,8 +114,8 @@ def age_annotations(is_new: bool, present: Mapping[str, str] | None = None) -> d
     An old cluster needs none, unless ``present``, the object's current annotations, has a value to overwrite.
     """
     if is_new:
-        return {names.ANNOTATION_DEFAULTS: _NEW}
-    return {names.ANNOTATION_DEFAULTS: _OLD} if names.ANNOTATION_DEFAULTS in (present or {}) else {}
+        return {names.ANNOTATION_DEFAULTS: _NEW_DEFAULTS}
+    return {names.ANNOTATION_DEFAULTS: _OLD_DEFAULTS} if names.ANNOTATION_DEFAULTS in (present or {}) else {}
 
 
 def has_new_defaults(cluster: _Json, stateful_set: _Json | None, pods_and_claims: Iterable[_Json]) -> bool:
@@ -120,21 +124,22 @@ def has_new_defaults(cluster: _Json, stateful_set: _Json | None, pods_and_claims
     The operator annotates the pod template, the volume claims and the KVCluster. Any one of them is enough,
     so the answer stays the same if the status or some of the objects are lost.
     """
-    parts = [*pods_and_claims, *([stateful_set["spec"].get("template", {})] if stateful_set else [])]
-    of_parts = [_annotations(part) for part in parts]
-    if any(annotations.get(names.ANNOTATION_DEFAULTS) == _NEW for annotations in of_parts):
+    children = [*pods_and_claims, *([stateful_set["spec"].get("template", {})] if stateful_set else [])]
+    child_annotations = [_annotations(child) for child in children]
+    if any(annotations.get(names.ANNOTATION_DEFAULTS) == _NEW_DEFAULTS for annotations in child_annotations):
         return True
-    own = _annotations(cluster)
-    namespace, _, cluster_id = own.get(names.ANNOTATION_IDENTITY, "").partition("/")
+    cluster_annotations = _annotations(cluster)
+    namespace, _, cluster_id = cluster_annotations.get(names.ANNOTATION_IDENTITY, "").partition("/")
     has_id = bool((cluster.get("status") or {}).get("clusterID"))
-    was_founded = has_id or namespace == cluster["metadata"]["namespace"]
-    if not parts and not was_founded:
+    was_bootstrapped = has_id or namespace == cluster["metadata"]["namespace"]
+    if not children and not was_bootstrapped:
         return True
     # A manifest that was copied from a new cluster may adopt the volumes of an old one.
-    is_of_data = all(
-        annotations.get(names.ANNOTATION_CLUSTER_ID, cluster_id) == cluster_id for annotations in of_parts
+    ids_match = all(
+        annotations.get(names.ANNOTATION_CLUSTER_ID, cluster_id) == cluster_id
+        for annotations in child_annotations
     )
-    return is_of_data and own.get(names.ANNOTATION_DEFAULTS) == _NEW
+    return ids_match and cluster_annotations.get(names.ANNOTATION_DEFAULTS) == _NEW_DEFAULTS
 
 
 def has_open_policy(observed: Observed) -> bool:

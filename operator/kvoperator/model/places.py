@@ -70,7 +70,7 @@ class ArchiveSource:
     allows_earlier_users: bool = False
 
     def place(self, namespace: str, cluster: str) -> S3Object | VolumeFile:
-        """The archive's folder. It defaults to that of an earlier cluster with this namespace and name."""
+        """The archive's folder. By default, the folder of an earlier cluster with this namespace and name."""
         return below(self.target, self.folder or f"{namespace}/{cluster}")
 
 

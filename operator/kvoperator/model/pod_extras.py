@@ -9,7 +9,7 @@ from kvoperator.model.reading import Reader, SpecError
 
 __all__ = ["PodExtras", "read_pod_extras"]
 
-_OWN_VARIABLES: Final = (
+_RESERVED_VARIABLES: Final = (
     "POD_NAME",
     "POD_NAMESPACE",
     "INITIAL_CLUSTER",
@@ -19,8 +19,8 @@ _OWN_VARIABLES: Final = (
     "ETCD_QUOTA_BACKEND_BYTES",
     names.INITIAL_STATE,
 )
-_OWN_VOLUMES: Final = ("data", "tmp", "quota", names.BACKUP_VOLUME)
-_OWN_PATHS: Final = ("/var/lib/kvnode/", "/etc/kvcluster/", "/tmp/")
+_RESERVED_VOLUMES: Final = ("data", "tmp", "quota", names.BACKUP_VOLUME)
+_RESERVED_PATHS: Final = ("/var/lib/kvnode/", "/etc/kvcluster/", "/tmp/")
 
 _Entries = tuple[Mapping[str, Any], ...]
 
@@ -39,19 +39,19 @@ def read_pod_extras(reader: Reader) -> PodExtras | None:
     """Read these fields of ``spec.podTemplate.spec``. Return None if none is set."""
     for variable in reader.sections("env"):
         name = variable.required_text("name")
-        if name in _OWN_VARIABLES or name.startswith("ETCD_FORCE_NEW_CLUSTER"):
+        if name in _RESERVED_VARIABLES or name.startswith("ETCD_FORCE_NEW_CLUSTER"):
             raise SpecError(variable.path("name"), name, "a variable that isn't reserved for the operator")
     volumes = set()
     for volume in reader.sections("volumes"):
         name = volume.required_text("name")
-        if name in _OWN_VOLUMES or name.endswith("-tls"):
+        if name in _RESERVED_VOLUMES or name.endswith("-tls"):
             raise SpecError(volume.path("name"), name, "none of data, tmp, quota, backup and *-tls")
         volumes.add(name)
     for mount in reader.sections("volumeMounts"):
         name, path = mount.required_text("name"), mount.required_text("mountPath")
         if name not in volumes:
             raise SpecError(mount.path("name"), name, f"the name of an entry of {reader.path('volumes')}")
-        if f"{path}/".startswith(_OWN_PATHS):
+        if f"{path}/".startswith(_RESERVED_PATHS):
             raise SpecError(mount.path("mountPath"), path, "outside /var/lib/kvnode, /etc/kvcluster and /tmp")
     env, found_volumes, mounts = (
         tuple(entry for entry in reader.values(name) if isinstance(entry, Mapping))

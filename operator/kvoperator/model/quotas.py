@@ -121,8 +121,8 @@ def read_quotas(spec: Reader, owner: str = CLUSTER_OWNER) -> tuple[QuotaRule, ..
         if not entry.has("prefix") or prefix in rules:
             raise SpecError(entry.path("prefix"), entry.value("prefix"), "set, and unlike the other prefixes")
         if not _PATTERN.fullmatch(prefix) or len(prefix.encode()) > _MAX_PREFIX_BYTES:
-            bound = f"at most {_MAX_PREFIX_BYTES} bytes, with wildcards only at its end, as in /apps/*/"
-            raise SpecError(entry.path("prefix"), prefix, bound)
+            requirement = f"at most {_MAX_PREFIX_BYTES} bytes, with wildcards only at its end, as in /apps/*/"
+            raise SpecError(entry.path("prefix"), prefix, requirement)
         rules[prefix] = QuotaRule(prefix, owner, *read_limits(entry), entry.boolean("reportOnly", False))
         entry.refuse_others()
     return tuple(rules.values())

@@ -8,9 +8,9 @@ __all__ = ["Reader", "SpecError"]
 class SpecError(ValueError):
     """A field of a spec has an invalid value."""
 
-    def __init__(self, field: str, value: object, bound: str) -> None:
+    def __init__(self, field: str, value: object, requirement: str) -> None:
         actual = "" if value is None else f" is {value!r}; it"
-        super().__init__(f"{field}{actual} must be {bound}")
+        super().__init__(f"{field}{actual} must be {requirement}")
         self.field = field
         self.value = value
 
@@ -24,13 +24,13 @@ class Reader:
     def __init__(self, values: Mapping[str, object], path: str) -> None:
         self._values = values
         self._path = path
-        self._read: set[str] = set()
+        self._read_fields: set[str] = set()
 
     def refuse_others(self) -> None:
         """Raise SpecError for a field that nobody has read, such as a misspelt one."""
         for name, value in sorted(self._values.items()):
-            if value is not None and name not in self._read:
-                known = ", ".join(sorted(self._read))
+            if value is not None and name not in self._read_fields:
+                known = ", ".join(sorted(self._read_fields))
                 raise SpecError(self.path(name), value, f"removed: the fields of {self._path} are {known}")
 
     def path(self, name: str) -> str:
@@ -40,7 +40,7 @@ class Reader:
         return self.value(name) is not None
 
     def value(self, name: str) -> object | None:
-        self._read.add(name)
+        self._read_fields.add(name)
         return self._values.get(name)
 
     def section(self, name: str) -> "Reader":

@@ -10,7 +10,7 @@ from kvoperator.model.reading import Reader, SpecError
 
 __all__ = ["ServiceSpec", "read_service"]
 
-_COPIED: Final = (
+_PASSTHROUGH_FIELDS: Final = (
     "externalTrafficPolicy",
     "internalTrafficPolicy",
     "loadBalancerClass",
@@ -35,7 +35,9 @@ class ServiceSpec:
 
 
 def read_service(reader: Reader) -> ServiceSpec:
-    copied: dict[str, str | bool] = {name: text for name in _COPIED if (text := reader.text(name))}
+    copied: dict[str, str | bool] = {
+        name: text for name in _PASSTHROUGH_FIELDS if (text := reader.text(name))
+    }
     if reader.value("allocateLoadBalancerNodePorts") is not None:
         copied["allocateLoadBalancerNodePorts"] = reader.boolean("allocateLoadBalancerNodePorts", True)
     service = ServiceSpec(

@@ -2,8 +2,8 @@
 
 The API server refuses most errors by the rules in the CRD. They are checked again here because the CRD may be
 older than the operator. Fields of v1alpha1, and the quota against the volume's size, are checked only here.
-The condition `SpecInvalid` names the field, its value and the bound. The operator changes nothing until the
-spec is valid.
+The condition `SpecInvalid` names the field, its value and what is allowed. The operator changes nothing until
+the spec is valid.
 """
 
 from collections.abc import Mapping
@@ -185,7 +185,7 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
     """Parse and check ``spec``. Managed Secrets are named after ``cluster``.
 
     Raises:
-        SpecError: a field has an invalid value; the error names the field, the value and the bound.
+        SpecError: a field has an invalid value; the error names the field, the value and what is allowed.
     """
     reader = Reader(with_new_names(spec), "spec")
     storage = reader.section("storage")

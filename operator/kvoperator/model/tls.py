@@ -112,10 +112,10 @@ def read_tls(reader: Reader, cluster: str) -> TlsSpec | None:
     overlap_s = _seconds(reader, "overlapSeconds", DEFAULT_OVERLAP_S, 0)
     managed = _managed(reader)
     reader.refuse_others()
-    own = next((name for name in ("client", "peer", "operator") if reader.has(name)), None)
-    if managed is not None and own is not None:
-        raise SpecError(reader.path(own), None, "removed, because the certificates are managed")
-    if managed is None and own is None and reader.has("managed"):
+    user_provided = next((name for name in ("client", "peer", "operator") if reader.has(name)), None)
+    if managed is not None and user_provided is not None:
+        raise SpecError(reader.path(user_provided), None, "removed, because the certificates are managed")
+    if managed is None and user_provided is None and reader.has("managed"):
         return None
     host_name = peer.text("hostName")
     if managed is None:

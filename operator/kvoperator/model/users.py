@@ -72,8 +72,8 @@ def identity_of(kvuser: Mapping[str, Any]) -> Identity:
     reader = Reader(kvuser.get("spec") or {}, "spec")
     user = reader.text("username") or name
     if user == ROOT or not _USERNAME.fullmatch(user):
-        bound = "a name other than root, of at most 64 letters, digits and the characters _.@-"
-        raise SpecError("spec.username" if reader.has("username") else "metadata.name", user, bound)
+        requirement = "a name other than root, of at most 64 letters, digits and the characters _.@-"
+        raise SpecError("spec.username" if reader.has("username") else "metadata.name", user, requirement)
     reference = reader.section("clusterRef")
     cluster = reference.required_text("name")
     # Mark the field as read, so that `refuse_others` accepts it.

@@ -127,7 +127,7 @@ def _drop_disabled_tls(spec: dict[str, Any]) -> None:
     mode = tls.pop("mode", None)
     has_secrets = any(value not in (None, False) for name, value in tls.items() if name != "clientAuth")
     if has_secrets and mode == "Disabled":
-        bound = "removed if the cluster uses TLS. If it doesn't, remove the Secrets from spec.tls"
-        raise SpecError("spec.tls.mode", "Disabled", bound)
+        requirement = "removed if the cluster uses TLS. If it doesn't, remove the Secrets from spec.tls"
+        raise SpecError("spec.tls.mode", "Disabled", requirement)
     if not has_secrets and mode in (None, "Disabled"):
         del spec["tls"]

@@ -20,9 +20,9 @@ _BEFORE_OPTIONS: Final = re.compile(
 )
 
 _REMEDIES: Final = {str(reason): reason.remedy for reason in Reason}
-_INVERTED: Final = frozenset(kind for kind in ConditionType if Trait.INVERTED in kind.traits)
-_NEVER_BAD: Final = ("Progressing", "Hibernated")
-_NORMAL: Final = frozenset({"Hibernated", "Hibernating", "Promoted"})
+_INVERTED_TYPES: Final = frozenset(kind for kind in ConditionType if Trait.INVERTED in kind.traits)
+_IGNORED_TYPES: Final = ("Progressing", "Hibernated")
+_NORMAL_REASONS: Final = frozenset({"Hibernated", "Hibernating", "Promoted"})
 _REDUNDANT_REASONS: Final = (Reason.SINGLE_ZONE, Reason.TOO_FEW_VOTERS)
 """Not listed as problems: the line "Survives" covers them, and other conditions explain missing voters."""
 
@@ -38,9 +38,9 @@ def with_context(message: str) -> str:
 
     Without them, a command could hit an object of the same name in another Kubernetes cluster.
     """
-    running = click.get_current_context(silent=True)
-    chosen = running.meta.get(CHOSEN_KUBERNETES, {}) if running else {}
-    options = "".join(f" {name} {shlex.quote(value)}" for name, value in chosen.items())
+    ctx = click.get_current_context(silent=True)
+    kube_options = ctx.meta.get(CHOSEN_KUBERNETES, {}) if ctx else {}
+    options = "".join(f" {name} {shlex.quote(value)}" for name, value in kube_options.items())
     return _BEFORE_OPTIONS.sub(lambda match: match[0] + options, message)
 
 
@@ -86,10 +86,10 @@ def _remedy(cluster: Cluster, reason: str) -> str:
 def _is_bad(condition: Json) -> bool:
     kind = condition["type"]
     status = condition.get("status")
-    if kind in _NEVER_BAD or condition.get("reason") in (*_NORMAL, *_REDUNDANT_REASONS):
+    if kind in _IGNORED_TYPES or condition.get("reason") in (*_NORMAL_REASONS, *_REDUNDANT_REASONS):
         return False
     if kind == "Ready" and condition.get("reason") in (Reason.BACKUP_PENDING, Reason.NOT_CHECKED):
         return True
-    if kind in _INVERTED:
+    if kind in _INVERTED_TYPES:
         return status == "True"
     return status == "False" or (status == "Unknown" and kind in ("Ready", "Available"))

@@ -37,7 +37,7 @@ OWN_COMMANDS: Final = {
     "completion": ("completion:completion", "Print kubectl's completion script for your shell."),
 }
 
-_OF_OTHER_CLUSTERS: Final = frozenset(
+_OPTIONS_IGNORING_ENV: Final = frozenset(
     {"endpoints", "user", "password", "ca_file", "cert_file", "key_file", "skips_verification"}
     | {"insecure_transport", "discovery_srv"}
 )
@@ -46,13 +46,13 @@ _OF_OTHER_CLUSTERS: Final = frozenset(
 
 def _with_cluster_options(command: click.Command) -> click.Command:
     """A copy of the command that also accepts -n, -c and so on. kvctl's own commands stay unchanged."""
-    made = copy.copy(command)
-    made.params = [*command.params, *cluster_options()]
-    if isinstance(made, click.Group):
-        made.commands = {
-            name: _with_cluster_options(subcommand) for name, subcommand in made.commands.items()
+    clone = copy.copy(command)
+    clone.params = [*command.params, *cluster_options()]
+    if isinstance(clone, click.Group):
+        clone.commands = {
+            name: _with_cluster_options(subcommand) for name, subcommand in clone.commands.items()
         }
-    return made
+    return clone
 
 
 class _Plugin(LazyGroup):
@@ -90,7 +90,7 @@ def plugin() -> click.Group:
     base = kvctl()
     assert isinstance(base, LazyGroup)
     for param in base.params:
-        if param.name in _OF_OTHER_CLUSTERS:
+        if param.name in _OPTIONS_IGNORING_ENV:
             param.envvar = None
     return _Plugin(
         NAME,

@@ -40,20 +40,20 @@ def now(name: str | None, place: Json | None, snapshot_name: str | None, wait: W
     if place is None and cluster.spec.get("backup"):
         if snapshot_name:
             raise click.UsageError("--name needs --to: backups in the archive have no names")
-        _into_archive(cluster, wait)
+        _back_up_to_archive(cluster, wait)
         return
     if cluster.spec.get("hibernated"):
         require_operator(cluster)
     if place:
-        _allow(cluster, place)
+        _allow_target(cluster, place)
     spec = {"target": place} if place else _last_settings(cluster)
     metadata = {"name": snapshot_name} if snapshot_name else {"generateName": f"{cluster.name}-"}
     manifest = {"apiVersion": names.API_VERSION, "kind": "KVSnapshot", "metadata": metadata}
-    made = cluster.kubectl.create({**manifest, "spec": {**spec, "clusterRef": {"name": cluster.name}}})
-    _await_snapshot(cluster, made["metadata"]["name"], wait)
+    created = cluster.kubectl.create({**manifest, "spec": {**spec, "clusterRef": {"name": cluster.name}}})
+    _await_snapshot(cluster, created["metadata"]["name"], wait)
 
 
-def _allow(cluster: Cluster, place: Json) -> None:
+def _allow_target(cluster: Cluster, place: Json) -> None:
     """Annotate the KVCluster to allow snapshots to this target.
 
     If the user lacks the permission, the KVSnapshot's status will say what is missing.
@@ -96,11 +96,11 @@ def _await_snapshot(cluster: Cluster, name: str, wait: WaitOptions) -> None:
         click.echo(file.get("uri"))
 
 
-def _into_archive(cluster: Cluster, wait: WaitOptions) -> None:
+def _back_up_to_archive(cluster: Cluster, wait: WaitOptions) -> None:
     require_operator(cluster)
     token = new_token()
     cluster.annotate(names.ANNOTATION_BACKUP_NOW, token)
-    problems = {cluster.condition("BackupReady").get("message")}
+    earlier_messages = {cluster.condition("BackupReady").get("message")}
 
     def is_done(latest: Cluster) -> bool:
         # If somebody has requested another backup meanwhile, that later backup satisfies this request too.
@@ -111,7 +111,7 @@ def _into_archive(cluster: Cluster, wait: WaitOptions) -> None:
         health = latest.condition("BackupReady")
         if not latest.spec.get("backup"):
             raise CommandFailedError(f"somebody has removed spec.backup from {latest}")
-        if health.get("reason") == "BackupFailing" and health.get("message") not in problems:
+        if health.get("reason") == "BackupFailing" and health.get("message") not in earlier_messages:
             raise CommandFailedError(
                 f"the backup has failed, and will be tried again: {health.get('message')}"
             )

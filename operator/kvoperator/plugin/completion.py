@@ -17,8 +17,8 @@ _WITHOUT_FILES: Final = ":4"
 
 def print_completions(tree: click.Group, name: str, words: Sequence[str]) -> None:
     """The last word is the one to complete, and may be empty."""
-    *before, begun = words or [""]
-    items = ShellComplete(tree, {"obj": ClusterSession()}, name, "").get_completions(before, begun)
+    *before, incomplete = words or [""]
+    items = ShellComplete(tree, {"obj": ClusterSession()}, name, "").get_completions(before, incomplete)
     for item in items:
         if item.type == "plain":
             click.echo(f"{item.value}\t{item.help.splitlines()[0]}" if item.help else item.value)

@@ -31,8 +31,8 @@ __all__ = ["collect"]
 
 T = TypeVar("T")
 
-_ANSWER_S: Final = 5.0
-_CLOSED: Final = Problem(
+_STATUS_TIMEOUT_S: Final = 5.0
+_SERVICE_CLOSED: Final = Problem(
     "ServiceClosed",
     "the members run, but the client Service opens only once the operator has checked the users",
 )
@@ -41,47 +41,52 @@ _CLOSED: Final = Problem(
 def collect(session: ClusterSession) -> Json:
     """The facts, in the form that ``status -o json`` prints."""
     cluster = session.cluster
-    missing = dict[str, str]()
+    read_errors = dict[str, str]()
 
-    def optional(what: str, read: Callable[[], T], instead: T) -> T:
+    def try_read(what: str, read: Callable[[], T], default: T) -> T:
         try:
             return read()
         except CommandFailedError as error:
             is_forbidden = isinstance(error, KubectlError) and error.is_forbidden
-            missing[what] = "no permission" if is_forbidden or " is forbidden: " in str(error) else str(error)
-            return instead
+            read_errors[what] = (
+                "no permission" if is_forbidden or " is forbidden: " in str(error) else str(error)
+            )
+            return default
 
-    pods: dict[str, Json] = optional("pods", lambda: session.pods, {})
-    snapshots: list[Json] = optional("snapshots", lambda: cluster.own(SNAPSHOTS), [])
-    users: list[Json] = optional("users", lambda: cluster.own(USERS), [])
+    pods: dict[str, Json] = try_read("pods", lambda: session.pods, {})
+    snapshots: list[Json] = try_read("snapshots", lambda: cluster.own(SNAPSHOTS), [])
+    users: list[Json] = try_read("users", lambda: cluster.own(USERS), [])
     transport = next(filter(None, map(transport_in, pods.values())), Transport())
-    certificates: list[Json] = optional("certificates", lambda: _certificates(cluster, transport), [])
+    certificates: list[Json] = try_read("certificates", lambda: _certificates(cluster, transport), [])
     answers: dict[str, Json] = {}
     if any(at(pod, "status", "phase") == "Running" for pod in pods.values()):
-        answers = optional("members' answers", lambda: asyncio.run(_ask(session)), {})
-    has_operator = optional("operator", lambda: operator_runs(cluster), None)
+        answers = try_read("members' answers", lambda: asyncio.run(_query_members(session)), {})
+    has_operator = try_read("operator", lambda: operator_runs(cluster), None)
     outdated = why_outdated(cluster, has_operator=has_operator)
     members = [
         _member(cluster, name, pods.get(name), answers.get(name, {}), is_current=outdated is None)
         for name in {**cluster.members, **pods}
     ]
-    known_pods = None if "pods" in missing else pods
+    known_pods = None if "pods" in read_errors else pods
     # If the members were queried but none answered, trust the status only if an operator is known to run.
     is_trusted = outdated is None and bool(has_operator or not answers)
     serves = _serves(cluster, known_pods, answers, trusts_status=is_trusted)
-    doubts = [*filter(None, [outdated]), *_contradictions(cluster, known_pods, answers, serves=serves)]
-    if serves and _is_closed(cluster):
+    status_mismatches = [
+        *filter(None, [outdated]),
+        *_contradictions(cluster, known_pods, answers, serves=serves),
+    ]
+    if serves and _is_service_closed(cluster):
         serves = False
-        doubts.append(_CLOSED)
-    problems = [*doubts, *problems_of(cluster, users, snapshots)]
-    is_overruled = outdated or (doubts and cluster.holds("Ready"))
+        status_mismatches.append(_SERVICE_CLOSED)
+    problems = [*status_mismatches, *problems_of(cluster, users, snapshots)]
+    is_overruled = outdated or (status_mismatches and cluster.holds("Ready"))
     succeeded = [snapshot for snapshot in snapshots if at(snapshot, "status", "phase") == "Succeeded"]
     return {
         "name": cluster.name,
         "namespace": cluster.namespace,
-        "status": doubts[0].reason if is_overruled else cluster.reason or UNKNOWN,
+        "status": status_mismatches[0].reason if is_overruled else cluster.reason or UNKNOWN,
         "serves": serves,
-        "survives": UNKNOWN if doubts else cluster.status("survives") or UNKNOWN,
+        "survives": UNKNOWN if status_mismatches else cluster.status("survives") or UNKNOWN,
         "writesAtRisk": UNKNOWN if outdated else cluster.status("writesAtRisk") or UNKNOWN,
         "checkTime": cluster.status("checkTime"),
         "outdated": outdated is not None,
@@ -107,7 +112,7 @@ def collect(session: ClusterSession) -> Json:
         "restore": cluster.status("restore"),
         "follow": cluster.status("follow"),
         "problems": [problem._asdict() for problem in problems],
-        "notShown": missing,
+        "notShown": read_errors,
     }
 
 
@@ -122,7 +127,7 @@ def _serves(
     return cluster.holds("Available") if trusts_status else None
 
 
-def _is_closed(cluster: Cluster) -> bool:
+def _is_service_closed(cluster: Cluster) -> bool:
     """Whether the client Service selects no pod. The plugin bypasses it, but applications can't."""
     awaits_users = cluster.condition(ConditionType.USERS_MATCH).get("reason") in (
         Reason.PENDING,
@@ -145,11 +150,11 @@ def _contradictions(
         advice = "If this lasts, check that the operator runs."
         yield Problem("NoLeader", "no member has a leader, but the status doesn't say so yet", advice)
         return
-    for name, known in cluster.members.items():
+    for name, reported in cluster.members.items():
         error = answers.get(name, {}).get("error")
-        if pods is not None and known.get("ready") and not is_pod_ready(pods.get(name, {})):
+        if pods is not None and reported.get("ready") and not is_pod_ready(pods.get(name, {})):
             error = error or "its pod is not ready"
-        if error and known.get("health") == "Healthy":
+        if error and reported.get("health") == "Healthy":
             yield Problem("MemberError", f"{name}: {error}")
 
 
@@ -166,16 +171,16 @@ def _snapshot(live: Json) -> Json:
 
 
 def _member(cluster: Cluster, name: str, pod: Json | None, answer: Json, *, is_current: bool) -> Json:
-    known = cluster.members.get(name, {})
+    reported = cluster.members.get(name, {})
     is_leader = answer.get("isLeader", is_current and cluster.status("leader", "member") == name)
-    health = known.get("health")
+    health = reported.get("health")
     if not is_current or (answer and health == "Healthy"):
         health = "Healthy" if answer.get("hasLeader") else UNKNOWN
     containers = at(pod, "status", "containerStatuses") or ()
     return {
         "name": name,
-        "id": known.get("id"),
-        "role": "Leader" if is_leader else known.get("role"),
+        "id": reported.get("id"),
+        "role": "Leader" if is_leader else reported.get("role"),
         "health": health,
         "node": at(pod, "spec", "nodeName"),
         "restarts": next(
@@ -190,11 +195,11 @@ def _member(cluster: Cluster, name: str, pod: Json | None, answer: Json, *, is_c
     }
 
 
-async def _ask(session: ClusterSession) -> dict[str, Json]:
+async def _query_members(session: ClusterSession) -> dict[str, Json]:
     client: Client = session.client()
     async with client:
         answers = await ask_each(
-            client.endpoints, lambda url: client.maintenance.status(url, timeout_s=_ANSWER_S)
+            client.endpoints, lambda url: client.maintenance.status(url, timeout_s=_STATUS_TIMEOUT_S)
         )
     by_name: dict[str, Json] = {}
     for endpoint, answer in answers:

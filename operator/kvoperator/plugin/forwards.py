@@ -20,7 +20,7 @@ from kvoperator.plugin.kubectl import Kubectl
 __all__ = ["Forwards"]
 
 _HOST: Final = "127.0.0.1"
-_START_S: Final = 30.0
+_START_TIMEOUT_S: Final = 30.0
 _STRAGGLER_S: Final = 2.0
 """How long to wait for the other forwards once the first is up.
 
@@ -28,7 +28,7 @@ Kubernetes would take 30 s to give up on a lost node.
 """
 _RETRY_S: Final = 1.0
 """The pause after a failed start, so that a client's retries don't flood the API server."""
-_SILENT_S: Final = 4.0
+_NO_DATA_TIMEOUT_S: Final = 4.0
 """Restart kubectl if a client disconnects after receiving nothing for this long.
 
 Must be less than the dial timeout.
@@ -100,18 +100,20 @@ class _Forward:
                 return None
             self.failure = "kubectl port-forward is still connecting; check the pod's node"
             process = self._process = _Process(self._kubectl, self._pod)
-            process.started.wait(_START_S)
+            process.started.wait(_START_TIMEOUT_S)
             if process.port and not self._is_closed:
                 self.failure = ""
                 return process
             process.stop()
-            self.failure = f"kubectl port-forward: {process.error or f'no answer in {_START_S:.0f} s'}"
+            self.failure = (
+                f"kubectl port-forward: {process.error or f'no answer in {_START_TIMEOUT_S:.0f} s'}"
+            )
             self._retry_at_s = time.monotonic() + _RETRY_S
             return None
 
     def close(self) -> None:
         self._is_closed = True
-        _shut(self._listener, socket.SHUT_RDWR)
+        _shutdown(self._listener, socket.SHUT_RDWR)
         self._listener.close()
         if self._process is not None:
             self._process.stop()
@@ -128,17 +130,17 @@ class _Forward:
                 process.ended.wait(0.5)  # give kubectl time to print its error
                 self.failure = process.error and f"kubectl port-forward: {process.error}"
                 process.stop()
-            _shut(client, socket.SHUT_RDWR)
+            _shutdown(client, socket.SHUT_RDWR)
 
     def _relay(self, client: socket.socket, member: socket.socket, process: _Process) -> bool:
         """Relay both ways until one side closes. Return False if the port-forward seems to be dead."""
-        begun_s = time.monotonic()
-        has_left = threading.Event()
+        started_s = time.monotonic()
+        client_closed = threading.Event()
 
         def send() -> None:
             _copy(client, member)
-            has_left.set()
-            _shut(member, socket.SHUT_RDWR)
+            client_closed.set()
+            _shutdown(member, socket.SHUT_RDWR)
 
         try:
             member.connect((_HOST, process.port))
@@ -151,7 +153,7 @@ class _Forward:
                 return True
         except OSError:
             pass
-        return has_left.is_set() and time.monotonic() - begun_s < _SILENT_S
+        return client_closed.is_set() and time.monotonic() - started_s < _NO_DATA_TIMEOUT_S
 
 
 def _copy(source: socket.socket, sink: socket.socket) -> None:
@@ -160,7 +162,7 @@ def _copy(source: socket.socket, sink: socket.socket) -> None:
             sink.sendall(data)
 
 
-def _shut(connection: socket.socket, how: int) -> None:
+def _shutdown(connection: socket.socket, how: int) -> None:
     with contextlib.suppress(OSError):
         connection.shutdown(how)
 
@@ -179,23 +181,25 @@ class Forwards:
         """Start the forwards concurrently. Return an error message for each pod, or "" if it is connected."""
         results = queue.SimpleQueue[tuple[str, object]]()
         for pod in pods:
-            _in_background(lambda pod: results.put((pod, self._of_pod(pod).open())), pod)
+            _in_background(lambda pod: results.put((pod, self._forward_for_pod(pod).open())), pod)
         started = set()
-        deadline_s = time.monotonic() + _START_S + 1
+        deadline_s = time.monotonic() + _START_TIMEOUT_S + 1
         with contextlib.suppress(queue.Empty):
             for _ in pods:
                 pod, process = results.get(timeout=max(0, deadline_s - time.monotonic()))
                 if process is not None:
                     started.add(pod)
                     deadline_s = min(deadline_s, time.monotonic() + _STRAGGLER_S)
-        return {pod: "" if pod in started else self._of_pod(pod).failure or "no answer" for pod in pods}
+        return {
+            pod: "" if pod in started else self._forward_for_pod(pod).failure or "no answer" for pod in pods
+        }
 
     def local_address(self, target: str) -> str | None:
-        forward = self._of_target(target)
+        forward = self._forward_for_target(target)
         return forward.address if forward else None
 
     def failure(self, target: str) -> str:
-        forward = self._of_target(target)
+        forward = self._forward_for_target(target)
         return forward.failure if forward else ""
 
     def close(self) -> None:
@@ -203,19 +207,19 @@ class Forwards:
             for forward in self._forwards.values():
                 forward.close()
 
-    def _of_target(self, target: str) -> _Forward | None:
+    def _forward_for_target(self, target: str) -> _Forward | None:
         host = target.rpartition(":")[0]
         reader = readers.reader_ordinal(self._cluster, host.partition(".")[0])
         if reader is not None and host == readers.reader_host(self._cluster, self._namespace, reader):
-            return self._of_pod(readers.reader_name(self._cluster, reader))
+            return self._forward_for_pod(readers.reader_name(self._cluster, reader))
         ordinal = names.ordinal_of_url(self._cluster, self._namespace, f"//{target}")
         # A short name such as demo-0 may be a host on the user's network, such as the destination of a
         # mirror.
         if ordinal is None or f".{self._namespace}.svc" not in target:
             return None
-        return self._of_pod(names.pod_name(self._cluster, ordinal))
+        return self._forward_for_pod(names.pod_name(self._cluster, ordinal))
 
-    def _of_pod(self, pod: str) -> _Forward:
+    def _forward_for_pod(self, pod: str) -> _Forward:
         with self._lock:
             if pod not in self._forwards:
                 self._forwards[pod] = _Forward(self._kubectl, pod)

@@ -21,7 +21,7 @@ from kvoperator.plugin.waiting import WaitOptions, confirm, note, require_operat
 
 __all__ = ["restore_in_place"]
 
-_VALID_S: Final = 900
+_REQUEST_TTL_S: Final = 900
 """How long a request stays valid: enough for an operator restart, but not for a surprise restore later."""
 
 
@@ -40,7 +40,7 @@ def restore_in_place(cluster: Cluster, fields: Json, wait: WaitOptions, *, yes: 
     confirm(cluster, consequence, yes=yes)
     request = _request(cluster, fields)
     cluster.annotate(ANNOTATION_RESTORE, request)
-    if done := wait.for_cluster(cluster, lambda now: _is_done(now, request)):
+    if done := wait.for_cluster(cluster, lambda latest: _is_done(latest, request)):
         restore = done.status("restore")
         click.echo(
             f"Restored {done} at revision {restore['revision']}. Its data is of {with_age(restore['time'])}."
@@ -50,7 +50,7 @@ def restore_in_place(cluster: Cluster, fields: Json, wait: WaitOptions, *, yes: 
 
 
 def _request(cluster: Cluster, fields: Json) -> str:
-    expires = time_text(int(1000 * (time.time() + _VALID_S)))
+    expires = time_text(int(1000 * (time.time() + _REQUEST_TTL_S)))
     return json.dumps({"clusterID": cluster.status("clusterID"), "expires": expires, **fields})
 
 
@@ -90,6 +90,6 @@ def _is_done(cluster: Cluster, request: str) -> bool:
     if restore["phase"] == Phase.FAILED:
         raise CommandFailedError(f"{cluster} was not restored: {restore.get('error')}")
     # Until the restored cluster has a backup, a disaster would bring the former state back.
-    is_own = str(cluster.status("backup", "folder")).endswith(f"/{cluster.status('clusterID')}")
-    is_backed_up = is_own and cluster.holds(ConditionType.BACKUP_READY)
+    is_new_archive = str(cluster.status("backup", "folder")).endswith(f"/{cluster.status('clusterID')}")
+    is_backed_up = is_new_archive and cluster.holds(ConditionType.BACKUP_READY)
     return restore["phase"] == Phase.RESTORED and cluster.is_settled and is_backed_up

@@ -19,7 +19,7 @@ CLUSTERS: Final = f"kvclusters.{VERSION}.{GROUP}"
 SNAPSHOTS: Final = f"kvsnapshots.{VERSION}.{GROUP}"
 USERS: Final = f"kvusers.{VERSION}.{GROUP}"
 
-_SILENCE_S: Final = 3.0
+_SHOW_STDERR_AFTER_S: Final = 3.0
 """Show kubectl's stderr if it runs longer than this: a login plugin may be prompting the user."""
 _LOG_LINE: Final = re.compile(r"[EWI]\d{4} [\d:.]+ +\d+ \S+\] ")
 
@@ -63,11 +63,11 @@ class Kubectl:
 
     def run(self, *arguments: str, stdin: object = None) -> str:
         """Return kubectl's output. ``stdin`` is sent as JSON."""
-        may_ask = not self.is_quiet and sys.stdin is not None and sys.stdin.isatty()
+        may_prompt = not self.is_quiet and sys.stdin is not None and sys.stdin.isatty()
         try:
             process = subprocess.Popen(
                 self.command(*arguments),
-                stdin=subprocess.PIPE if stdin is not None else None if may_ask else subprocess.DEVNULL,
+                stdin=subprocess.PIPE if stdin is not None else None if may_prompt else subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,
             )
@@ -82,15 +82,15 @@ class Kubectl:
             raise KubectlError(_message(errors.decode(errors="replace"), process.returncode))
         return output.decode(errors="replace")
 
-    def _wait(self, process: "subprocess.Popen[bytes]", sent: bytes | None) -> tuple[bytes, bytes]:
-        if sent is not None or self.is_quiet:
-            return process.communicate(sent)
+    def _wait(self, process: "subprocess.Popen[bytes]", stdin_bytes: bytes | None) -> tuple[bytes, bytes]:
+        if stdin_bytes is not None or self.is_quiet:
+            return process.communicate(stdin_bytes)
         printed_bytes = 0
         while True:
             try:
-                return process.communicate(timeout=_SILENCE_S)
-            except subprocess.TimeoutExpired as waiting:
-                errors = waiting.stderr or b""
+                return process.communicate(timeout=_SHOW_STDERR_AFTER_S)
+            except subprocess.TimeoutExpired as expired:
+                errors = expired.stderr or b""
                 print(errors[printed_bytes:].decode(errors="replace"), end="", file=sys.stderr, flush=True)
                 printed_bytes = len(errors)
 

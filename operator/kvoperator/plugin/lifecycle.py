@@ -20,7 +20,7 @@ from kvoperator.plugin.waiting import YES, WaitOptions, confirm, require_operato
 
 __all__ = ["hibernate", "new_token", "promote", "restart", "retry_upgrade", "wake"]
 
-_FAILED = (UpgradePhase.REFUSED, UpgradePhase.ROLLED_BACK)
+_FAILED_PHASES = (UpgradePhase.REFUSED, UpgradePhase.ROLLED_BACK)
 _RETRY_BY_HAND = "remove spec.follow.promote and set it again"
 
 
@@ -42,9 +42,9 @@ def hibernate(name: str | None, yes: bool, wait: WaitOptions) -> None:
             cluster, "this stops all members, and clients lose their connections. The data stays.", yes=yes
         )
         cluster.patch({"spec": {"hibernated": True}})
-    if wait.for_cluster(cluster, lambda now: now.is_observed and now.holds("Hibernated")):
-        waking = with_context(cluster.command(f"wake {cluster.name}"))
-        click.echo(f"{cluster} is hibernated. To wake it: {waking}")
+    if wait.for_cluster(cluster, lambda latest: latest.is_observed and latest.holds("Hibernated")):
+        wake_command = with_context(cluster.command(f"wake {cluster.name}"))
+        click.echo(f"{cluster} is hibernated. To wake it: {wake_command}")
 
 
 @click.command("wake")
@@ -58,7 +58,10 @@ def wake(name: str | None, wait: WaitOptions) -> None:
         cluster.patch({"spec": {"hibernated": None}})
     # Also wait for a ready pod: the quorum forms before the client Service has an endpoint.
     if wait.for_cluster(
-        cluster, lambda now: now.is_observed and now.holds("Available") and bool(now.status("readyReplicas"))
+        cluster,
+        lambda latest: (
+            latest.is_observed and latest.holds("Available") and bool(latest.status("readyReplicas"))
+        ),
     ):
         click.echo(f"{cluster} is awake, and serves.")
 
@@ -73,15 +76,15 @@ def restart(name: str | None, yes: bool, wait: WaitOptions) -> None:
     require_operator(cluster)
     if len(cluster.members) == 1:
         confirm(cluster, "it has one member, so it doesn't serve during the restart.", yes=yes)
-    old = {pod["metadata"]["uid"] for pod in cluster.pods().values()}
+    old_uids = {pod["metadata"]["uid"] for pod in cluster.pods().values()}
     cluster.annotate(names.ANNOTATION_RESTARTED_AT, new_token())
 
-    def is_done(now: Cluster) -> bool:
-        if not now.is_settled:
+    def is_done(latest: Cluster) -> bool:
+        if not latest.is_settled:
             return False
-        pods = now.pods().values()
-        are_new = all(is_pod_ready(pod) and pod["metadata"]["uid"] not in old for pod in pods)
-        return are_new and len(pods) == len(now.members)
+        pods = latest.pods().values()
+        are_new = all(is_pod_ready(pod) and pod["metadata"]["uid"] not in old_uids for pod in pods)
+        return are_new and len(pods) == len(latest.members)
 
     if wait.for_cluster(cluster, is_done):
         click.echo(f"Restarted all members of {cluster}.")
@@ -95,15 +98,15 @@ def retry_upgrade(name: str | None, wait: WaitOptions) -> None:
     cluster = plugin_session().choose(name)
     token = new_token()
     require_operator(cluster)
-    if cluster.status("upgrade", "phase") not in _FAILED:
+    if cluster.status("upgrade", "phase") not in _FAILED_PHASES:
         raise CommandFailedError(f"no upgrade of {cluster} has failed. To begin one, set spec.version")
     cluster.annotate(ANNOTATION_RETRY, token)
 
-    def is_done(now: Cluster) -> bool:
-        upgrade = now.status("upgrade") or {}
-        if upgrade.get("attempt") == token and upgrade.get("phase") in _FAILED:
+    def is_done(latest: Cluster) -> bool:
+        upgrade = latest.status("upgrade") or {}
+        if upgrade.get("attempt") == token and upgrade.get("phase") in _FAILED_PHASES:
             raise CommandFailedError(f"the upgrade has failed again: {upgrade.get('message')}")
-        return not upgrade and now.is_settled
+        return not upgrade and latest.is_settled
 
     if done := wait.for_cluster(cluster, is_done):
         click.echo(f"{done} runs version {done.status('version')}.")
@@ -123,32 +126,32 @@ def promote(name: str | None, force: bool, yes: bool, wait: WaitOptions) -> None
     cluster = plugin_session().choose(name)
     follow = cluster.status("follow") or {}
     if follow.get("phase") == Phase.PROMOTED:
-        click.echo(f"{cluster} is already promoted. {_age_of(follow)}")
+        click.echo(f"{cluster} is already promoted. {_lag_text(follow)}")
         return
     if not cluster.spec.get("follow"):
         raise CommandFailedError(f"{cluster} is not a standby: it has no spec.follow")
     require_operator(cluster)
-    asked = at(cluster.spec, "follow", "promote")
-    wanted = Promotion.FORCE if force else Promotion.SWITCH
-    if asked not in (Promotion.FORCE, wanted) or _refusal(cluster):
+    current_mode = at(cluster.spec, "follow", "promote")
+    desired_mode = Promotion.FORCE if force else Promotion.SWITCH
+    if current_mode not in (Promotion.FORCE, desired_mode) or _refusal(cluster):
         confirm(cluster, _consequence(cluster, force=force), yes=yes)
-        if asked == wanted:  # the operator tries once for each change of the spec
+        if current_mode == desired_mode:  # the operator tries once for each change of the spec
             cluster.patch({"spec": {"follow": {"promote": None}}})
-        cluster.patch({"spec": {"follow": {"promote": wanted}}})
+        cluster.patch({"spec": {"follow": {"promote": desired_mode}}})
 
-    def is_done(now: Cluster) -> bool:
-        if refusal := _refusal(now):
+    def is_done(latest: Cluster) -> bool:
+        if refusal := _refusal(latest):
             raise CommandFailedError(refusal.replace(_RETRY_BY_HAND, "repeat this command"))
-        return bool(now.status("follow", "phase") == Phase.PROMOTED)
+        return bool(latest.status("follow", "phase") == Phase.PROMOTED)
 
     hint = "" if force else "\nIf the source is gone, add --force."
     if done := wait.for_cluster(cluster, is_done, hint):
         click.echo(f"Promoted {done} at revision {done.status('follow', 'revision')}. It accepts writes now.")
         if force:
-            click.echo(_age_of(done.status("follow")))
+            click.echo(_lag_text(done.status("follow")))
 
 
-def _age_of(follow: Json) -> str:
+def _lag_text(follow: Json) -> str:
     if "syncTime" in follow:
         return f"It has all that the source had at {follow['syncTime']}, {lag_at(follow, time.time())} s ago."
     if "lagSeconds" in follow:
@@ -173,7 +176,7 @@ def _consequence(cluster: Cluster, *, force: bool) -> str:
         return (
             f"this stops following {source} for good. Writes after revision {follow['revision']} are lost; "
             f"the source was last seen at revision {follow.get('sourceRevision', 'unknown')}, and may have "
-            f"gone on since. {_age_of(follow)} Make sure that the source accepts no more writes."
+            f"gone on since. {_lag_text(follow)} Make sure that the source accepts no more writes."
         )
     if follow.get("phase") == Phase.STOPPED:
         advice = "If no other cluster has taken over, add --force to promote it as it is"

@@ -1,4 +1,4 @@
-"""Reads the credentials for a cluster from its Secrets: those of the operator, or of a KVUser."""
+"""Reads the operator's or a KVUser's credentials for a cluster from Secrets."""
 
 from dataclasses import dataclass, replace
 
@@ -31,10 +31,10 @@ def login_secret(cluster: Cluster) -> str | None:
     return read_login_secret(Reader(cluster.spec.get("auth") or {}, "spec.auth"), cluster.name)
 
 
-def operators_login(cluster: Cluster, side: PortTls, *, has_own_user: bool) -> Login:
+def operators_login(cluster: Cluster, client_tls: PortTls, *, has_own_user: bool) -> Login:
     """The operator's credentials. With ``has_own_user``, only those that are needed to connect."""
     password_secret = None if has_own_user else login_secret(cluster)
-    tls_secret = side.operator_secret or side.secret
+    tls_secret = client_tls.operator_secret or client_tls.secret
     try:
         objects = cluster.kubectl.named("secrets", *{name for name in (password_secret, tls_secret) if name})
     except KubectlError as error:
@@ -48,11 +48,11 @@ def operators_login(cluster: Cluster, side: PortTls, *, has_own_user: bool) -> L
         )
     # A new cluster has no Secret with a password yet, and needs none.
     login = _login({**secrets.get(tls_secret or "", {})}, DEFAULT_KEYS)
-    named = _login(secrets.get(password_secret or "", {}), DEFAULT_KEYS)
-    login = replace(login, user=named.user or ROOT, password=named.password)
-    if side.authorities:
-        login = replace(login, authority=login.authority + b"\n" + side.authorities.encode())
-    if not side.checks_certificate or (has_own_user and side.is_certificate_optional):
+    password_login = _login(secrets.get(password_secret or "", {}), DEFAULT_KEYS)
+    login = replace(login, user=password_login.user or ROOT, password=password_login.password)
+    if client_tls.authorities:
+        login = replace(login, authority=login.authority + b"\n" + client_tls.authorities.encode())
+    if not client_tls.checks_certificate or (has_own_user and client_tls.is_certificate_optional):
         return replace(login, certificate=b"", key=b"")
     # Prefer the certificate: unlike a password, it works without a quorum and during a password change.
     return (

@@ -28,11 +28,11 @@ def _cluster_of(member: str) -> tuple[Cluster, str]:
     session = plugin_session()
     name = match[2]
     # demo-reader-0 is a reader of demo, unless there is a cluster demo-reader.
-    shorter = name.rpartition("-")[0]
-    if name == workload_name(shorter) and session.kvcluster != name:
+    parent_name = name.rpartition("-")[0]
+    if name == workload_name(parent_name) and session.kvcluster != name:
         session.kubectl.keep_context()
         if session.kvcluster or session.kubectl.find(CLUSTERS, name) is None:
-            name = shorter
+            name = parent_name
     cluster = session.choose(name)
     require_operator(cluster)
     return cluster, match[1]
@@ -51,13 +51,13 @@ def _voter_of(member: str) -> tuple[Cluster, str]:
     return cluster, member
 
 
-def _is_busy(cluster: Cluster, kind: OperationType, member: str) -> bool:
+def _has_operation(cluster: Cluster, kind: OperationType, member: str) -> bool:
     return bool(
         cluster.status("operation", "type") == kind and cluster.status("operation", "target") == member
     )
 
 
-def _ids(cluster: Cluster) -> set[str]:
+def _member_ids(cluster: Cluster) -> set[str]:
     return {member["id"] for member in cluster.members.values() if member.get("id")}
 
 
@@ -97,10 +97,10 @@ def _replace_reader(cluster: Cluster, member: str, wait: WaitOptions) -> None:
     old_id = cluster.readers[member].get("id")
     cluster.kubectl.run("delete", "pod", member, "--ignore-not-found", "--wait=false")
 
-    def is_done(now: Cluster) -> bool:
-        if member not in now.readers and now.is_settled:
+    def is_done(latest: Cluster) -> bool:
+        if member not in latest.readers and latest.is_settled:
             raise CommandFailedError(f"{member} is gone, and spec.readers asks for no new one")
-        new = now.readers.get(member, {})
+        new = latest.readers.get(member, {})
         return bool(new.get("ready")) and new.get("id") not in (None, old_id)
 
     if done := wait.for_cluster(cluster, is_done):
@@ -110,17 +110,23 @@ def _replace_reader(cluster: Cluster, member: str, wait: WaitOptions) -> None:
 def _replace_voter(cluster: Cluster, member: str, wait: WaitOptions) -> None:
     old_id = cluster.members[member].get("id")
 
-    def is_done(now: Cluster) -> bool:
-        new = now.members.get(member, {})
+    def is_done(latest: Cluster) -> bool:
+        new = latest.members.get(member, {})
         is_serving = (new.get("role"), new.get("health")) == ("Voter", "Healthy")
-        return is_serving and new.get("id") != old_id and not _is_busy(now, OperationType.REPLACE, member)
+        return (
+            is_serving
+            and new.get("id") != old_id
+            and not _has_operation(latest, OperationType.REPLACE, member)
+        )
 
     done = request(
         cluster,
         names.ANNOTATION_REPLACE_MEMBER,
         member,
         wait,
-        has_begun=lambda now: _is_busy(now, OperationType.REPLACE, member) or old_id not in _ids(now),
+        has_begun=lambda latest: (
+            _has_operation(latest, OperationType.REPLACE, member) or old_id not in _member_ids(latest)
+        ),
         is_done=is_done,
     )
     if done:
@@ -156,31 +162,31 @@ def recover(member: str | None, yes: bool, wait: WaitOptions) -> None:
         member = advice["recoverFrom"]
     elif member not in cluster.members and not is_under_way:
         raise _no_member(cluster, member)
-    chosen: str = member
-    others = {name: entry.get("id") for name, entry in cluster.members.items() if name != chosen}
+    survivor: str = member
+    others = {name: entry.get("id") for name, entry in cluster.members.items() if name != survivor}
     applied = ", ".join(f"{index} on {name}" for name, index in advice.get("appliedEntries", {}).items())
     confirm(
         cluster,
-        f"this continues from {chosen} alone, and deletes the volumes of "
+        f"this continues from {survivor} alone, and deletes the volumes of "
         f"{', '.join(others) or 'all other members'}. Writes that only they had are lost. "
         "Switch off unreachable nodes first: members that still run there "
         f"could go on accepting writes.{f' Applied log entries: {applied}.' if applied else ''}",
         yes=yes,
     )
 
-    def is_alone(now: Cluster) -> bool:
-        return now.holds("Available") and not _ids(now) & set(others.values())
+    def is_alone(latest: Cluster) -> bool:
+        return latest.holds("Available") and not _member_ids(latest) & set(others.values())
 
     done = request(
         cluster,
         names.ANNOTATION_RECOVER_FROM,
-        chosen,
+        survivor,
         wait,
-        has_begun=lambda now: _is_busy(now, OperationType.RECOVER, chosen) or is_alone(now),
-        is_done=lambda now: now.is_settled,
+        has_begun=lambda latest: _has_operation(latest, OperationType.RECOVER, survivor) or is_alone(latest),
+        is_done=lambda latest: latest.is_settled,
     )
     if done:
-        click.echo(f"Recovered {done} from {chosen}. Members: {len(done.members)}.")
+        click.echo(f"Recovered {done} from {survivor}. Members: {len(done.members)}.")
 
 
 @click.command("detach")
@@ -201,8 +207,8 @@ def detach(member: str, yes: bool, wait: WaitOptions) -> None:
         names.ANNOTATION_DETACH_FROM,
         member,
         wait,
-        has_begun=lambda now: now.reason not in (Reason.COPY, Reason.FOREIGN_VOLUME),
-        is_done=lambda now: now.is_settled,
+        has_begun=lambda latest: latest.reason not in (Reason.COPY, Reason.FOREIGN_VOLUME),
+        is_done=lambda latest: latest.is_settled,
     )
     if done:
         click.echo(
@@ -235,8 +241,8 @@ def adopt(name: str | None, yes: bool, wait: WaitOptions) -> None:
         names.ANNOTATION_ADOPT_VOLUMES,
         advice["adoptVolumes"],
         wait,
-        has_begun=lambda now: now.reason != Reason.FOREIGN_VOLUME,
-        is_done=lambda now: now.is_settled,
+        has_begun=lambda latest: latest.reason != Reason.FOREIGN_VOLUME,
+        is_done=lambda latest: latest.is_settled,
     )
     if done:
         click.echo(f"{done} continues with the data of cluster {done.status('clusterID')}.")

@@ -24,13 +24,13 @@ Completer = Callable[[click.Context, click.Parameter, str], list[str]]
 _COMPLETION_TIMEOUT: Final = "3s"
 
 
-def _completing(ask: Callable[[ClusterSession], list[str]]) -> Completer:
-    def complete(ctx: click.Context, _: click.Parameter, begun: str) -> list[str]:
+def _completer(list_names: Callable[[ClusterSession], list[str]]) -> Completer:
+    def complete(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
         session = ctx.ensure_object(ClusterSession)
         session.kubectl.is_quiet = True
         session.kubectl.options.setdefault("request-timeout", (_COMPLETION_TIMEOUT,))
         try:
-            return [name for name in ask(session) if name.startswith(begun)]
+            return [name for name in list_names(session) if name.startswith(incomplete)]
         except CommandFailedError:
             return []
 
@@ -38,7 +38,7 @@ def _completing(ask: Callable[[ClusterSession], list[str]]) -> Completer:
 
 
 def completing_names(kind: str) -> Completer:
-    return _completing(lambda session: [obj["metadata"]["name"] for obj in session.kubectl.all(kind)])
+    return _completer(lambda session: [obj["metadata"]["name"] for obj in session.kubectl.all(kind)])
 
 
 def _clusters(session: ClusterSession) -> list[Cluster]:
@@ -59,14 +59,16 @@ def _contexts(session: ClusterSession) -> list[str]:
     return session.kubectl.run("config", "get-contexts", "--output=name").splitlines()
 
 
-MEMBER_COMPLETION: Final = _completing(_members)
-MEMBER_OR_READER_COMPLETION: Final = _completing(_members_and_readers)
+MEMBER_COMPLETION: Final = _completer(_members)
+MEMBER_OR_READER_COMPLETION: Final = _completer(_members_and_readers)
 CLUSTER_ARGUMENT: Final = click.argument(
     "name", metavar="[CLUSTER]", required=False, shell_complete=completing_names(CLUSTERS)
 )
 
 
-def _for_kubectl(ctx: click.Context, param: click.Parameter, value: str | tuple[str, ...] | None) -> None:
+def _set_kubectl_option(
+    ctx: click.Context, param: click.Parameter, value: str | tuple[str, ...] | None
+) -> None:
     if value:
         values = (value,) if isinstance(value, str) else value
         ctx.ensure_object(ClusterSession).kubectl.options[param.opts[-1].removeprefix("--")] = values
@@ -74,7 +76,7 @@ def _for_kubectl(ctx: click.Context, param: click.Parameter, value: str | tuple[
         ctx.meta.setdefault(CHOSEN_KUBERNETES, {})[param.opts[-1]] = value
 
 
-def _for_session(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
+def _set_session_option(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
     if value == "":
         # A script's variable may be unset. Using the default could pick another cluster, or log in as root.
         raise click.BadParameter("the name is empty")
@@ -85,7 +87,7 @@ def _for_session(ctx: click.Context, param: click.Parameter, value: str | None) 
 def cluster_options() -> list[click.Option]:
     """The options that choose the cluster and the login. They work before and after a command's name."""
 
-    def option(*names: str, text: str, callback: Any = _for_kubectl, **settings: Any) -> click.Option:
+    def option(*names: str, text: str, callback: Any = _set_kubectl_option, **settings: Any) -> click.Option:
         settings.setdefault("metavar", "NAME")
         return click.Option(list(names), expose_value=False, callback=callback, help=text, **settings)
 
@@ -94,17 +96,17 @@ def cluster_options() -> list[click.Option]:
             "-c",
             "--kvcluster",
             text="The KVCluster.  [default: the only one in the namespace]",
-            callback=_for_session,
+            callback=_set_session_option,
             shell_complete=completing_names(CLUSTERS),
         ),
         option(
             "--kvuser",
             text="Log in with the Secret of this KVUser.  [default: as the operator does]",
-            callback=_for_session,
+            callback=_set_session_option,
             shell_complete=completing_names(USERS),
         ),
         option("-n", "--namespace", text="As in kubectl.", shell_complete=completing_names("namespaces")),
-        option("--context", text="As in kubectl.", shell_complete=_completing(_contexts)),
+        option("--context", text="As in kubectl.", shell_complete=_completer(_contexts)),
         option("--kubeconfig", text="As in kubectl.", metavar="FILE", type=click.Path()),
         option("--as", "impersonated", text="As in kubectl."),
         option("--as-group", text="As in kubectl.", multiple=True),

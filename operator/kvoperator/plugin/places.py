@@ -11,7 +11,9 @@ from kvoperator.plugin.kubectl import Json
 
 __all__ = ["with_place"]
 
-_FORMS: Final = "pvc://CLAIM/FOLDER, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://ACCOUNT/CONTAINER/FOLDER"
+_URL_FORMS: Final = (
+    "pvc://CLAIM/FOLDER, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://ACCOUNT/CONTAINER/FOLDER"
+)
 _FIELDS: Final = {
     "credentials_secret": "credentialsSecretName",
     "ca_secret": "caSecretName",
@@ -28,7 +30,7 @@ def with_place(flag: str, text: str) -> Callable[[Callable[..., None]], Callable
     """
 
     def decorate(command: Callable[..., None]) -> Callable[..., None]:
-        @click.option(flag, "url", metavar="URL", help=f"{text}: {_FORMS}.")
+        @click.option(flag, "url", metavar="URL", help=f"{text}: {_URL_FORMS}.")
         @click.option("--credentials-secret", metavar="NAME", help="Secret with the store's credentials.")
         @click.option("--ca-secret", metavar="NAME", help="Secret with the store's private CA.")
         @click.option("--proxy-secret", metavar="NAME", help="Secret with the HTTPS_PROXY for the store.")
@@ -38,21 +40,21 @@ def with_place(flag: str, text: str) -> Callable[[Callable[..., None]], Callable
         @click.option("--store-region", metavar="REGION", help="Region of the bucket in S3.")
         @click.option("--encryption-secret", metavar="NAME", help='Secret whose entry "key" is an age key.')
         @wraps(command)
-        def placing(url: str | None, encryption_secret: str | None, **rest: Any) -> None:
-            given = {field: value for name, field in _FIELDS.items() if (value := rest.pop(name))}
-            if url is None and (given or encryption_secret):
+        def wrapper(url: str | None, encryption_secret: str | None, **rest: Any) -> None:
+            store_options = {field: value for name, field in _FIELDS.items() if (value := rest.pop(name))}
+            if url is None and (store_options or encryption_secret):
                 raise click.UsageError(f"the options about a store need {flag}")
-            place = None if url is None else _place(flag, url, given)
+            place = None if url is None else _place(flag, url, store_options)
             if place and encryption_secret:
                 place["encryption"] = {"secretName": encryption_secret}
             command(place=place, **rest)
 
-        return placing
+        return wrapper
 
     return decorate
 
 
-def _place(flag: str, url: str, given: Json) -> Json:
+def _place(flag: str, url: str, store_options: Json) -> Json:
     scheme, _, rest = url.partition("://")
     kind = next((kind for kind, known in SCHEMES.items() if known == scheme), "")
     fields = {"pvc": ["claimName", "path"], "azure": ["account", "container", "prefix"]}.get(
@@ -64,9 +66,9 @@ def _place(flag: str, url: str, given: Json) -> Json:
         if part
     }
     if not kind or not set(fields[:-1]) <= set(place):
-        raise click.UsageError(f"{flag} must be {_FORMS}, and not {url!r}")
-    if (kind == "pvc" and given) or (kind != "s3" and "region" in given):
+        raise click.UsageError(f"{flag} must be {_URL_FORMS}, and not {url!r}")
+    if (kind == "pvc" and store_options) or (kind != "s3" and "region" in store_options):
         raise click.UsageError(
             f"{scheme}:// takes no {'options about a store' if kind == 'pvc' else 'region'}"
         )
-    return {kind: place | given}
+    return {kind: place | store_options}

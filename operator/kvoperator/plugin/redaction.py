@@ -45,13 +45,13 @@ class Redactor:
     def __init__(self, clusters_and_users: Iterable[Json]) -> None:
         """Collect these objects' env values and permission keys, to redact them from all messages too."""
         texts = {text for obj in clusters_and_users for text in _private_texts(obj.get("spec"))}
-        self._known = sorted(
+        self._secrets = sorted(
             (text for text in texts if len(text) >= _MIN_SECRET_LENGTH), key=len, reverse=True
         )
 
     def text(self, text: str) -> str:
-        for known in self._known:
-            text = text.replace(known, REMOVED)
+        for secret in self._secrets:
+            text = text.replace(secret, REMOVED)
         for pattern, replacement in _PATTERNS:
             text = pattern.sub(replacement, text)
         return text
@@ -75,17 +75,17 @@ class Redactor:
     def log(self, text: str, *, about: str = "") -> str:
         """Redact a log. With ``about`` (NAMESPACE/NAME), drop the lines about other objects."""
         kept = []
-        left_out = 0
+        dropped_count = 0
         for line in text.splitlines():
             record = _record(line)
             if record is None and _FRAME.match(line):
                 kept.append(line)
             elif record is None:
-                left_out += 1  # an audit record, or the output of unknown code
+                dropped_count += 1  # an audit record, or the output of unknown code
             elif not about or about == record.get("cluster", record.get("object", record.get("user", about))):
                 kept.append(json.dumps(dict(self._fields(record)), ensure_ascii=False))
-        if left_out:
-            kept.append(f"Lines in other formats, which were removed: {left_out}")
+        if dropped_count:
+            kept.append(f"Lines in other formats, which were removed: {dropped_count}")
         return "".join(f"{line}\n" for line in kept)
 
     def _fields(self, record: Json) -> Iterator[tuple[str, object]]:

@@ -14,7 +14,7 @@ from kvoperator.plugin.waiting import WaitOptions
 
 __all__ = ["request"]
 
-_ANSWER_S: Final = 30.0
+_DROPPED_AFTER_S: Final = 30.0
 """A request counts as dropped if its annotation is gone and no work has begun for this long."""
 
 
@@ -31,27 +31,27 @@ def request(
 
     ``has_begun`` returns whether the operator has started on the request, or has finished it.
     """
-    earlier = _refusals(cluster, annotation, value) if wait.is_on else {}
+    earlier_refusals = _refusals(cluster, annotation, value) if wait.is_on else {}
     cluster.annotate(annotation, value)
-    alive_s = time.monotonic()
+    last_active_s = time.monotonic()
 
-    def poll(now: Cluster) -> bool:
-        nonlocal alive_s
-        pending = now.annotation(annotation)
+    def poll(latest: Cluster) -> bool:
+        nonlocal last_active_s
+        pending = latest.annotation(annotation)
         if pending not in (None, value):
             raise CommandFailedError(f"somebody has changed the request to {annotation}={pending}")
-        if pending or has_begun(now):
-            alive_s = time.monotonic()
-            return not pending and is_done(now)
-        for uid, message in _refusals(now, annotation, value).items():
-            if uid not in earlier:
+        if pending or has_begun(latest):
+            last_active_s = time.monotonic()
+            return not pending and is_done(latest)
+        for uid, message in _refusals(latest, annotation, value).items():
+            if uid not in earlier_refusals:
                 raise CommandFailedError(
                     for_plugin(f"the request for {message.removeprefix(f'{annotation}=')}")
                 )
-        if time.monotonic() - alive_s > _ANSWER_S:
+        if time.monotonic() - last_active_s > _DROPPED_AFTER_S:
             raise CommandFailedError(
                 "the operator has dropped the request without carrying it out. To see why: "
-                f"kubectl describe kvcluster {now.name} -n {now.namespace}"
+                f"kubectl describe kvcluster {latest.name} -n {latest.namespace}"
             )
         return False
 

@@ -115,10 +115,10 @@ def restore(
         source = session.cluster if session.kvcluster else None
         restore_spec = {"archive": {**place, "folder": folder}, **point}
     elif snapshot:
-        source, restore_spec = _of_snapshot(session, snapshot)
+        source, restore_spec = _snapshot_source(session, snapshot)
     else:
         source = session.cluster
-        restore_spec = _latest(session.cluster, point)
+        restore_spec = _default_restore_spec(session.cluster, point)
     if (generation or users) and "archive" not in restore_spec:
         raise click.UsageError("--generation and --allow-earlier-users need an archive, not a KVSnapshot")
     if generation:
@@ -127,7 +127,7 @@ def restore(
         check_point(source, point, generation)
         if point and not generation:
             restore_spec["archive"]["folder"] = (
-                _folder_with(source, point) or restore_spec["archive"]["folder"]
+                _folder_containing(source, point) or restore_spec["archive"]["folder"]
             )
     if bump_revision:
         restore_spec["bumpRevision"] = bump_revision
@@ -136,13 +136,13 @@ def restore(
     _create(
         kubectl,
         new,
-        {**_settings(source), "bootstrap": {"restore": restore_spec | users}},
+        {**_inherited_spec(source), "bootstrap": {"restore": restore_spec | users}},
         wait,
         dry_run=dry_run,
     )
 
 
-def _folder_with(source: Cluster, point: Json) -> str | None:
+def _folder_containing(source: Cluster, point: Json) -> str | None:
     """The archive folder that contains the point, which may be a predecessor's; None for the default.
 
     If the planner can't be asked and the point predates the current archive, return the parent folder, so
@@ -161,16 +161,16 @@ def _create(kubectl: Kubectl, new: str, spec: Json, wait: WaitOptions, *, dry_ru
     if dry_run:
         click.echo(yaml.safe_dump(manifest, sort_keys=False), nl=False)
         return
-    made = Cluster(kubectl, kubectl.create(manifest))
-    note(f"Created KVCluster {made}.")
-    if done := wait.for_cluster(made, _RestoreWatcher().is_restored):
+    created = Cluster(kubectl, kubectl.create(manifest))
+    note(f"Created KVCluster {created}.")
+    if done := wait.for_cluster(created, _RestoreWatcher().is_restored):
         if moment := done.status("restore", "time"):
             note(f"Its data is of {with_age(moment)}.")
         users = " Its clients need KVUsers of their own." if done.spec.get("auth") else ""
-        click.echo(f"Restored {made}.{users}")
+        click.echo(f"Restored {created}.{users}")
 
 
-def _of_snapshot(session: ClusterSession, name: str) -> tuple[Cluster | None, Json]:
+def _snapshot_source(session: ClusterSession, name: str) -> tuple[Cluster | None, Json]:
     snapshot = session.kubectl.find(SNAPSHOTS, name)
     if snapshot is None:
         raise CommandFailedError(f"there is no KVSnapshot {name}. To see all: kubectl get kvsnapshots -A")
@@ -184,7 +184,7 @@ def _of_snapshot(session: ClusterSession, name: str) -> tuple[Cluster | None, Js
     return Cluster(session.kubectl, live) if live else None, restore_spec
 
 
-def _latest(source: Cluster, point: Json) -> Json:
+def _default_restore_spec(source: Cluster, point: Json) -> Json:
     if backup := source.spec.get("backup"):
         folder = source.status("backup", "folder") or str(source)
         archive = {name: value for name, value in backup["target"].items() if name != "compression"}
@@ -214,7 +214,7 @@ def _account(spec: Json) -> Json:
     return {"serviceAccountName": name} if name else {}
 
 
-def _settings(source: Cluster | None) -> Json:
+def _inherited_spec(source: Cluster | None) -> Json:
     if source is None:
         note(
             "The backup's cluster is gone, so the new one gets default settings. If it had TLS "
@@ -222,8 +222,8 @@ def _settings(source: Cluster | None) -> Json:
         )
         return {}
     spec = {name: value for name, value in source.spec.items() if name not in _NOT_COPIED}
-    if left := [f"spec.{name}" for name in ("backup", "service") if source.spec.get(name)]:
-        note(f"The new cluster doesn't get {' and '.join(left)}.")
+    if omitted := [f"spec.{name}" for name in ("backup", "service") if source.spec.get(name)]:
+        note(f"The new cluster doesn't get {' and '.join(omitted)}.")
     if at(spec, "tls", "client"):
         note(
             f"The certificates of {source.name} are for its own names, so the new cluster gets managed ones."

@@ -15,7 +15,7 @@ from kvoperator.plugin.kubectl import Json
 __all__ = ["WIDTH", "lines_of"]
 
 WIDTH: Final = 80
-_LABEL: Final = 11
+_LABEL_WIDTH: Final = 11
 _COMMAND: Final = re.compile(r"(?<=: )((?:kubectl|etcdctl|kvctl) .*?)(?:\. |; |$)")
 _SERVES: Final = {True: "serves", False: "doesn't serve", None: "may not serve"}
 _SURVIVES: Final = {
@@ -40,10 +40,15 @@ def lines_of(facts: Json, now_s: float) -> Iterator[str]:
     yield from _wrapped(", ".join(about))
     if facts["members"]:
         columns = ("MEMBER", "ROLE", "HEALTH", "REVISION", "SIZE", "RESTARTS", "NODE")
-        yield from _table(columns, [_member(member) for member in facts["members"]])
+        yield from _table(columns, [_member_row(member) for member in facts["members"]])
     if facts["certificates"]:
         rows = [
-            (row["use"], row["secret"], _when(row["expires"], now_s), _when(row["authorityExpires"], now_s))
+            (
+                row["use"],
+                row["secret"],
+                _relative_time(row["expires"], now_s),
+                _relative_time(row["authorityExpires"], now_s),
+            )
             for row in facts["certificates"]
         ]
         yield from _table(("CERTIFICATE", "SECRET", "EXPIRES", "AUTHORITY EXPIRES"), rows)
@@ -55,14 +60,14 @@ def lines_of(facts: Json, now_s: float) -> Iterator[str]:
         *_changes(facts),
         *_closing_lines(facts),
     ):
-        yield from _wrapped(text, first=label.ljust(_LABEL), indent=_LABEL)
+        yield from _wrapped(text, first=label.ljust(_LABEL_WIDTH), indent=_LABEL_WIDTH)
     for problem in facts["problems"]:
         yield ""
         yield from _with_commands(f"{problem['reason']}: {problem['message']}", first="! ")
         yield from _with_commands(problem["advice"], first="  ")
 
 
-def _member(member: Json) -> Sequence[object]:
+def _member_row(member: Json) -> Sequence[object]:
     used = member.get("sizeBytes") and size(member["sizeBytes"])
     if used and member.get("quotaBytes"):
         used += f" ({100 * member['sizeBytes'] // member['quotaBytes']}%)"
@@ -85,7 +90,7 @@ def _risks(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
     else:
         yield "At risk", _AT_RISK.get(at_risk, bound)
     yield "Survives", _SURVIVES.get(facts.get("survives", UNKNOWN), "unknown")
-    yield "Checked", _when(facts.get("checkTime"), now_s) + _OPERATOR[facts.get("operatorRuns")]
+    yield "Checked", _relative_time(facts.get("checkTime"), now_s) + _OPERATOR[facts.get("operatorRuns")]
 
 
 def _details(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
@@ -96,7 +101,7 @@ def _details(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
         return
     if backup is not None:
         times = (("last", "lastSuccessTime"), ("next", "nextTime"), ("verified", "lastProofTime"))
-        parts = [f"{label} {_when(backup[key], now_s)}" for label, key in times if backup.get(key)]
+        parts = [f"{label} {_relative_time(backup[key], now_s)}" for label, key in times if backup.get(key)]
         if backup.get("lagSeconds") is not None:
             parts.append(f"lag {backup['lagSeconds']:g} s")
         yield "Backups", ", ".join(parts if backup.get("lastSuccessTime") else ["none yet", *parts])
@@ -106,7 +111,7 @@ def _details(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
     elif snapshot or "snapshots" not in facts["notShown"]:
         yield "Backups", "no schedule (spec.backup)" if snapshot else "none; set spec.backup"
     if snapshot:
-        yield "", f"last KVSnapshot: {snapshot['name']}, {_when(snapshot['time'], now_s)}"
+        yield "", f"last KVSnapshot: {snapshot['name']}, {_relative_time(snapshot['time'], now_s)}"
     if follow:
         parts = [str(follow.get("phase"))]
         if follow.get("revision") is not None:
@@ -155,7 +160,7 @@ def _closing_lines(facts: Json) -> Iterator[tuple[str, str]]:
         yield "Problems", "none"
 
 
-def _when(timestamp: str | None, now_s: float) -> str:
+def _relative_time(timestamp: str | None, now_s: float) -> str:
     if not timestamp:
         return "unknown"
     seconds = from_timestamp(timestamp) - now_s
@@ -173,11 +178,11 @@ def _table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> Iterator
     yield ""
     for row in cells:
         yield "  ".join(
-            _cut(cell, width).ljust(width) for cell, width in zip(row, widths, strict=True)
+            _shorten(cell, width).ljust(width) for cell, width in zip(row, widths, strict=True)
         ).rstrip()
 
 
-def _cut(text: str, width: int) -> str:
+def _shorten(text: str, width: int) -> str:
     """Shorten in the middle: pod names differ at the end, and node names often at the start."""
     head = (width - 2) // 2
     return text if len(text) <= width else f"{text[:head]}..{text[head + 2 - width :]}"
@@ -190,7 +195,7 @@ def _wrapped(text: str, *, first: str = "", indent: int = 0) -> list[str]:
 
 
 def _with_commands(text: str, *, first: str) -> Iterator[str]:
-    """Put each command on lines of its own, so that it can be copied."""
+    """Put each command on separate lines, so that it can be copied."""
     for number, part in enumerate(_COMMAND.split(text)):
         if number % 2 == 0:
             yield from _wrapped(part, first="  " if number else first, indent=2)

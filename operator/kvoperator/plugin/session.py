@@ -95,62 +95,67 @@ class ClusterSession(Session):
         if self.kvuser and self.user:
             raise click.UsageError("give either --kvuser or --user")
         cluster, pods = self.cluster, self.pods
-        wanted = self._wanted_members()
-        running = [name for name in wanted if at(pods.get(name), "status", "phase") == "Running"]
+        selected = self._selected_members()
+        running = [name for name in selected if at(pods.get(name), "status", "phase") == "Running"]
         if not running:
-            raise CommandFailedError(_why_none_runs(cluster, wanted))
+            raise CommandFailedError(_why_none_runs(cluster, selected))
         # Take the TLS settings from the pods: during a TLS change, they differ from the spec.
-        sides = {name: transport.client for name, pod in pods.items() if (transport := transport_in(pod))}
-        usual = next((sides[name] for name in running if name in sides and sides[name].serves_tls), PortTls())
-        self._log_in(usual)
+        tls_by_pod = {
+            name: transport.client for name, pod in pods.items() if (transport := transport_in(pod))
+        }
+        default_tls = next(
+            (tls_by_pod[name] for name in running if name in tls_by_pod and tls_by_pod[name].serves_tls),
+            PortTls(),
+        )
+        self._log_in(default_tls)
         forwards = Forwards(self.kubectl, cluster.name, cluster.namespace)
         self.stack.callback(forwards.close)
         failures = forwards.start(running)
         if all(failures.values()):
             raise CommandFailedError(f"can't reach {running[0]}: {failures[running[0]]}")
         # Put reachable, ready members first: clients use the first endpoint until it fails.
-        wanted.sort(key=lambda name: bool(failures.get(name, True)) or not is_pod_ready(pods[name]))
+        selected.sort(key=lambda name: bool(failures.get(name, True)) or not is_pod_ready(pods[name]))
         self.endpoints = tuple(
             names.client_url(
                 cluster.name,
                 cluster.namespace,
                 names.ordinal_of(cluster.name, name) or 0,
-                has_tls=sides.get(name, usual).serves_tls,
+                has_tls=tls_by_pod.get(name, default_tls).serves_tls,
             )
-            for name in wanted
+            for name in selected
         )
         self._forwards = forwards
 
-    def _wanted_members(self) -> list[str]:
+    def _selected_members(self) -> list[str]:
         """All members, or those that --endpoints names. Credentials must not go to any other address."""
         cluster = self.cluster
-        known = [
+        member_names = [
             name
             for name in {**cluster.members, **self.pods}
             if names.ordinal_of(cluster.name, name) is not None
         ]
-        wanted = []
+        selected = []
         for text in filter(
             None, (part.strip() for endpoint in self.endpoints for part in endpoint.split(","))
         ):
             ordinal = names.ordinal_of_url(
                 cluster.name, cluster.namespace, text if "://" in text else f"//{text}"
             )
-            if ordinal is None or names.pod_name(cluster.name, ordinal) not in known:
+            if ordinal is None or names.pod_name(cluster.name, ordinal) not in member_names:
                 raise click.UsageError(
-                    f"--endpoints: {text} is not a member; the members are {', '.join(known)}"
+                    f"--endpoints: {text} is not a member; the members are {', '.join(member_names)}"
                 )
-            wanted.append(names.pod_name(cluster.name, ordinal))
-        return wanted or [name for name in known if name in cluster.members] or known
+            selected.append(names.pod_name(cluster.name, ordinal))
+        return selected or [name for name in member_names if name in cluster.members] or member_names
 
-    def _log_in(self, side: PortTls) -> None:
+    def _log_in(self, client_tls: PortTls) -> None:
         has_own_user = bool(self.user or self.cert_file)
         if self._user is not None:
             login = login_of_user(self.cluster, self._user)
         elif has_own_user and self.ca_file:
             return  # the user may not be allowed to read Secrets
         else:
-            login = operators_login(self.cluster, side, has_own_user=has_own_user)
+            login = operators_login(self.cluster, client_tls, has_own_user=has_own_user)
         if login.password:
             self.user, self.password = login.user, login.password
         if login.authority and not self.ca_file:
@@ -160,10 +165,10 @@ class ClusterSession(Session):
             self.key_file = private_file(self.stack, login.key)
 
 
-def _why_none_runs(cluster: Cluster, wanted: list[str]) -> str:
+def _why_none_runs(cluster: Cluster, selected: list[str]) -> str:
     if cluster.spec.get("hibernated"):
         return f"{cluster} is hibernated. To wake it: {cluster.command(f'wake {cluster.name}')}"
-    problem = f"{wanted[0]} doesn't run" if len(wanted) == 1 else f"no member of {cluster} runs"
+    problem = f"{selected[0]} doesn't run" if len(selected) == 1 else f"no member of {cluster} runs"
     return f"{problem}. To see why: {cluster.command(f'status {cluster.name}')}"
 
 

@@ -49,23 +49,23 @@ class Leadership:
         self._identity = identity
         self._clock = clock
         self._renewed_s: float | None = None
-        self._renewed: Manifest | None = None
+        self._written_lease: Manifest | None = None
         """The Lease as this process last wrote it, to renew it without a read; None after a failure."""
-        self._seen: tuple[str, float] | None = None
+        self._observed_version: tuple[str, float] | None = None
         """The resourceVersion of another holder's Lease, and when this process first saw it."""
 
     @property
     def is_held(self) -> bool:
         """Whether the Lease was renewed recently enough, by this process's clock. This sends no request."""
-        return self._left_s() > 0
+        return self._remaining_s() > 0
 
     @property
     def is_upgraded(self) -> bool:
         """Whether a version before 0.3.0 has created the Lease. Ask right after `acquire`."""
-        assert self._renewed is not None
-        return is_lease_before_0_3(self._renewed)
+        assert self._written_lease is not None
+        return is_lease_before_0_3(self._written_lease)
 
-    def _left_s(self) -> float:
+    def _remaining_s(self) -> float:
         """Seconds for which this process may go on without renewing the Lease."""
         return self._renewed_s + RENEW_DEADLINE_S - self._clock() if self._renewed_s is not None else 0.0
 
@@ -77,15 +77,15 @@ class Leadership:
 
     async def try_acquire(self) -> bool:
         """Try once to get or renew the Lease."""
-        asked_s = self._clock()
-        live = self._renewed
-        self._renewed = None
+        requested_s = self._clock()
+        live = self._written_lease
+        self._written_lease = None
         try:
             live = live or await self._kube.get(LEASES, self._namespace, self._name)
             if live is None:
-                self._renewed = await self._kube.create(LEASES, self._namespace, self._lease(None))
+                self._written_lease = await self._kube.create(LEASES, self._namespace, self._lease(None))
             elif self._may_take(live):
-                self._renewed = await self._kube.replace(LEASES, self._lease(live))
+                self._written_lease = await self._kube.replace(LEASES, self._lease(live))
             else:
                 return False
         except KubeConflictError:
@@ -94,18 +94,18 @@ class Leadership:
             logger.warning("could not read or renew the lease", extra={"error": str(error)})
             return False
         # Count from before the request: the server may have stored the Lease at once and answered late.
-        self._renewed_s = asked_s
+        self._renewed_s = requested_s
         return True
 
     async def renew_until_lost(self) -> None:
         """Keep renewing the Lease; return when it is lost."""
         while self.is_held:
-            await asyncio.sleep(min(RETRY_S, self._left_s()))
+            await asyncio.sleep(min(RETRY_S, self._remaining_s()))
             # Don't wait for an answer longer than the Lease is held.
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._left_s()):
+                async with asyncio.timeout(self._remaining_s()):
                     await self.try_acquire()
-            if self._seen is not None:
+            if self._observed_version is not None:
                 break
         self._renewed_s = None
         logger.error("lost the lease", extra={"identity": self._identity})
@@ -140,16 +140,16 @@ class Leadership:
     def _may_take(self, live: Manifest) -> bool:
         holder = live["spec"].get("holderIdentity") or ""
         if holder in ("", self._identity):
-            self._seen = None
+            self._observed_version = None
             return True
         version = live["metadata"]["resourceVersion"]
-        if self._seen is None or self._seen[0] != version:
-            self._seen = (version, self._clock())
+        if self._observed_version is None or self._observed_version[0] != version:
+            self._observed_version = (version, self._clock())
             return False
         duration_s = float(live["spec"].get("leaseDurationSeconds") or LEASE_DURATION_S)
-        if self._clock() - self._seen[1] < duration_s:
+        if self._clock() - self._observed_version[1] < duration_s:
             return False
-        self._seen = None
+        self._observed_version = None
         return True
 
     def _lease(self, live: Manifest | None) -> Manifest:

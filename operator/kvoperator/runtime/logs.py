@@ -8,7 +8,7 @@ from typing import Final
 
 __all__ = ["configure_logging"]
 
-_STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
+_STANDARD_FIELDS: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 
 
 class _JsonFormatter(logging.Formatter):
@@ -23,7 +23,7 @@ class _JsonFormatter(logging.Formatter):
         line.update(
             (key, value)
             for key, value in vars(record).items()
-            if key not in _STANDARD and isinstance(value, str | int | float | bool)
+            if key not in _STANDARD_FIELDS and isinstance(value, str | int | float | bool)
         )
         if record.exc_info:
             line["exception"] = self.formatException(record.exc_info)

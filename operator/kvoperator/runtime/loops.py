@@ -32,19 +32,19 @@ class _Loops:
     def __init__(self, run: Callable[[Key], Awaitable[float | None]], *, spread_s: float = 0.0) -> None:
         self._run = run
         self._spread_s = spread_s
-        self._wake: dict[Key, asyncio.Event] = {}
+        self._wake_events: dict[Key, asyncio.Event] = {}
         self._tasks: dict[Key, asyncio.Task[None]] = {}
 
     def trigger(self, key: Key) -> None:
         """Start a pass, because the object has changed."""
-        if key in self._wake:
-            self._wake[key].set()
+        if key in self._wake_events:
+            self._wake_events[key].set()
         else:
-            self._wake[key] = asyncio.Event()
+            self._wake_events[key] = asyncio.Event()
             self._tasks[key] = asyncio.create_task(self._run_loop(key))
 
     def trigger_all(self, namespace: str) -> None:
-        for key, wake in self._wake.items():
+        for key, wake in self._wake_events.items():
             if key[0] == namespace:
                 wake.set()
 
@@ -55,7 +55,7 @@ class _Loops:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _run_loop(self, key: Key) -> None:
-        wake = self._wake[key]
+        wake = self._wake_events[key]
         try:
             await _wait(wake, random.random() * self._spread_s)
             while True:
@@ -67,7 +67,7 @@ class _Loops:
                     # Exit only if no event arrived during the pass: the object may have been recreated.
                     break
         finally:
-            del self._wake[key], self._tasks[key]
+            del self._wake_events[key], self._tasks[key]
 
 
 async def _wait(wake: asyncio.Event, delay_s: float) -> None:
@@ -89,7 +89,7 @@ class Runtime:
         self._loops = {
             # Each kind has its own slots, so that slow passes of one kind don't hold up the others.
             kind.resource: _Loops(
-                partial(self._guarded, kind.make_reconciler(tools), asyncio.Semaphore(concurrency)),
+                partial(self._run_pass_safely, kind.make_reconciler(tools), asyncio.Semaphore(concurrency)),
                 spread_s=kind.spread_s,
             )
             for kind in kinds
@@ -124,21 +124,23 @@ class Runtime:
     def is_stuck(self) -> bool:
         return self.oldest_pass_s() > _STUCK_S
 
-    async def _pass(self, reconciler: Reconciler, slots: asyncio.Semaphore, key: Key) -> float | None:
+    async def _run_pass(self, reconciler: Reconciler, slots: asyncio.Semaphore, key: Key) -> float | None:
         queued_s = time.monotonic()
         async with slots:
-            self._running_since[slots, key] = begun_s = time.monotonic()
+            self._running_since[slots, key] = started_s = time.monotonic()
             try:
                 delay_s = await reconciler.run_pass(*key)
             finally:
                 del self._running_since[slots, key]
         # Back off under load: wait at least as long as this pass had to queue for a slot.
-        return None if delay_s is None else max(delay_s, begun_s - queued_s)
+        return None if delay_s is None else max(delay_s, started_s - queued_s)
 
-    async def _guarded(self, reconciler: Reconciler, slots: asyncio.Semaphore, key: Key) -> float | None:
+    async def _run_pass_safely(
+        self, reconciler: Reconciler, slots: asyncio.Semaphore, key: Key
+    ) -> float | None:
         """Run a pass and handle its errors. An error must not end the loop: nothing would start it again."""
         try:
-            delay_s = await self._pass(reconciler, slots, key)
+            delay_s = await self._run_pass(reconciler, slots, key)
         except LeadershipLostError as error:
             self._on_lost(str(error))
             return _RETRY_BUG_S

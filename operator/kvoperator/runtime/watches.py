@@ -40,9 +40,9 @@ class Watches:
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
-            if served := await self._relist():
+            if namespaces := await self._relist():
                 async with AsyncExitStack() as sessions:
-                    await self._run_kopf(served, sessions)
+                    await self._run_kopf(namespaces, sessions)
             await asyncio.sleep(_RESTART_S)
 
     async def _relist(self) -> set[str | None]:
@@ -57,7 +57,7 @@ class Watches:
         refused = {namespace for (_, namespace), feed in feeds.items() if not feed.is_complete}
         return {namespace for _, namespace in feeds} - refused
 
-    async def _run_kopf(self, served: set[str | None], sessions: AsyncExitStack) -> None:
+    async def _run_kopf(self, namespaces: set[str | None], sessions: AsyncExitStack) -> None:
         for feed in self.cache.handled.values():
             feed.begin_watch()
         # `kopf.operator` would end by cancelling all tasks that started after it, including the operator's.
@@ -65,13 +65,13 @@ class Watches:
             registry=make_registry(self.cache, self.configuration, sessions),
             settings=kopf.OperatorSettings(),
             standalone=True,
-            clusterwide=None in served,
-            namespaces=[namespace for namespace in served if namespace],
+            clusterwide=None in namespaces,
+            namespaces=[namespace for namespace in namespaces if namespace],
             # kopf's default identity contains the user's name, but in a pod the user ID may have none.
             identity=self.identity,  # type: ignore[arg-type]  # a NewType of str that kopf keeps to itself
         )
         self.on_start()
-        tasks = [*roots, asyncio.create_task(self._check(served))]
+        tasks = [*roots, asyncio.create_task(self._wait_until_restart_needed(namespaces))]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -80,11 +80,11 @@ class Watches:
             # that is cancelled before its first step leaves a coroutine that was never awaited.
             await _stop([task for task in asyncio.all_tasks() if task.get_name().startswith("watcher for ")])
 
-    async def _check(self, served: set[str | None]) -> None:
+    async def _wait_until_restart_needed(self, namespaces: set[str | None]) -> None:
         """Return when kopf must start again."""
-        feeds = [feed for (_, namespace), feed in self.cache.handled.items() if namespace in served]
+        feeds = [feed for (_, namespace), feed in self.cache.handled.items() if namespace in namespaces]
         await asyncio.sleep(_DELIVERY_S)
-        while await self._relist() == served:
+        while await self._relist() == namespaces:
             await asyncio.sleep(_DELIVERY_S)
             if any(feed.has_missed_events for feed in feeds):
                 logger.warning("kopf has missed changes; will start it again")

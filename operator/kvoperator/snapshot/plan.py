@@ -23,8 +23,8 @@ from kvoperator.snapshot.job import snapshot_job
 
 __all__ = ["ObservedSnapshot", "SnapshotCluster", "SnapshotPlan", "plan_snapshot", "reject_snapshot"]
 
-_WAIT_S = 2.0
-_CREATED_S = 0.1
+_POLL_S = 2.0
+_REQUEUE_AFTER_CREATE_S = 0.1
 _MAX_MESSAGE = 1024
 
 
@@ -74,31 +74,31 @@ def plan_snapshot(spec: SnapshotSpec, observed: ObservedSnapshot, now_s: float) 
         observed = replace(observed, job=None, job_problem=problem)
         job = None
     if job is None:
-        started = Reader(observed.status, "status").text("job")
-        if started is None:
-            return _before_job(spec, observed, now_s)
-        message = f"Job {started} was deleted before it had finished; create another KVSnapshot"
-        return _ended(observed, now_s, SnapshotPhase.FAILED, message)
+        job_name = Reader(observed.status, "status").text("job")
+        if job_name is None:
+            return _plan_without_job(spec, observed, now_s)
+        message = f"Job {job_name} was deleted before it had finished; create another KVSnapshot"
+        return _final_plan(observed, now_s, SnapshotPhase.FAILED, message)
     if job.has_succeeded:
         artifact = _artifact(spec, observed, job)
         if artifact is None:
-            return _ended(
+            return _final_plan(
                 observed, now_s, SnapshotPhase.FAILED, f"the agent reported no result: {job.agent_message!r}"
             )
-        return _ended(observed, now_s, SnapshotPhase.SUCCEEDED, "", artifact)
+        return _final_plan(observed, now_s, SnapshotPhase.SUCCEEDED, "", artifact)
     if job.has_failed:
-        return _ended(observed, now_s, SnapshotPhase.FAILED, _failure(job))
+        return _final_plan(observed, now_s, SnapshotPhase.FAILED, _failure(job))
     phase = SnapshotPhase.RUNNING if job.is_running else SnapshotPhase.PENDING
     status = _status(observed, now_s, phase, job.pod_message)
-    return SnapshotPlan(status=status, job=None, phase=phase, requeue_after_s=_WAIT_S)
+    return SnapshotPlan(status=status, job=None, phase=phase, requeue_after_s=_POLL_S)
 
 
 def reject_snapshot(observed: ObservedSnapshot, message: str, now_s: float) -> SnapshotPlan:
     """Fail a snapshot whose spec is invalid, before it starts."""
-    return _ended(observed, now_s, SnapshotPhase.FAILED, message)
+    return _final_plan(observed, now_s, SnapshotPhase.FAILED, message)
 
 
-def _before_job(spec: SnapshotSpec, observed: ObservedSnapshot, now_s: float) -> SnapshotPlan:
+def _plan_without_job(spec: SnapshotSpec, observed: ObservedSnapshot, now_s: float) -> SnapshotPlan:
     cluster = observed.cluster
     if cluster is not None and cluster.is_available and not observed.job_problem:
         job = snapshot_job(
@@ -117,17 +117,19 @@ def _before_job(spec: SnapshotSpec, observed: ObservedSnapshot, now_s: float) ->
         # Until then the message stays, because the API server may refuse the Job again.
         message = Reader(observed.status, "status").text("message") or ""
         status = _status(observed, now_s, SnapshotPhase.PENDING, message)
-        return SnapshotPlan(status=status, job=job, phase=SnapshotPhase.PENDING, requeue_after_s=_CREATED_S)
+        return SnapshotPlan(
+            status=status, job=job, phase=SnapshotPhase.PENDING, requeue_after_s=_REQUEUE_AFTER_CREATE_S
+        )
     problem = observed.job_problem or observed.cluster_problem
     if now_s - observed.created_s >= spec.active_deadline_s:
-        return _ended(
+        return _final_plan(
             observed, now_s, SnapshotPhase.FAILED, f"{problem}; gave up after {spec.active_deadline_s} s"
         )
     status = _status(observed, now_s, SnapshotPhase.PENDING, problem)
-    return SnapshotPlan(status=status, job=None, phase=SnapshotPhase.PENDING, requeue_after_s=_WAIT_S)
+    return SnapshotPlan(status=status, job=None, phase=SnapshotPhase.PENDING, requeue_after_s=_POLL_S)
 
 
-def _ended(
+def _final_plan(
     observed: ObservedSnapshot,
     now_s: float,
     phase: SnapshotPhase,

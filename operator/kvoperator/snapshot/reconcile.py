@@ -44,7 +44,7 @@ logger = logging.getLogger(__name__)
 
 _RETRY_S: Final = 0.5
 _RETRY_REFUSED_S: Final = 10.0
-_ENDED: Final = frozenset({SnapshotPhase.SUCCEEDED.value, SnapshotPhase.FAILED.value})
+_FINAL_PHASES: Final = frozenset({SnapshotPhase.SUCCEEDED.value, SnapshotPhase.FAILED.value})
 
 
 class SnapshotReconciler:
@@ -79,25 +79,29 @@ class SnapshotReconciler:
         snapshot = await self._cache.get(SNAPSHOTS, namespace, name)
         if snapshot is None or "deletionTimestamp" in snapshot["metadata"]:
             return None
-        if (snapshot.get("status") or {}).get("phase") in _ENDED:
+        if (snapshot.get("status") or {}).get("phase") in _FINAL_PHASES:
             job = await self._cache.get(JOBS, namespace, names.snapshot_job_name(name))
             if job is not None and not job_from(job, [], "").has_ended:
-                await self._release(namespace, await self._job(namespace, name, snapshot["metadata"]["uid"]))
+                await self._stop_lingering_pod(
+                    namespace, await self._job(namespace, name, snapshot["metadata"]["uid"])
+                )
             return None
         observed = await self._observe(snapshot)
-        unapproved = await self._missing_consent(snapshot) if observed.cluster and not observed.job else ""
-        if unapproved and self._consent().is_enforced:
-            observed = replace(observed, job_problem=unapproved)
+        consent_problem = (
+            await self._missing_consent(snapshot) if observed.cluster and not observed.job else ""
+        )
+        if consent_problem and self._consent().is_enforced:
+            observed = replace(observed, job_problem=consent_problem)
         planned = self._plan(snapshot, observed)
         if planned.requeue_after_s is not None and observed.job and not observed.job.has_ended:
-            await self._release(namespace, observed.job, is_retried=True)
+            await self._stop_lingering_pod(namespace, observed.job, is_retried=True)
         if planned.job is None and not merge_patch(snapshot.get("status"), dict(planned.status)):
             return planned.requeue_after_s
         await self._guard.confirm()
         try:
             written = await self._write_status(snapshot, planned)
             if planned.requeue_after_s is None:
-                await self._release(namespace, observed.job)
+                await self._stop_lingering_pod(namespace, observed.job)
             if planned.job is not None:
                 try:
                     await self._cache.create(JOBS, namespace, planned.job)
@@ -111,8 +115,8 @@ class SnapshotReconciler:
                 await self._post_event(
                     snapshot, "SnapshotStarted", f"created Job {planned.job['metadata']['name']}"
                 )
-                if unapproved:
-                    await self._post_event(snapshot, "NoConsent", unapproved, is_warning=True)
+                if consent_problem:
+                    await self._post_event(snapshot, "NoConsent", consent_problem, is_warning=True)
         except (KubeConflictError, KubeNotFoundError):
             # The KVSnapshot has changed, or an earlier pass created the Job and died before it reported that.
             return _RETRY_S
@@ -128,7 +132,9 @@ class SnapshotReconciler:
             return str(error)
         return self._consent().explain(missing.message) if missing else ""
 
-    async def _release(self, namespace: str, job: ObservedJob | None, *, is_retried: bool = False) -> None:
+    async def _stop_lingering_pod(
+        self, namespace: str, job: ObservedJob | None, *, is_retried: bool = False
+    ) -> None:
         """Stop a pod whose agent has exited, but which a sidecar keeps running.
 
         With ``is_retried``, delete only the pod, so that the Job starts another. Otherwise delete the Job.
@@ -140,7 +146,7 @@ class SnapshotReconciler:
         with contextlib.suppress(KubeConflictError, KubeNotFoundError):
             await self._cache.delete(resource, namespace, name, uid=uid)
 
-    async def _bounded(self, namespace: str) -> frozenset[str]:
+    async def _bounded_resources(self, namespace: str) -> frozenset[str]:
         """The resources for which a LimitRange sets a minimum or a ratio."""
         ranges: list[Manifest] = []
         with contextlib.suppress(KubeRefusedError):  # the RBAC rules may be from an older release
@@ -174,7 +180,7 @@ class SnapshotReconciler:
             cluster=cluster,
             cluster_problem=problem,
             job=job,
-            bounded=await self._bounded(namespace) if is_due else frozenset(),
+            bounded=await self._bounded_resources(namespace) if is_due else frozenset(),
         )
 
     async def _cluster(self, namespace: str, name: str) -> tuple[SnapshotCluster | None, str]:
@@ -207,10 +213,10 @@ class SnapshotReconciler:
         if not (observed.is_running or observed.agent_message or observed.pod_message):
             # Only Events say why a pod can't be created, or can't mount a volume.
             with contextlib.suppress(KubeError):
-                known = await latest_warnings(self._cache, namespace)
+                warnings = await latest_warnings(self._cache, namespace)
                 uids = [obj["metadata"]["uid"] for obj in (job, *pods)]
                 observed = replace(
-                    observed, pod_message=next((known[key] for key in uids if key in known), "")[:512]
+                    observed, pod_message=next((warnings[key] for key in uids if key in warnings), "")[:512]
                 )
         return observed
 
@@ -255,19 +261,19 @@ def job_from(job: Manifest, pods: list[Manifest], owner_uid: str) -> ObservedJob
         if condition.get("status") == "True"
     }
     failed = conditions.get("Failed") or {}
-    own = [pod for pod in pods if is_owned_by(pod, job["metadata"]["uid"])]
-    own.sort(key=lambda pod: pod["metadata"].get("creationTimestamp") or "")
+    job_pods = [pod for pod in pods if is_owned_by(pod, job["metadata"]["uid"])]
+    job_pods.sort(key=lambda pod: pod["metadata"].get("creationTimestamp") or "")
     agent_message, pod_message, is_running = "", "", False
-    held_pod, held_code = None, None
-    for pod in own:
+    held_pod, agent_exit_code = None, None
+    for pod in job_pods:
         state = PodState(pod, "snapshot")
-        ended = state.main.last_exit
-        if ended is not None and ended.message:
-            agent_message = ended.message
+        last_exit = state.main.last_exit
+        if last_exit is not None and last_exit.message:
+            agent_message = last_exit.message
         has_sidecar = not all(sidecar.has_ended for sidecar in state.sidecars)
-        if ended is not None and has_sidecar and not state.is_terminating:
+        if last_exit is not None and has_sidecar and not state.is_terminating:
             held_pod = (pod["metadata"]["name"], pod["metadata"]["uid"])
-            held_code = ended.code
+            agent_exit_code = last_exit.code
         is_running = is_running or state.main.is_running
         if state.is_unscheduled:
             pod_message = f"not scheduled: {state.why_unscheduled}"
@@ -280,8 +286,8 @@ def job_from(job: Manifest, pods: list[Manifest], owner_uid: str) -> ObservedJob
         name=job["metadata"]["name"],
         target=target_of(job),
         is_owned=is_owned_by(job, owner_uid),
-        has_succeeded="Complete" in conditions or "SuccessCriteriaMet" in conditions or held_code == 0,
-        has_failed="Failed" in conditions or (bool(held_code) and is_last_try),
+        has_succeeded="Complete" in conditions or "SuccessCriteriaMet" in conditions or agent_exit_code == 0,
+        has_failed="Failed" in conditions or (bool(agent_exit_code) and is_last_try),
         failure=str(failed.get("reason") or ""),
         is_running=is_running,
         agent_message=agent_message,

@@ -53,10 +53,10 @@ class UserCluster:
         if self.grant is not None:
             return False
         cluster, spec = self.name, self.spec
-        of_auth = (auth.root_secret_name, auth.login_secret_name)
-        of_tls = (tls.client_ca_secret, tls.peer_ca_secret, tls.server_secret, tls.peer_secret)
+        auth_names = (auth.root_secret_name, auth.login_secret_name)
+        tls_names = (tls.client_ca_secret, tls.peer_ca_secret, tls.server_secret, tls.peer_secret)
         used = [spec.root_secret, spec.auth_secret, tls.operator_secret(cluster)]
-        used += (name_of(cluster) for name_of in (*of_auth, *of_tls))
+        used += (name_of(cluster) for name_of in (*auth_names, *tls_names))
         for transport in (transport_of(spec, cluster), wanted_transport(spec, cluster)):
             used += (transport.client.secret, transport.client.operator_secret, transport.peer.secret)
         return name in used
@@ -90,19 +90,19 @@ async def find_cluster(tools: Tools, user: Manifest, identity: Identity) -> User
     if cluster is None or "deletionTimestamp" in cluster["metadata"]:
         raise BlockedError(Reason.CLUSTER_MISSING, f"namespace {namespace} has no KVCluster {name}")
     try:
-        spec = await _present_spec(tools, cluster)
+        spec = await _effective_spec(tools, cluster)
     except SpecError as error:
         problem = "its owner must correct its spec" if grant else error
         raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {name}: {problem}") from error
     status = cluster.get("status") or {}
-    before = parse_previous_status(name, status)
-    cluster_id = before.cluster_id
+    previous_status = parse_previous_status(name, status)
+    cluster_id = previous_status.cluster_id
     ready = (member["name"] for member in status.get("members") or () if member.get("ready"))
     ordinals = tuple(ordinal for pod in ready if (ordinal := names.ordinal_of(name, pod)) is not None)
     obstacle = ""
     if spec.is_paused or spec.is_hibernated:
         obstacle = "is paused" if spec.is_paused else "is hibernated"
-    elif is_following(spec.follow, before):
+    elif is_following(spec.follow, previous_status):
         obstacle = "has the users of its source until it is promoted"
     elif cluster_id is None or not ordinals:
         obstacle = "has no ready member"
@@ -114,11 +114,11 @@ async def find_cluster(tools: Tools, user: Manifest, identity: Identity) -> User
         ordinals=ordinals,
         obstacle=obstacle,
         grant=grant,
-        user_quotas=tuple(before.sections.get("quotas", {}).get("users", ())),
+        user_quotas=tuple(previous_status.sections.get("quotas", {}).get("users", ())),
     )
 
 
-async def _present_spec(tools: Tools, cluster: Manifest) -> ClusterSpec:
+async def _effective_spec(tools: Tools, cluster: Manifest) -> ClusterSpec:
     """The cluster's spec, with ``transport`` set to the current step of any TLS change."""
     spec = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"])
     now_s = tools.clock()

@@ -27,7 +27,7 @@ _RETRY_CONFLICT_S: Final = 0.2
 
 
 @dataclass(slots=True)
-class _Memory:
+class _UserState:
     uid: str
     checked: object = None
     """`UserSync.checked` from the last pass."""
@@ -37,26 +37,26 @@ class _Memory:
 class UserReconciler:
     def __init__(self, tools: Tools) -> None:
         self._tools = tools
-        self._memories: dict[tuple[str, str], _Memory] = {}
+        self._states: dict[tuple[str, str], _UserState] = {}
         self._locks: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
 
     async def run_pass(self, namespace: str, name: str) -> float | None:
         """Make one pass. Return the seconds until the next, or None if the KVUser is gone."""
         user = await self._tools.cache.get(USERS, namespace, name)
         if user is None:
-            self._memories.pop((namespace, name), None)
+            self._states.pop((namespace, name), None)
             return None
-        memory = self._memories.get((namespace, name))
+        state = self._states.get((namespace, name))
         uid = user["metadata"]["uid"]
-        if memory is None or memory.uid != uid:
-            memory = self._memories[namespace, name] = _Memory(uid)
+        if state is None or state.uid != uid:
+            state = self._states[namespace, name] = _UserState(uid)
         try:
             await self._remove_finalizer(user)
-            return None if "deletionTimestamp" in user["metadata"] else await self._sync(user, memory)
+            return None if "deletionTimestamp" in user["metadata"] else await self._sync(user, state)
         except (KubeConflictError, KubeNotFoundError):
             return _RETRY_CONFLICT_S
 
-    async def _sync(self, user: Manifest, memory: _Memory) -> float:
+    async def _sync(self, user: Manifest, state: _UserState) -> float:
         tools = self._tools
         namespace = cluster_namespace(user)
         try:
@@ -64,10 +64,10 @@ class UserReconciler:
             cluster = await find_cluster(tools, user, spec.identity)
             if cluster.grant is not None:
                 spec = within_grant(user, spec, cluster.grant)
-            sync = UserSync(tools, user, spec, cluster, memory.checked)
+            sync = UserSync(tools, user, spec, cluster, state.checked)
             if cluster.obstacle:
-                if not cluster.spec.is_paused and abs(tools.clock() - memory.renewed_s) >= _POLL_S:
-                    memory.renewed_s = tools.clock()
+                if not cluster.spec.is_paused and abs(tools.clock() - state.renewed_s) >= _POLL_S:
+                    state.renewed_s = tools.clock()
                     with suppress(BlockedError):  # the status shows the obstacle instead
                         await sync.renew_certificate()
                 raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {cluster.name} {cluster.obstacle}")
@@ -76,7 +76,7 @@ class UserReconciler:
                 try:
                     await sync.run()
                 finally:
-                    memory.checked = sync.checked
+                    state.checked = sync.checked
             return _POLL_S
         except SpecError as error:
             reason, message = Reason.SPEC_INVALID, str(error)

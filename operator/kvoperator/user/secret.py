@@ -22,7 +22,7 @@ _FILES: Final = {"ETCDCTL_CACERT": "authority", "ETCDCTL_CERT": "certificate", "
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SecretNotes:
-    """The operator's state for a KVUser. It is kept in the Secret, which fewer can read than the status."""
+    """The operator's state for a KVUser, kept in the Secret because more people can read the status."""
 
     keys: Mapping[str, str] = field(default_factory=dict)
     """The `spec.secret.keys` that the Secret was written with, so that values survive renaming a key."""
@@ -85,16 +85,17 @@ def user_secret(
     for variable, name in _FILES.items():
         if name in values:
             content[variable] = f"{spec.mount_path}/{spec.keys[name]}".encode()
-    # A user from another namespace is confined to its prefix, so tell kvclient where it may store receipts.
+    # A user from another namespace is confined to its prefix, so tell kvclient where it may store receipts:
+    # the keys that record whether a write was applied.
     writable = [key for (key, end), access in spec.permissions.items() if end and access == "readwrite"]
     if spec.identity.tenant and (prefix := min(writable, default=b"").strip(b"\0")):
         content[RECEIPTS_ENTRY] = prefix
-    own = user["metadata"]
+    user_metadata = user["metadata"]
     metadata = {
         "name": spec.secret_name,
-        "namespace": own["namespace"],
-        "labels": {LABEL_USER: own["name"], "app.kubernetes.io/managed-by": names.FIELD_MANAGER},
+        "namespace": user_metadata["namespace"],
+        "labels": {LABEL_USER: user_metadata["name"], "app.kubernetes.io/managed-by": names.FIELD_MANAGER},
         "annotations": {names.ANNOTATION_NOTES: json.dumps(asdict(notes), sort_keys=True)},
-        "ownerReferences": [owner_reference("KVUser", own["name"], own["uid"])],
+        "ownerReferences": [owner_reference("KVUser", user_metadata["name"], user_metadata["uid"])],
     }
     return secret_with(content, metadata, live, common)

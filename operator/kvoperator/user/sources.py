@@ -42,10 +42,10 @@ class SecretReader:
         return content_of(secret)
 
     def require_consent(self, secret: Manifest) -> None:
-        own = self.kvuser["metadata"]
-        is_same_namespace = secret["metadata"]["namespace"] == own["namespace"]
+        metadata = self.kvuser["metadata"]
+        is_same_namespace = secret["metadata"]["namespace"] == metadata["namespace"]
         if missing := consent_for_user(
-            secret, own["name"] if is_same_namespace else qualified_name(self.kvuser)
+            secret, metadata["name"] if is_same_namespace else qualified_name(self.kvuser)
         ):
             if self.tools.consent.is_enforced or not is_same_namespace:
                 raise BlockedError(Reason.NOT_ALLOWED, missing.message)

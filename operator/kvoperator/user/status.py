@@ -12,7 +12,7 @@ from kvoperator.model.status import to_timestamp
 __all__ = ["BlockedError", "write_status"]
 
 
-_READY: Final = (
+_READY_REASONS: Final = (
     Reason.ALL_GOOD,
     Reason.ROTATING_PASSWORD,
     Reason.PASSWORD_DRIFT_CORRECTED,
@@ -38,7 +38,7 @@ async def write_status(
     before = user.get("status") or {}
     generation = metadata.get("generation", 0)
     old = parse_conditions(before.get("conditions") or ())
-    ready = condition(ConditionType.READY, reason in _READY, reason, message, generation=generation)
+    ready = condition(ConditionType.READY, reason in _READY_REASONS, reason, message, generation=generation)
     conditions = merge_conditions(old, [ready], now_text=to_timestamp(tools.clock()))
     status = {"observedGeneration": generation, "conditions": [new.to_json() for new in conditions]}
     hidden = ("cluster", "clusterID") if reason is Reason.NOT_GRANTED else ()

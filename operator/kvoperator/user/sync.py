@@ -1,4 +1,9 @@
-"""Makes the cluster and the Secret match one KVUser. The cluster goes first, so the Secret works at once."""
+"""Makes the account in the cluster, and the application's Secret, match one KVUser.
+
+The account is updated first, so that the Secret works at once. During a password rotation, a second user with
+the same role (the stand-in) has the new password while the old password stays valid; see `user.plan`. An
+annotation on the Secret (the notes) records the state of the rotation.
+"""
 
 import logging
 from dataclasses import dataclass, field, replace
@@ -62,8 +67,8 @@ class UserSync:
 
     async def _sync_permissions(self) -> bool:
         """Update only the permissions, despite a bad Secret. Return whether the KVUser has an account."""
-        made_in = (self.user.get("status") or {}).get("clusterID")
-        if made_in is None or made_in != hex_id((status := await self._auth_status()).cluster_id):
+        recorded_id = (self.user.get("status") or {}).get("clusterID")
+        if recorded_id is None or recorded_id != hex_id((status := await self._auth_status()).cluster_id):
             return False
         if self.checked != (status, self.spec):
             async with await self.cluster.accounts(self.tools) as accounts:
@@ -73,7 +78,7 @@ class UserSync:
                 changes = plan_accounts(
                     self.spec, existing, None, keeps_old_password=False, is_takeover=False
                 )
-                await self._change(accounts, changes)
+                await self._apply_changes(accounts, changes)
             self.checked = status, self.spec
         return True
 
@@ -93,12 +98,12 @@ class UserSync:
             )
             raise BlockedError(Reason.SECRET_TAKEN, message)
         status = await self._auth_status()
-        before = values_of(live, spec)
-        password = await self._password(before.get("password"))
-        tls = await user_tls(self._sources, spec, before)
+        old_values = values_of(live, spec)
+        password = await self._password(old_values.get("password"))
+        tls = await user_tls(self._sources, spec, old_values)
         notes = replace(notes_of(live), keys=spec.keys)
-        is_due = notes.pending and tools.clock() >= notes.pending_until_s
-        if is_due or self.checked != self._state(status, password, notes):
+        is_grace_over = notes.pending and tools.clock() >= notes.pending_until_s
+        if is_grace_over or self.checked != self._fingerprint(status, password, notes):
             knows_login = live is not None and bool(notes.applied) == spec.has_password
             async with await cluster.accounts(tools) as accounts:
                 notes = await self._sync_accounts(
@@ -108,7 +113,7 @@ class UserSync:
         values = {"endpoints": cluster.service_url.encode(), "username": name.encode(), **tls.values}
         if password is not None:
             values["password"] = password.encode()
-        secret = await self._write(values, notes, live)
+        secret = await self._write_secret(values, notes, live)
         if self._is_moving:
             await refresh_mounts(tools, secret)
         await self._report(secret, status, notes, tls.problem)
@@ -124,12 +129,16 @@ class UserSync:
         if self._is_moving or "clusterID" not in (self.user.get("status") or {}):
             return
         live = await self.tools.kube.get(SECRETS, self.user["metadata"]["namespace"], self.spec.secret_name)
-        before = values_of(live, self.spec)
-        if live is not None and is_own(live, self.user) and before.keys() >= {"endpoints", "username"}:
-            tls = await user_tls(self._sources, self.spec, before)
-            await self._write({**before, **tls.values}, replace(notes_of(live), keys=self.spec.keys), live)
+        old_values = values_of(live, self.spec)
+        if live is not None and is_own(live, self.user) and old_values.keys() >= {"endpoints", "username"}:
+            tls = await user_tls(self._sources, self.spec, old_values)
+            await self._write_secret(
+                {**old_values, **tls.values}, replace(notes_of(live), keys=self.spec.keys), live
+            )
 
-    async def _write(self, values: dict[str, bytes], notes: SecretNotes, live: Manifest | None) -> Manifest:
+    async def _write_secret(
+        self, values: dict[str, bytes], notes: SecretNotes, live: Manifest | None
+    ) -> Manifest:
         common = CommonMetadata() if self.cluster.grant else self.cluster.spec.common_metadata
         secret = user_secret(self.user, self.spec, values, notes, live, common)
         if secret == live:
@@ -166,7 +175,7 @@ class UserSync:
             raise BlockedError(Reason.PASSWORD_INVALID, f"key {key} of Secret {name} {problem}")
         return present.decode()
 
-    def _state(self, status: AuthStatus, password: str | None, notes: SecretNotes) -> object:
+    def _fingerprint(self, status: AuthStatus, password: str | None, notes: SecretNotes) -> object:
         return status, self.spec, digest_of(self.user, password), notes
 
     async def _sync_accounts(
@@ -192,7 +201,7 @@ class UserSync:
             )
             raise BlockedError(Reason.USERNAME_TAKEN, message)
 
-        async def tried(name: str, account: Account | None) -> Account | None:
+        async def check_password(name: str, account: Account | None) -> Account | None:
             if account is None or password is None:
                 return account
             if not status.is_enabled:  # then nobody can log in
@@ -201,38 +210,38 @@ class UserSync:
 
         existing = replace(
             existing,
-            user=await tried(identity.user, existing.user),
-            stand_in=await tried(identity.stand_in, existing.stand_in),
+            user=await check_password(identity.user, existing.user),
+            stand_in=await check_password(identity.stand_in, existing.stand_in),
         )
-        is_refused = (
+        is_password_rejected = (
             status.is_enabled and password is not None and existing.user and not existing.user.has_password
         )
         # In another cluster, such as a restored one, no application relies on the old password.
-        is_new = bool(is_refused) and was_created and digest != notes.applied
-        if is_refused and was_created and not is_new:
+        is_rotation = bool(is_password_rejected) and was_created and digest != notes.applied
+        if is_password_rejected and was_created and not is_rotation:
             # Record the drift first: if the reset succeeds but its response is lost, no later pass can detect
             # it.
             message = f"somebody has changed the password of {identity.user} in the cluster; resetting it"
             fields = {"lastPasswordReset": to_timestamp(now_s)}
             self.user = await write_status(self.tools, self.user, Reason.PASSWORD_DRIFTED, message, fields)
         until_s = notes.pending_until_s if notes.pending == digest else int(now_s) + self.spec.grace_s
-        keeps_old = is_new and not has_certificate and now_s < until_s
+        keeps_old_password = is_rotation and not has_certificate and now_s < until_s
         changes = plan_accounts(
             self.spec,
             existing,
             password,
-            keeps_old_password=keeps_old,
+            keeps_old_password=keeps_old_password,
             is_takeover=not was_created and not knows_login,
         )
-        await self._change(accounts, changes)
-        if keeps_old:
+        await self._apply_changes(accounts, changes)
+        if keeps_old_password:
             notes = replace(notes, pending=digest, pending_until_s=until_s)
         else:
             notes = SecretNotes(keys=notes.keys, applied=digest)
-        self.checked = None if changes else self._state(status, password, notes)
+        self.checked = None if changes else self._fingerprint(status, password, notes)
         return notes
 
-    async def _change(self, accounts: AccountsApi, changes: list[AuthChange]) -> None:
+    async def _apply_changes(self, accounts: AccountsApi, changes: list[AuthChange]) -> None:
         user = f"{self.cluster.namespace}/{self.spec.identity.user}"
         quota = self.cluster.grant.quota if self.cluster.grant else None
         adds_access = any(isinstance(change, GrantPermission) for change in changes)

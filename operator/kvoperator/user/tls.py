@@ -26,14 +26,14 @@ class UserTls:
     """Why the application needs a certificate and gets none."""
 
 
-async def user_tls(sources: SecretReader, spec: UserSpec, before: Mapping[str, bytes]) -> UserTls:
-    """The values that the Secret should have. A certificate in ``before`` is kept until renewal is due."""
+async def user_tls(sources: SecretReader, spec: UserSpec, old_values: Mapping[str, bytes]) -> UserTls:
+    """The Secret's TLS values. A certificate in ``old_values`` is kept until renewal is due."""
     tools, cluster = sources.tools, sources.cluster
-    side = transport_of(cluster.spec).client
-    if not spec.has_password and not side.checks_certificate:
+    client_tls = transport_of(cluster.spec).client
+    if not spec.has_password and not client_tls.checks_certificate:
         message = f"spec.login is Certificate, but KVCluster {cluster.name} asks no client for a certificate"
         raise BlockedError(Reason.CERTIFICATE_MISSING, message)
-    if not cluster.spec.has_tls or side.operator_secret is None:
+    if not cluster.spec.has_tls or client_tls.operator_secret is None:
         return UserTls()
 
     def required(name: str, content: Mapping[str, bytes], *keys: str) -> list[bytes]:
@@ -43,23 +43,23 @@ async def user_tls(sources: SecretReader, spec: UserSpec, before: Mapping[str, b
         return [content[key] for key in keys]
 
     # Applications trust the same authorities as the operator, which is a client too.
-    of_operator = content_of(await tools.kube.get(SECRETS, cluster.namespace, side.operator_secret))
-    (own,) = required(side.operator_secret, of_operator, "ca.crt")
-    values = {"authority": side.authorities.encode() or own}
+    operator_secret = content_of(await tools.kube.get(SECRETS, cluster.namespace, client_tls.operator_secret))
+    (ca_certificate,) = required(client_tls.operator_secret, operator_secret, "ca.crt")
+    values = {"authority": client_tls.authorities.encode() or ca_certificate}
     if spec.certificate_source is not None:
         source = await sources.read(spec.certificate_source)
         certificate, key = required(spec.certificate_source, source, "tls.crt", "tls.key")
         return UserTls({**values, "certificate": certificate, "privateKey": key})
-    if not side.checks_certificate:
+    if not client_tls.checks_certificate:
         return UserTls(values)
-    signer = await tools.kube.get(SECRETS, cluster.namespace, client_ca_secret(cluster.name))
-    content = content_of(signer)
+    ca_secret = await tools.kube.get(SECRETS, cluster.namespace, client_ca_secret(cluster.name))
+    content = content_of(ca_secret)
     authority = KeyPair(content.get("tls.crt", b""), content.get("tls.key", b""))
     issuer = facts_of(authority)
     user = spec.identity.user
     now_s = tools.clock()
-    pair = KeyPair(before.get("certificate", b""), before.get("privateKey", b""))
-    kept = {name: before[name] for name in ("certificate", "privateKey") if name in before}
+    pair = KeyPair(old_values.get("certificate", b""), old_values.get("privateKey", b""))
+    old_pair_values = {name: old_values[name] for name in ("certificate", "privateKey") if name in old_values}
     facts = facts_of(pair)
     is_trusted = is_trusted_by(pair.certificate, values["authority"])
     if (
@@ -67,26 +67,27 @@ async def user_tls(sources: SecretReader, spec: UserSpec, before: Mapping[str, b
         or now_s >= issuer.expires_s
         or authority.certificate.strip() not in values["authority"]
     ):
-        if spec.has_password and side.is_certificate_optional:
+        if spec.has_password and client_tls.is_certificate_optional:
             # The password is enough, and members refuse a client that shows a bad certificate.
             is_valid = is_trusted and facts is not None and now_s < facts.renewal_s
-            return UserTls(values | kept if is_valid else values)
+            return UserTls(values | old_pair_values if is_valid else values)
         problem = (
             f"KVCluster {cluster.name} requires client certificates, and the operator doesn't have their "
             f"authority. Set spec.certificateSecretRef to a certificate for {user}"
         )
-        return UserTls(values | kept, problem=problem)
-    if signer is not None and not has_labels(signer, names.common_labels(cluster.name, "certificate")):
-        sources.require_consent(signer)  # other servers may trust this authority too
+        return UserTls(values | old_pair_values, problem=problem)
+    if ca_secret is not None and not has_labels(ca_secret, names.common_labels(cluster.name, "certificate")):
+        sources.require_consent(ca_secret)  # other servers may trust this authority too
     name = "" if spec.is_certificate_anonymous else user
     lifetime_s = ((cluster.spec.tls and cluster.spec.tls.managed) or ManagedTls()).lifetime_s
     # During a CA rotation, keep the old certificate until the operator's own is from the new CA. That happens
     # only once all members trust the new CA.
-    may_wait = is_trusted and not is_issued_by(of_operator.get("tls.crt", b""), authority.certificate)
+    operator_certificate = operator_secret.get("tls.crt", b"")
+    awaits_ca_rotation = is_trusted and not is_issued_by(operator_certificate, authority.certificate)
     if (
         facts is None
         or facts.common_name != name
-        or not (may_wait or is_issued_by(pair.certificate, authority.certificate))
+        or not (awaits_ca_rotation or is_issued_by(pair.certificate, authority.certificate))
         or facts.lifetime_s > lifetime_s + 1
         # No certificate outlives its CA, so don't renew one that already expires together with the CA.
         or (now_s >= facts.renewal_s and facts.expires_s < issuer.expires_s)

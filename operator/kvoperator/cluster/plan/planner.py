@@ -82,15 +82,17 @@ def plan(
 ) -> Plan:
     """Plan the serial lane, and add the proposals of the others.
 
-    ``attempts`` has what each lane has tried. ``refusal`` says why the API server refused a wanted change.
+    ``attempts`` has each lane's backoff state. ``refusal`` says why the API server refused a pending change.
     """
     proposals = proposals or {}
-    before = context.observed.status
+    previous_status = context.observed.status
     decision = _decide(context)
-    changes, work = _choose_changes(context, proposals if decision.admits_lanes else {}, attempts or {})
+    changes, pending_work = _choose_changes(
+        context, proposals if decision.admits_lanes else {}, attempts or {}
+    )
     # The cluster is not as specified while another lane has work to do.
-    reported = wait(work[0]) if work and decision.reason is Reason.RECONCILED else decision
-    operation = before.operation if decision.operation is KEEP else decision.operation
+    reported = wait(pending_work[0]) if pending_work and decision.reason is Reason.RECONCILED else decision
+    operation = previous_status.operation if decision.operation is KEEP else decision.operation
     conditions = [condition for proposal in proposals.values() for condition in proposal.conditions]
     sections = {
         name: section for proposal in proposals.values() for name, section in proposal.sections.items()
@@ -100,7 +102,9 @@ def plan(
         changes=changes,
         admits_lanes=decision.admits_lanes,
         is_brief=_is_brief(context, decision, changes.values()),
-        status=report(context, reported, operation, conditions, {**before.sections, **sections}, refusal),
+        status=report(
+            context, reported, operation, conditions, {**previous_status.sections, **sections}, refusal
+        ),
         reason=reported.reason,
         message=reported.message,
         requeue_after_s=min(
@@ -120,17 +124,17 @@ def _choose_changes(
     Also return descriptions of the pending work that keeps the cluster from being Ready.
     """
     changes = dict[str, Change[Any]]()
-    work = []
+    pending_work = []
     for lane, proposal in proposals.items():
         for change in proposal.changes:
             is_backing_off = lane in attempts and attempts[lane].is_backing_off(change, context.now_s)
             if not is_backing_off:
                 changes.setdefault(lane, change)
             if not (change.is_routine or (is_backing_off and change.is_optional)):
-                work.append(change.message or change.description)
+                pending_work.append(change.message or change.description)
         if proposal.waits_for:
-            work.append(f"waiting for {proposal.waits_for}")
-    return changes, work
+            pending_work.append(f"waiting for {proposal.waits_for}")
+    return changes, pending_work
 
 
 def _is_brief(context: Context, decision: Decision, changes: Collection[Change[Any]]) -> bool:
@@ -143,17 +147,17 @@ def _is_brief(context: Context, decision: Decision, changes: Collection[Change[A
 
 
 def _decide(context: Context) -> Decision:
-    row = MODES[context.mode]
-    decision = _stop_when_paused(context) or _first(row.gates, context)
+    mode_rules = MODES[context.mode]
+    decision = _stop_when_paused(context) or _first_decision(mode_rules.gates, context)
     admits_lanes = decision is None or decision.admits_lanes
-    decision = evidence.hold_back(context, decision or _first(row.rules, context) or SETTLED)
+    decision = evidence.hold_back(context, decision or _first_decision(mode_rules.rules, context) or SETTLED)
     if decision.action is not None and context.is_backing_off(decision.action):
         # The rule depends on this action, so wait for its backoff to end.
         decision = replace(decision, action=None, requeue_after_s=REQUEUE_WAITING_S)
     return replace(decision, admits_lanes=admits_lanes)
 
 
-def _first(rules: tuple[Rule, ...], context: Context) -> Decision | None:
+def _first_decision(rules: tuple[Rule, ...], context: Context) -> Decision | None:
     return next((decision for rule in rules if (decision := rule(context)) is not None), None)
 
 

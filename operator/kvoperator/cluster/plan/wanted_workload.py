@@ -70,10 +70,10 @@ def wanted_workload(
         preferred_place=place_of_spare(spec, observed, view),
         had_data=past.former_id(observed) is not None,
     )
-    return stateful_set(_starting_again(inputs, observed))
+    return stateful_set(_for_restore_or_detach(inputs, observed))
 
 
-def _starting_again(inputs: WorkloadInputs, observed: Observed) -> WorkloadInputs:
+def _for_restore_or_detach(inputs: WorkloadInputs, observed: Observed) -> WorkloadInputs:
     """Adjust the inputs during a restore in place, or while a copied cluster is being detached."""
     workload = observed.workload
     images = inputs.images
@@ -81,15 +81,15 @@ def _starting_again(inputs: WorkloadInputs, observed: Observed) -> WorkloadInput
         inputs = replace(inputs, replicas=workload.replicas if workload else 0, in_place=progress)
     elif restoring.has_leftover_copy(observed):
         # Clean up with the member's image: the restore may have failed because the agent's image is missing.
-        cleaner = replace(images, agent=node_image(inputs.spec.image, images.node))
-        inputs = replace(inputs, images=cleaner, in_place=observed.last_restore)
-    if (chosen := copy.chosen_claim(observed)) is None:
+        cleanup_images = replace(images, agent=node_image(inputs.spec.image, images.node))
+        inputs = replace(inputs, images=cleanup_images, in_place=observed.last_restore)
+    if (surviving_claim := copy.chosen_claim(observed)) is None:
         return inputs
     return replace(
         inputs,
-        replicas=chosen.ordinal + 1,
+        replicas=surviving_claim.ordinal + 1,
         initial_state=STATE_EXISTING,
-        detached_member=names.pod_name(observed.name, chosen.ordinal),
+        detached_member=names.pod_name(observed.name, surviving_claim.ordinal),
     )
 
 

@@ -1,9 +1,11 @@
 """Restoring a cluster in place. Its KVCluster, Services and Secrets stay, and it gets a new cluster ID.
 
-1. Gathering: only a bare quorum keeps running, so every write needs the first member. Once that answers a
+The current data must be saved first, and a failed restore must leave it intact. The phases are:
+
+1. Gathering: only a bare quorum keeps running, so every write needs the first member. Once it answers a
    linearizable read, its volume has all acknowledged writes, in whatever order the pods stop.
 2. Stopping: all pods stop.
-3. Preparing: an init container restores beside the first member's data, and saves that data in the archive.
+3. Preparing: an init container restores next to the first member's data, and archives the old data.
    After a failure up to here, the members start again as they were.
 4. Swapping: the first member starts on the restored data. Once it serves, the other volumes are deleted, and
    the cluster grows to ``spec.replicas``.
@@ -58,11 +60,13 @@ def restore_in_place(context: Context) -> Decision:
     progress = context.observed.active_restore
     assert progress is not None
     if progress.phase is not Phase.SWAPPING and (failure := _failure(context, progress)):
-        decision = _record(context, progress, Phase.FAILED, failure)
+        decision = _enter_phase(context, progress, Phase.FAILED, failure)
     else:
         step = {Phase.GATHERING: _gather, Phase.STOPPING: _stop, Phase.PREPARING: _prepare}
-        missing = None if context.observed.workload else wait("waiting for the StatefulSet")
-        decision = apply_workload(context) or missing or step.get(progress.phase, _swap)(context, progress)
+        workload_wait = None if context.observed.workload else wait("waiting for the StatefulSet")
+        decision = (
+            apply_workload(context) or workload_wait or step.get(progress.phase, _swap)(context, progress)
+        )
     if context.observed.status.cluster_id is None and (former_id := parse_id(progress.former_id)):
         # The status was lost, and the client Service needs an ID.
         decision = replace(decision, cluster_id=ClusterId(former_id))
@@ -78,21 +82,23 @@ def begin(context: Context) -> Decision | None:
     else:
         return None
     former_id = hex_id(context.observed.status.cluster_id or 0)
-    return _record(context, Progress(request=request, former_id=former_id, phase=phase, since_s=0), phase)
+    return _enter_phase(
+        context, Progress(request=request, former_id=former_id, phase=phase, since_s=0), phase
+    )
 
 
-def _record(
+def _enter_phase(
     context: Context,
     progress: Progress,
     phase: Phase,
     result: Mapping[str, Any] | None = None,
-    marks: Mapping[str, str] | None = None,
+    extra_annotations: Mapping[str, str] | None = None,
 ) -> Decision:
-    """Enter ``phase`` by recording it on the first volume claim. ``marks`` are extra annotations."""
+    """Enter ``phase`` by recording it on the first volume claim."""
     claim = context.observed.claim(0)
     assert claim is not None
     progress = replace(progress, phase=phase, since_s=int(context.now_s), result=result or progress.result)
-    annotations = {ANNOTATION_RESTORE: progress.encode(), **(marks or {})}
+    annotations = {ANNOTATION_RESTORE: progress.encode(), **(extra_annotations or {})}
     action = PatchClaim(name=claim.name, uid=claim.uid, labels={}, annotations=annotations)
     return act(action, f"{_WHY}: {phase}", reason=Reason.RESTORING)
 
@@ -109,14 +115,14 @@ def _failure(context: Context, progress: Progress) -> Mapping[str, Any] | None:
         return {"error": "spec.backup was changed"}
     if not progress.request:
         return next((run.result for run in runs.values() if run.result.get("code") == Failure.HAS_DATA), None)
-    if problem := _why_give_up(context):
+    if problem := _abort_reason(context):
         return {"error": problem}
     if (first := runs.get(0)) and (first.result or first.is_running):
         return first.result if "error" in first.result else None
-    return {"error": problem} if (problem := _why_late(context, progress)) else None
+    return {"error": problem} if (problem := _timeout_message(context, progress)) else None
 
 
-def _why_give_up(context: Context) -> str:
+def _abort_reason(context: Context) -> str:
     """Why the restore can't finish, or "".
 
     A pod on a lost node neither serves nor stops. Aborting lets the other members serve again.
@@ -127,7 +133,7 @@ def _why_give_up(context: Context) -> str:
     return f"the node of {lost[0]} doesn't report" if lost else ""
 
 
-def _why_late(context: Context, progress: Progress) -> str:
+def _timeout_message(context: Context, progress: Progress) -> str:
     """The error message if the current phase has timed out, or "".
 
     If the bare quorum fails during Gathering, the timeout is only START_S, because clients then need the
@@ -135,8 +141,8 @@ def _why_late(context: Context, progress: Progress) -> str:
     """
     observed = context.observed
     is_down = progress.phase is Phase.GATHERING and context.view.membership is None
-    is_late = context.now_s - progress.since_s > context.spec.progress_deadline_s
-    if not (is_late or (is_down and context.unavailable_s >= START_S)):
+    is_overdue = context.now_s - progress.since_s > context.spec.progress_deadline_s
+    if not (is_overdue or (is_down and context.unavailable_s >= START_S)):
         return ""
     ordinals = range(observed.workload.replicas if observed.workload else 0)[: names.MAX_MEMBERS]
     causes = (f"{context.pod_name(n)}: {cause}" for n in ordinals if (cause := observed.obstacle(n)))
@@ -148,10 +154,10 @@ def _run_pods(context: Context, count: int, step: Phase | None = None) -> Decisi
 
     If ``step`` is given, pods that were created for another phase are replaced.
     """
-    unfit = [
+    pods_to_stop = [
         pod for pod in context.observed.pods if pod.is_terminating or step not in (None, pod.restore.step)
     ]
-    stopping = _STEPS.run_only(context, count) or _STEPS.stop(context, unfit)
+    stopping = _STEPS.run_only(context, count) or _STEPS.stop(context, pods_to_stop)
     return stopping or pods.delete_ended_pods(context) or pods.delete_stuck_outdated_pods(context)
 
 
@@ -163,20 +169,20 @@ def _gather(context: Context, progress: Progress) -> Decision:
         needed = quorum_of(len(last_known_members(context)) or context.spec.replicas)
         if workload is not None and workload.replicas < needed:  # somebody has scaled or deleted it
             return act(scale_to(context, needed, _WHY), f"{_WHY}: scaling the pods to {needed}")
-        silent = next((n for n in range(needed) if n not in context.observed.statuses), 0)
-        return wait(f"waiting for {context.pod_name(silent)} to have all writes")
-    return _run_pods(context, quorum_of(len(voters))) or _record(context, progress, Phase.STOPPING)
+        unresponsive = next((n for n in range(needed) if n not in context.observed.statuses), 0)
+        return wait(f"waiting for {context.pod_name(unresponsive)} to have all writes")
+    return _run_pods(context, quorum_of(len(voters))) or _enter_phase(context, progress, Phase.STOPPING)
 
 
 def _stop(context: Context, progress: Progress) -> Decision:
     readers = wait("waiting for the readers to stop") if context.observed.readers.running else None
-    return _run_pods(context, 0) or readers or _record(context, progress, Phase.PREPARING)
+    return _run_pods(context, 0) or readers or _enter_phase(context, progress, Phase.PREPARING)
 
 
 def _prepare(context: Context, progress: Progress) -> Decision:
     observed = context.observed
     if progress.request and any(pod.restore.step != Phase.PREPARING for pod in observed.pods):
-        return _record(context, progress, Phase.FAILED, {"error": "somebody has started a member"})
+        return _enter_phase(context, progress, Phase.FAILED, {"error": "somebody has started a member"})
     count = 1 if progress.request else observed.claims[-1].ordinal + 1
     if decision := _run_pods(context, count, Phase.PREPARING):
         return decision
@@ -185,7 +191,7 @@ def _prepare(context: Context, progress: Progress) -> Decision:
         if pod is None or pod.restore.is_running or not pod.restore.result or "error" in pod.restore.result:
             state = observed.obstacle(ordinal) or "starting"
             return wait(f"preparing the restore on {context.pod_name(ordinal)}: {state}")
-    return _record(context, progress, Phase.SWAPPING, observed.pods[0].restore.result)
+    return _enter_phase(context, progress, Phase.SWAPPING, observed.pods[0].restore.result)
 
 
 def _swap(context: Context, progress: Progress) -> Decision:
@@ -193,22 +199,27 @@ def _swap(context: Context, progress: Progress) -> Decision:
     view = context.view
     name = context.pod_name(0)
     first, *others = observed.claims
-    answers = view.membership is not None and hex_id(view.membership.cluster_id) == progress.new_id
+    serves_restored_data = (
+        view.membership is not None and hex_id(view.membership.cluster_id) == progress.new_id
+    )
     # Once the restored member answers, it accepts writes. So go on even if its claim was deleted: only
     # replication to new members can save those writes.
-    if first.is_terminating and not answers:
+    if first.is_terminating and not serves_restored_data:
         return wait(f"volume claim {first.name} was deleted, so the other volumes are kept")
     if decision := _run_pods(context, 1, Phase.SWAPPING):
         return decision
-    if not answers or (member := view.by_ordinal.get(0)) is None:
+    if not serves_restored_data or (member := view.by_ordinal.get(0)) is None:
         state = observed.obstacle(0) or observed.member_problem or "starting"
         return wait(f"waiting for {name} to serve the restored data: {state}")
     # Volumes beyond spec.replicas may have been kept on purpose. The usual rules decide about them.
-    former = [claim for claim in others if claim in context.used_claims]
-    if decision := _STEPS.discard(context, 0, former):
+    old_claims = [claim for claim in others if claim in context.used_claims]
+    if decision := _STEPS.discard(context, 0, old_claims):
         return decision
-    marks = {names.ANNOTATION_MEMBER_ID: hex_id(member.id), names.ANNOTATION_CLUSTER_ID: progress.new_id}
-    return _record(context, progress, Phase.RESTORED, marks=marks)
+    extra_annotations = {
+        names.ANNOTATION_MEMBER_ID: hex_id(member.id),
+        names.ANNOTATION_CLUSTER_ID: progress.new_id,
+    }
+    return _enter_phase(context, progress, Phase.RESTORED, extra_annotations=extra_annotations)
 
 
 def delete_leftover_pods(context: Context) -> Decision | None:

@@ -1,7 +1,7 @@
 """The rules for each mode of a cluster, in order. The first rule that acts or waits decides the pass.
 
-A lane is an independent area of work on a cluster, such as backups. These rules form the serial lane, which
-changes members, pods and volumes.
+A pass is one run of the reconcile loop. A lane is an independent area of work on a cluster, such as backups.
+These rules form the serial lane, which changes members, pods and volumes.
 """
 
 from collections.abc import Callable
@@ -52,28 +52,28 @@ SETTLED: Final = Decision(
 )
 
 
-def _mark_unless_ready(context: Context) -> Decision | None:
+def _annotate_claims_early(context: Context) -> Decision | None:
     """Annotate a standby's volume claims early, since it may never reach the last rule.
 
-    A standby that is Ready leaves this to `_mark_for_later`, which keeps it Ready.
+    A standby that is Ready leaves this to `_annotate_claims_last`, which keeps it Ready.
     """
     return None if context.observed.was_ready else marks.mark_standby(context)
 
 
-def _mark_for_later(context: Context) -> Decision | None:
-    """Annotate volume claims while still reporting Reconciled: only a future KVCluster needs these marks."""
+def _annotate_claims_last(context: Context) -> Decision | None:
+    """Annotate volume claims while still reporting Reconciled: only a future KVCluster needs this."""
     marking = marks.mark_homes(context) or marks.mark_standby(context)
     return marking and replace(SETTLED, action=marking.action, requeue_after_s=marking.requeue_after_s)
 
 
-_OWN_NAMES: Final = (
+_OWNERSHIP_GATES: Final = (
     copy.keep_copies_out,
     ownership.replace_restored_workload,
     ownership.adopt_volumes,
     ownership.refuse_foreign_objects,
 )
-_OWN_NAMES_AND_VOLUMES: Final = (*_OWN_NAMES, ownership.check_volumes)
-_KEEP_PODS: Final = (
+_OWNERSHIP_AND_VOLUME_GATES: Final = (*_OWNERSHIP_GATES, ownership.check_volumes)
+_POD_RULES: Final = (
     restoring.delete_leftover_pods,
     apply_workload,
     pods.delete_ended_pods,
@@ -83,16 +83,18 @@ _KEEP_PODS: Final = (
 MODES: Final = {
     Mode.COPY: ModeRules(gates=(copy.detach,), stops=("readers",)),
     Mode.RESTORING: ModeRules(
-        gates=_OWN_NAMES_AND_VOLUMES, rules=(restoring.restore_in_place,), stops=("readers", "backup")
+        gates=_OWNERSHIP_AND_VOLUME_GATES, rules=(restoring.restore_in_place,), stops=("readers", "backup")
     ),
     Mode.HIBERNATED: ModeRules(
-        gates=_OWN_NAMES_AND_VOLUMES, rules=(hibernated.hibernate,), stops=("readers", "backup", "follow")
+        gates=_OWNERSHIP_AND_VOLUME_GATES,
+        rules=(hibernated.hibernate,),
+        stops=("readers", "backup", "follow"),
     ),
     Mode.RECOVERING: ModeRules(
-        gates=_OWN_NAMES_AND_VOLUMES,
+        gates=_OWNERSHIP_AND_VOLUME_GATES,
         rules=(
             restoring.begin,
-            *_KEEP_PODS,
+            *_POD_RULES,
             founding.record_cluster_id,
             marks.label_pods,
             drain.end_stuck_drains,
@@ -107,13 +109,13 @@ MODES: Final = {
     ),
     Mode.FOUNDING: ModeRules(
         gates=(
-            *_OWN_NAMES,
+            *_OWNERSHIP_GATES,
             founding.discard_unused_claims,
             ownership.check_volumes,
             founding.wait_for_restore,
         ),
         rules=(
-            *_KEEP_PODS,
+            *_POD_RULES,
             founding.follow_corrections,
             membership.start_missing_pods,
             founding.wait_for_cluster_id,
@@ -121,11 +123,11 @@ MODES: Final = {
         stops=("readers",),
     ),
     Mode.SERVING: ModeRules(
-        gates=_OWN_NAMES_AND_VOLUMES,
+        gates=_OWNERSHIP_AND_VOLUME_GATES,
         rules=(
             restoring.begin,
             # These rules need no quorum. Some of them may restore it.
-            *_KEEP_PODS,
+            *_POD_RULES,
             new_volumes.free_node,
             membership.start_missing_pods,
             founding.wait_for_cluster_id,
@@ -139,7 +141,7 @@ MODES: Final = {
             restore_request.report_lost_volumes,
             # All rules below need the member list.
             membership.wait_for_members,
-            _mark_unless_ready,
+            _annotate_claims_early,
             # Volumes grow first, because a new member may need the space.
             storage.replace_template,
             storage.resize_volumes,
@@ -167,7 +169,7 @@ MODES: Final = {
             rollout.roll_out,
             upgrade.conclude,
             peer_urls.wait_for_next_step,
-            _mark_for_later,
+            _annotate_claims_last,
         ),
     ),
 }

@@ -14,10 +14,10 @@ def certificate_conditions(inspection: Inspection | None, generation: int) -> tu
     if inspection is None:
         return ()
 
-    def judge(kind: ConditionType, findings: Iterable[Finding], all_well: str) -> Condition:
-        if bad := list(findings):
-            message = "; ".join(finding.message for finding in bad)
-            return condition(kind, False, bad[0].reason, message, generation=generation)
+    def condition_from(kind: ConditionType, findings: Iterable[Finding], ok_message: str) -> Condition:
+        if problems := list(findings):
+            message = "; ".join(finding.message for finding in problems)
+            return condition(kind, False, problems[0].reason, message, generation=generation)
         unknown = ConditionStatus.UNKNOWN
         if inspection.awaited:
             message = f"waiting for Secret {inspection.awaited[0]}"
@@ -25,16 +25,16 @@ def certificate_conditions(inspection: Inspection | None, generation: int) -> tu
         if inspection.unreadable:
             message = f"the operator can't read the certificates in {', '.join(inspection.unreadable)}"
             return condition(kind, unknown, Reason.UNREADABLE, message, generation=generation)
-        return condition(kind, True, Reason.VALID, all_well, generation=generation)
+        return condition(kind, True, Reason.VALID, ok_message, generation=generation)
 
-    valid = judge(
+    valid = condition_from(
         ConditionType.CERTIFICATES_VALID,
         (finding for finding in inspection.findings if not finding.is_early_warning),
         "the certificates have the right names, authorities, usages and keys",
     )
     if not inspection.expiries_s:
         return (valid,)
-    return valid, judge(
+    return valid, condition_from(
         ConditionType.CERTIFICATES_FRESH,
         (finding for finding in inspection.findings if finding.is_about_expiry),
         f"no certificate expires before {to_timestamp(min(inspection.expiries_s.values()))}",

@@ -45,35 +45,35 @@ class ClusterHealth(NamedTuple):
 def health_of(
     context: Context, decision: Decision, operation: Operation | None, refusal: str
 ) -> ClusterHealth:
-    late = operation if operation is not None and context.now_s >= operation.deadline_s else None
+    overdue_operation = operation if operation is not None and context.now_s >= operation.deadline_s else None
     available = _available(context, decision)
-    degraded = _degraded(context, decision, late)
-    progressing = _progressing(context, decision, late)
-    if known := _planned_stop(context, decision, is_available=available[0] is True):
+    degraded = _degraded(context, decision, overdue_operation)
+    progressing = _progressing(context, decision, overdue_operation)
+    if known_cause := _planned_stop(context, decision, is_available=available[0] is True):
         # The members are missing on purpose, so don't report QuorumLost, whose advice is a recovery.
-        degraded = known.reason is Reason.RESTORE_FAILED, known
+        degraded = known_cause.reason is Reason.RESTORE_FAILED, known_cause
         if context.mode is not Mode.RESTORING:
-            available = (False, known)
-            progressing = (known.reason is not Reason.HIBERNATED, known)
+            available = (False, known_cause)
+            progressing = (known_cause.reason is not Reason.HIBERNATED, known_cause)
         elif context.view.membership is None:
-            available = False, known
+            available = False, known_cause
     if refusal:
         if context.observed.workload is None and context.observed.pods:
             refusal += (
                 ". Without the StatefulSet, no pod comes back. If an edit has caused this, take it back"
             )
-        known = Verdict(Reason.REFUSED, refusal)
-        degraded = True, known
-    symptom = known or _symptom(context, decision, available, degraded)
+        known_cause = Verdict(Reason.REFUSED, refusal)
+        degraded = True, known_cause
+    symptom = known_cause or _symptom(context, decision, available, degraded)
     if available[0] is True and is_service_closed(context.observed):
         available = False, Verdict(Reason.WAKING, "the Service opens once the users are checked")
     conditions = {
         ConditionType.AVAILABLE: available,
         ConditionType.DEGRADED: degraded,
         ConditionType.PROGRESSING: progressing,
-        **dict(_requested(context, decision)),
+        **dict(_paused_and_hibernated(context, decision)),
     }
-    return ClusterHealth(conditions, symptom, is_explained=known is not None)
+    return ClusterHealth(conditions, symptom, is_explained=known_cause is not None)
 
 
 def _symptom(
@@ -105,7 +105,7 @@ def _planned_stop(context: Context, decision: Decision, *, is_available: bool) -
 
 
 def _planned_start(context: Context, decision: Decision) -> Verdict | None:
-    """The verdict if the quorum is expected to be missing: after hibernation, or a sole member's restart."""
+    """Explain an expected loss of the quorum: after hibernation, or while a sole member restarts."""
     status = context.observed.status
     ordinals = list(status.member_ids)
     are_starting = bool(ordinals) and all(_is_starting(context, ordinal) for ordinal in ordinals)
@@ -119,7 +119,9 @@ def _planned_start(context: Context, decision: Decision) -> Verdict | None:
     return None
 
 
-def _requested(context: Context, decision: Decision) -> Iterator[tuple[ConditionType, ConditionState]]:
+def _paused_and_hibernated(
+    context: Context, decision: Decision
+) -> Iterator[tuple[ConditionType, ConditionState]]:
     paused = True, Verdict(Reason.REQUESTED, "spec.paused is set: the operator changes nothing")
     yield (
         ConditionType.PAUSED,
@@ -158,22 +160,24 @@ def _available(context: Context, decision: Decision) -> ConditionState:
         return True, Verdict(Reason.QUORUM_HEALTHY, f"{healthy} of {len(view.voter_ids)} voters are healthy")
     if context.mode is Mode.SERVING and decision.reason is Reason.VOLUMES_MISSING:
         return False, decision.verdict
-    return _without_quorum(context)
+    return _availability_without_quorum(context)
 
 
-def _without_quorum(context: Context) -> ConditionState:
-    observed, known = context.observed, context.observed.status.member_ids
-    running = sum(pod.is_running and not pod.is_node_lost for pod in observed.pods if pod.ordinal in known)
-    count = f"{running} of {len(known)} members run"
-    needed = quorum_of(len(known))
+def _availability_without_quorum(context: Context) -> ConditionState:
+    observed, member_ids = context.observed, context.observed.status.member_ids
+    running = sum(
+        pod.is_running and not pod.is_node_lost for pod in observed.pods if pod.ordinal in member_ids
+    )
+    count = f"{running} of {len(member_ids)} members run"
+    needed = quorum_of(len(member_ids))
     causes = _why_stopped(context)
-    if known and running < needed:
+    if member_ids and running < needed:
         return False, lost_quorum(context, Reason.QUORUM_LOST, f"{count}; {needed} are needed{causes}")
     problem = f"{count}, but no quorum of them answers{causes}"
     hint = network_hint(context.spec, observed)
-    if (opening := network_remedies(context.spec, observed)) or observed.member_problem:
+    if (network_fixes := network_remedies(context.spec, observed)) or observed.member_problem:
         problem += observed.member_problem and f": {observed.member_problem}"
-        return ConditionStatus.UNKNOWN, advise(Reason.UNREACHABLE, problem + hint, *opening)
+        return ConditionStatus.UNKNOWN, advise(Reason.UNREACHABLE, problem + hint, *network_fixes)
     return ConditionStatus.UNKNOWN, lost_quorum(context, Reason.UNREACHABLE, problem + hint)
 
 
@@ -192,19 +196,20 @@ def _why_stopped(context: Context) -> str:
     return textwrap.shorten("".join(lost + others), _MAX_CAUSES_LENGTH, placeholder=" ...")
 
 
-def _progressing(context: Context, decision: Decision, late: Operation | None) -> ConditionState:
+def _progressing(context: Context, decision: Decision, overdue: Operation | None) -> ConditionState:
     if decision.reason in (Reason.RECONCILED, Reason.PAUSED):
         return False, decision.verdict
-    if late is not None:
-        message = f"{late.type} of {context.pod_name(late.ordinal)}, step {late.step}: {decision.message}"
+    if overdue is not None:
+        name = context.pod_name(overdue.ordinal)
+        message = f"{overdue.type} of {name}, step {overdue.step}: {decision.message}"
         return False, Verdict(Reason.DEADLINE_EXCEEDED, message)
     return not decision.reason.severity.is_problem, decision.verdict
 
 
-def _degraded(context: Context, decision: Decision, late: Operation | None) -> ConditionState:
+def _degraded(context: Context, decision: Decision, overdue_operation: Operation | None) -> ConditionState:
     if decision.reason.severity is Severity.NEEDS_PERSON:
         return True, decision.verdict
-    overdue = late and decision.verdict._replace(reason=Reason.DEADLINE_EXCEEDED)
+    overdue = overdue_operation and decision.verdict._replace(reason=Reason.DEADLINE_EXCEEDED)
     if (
         verdict := _refused_writes(context.observed)
         or _lost_data(context)

@@ -48,7 +48,7 @@ _PLATFORM_LIMITS: Final = (Reason.SINGLE_NODE, Reason.SHARED_ZONE, Reason.OTHER_
 
 Ready still shows them, because AllGood would promise too much.
 """
-_NEVER_NORMAL: Final = (Reason.IMAGE_PULL_FAILED, Reason.INIT_FAILED, Reason.CONTAINER_FAILED)
+_CAUSES_WITHOUT_GRACE: Final = (Reason.IMAGE_PULL_FAILED, Reason.INIT_FAILED, Reason.CONTAINER_FAILED)
 
 
 def judge_ready(context: Context, health: ClusterHealth, features: Iterable[Condition]) -> ConditionState:
@@ -62,7 +62,7 @@ def judge_ready(context: Context, health: ClusterHealth, features: Iterable[Cond
     unmet = list(filter(_is_unmet, ranked))
     causes = _certificate_causes(context, unmet)
     if health.symptom is None:
-        if causes := [*causes, *map(_verdict, unmet)]:
+        if causes := [*causes, *map(_diagnosis_of, unmet)]:
             return False, causes[0]
         all_good = Verdict(Reason.ALL_GOOD, "the cluster is as specified, and serves")
         return True, next(_warnings(context, ranked), all_good)
@@ -84,7 +84,7 @@ def _reported_reason(context: Context, health: ClusterHealth, symptom: str, caus
         return cause
     if _is_problem(symptom):
         return symptom
-    # An init container, such as that of a restore, may take as long as it needs.
+    # An init container, such as a restore's, may take as long as it needs.
     waiting = (pod for pod in context.observed.pods if pod.waiting_reason != "PodInitializing")
     deadline_s = context.spec.progress_deadline_s
     is_overdue = any(
@@ -102,7 +102,7 @@ def _is_unmet(feature: Condition) -> bool:
     return is_required and feature.status == ConditionStatus.FALSE and feature.reason != Reason.PROMOTED
 
 
-def _verdict(feature: Condition) -> Verdict:
+def _diagnosis_of(feature: Condition) -> Verdict:
     return Verdict(feature.reason, feature.message, feature.remedies)
 
 
@@ -123,12 +123,12 @@ def _warnings(context: Context, ranked: Sequence[Condition]) -> Iterator[Verdict
         if is_backup_pending and context.spec.backup:
             yield Verdict(Reason.BACKUP_PENDING, feature.message)
         elif feature.is_problem or feature.reason in _PLATFORM_LIMITS:
-            yield _verdict(feature)
+            yield _diagnosis_of(feature)
 
 
 def _certificate_causes(context: Context, unmet: Sequence[Condition]) -> list[Verdict]:
     faults = context.observed.certificates.faults if context.observed.certificates else ()
-    issuers = [_verdict(feature) for feature in unmet if faults and feature.type in _ISSUERS]
+    issuers = [_diagnosis_of(feature) for feature in unmet if faults and feature.type in _ISSUERS]
     return issuers + [Verdict(fault.reason, fault.message) for fault in faults]
 
 
@@ -138,10 +138,16 @@ def _pod_and_lane_causes(context: Context, unmet: Sequence[Condition]) -> list[V
     The conditions outrank SecretMissing and Unreachable: a lane (an area of work, such as certificates) may
     know why a Secret is missing or a member doesn't answer.
     """
-    of_pods = [*_object_causes(context), *_member_causes(context)]
-    of_pods.sort(key=lambda cause: not _is_problem(cause.reason))
-    certain = [cause for cause in of_pods if cause.reason not in (Reason.SECRET_MISSING, Reason.UNREACHABLE)]
-    return certain + [_verdict(feature) for feature in unmet if _is_lasting(context, feature)] + of_pods
+    pod_causes = [*_object_causes(context), *_member_causes(context)]
+    pod_causes.sort(key=lambda cause: not _is_problem(cause.reason))
+    definite_causes = [
+        cause for cause in pod_causes if cause.reason not in (Reason.SECRET_MISSING, Reason.UNREACHABLE)
+    ]
+    return (
+        definite_causes
+        + [_diagnosis_of(feature) for feature in unmet if _can_be_cause(context, feature)]
+        + pod_causes
+    )
 
 
 def _with_cause(symptom: Verdict, causes: Sequence[Verdict]) -> Verdict:
@@ -153,10 +159,10 @@ def _with_cause(symptom: Verdict, causes: Sequence[Verdict]) -> Verdict:
     return Verdict(reason, f"{message}; {symptom.message}", remedies + symptom.remedies)
 
 
-def _is_lasting(context: Context, problem: Condition) -> bool:
-    """Whether an unmet condition can be a cause: it has lasted, and is no normal step or side effect."""
-    is_result = problem.type in (ConditionType.READERS_READY, ConditionType.STORAGE_READY)
-    is_normal = is_result or problem.reason in (*_GENERIC_REASONS, Reason.PENDING)
+def _can_be_cause(context: Context, problem: Condition) -> bool:
+    """Whether an unmet condition can be a cause: it has lasted, and isn't a normal step or side effect."""
+    is_side_effect = problem.type in (ConditionType.READERS_READY, ConditionType.STORAGE_READY)
+    is_normal = is_side_effect or problem.reason in (*_GENERIC_REASONS, Reason.PENDING)
     return not is_normal and context.unmet_for_s(problem.type) >= _GRACE_S
 
 
@@ -167,9 +173,10 @@ def _object_causes(context: Context) -> Iterator[Verdict]:
         yield Verdict(Reason.SNAPSHOT_MISSING, source.reason)
     for claim in context.own_claims:
         if claim.phase == "Pending" and claim.warning:
-            is_class = means_missing_class(claim.warning)
+            is_class_missing = means_missing_class(claim.warning)
             yield Verdict(
-                Reason.STORAGE_CLASS_MISSING if is_class else Reason.PROVISIONING_FAILED, claim.warning
+                Reason.STORAGE_CLASS_MISSING if is_class_missing else Reason.PROVISIONING_FAILED,
+                claim.warning,
             )
     if workload is not None and workload.warning and len(observed.pods) < workload.replicas:
         yield Verdict(
@@ -181,11 +188,11 @@ def _object_causes(context: Context) -> Iterator[Verdict]:
 def _member_causes(context: Context) -> Iterator[Verdict]:
     observed = context.observed
     for pod in (candidate for candidate in observed.pods if not _awaits_its_turn(context, candidate)):
-        ended = pod.last_exit.last_line if pod.last_exit and not pod.is_ready else ""
+        exit_message = pod.last_exit.last_line if pod.last_exit and not pod.is_ready else ""
         if pod.is_node_lost:
             yield Verdict(Reason.NODE_LOST, f"{pod.name}: its node doesn't report")
-        elif ReasonCode.MEMORY_TOO_SMALL.numbers_in(ended) is not None:
-            yield Verdict(Reason.MEMORY_TOO_SMALL, f"{pod.name}: {ended}")
+        elif ReasonCode.MEMORY_TOO_SMALL.numbers_in(exit_message) is not None:
+            yield Verdict(Reason.MEMORY_TOO_SMALL, f"{pod.name}: {exit_message}")
         elif not (pod.is_running or pod.is_terminating) and (cause := _pod_cause(pod, context.now_s)):
             yield Verdict(cause, f"{pod.name}: {pod.message}")
     if context.unmet_for_s(ConditionType.READY) >= _GRACE_S and observed.lacks_secret:
@@ -198,12 +205,12 @@ def _awaits_its_turn(context: Context, pod: ObservedPod) -> bool:
     """Whether the pod crashes only because its member waits for earlier ones to join."""
     operation, view = context.operation, context.view
     is_next = operation is None or operation.ordinal == pod.ordinal
-    is_outside = view.membership is not None and pod.ordinal not in view.by_ordinal
-    return pod.cause is Reason.CRASH_LOOP and is_outside and not is_next
+    is_non_member = view.membership is not None and pod.ordinal not in view.by_ordinal
+    return pod.cause is Reason.CRASH_LOOP and is_non_member and not is_next
 
 
 def _pod_cause(pod: ObservedPod, now_s: float) -> Reason | None:
     """Why a pod doesn't run; None while that is normal."""
     if pod.cause is Reason.INIT_FAILED and pod.restore_inputs and "error" in pod.restore.result:
         return Reason.RESTORE_FAILED
-    return pod.cause if pod.cause in _NEVER_NORMAL or now_s - pod.created_s >= _GRACE_S else None
+    return pod.cause if pod.cause in _CAUSES_WITHOUT_GRACE or now_s - pod.created_s >= _GRACE_S else None

@@ -34,13 +34,13 @@ def restore_verdict(context: Context, decision: Decision) -> Verdict:
         has_failed = any(pod.has_failed for pod in observed.pods if pod.restore.step)
         return decision.verdict._replace(reason=Reason.RESTORE_FAILED) if has_failed else decision.verdict
     # Only a person may abort now: the restored member may have accepted writes, or may still run.
-    former = [claim for claim in observed.claims[1:] if claim.member_id and not claim.is_terminating]
+    old_claims = [claim for claim in observed.claims[1:] if claim.member_id and not claim.is_terminating]
     name = context.pod_name(0)
     claim = observed.claims[0].name
     has_answered = hex_id(observed.status.cluster_id or 0) == progress.new_id
     if not progress.request:
         way_out, outcome = "restore onto a new volume", Outcome.RESTORES_BACKUP
-    elif len(former) >= max(context.spec.replicas - 1, 2) and not has_answered:
+    elif len(old_claims) >= max(context.spec.replicas - 1, 2) and not has_answered:
         way_out, outcome = "go back to the data on the other volumes", Outcome.MAY_LOSE_WRITES
     else:
         message = f"{decision.message}. If {name} can't come back, restore a new cluster from the archive"
@@ -60,29 +60,30 @@ def _is_stuck(context: Context, progress: Progress) -> bool:
 
 def restore_section(context: Context) -> Mapping[str, Any]:
     observed, progress = context.observed, context.observed.last_restore
-    before = observed.status.sections.get("restore", {})
+    previous = observed.status.sections.get("restore", {})
     if progress is not None:
-        request = short_hash(progress.request) if progress.request else before.get("request")
-        is_asked = bool(progress.request) and progress.request == observed.annotations.get(ANNOTATION_RESTORE)
-        if progress.is_active or is_asked or _is_unfinished(before):
+        request = short_hash(progress.request) if progress.request else previous.get("request")
+        annotation = observed.annotations.get(ANNOTATION_RESTORE)
+        is_requested = bool(progress.request) and progress.request == annotation
+        if progress.is_active or is_requested or _is_unfinished(previous):
             return _section(progress.phase, progress.result, request)
     elif (claim := observed.claim(0)) and claim.restore and claim.restore.is_active:
-        return before  # the restore goes on once the volume is adopted
+        return previous  # the restore goes on once the volume is adopted
     if (text := new_request(observed)) and (why := refusal(context, text)):
         error = shortened(f"the request is refused: {why}", MAX_MESSAGE_LENGTH)
         return _section(Phase.FAILED, {"error": error}, short_hash(text))
-    if _is_unfinished(before):
-        return _section(Phase.FAILED, {"error": "the first volume claim is gone"}, before.get("request"))
-    return _bootstrap_section(observed, before)
+    if _is_unfinished(previous):
+        return _section(Phase.FAILED, {"error": "the first volume claim is gone"}, previous.get("request"))
+    return _bootstrap_section(observed, previous)
 
 
-def _bootstrap_section(observed: Observed, before: Mapping[str, Any]) -> Mapping[str, Any]:
+def _bootstrap_section(observed: Observed, previous: Mapping[str, Any]) -> Mapping[str, Any]:
     first = observed.pod(0)
     if observed.status.cluster_id is not None or first is None or not (result := first.restore.result):
-        return before
+        return previous
     if "skipped" in result:
-        return before if before.get("phase") == Phase.RESTORED or "request" in before else {}
-    return _section(Phase.FAILED if "error" in result else Phase.RESTORED, result, before.get("request"))
+        return previous if previous.get("phase") == Phase.RESTORED or "request" in previous else {}
+    return _section(Phase.FAILED if "error" in result else Phase.RESTORED, result, previous.get("request"))
 
 
 def why_empty(context: Context, decision: Decision) -> str:

@@ -52,51 +52,51 @@ _STATUS: Final[Mapping[str, ConditionStatus]] = {
 
 def redundancy_conditions(context: Context) -> list[Condition]:
     conditions = []
-    for unit in (_NODE, _ZONE):
-        verdict = _judge(context, unit)
+    for domain in (_NODE, _ZONE):
+        verdict = _diagnose_redundancy(context, domain)
         status = _STATUS.get(verdict.reason, False)
-        conditions.append(context.condition(unit.kind, status, *verdict))
+        conditions.append(context.condition(domain.kind, status, *verdict))
     return conditions
 
 
-def _places(context: Context, unit: _FailureDomain) -> dict[str, list[int]]:
+def _voters_by_domain(context: Context, domain: _FailureDomain) -> dict[str, list[int]]:
     """The ordinals of the healthy voters, by their node or zone."""
     view = context.view
     places = dict[str, list[int]]()
     for pod in context.observed.pods:
         member = view.by_ordinal.get(pod.ordinal)
         if member is not None and not member.is_learner and member.id in view.healthy_ids:
-            places.setdefault(pod.node if unit is _NODE else pod.zone, []).append(pod.ordinal)
+            places.setdefault(pod.node if domain is _NODE else pod.zone, []).append(pod.ordinal)
     return places
 
 
-def _judge(context: Context, unit: _FailureDomain) -> Verdict:
-    places = _places(context, unit)
+def _diagnose_redundancy(context: Context, domain: _FailureDomain) -> Verdict:
+    places = _voters_by_domain(context, domain)
     voters = len(context.view.voter_ids)
     if not places:
         return Verdict(Reason.NOT_CHECKED, "no quorum of members answers")
     if "" in places:
-        return Verdict(Reason.PLACEMENT_UNKNOWN, unit.why_unknown)
+        return Verdict(Reason.PLACEMENT_UNKNOWN, domain.why_unknown)
     healthy = sum(map(len, places.values()))
     place, colocated = max(places.items(), key=lambda item: len(item[1]))
     if healthy - len(colocated) >= quorum_of(voters):
-        return Verdict(Reason.SPREAD, f"a quorum remains if any one {unit.name} is lost")
+        return Verdict(Reason.SPREAD, f"a quorum remains if any one {domain.name} is lost")
     if healthy < voters or voters != context.spec.replicas:
         return Verdict(
-            Reason.TOO_FEW_VOTERS, f"{healthy} of {voters} voters are too few to lose a {unit.name}"
+            Reason.TOO_FEW_VOTERS, f"{healthy} of {voters} voters are too few to lose a {domain.name}"
         )
     names = ", ".join(map(context.pod_name, colocated))
-    problem = f"the cluster stops if it loses {unit.name} {place}, which has {names}"
+    problem = f"the cluster stops if it loses {domain.name} {place}, which has {names}"
     if voters == 1:
-        return Verdict(unit.single, f"{problem}. For redundancy, set spec.replicas to 3")
-    if len(places) == 1 and unit is _ZONE:
-        return Verdict(unit.single, f"all voters are in zone {place}")
+        return Verdict(domain.single, f"{problem}. For redundancy, set spec.replicas to 3")
+    if len(places) == 1 and domain is _ZONE:
+        return Verdict(domain.single, f"all voters are in zone {place}")
     purpose = (
-        f"If nodes come on demand, require a further {unit.name} with topologySpreadConstraints. Once one "
+        f"If nodes come on demand, require a further {domain.name} with topologySpreadConstraints. Once one "
         "has room, move a member"
     )
     remedy = by_request(context.observed, purpose, ANNOTATION_REPLACE_MEMBER, colocated[-1])
-    return advise(unit.single if len(places) == 1 else unit.shared, problem, remedy)
+    return advise(domain.single if len(places) == 1 else domain.shared, problem, remedy)
 
 
 def memory_conditions(context: Context) -> Iterator[Condition]:
@@ -124,8 +124,8 @@ def memory_conditions(context: Context) -> Iterator[Condition]:
                 " and has no limit, so a node that runs short of memory evicts it first"
             )
             # Suggest a power of two that is 2 to 4 times the usage, so that the advice rarely changes.
-            enough = {"memory": quantity_text(max(2 << used_bytes.bit_length(), 2 * _MEMORY_STEP))}
-            patch = {"resources": {"requests": enough, "limits": enough}}
+            suggested = {"memory": quantity_text(max(2 << used_bytes.bit_length(), 2 * _MEMORY_STEP))}
+            patch = {"resources": {"requests": suggested, "limits": suggested}}
             remedy = by_patch(observed, "Raise the request, and set a limit", patch)
             verdict = advise(Reason.MEMORY_ABOVE_REQUEST, problem, remedy)
             yield context.condition(ConditionType.MEMORY_SUFFICIENT, False, *verdict)
@@ -140,7 +140,7 @@ def survives(redundancy: Sequence[Condition]) -> str:
 
 
 def voter_zones(context: Context) -> int | None:
-    places = _places(context, _ZONE)
+    places = _voters_by_domain(context, _ZONE)
     return len(places) if places and "" not in places else None
 
 

@@ -62,17 +62,17 @@ def report(
         *redundancy,
     )
     health = health_of(context, decision, operation, refusal)
-    judged = {
+    core_conditions = {
         **health.conditions,
         ConditionType.READY: judge_ready(context, health, features),
         ConditionType.SPEC_INVALID: (False, Verdict(Reason.VALID, "the spec is valid")),
     }
     conditions = (
-        *(context.condition(kind, status, *why) for kind, (status, why) in judged.items()),
+        *(context.condition(kind, status, *why) for kind, (status, why) in core_conditions.items()),
         *upgrade_conditions(context, upgrade),
         *features,
     )
-    advice = _advice(context, decision, judged)
+    advice = _advice(context, decision, core_conditions)
     leader_ordinal = view.ordinal(view.leader_id)
     return ClusterStatus(
         observed_generation=observed.generation,
@@ -106,8 +106,11 @@ def report(
     )
 
 
-def _advice(context: Context, decision: Decision, judged: Mapping[ConditionType, ConditionState]) -> Advice:
-    (_, available), (_, ready) = judged[ConditionType.AVAILABLE], judged[ConditionType.READY]
+def _advice(
+    context: Context, decision: Decision, core_conditions: Mapping[ConditionType, ConditionState]
+) -> Advice:
+    _, available = core_conditions[ConditionType.AVAILABLE]
+    _, ready = core_conditions[ConditionType.READY]
     advice = decision.advice or (recovery_advice(context) if available.remedies else None) or Advice()
     return (
         {**advice, "remedies": [remedy.to_json() for remedy in ready.remedies]} if ready.remedies else advice
@@ -123,8 +126,10 @@ def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterSta
     """The previous status with the spec's error in its conditions."""
     status, generation = observed.status, observed.generation
 
-    def because_of_spec(kind: ConditionType, holds: ConditionStatus | bool, text: str) -> Condition:
-        return condition(kind, holds, Reason.SPEC_INVALID, text, generation=generation)
+    def because_of_spec(
+        kind: ConditionType, condition_status: ConditionStatus | bool, text: str
+    ) -> Condition:
+        return condition(kind, condition_status, Reason.SPEC_INVALID, text, generation=generation)
 
     invalid = [
         because_of_spec(ConditionType.SPEC_INVALID, True, message),
@@ -181,13 +186,13 @@ def _degraded_by_spec(observed: Observed, problem: str) -> Condition:
 def _members(context: Context) -> tuple[MemberSummary, ...]:
     observed, view = context.observed, context.view
     # Keep the last known members while no quorum answers: they determine how many pods the cluster needs.
-    known = (
+    member_ids = (
         {ordinal: member.id for ordinal, member in view.by_ordinal.items()}
         if view.membership is not None
         else last_known_members(context)
     )
     summaries = []
-    for ordinal, member_id in sorted(known.items()):
+    for ordinal, member_id in sorted(member_ids.items()):
         member = view.by_ordinal.get(ordinal)
         pod = observed.pod(ordinal)
         health = view.health(member) if member is not None else Health.UNKNOWN

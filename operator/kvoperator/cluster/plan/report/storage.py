@@ -14,26 +14,26 @@ from kvoperator.model.quantity import quantity_text
 
 __all__ = ["storage_ready"]
 
-_READY = (Reason.BOUND, Reason.OTHER_STORAGE_CLASS)
+_READY_REASONS = (Reason.BOUND, Reason.OTHER_STORAGE_CLASS)
 _STORAGE_REASONS = frozenset({Reason.FOREIGN_VOLUME, Reason.RETAINED_VOLUME, Reason.VOLUMES_MISSING})
 
 
 def storage_ready(context: Context, decision: Decision) -> Condition:
-    verdict = _judge(context, decision)
+    verdict = _diagnose(context, decision)
     if verdict.reason is Reason.RESIZING and _is_suspended(context):
         # Report Unknown for now: the resize deadline counts from when the condition becomes False.
         message = "the volumes will be changed once the cluster is neither paused nor hibernated"
         return context.condition(
             ConditionType.STORAGE_READY, ConditionStatus.UNKNOWN, verdict.reason, message
         )
-    return context.condition(ConditionType.STORAGE_READY, verdict.reason in _READY, *verdict)
+    return context.condition(ConditionType.STORAGE_READY, verdict.reason in _READY_REASONS, *verdict)
 
 
 def _is_suspended(context: Context) -> bool:
     return context.spec.is_paused or context.spec.is_hibernated
 
 
-def _judge(context: Context, decision: Decision) -> Verdict:
+def _diagnose(context: Context, decision: Decision) -> Verdict:
     observed, workload = context.observed, context.observed.workload
     if decision.reason in _STORAGE_REASONS:
         return decision.verdict
@@ -52,31 +52,31 @@ def _judge(context: Context, decision: Decision) -> Verdict:
             )
             reason = failure if claim.warning else unbound
             return Verdict(reason, _with_advice(observed, message))
-    return _sizes(context)
+    return _diagnose_sizes(context)
 
 
-def _sizes(context: Context) -> Verdict:
+def _diagnose_sizes(context: Context) -> Verdict:
     spec, storage, used = context.spec, context.storage, context.used_claims
-    if left := [claim.name for claim in used if claim.ordinal in storage.outdated]:
-        return Verdict(Reason.RESIZING, f"these volume claims will be replaced: {', '.join(left)}")
+    if outdated_names := [claim.name for claim in used if claim.ordinal in storage.outdated]:
+        return Verdict(Reason.RESIZING, f"these volume claims will be replaced: {', '.join(outdated_names)}")
     for claim in used:
         if storage.changes[claim.ordinal].treatment is Treatment.GROW:
-            return _growing(context, claim)
+            return _diagnose_growth(context, claim)
     if storage.lacks_room and context.observed.statuses:
         problem = f"{spec.storage_size} leaves too little room. Delete keys and compact"
         keep = by_patch(context.observed, "Or, to keep the present size", {"storage": {"size": storage.size}})
         return advise(Reason.RESIZE_FAILED, f"the volumes can't shrink: {problem}", keep)
-    return _settled_verdict(context, used)
+    return _diagnose_settled(context, used)
 
 
-def _settled_verdict(context: Context, claims: Sequence[ObservedClaim]) -> Verdict:
+def _diagnose_settled(context: Context, claims: Sequence[ObservedClaim]) -> Verdict:
     """Say how the volumes differ from each other or the spec, although no edit is left to carry out."""
-    wanted = context.spec.storage_class
-    if wanted is None and len({claim.storage_class for claim in claims}) > 1:
+    desired_class = context.spec.storage_class
+    if desired_class is None and len({claim.storage_class for claim in claims}) > 1:
         classes = ", ".join(f"{claim.name} has {claim.storage_class or 'none'}" for claim in claims)
         advice = "To give all volumes one class, set spec.storage.storageClassName"
         return Verdict(Reason.OTHER_STORAGE_CLASS, f"the classes differ: {classes}. {advice}")
-    if others := [claim for claim in claims if wanted not in (None, claim.storage_class)]:
+    if others := [claim for claim in claims if desired_class not in (None, claim.storage_class)]:
         classes = ", ".join(f"{claim.name} keeps the class {claim.storage_class}" for claim in others)
         advice = "To replace such volumes, remove spec.storage.storageClassName, and set it again"
         return Verdict(Reason.OTHER_STORAGE_CLASS, f"{classes}. {advice}")
@@ -104,28 +104,28 @@ def _with_advice(observed: Observed, problem: str) -> str:
     return problem
 
 
-def _growing(context: Context, claim: ObservedClaim) -> Verdict:
+def _diagnose_growth(context: Context, claim: ObservedClaim) -> Verdict:
     spec, observed = context.spec, context.observed
     size_bytes = context.storage.changes[claim.ordinal].size_bytes
-    wanted = spec.storage_size if size_bytes == spec.storage_bytes else quantity_text(size_bytes)
+    desired_size = spec.storage_size if size_bytes == spec.storage_bytes else quantity_text(size_bytes)
     if not (problem := _why_stuck(context, claim)):
         detail = claim.warning and f"; the driver tries again after: {claim.warning}"
-        return Verdict(Reason.RESIZING, f"volume claim {claim.name} is growing to {wanted}{detail}")
+        return Verdict(Reason.RESIZING, f"volume claim {claim.name} is growing to {desired_size}{detail}")
     size = quantity_text(claim.granted_bytes)
     remedies = []
-    is_fixed = means_not_expandable(claim.resize_refusal)
-    if is_fixed:
+    is_unexpandable = means_not_expandable(claim.resize_refusal)
+    if is_unexpandable:
         problem += ". After the next edit of spec.storage.size, the operator replaces such volumes"
     # If the size itself was refused, a new volume would be refused too, so suggest no replacement.
-    if spec.replicas > 1 and (is_fixed or not (claim.resize_refusal or claim.is_growth_infeasible)):
-        purpose = f"If its class can make a new volume of {wanted}, replace the member"
+    if spec.replicas > 1 and (is_unexpandable or not (claim.resize_refusal or claim.is_growth_infeasible)):
+        purpose = f"If its class can make a new volume of {desired_size}, replace the member"
         remedies.append(by_request(observed, purpose, ANNOTATION_REPLACE_MEMBER, claim.ordinal))
     if claim.granted_bytes < spec.storage_bytes:
         patch = {"storage": {"size": size}}
         if (spec.config.quota_bytes or 0) > claim.granted_bytes:
             patch["config"] = {"quota": size}  # a larger quota would make the spec invalid
         remedies.append(by_patch(observed, "To keep the present size", patch))
-    problem = f"volume claim {claim.name} can't grow from {size} to {wanted}: {problem}"
+    problem = f"volume claim {claim.name} can't grow from {size} to {desired_size}: {problem}"
     return advise(Reason.RESIZE_FAILED, problem, *remedies)
 
 
@@ -138,5 +138,7 @@ def _why_stuck(context: Context, claim: ObservedClaim) -> str:
     is_running = last is not None and last.status == ConditionStatus.FALSE and not _is_suspended(context)
     if not is_running or context.operation or context.unmet_for_s(ConditionType.STORAGE_READY) < deadline_s:
         return ""
-    silence = f"it hasn't grown in {deadline_s:.0f} s. Its driver may lack a resizer, or need a new pod"
-    return claim.warning or silence
+    timeout_message = (
+        f"it hasn't grown in {deadline_s:.0f} s. Its driver may lack a resizer, or need a new pod"
+    )
+    return claim.warning or timeout_message

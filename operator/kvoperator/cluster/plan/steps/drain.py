@@ -49,9 +49,9 @@ def drain(context: Context, ordinal: int, *, reason: Reason, operation: Operatio
 def end_drains(context: Context, after_s: float = 0) -> Decision | None:
     """Put pods back into the Service. This rule comes after those that remove members."""
     for pod in context.observed.pods:
-        is_out = pod.serving not in (None, SERVING) and pod.is_ready and not pod.is_terminating
+        is_drained = pod.serving not in (None, SERVING) and pod.is_ready and not pod.is_terminating
         is_removed = context.view.membership is not None and pod.ordinal not in context.view.by_ordinal
-        if is_out and not is_removed and _drained_for_s(context, pod) >= after_s:
+        if is_drained and not is_removed and _drained_for_s(context, pod) >= after_s:
             action = _label(pod, SERVING)
             if not context.is_backing_off(action):
                 return act(action, f"putting {pod.name} back into the client Service")
@@ -61,7 +61,7 @@ def end_drains(context: Context, after_s: float = 0) -> Decision | None:
 def end_stuck_drains(context: Context) -> Decision | None:
     """Put a pod back into the Service if its removal takes too long.
 
-    If other voters have failed, clients need this one.
+    If other voters have failed, clients need this pod.
     """
     return end_drains(context, _MAX_DRAIN_S)
 

@@ -18,18 +18,18 @@ __all__ = ["home_mark", "label_pods", "mark_claims", "mark_homes", "mark_standby
 def label_pods(context: Context) -> Decision | None:
     """Set the metadata that the pod template can't provide, and restore labels that somebody removed."""
     observed = context.observed
-    is_founded = observed.status.cluster_id is not None
+    is_bootstrapped = observed.status.cluster_id is not None
     is_replacing = is_template_outdated(context)
     for pod in observed.pods:
         if pod.is_terminating:
             continue
         labels = _missing_labels(context, pod)
         annotations = {}
-        if is_founded and pod.initial_state != STATE_EXISTING:
+        if is_bootstrapped and pod.initial_state != STATE_EXISTING:
             annotations = _existing_annotations(context)
         if pod.quota != str(context.spec.volume_quota_bytes):
             annotations |= quota_annotations(context.spec)
-        # While the StatefulSet is replaced, the KVCluster "holds" the pod, that is, becomes its owner.
+        # While the StatefulSet is replaced, the KVCluster becomes the pod's owner.
         # Otherwise the pod would outlive a deleted cluster.
         needs_owner = is_replacing or (pod.is_held and pod.is_orphan)
         is_held = None if needs_owner == pod.is_held else needs_owner

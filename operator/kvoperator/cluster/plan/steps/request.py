@@ -62,7 +62,7 @@ def accept(
     context: Context, request: Request, ordinal: int, *, reason: Reason, member_id: int | None = None
 ) -> Decision:
     """Make the request the current operation."""
-    begun = Operation(
+    operation = Operation(
         type=request.operation_type,
         ordinal=ordinal,
         step=Step.REQUESTED,
@@ -72,7 +72,7 @@ def accept(
         message="requested by annotation",
     )
     consume = ConsumeAnnotation(name=request.annotation, value=request.value)
-    return act(consume, f"accepted {request}", reason=reason, operation=begun)
+    return act(consume, f"accepted {request}", reason=reason, operation=operation)
 
 
 def refuse(context: Context, request: Request, why: str) -> Decision:

@@ -17,8 +17,8 @@ def apply_workload(context: Context) -> Decision | None:
         if kind not in observed.children:
             return wait(f"applying {kind}: missing")  # `lanes.children` creates it
     tls = context.spec.tls
-    is_issued_here = tls is None or (tls.managed is not None and tls.managed.issuer is None)
-    if observed.workload is None and not observed.pods and is_issued_here and observed.tls.missing:
+    is_issued_by_operator = tls is None or (tls.managed is not None and tls.managed.issuer is None)
+    if observed.workload is None and not observed.pods and is_issued_by_operator and observed.tls.missing:
         # The kubelet would retry the mount with growing delays.
         return wait(f"waiting for the certificate in Secret {min(observed.tls.missing)}")
     if observed.workload is not None and observed.workload.is_terminating:

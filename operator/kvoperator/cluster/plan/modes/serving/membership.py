@@ -59,7 +59,7 @@ def _is_replacing(context: Context, ordinal: int) -> bool:
     return operation is not None and operation.type is OperationType.REPLACE and operation.ordinal == ordinal
 
 
-def _pods_of_members(context: Context) -> int:
+def _pod_count_from_members(context: Context) -> int:
     """How many pods the members need. Extra members that never started get none: they will be removed."""
     members = context.view.by_ordinal.items()
     return 1 + max(
@@ -67,7 +67,7 @@ def _pods_of_members(context: Context) -> int:
     )
 
 
-def _pods_last_known(context: Context) -> int:
+def _pod_count_from_status(context: Context) -> int:
     """Number of pods for the members in the last status. It is used while no quorum reports the members.
 
     If these pods don't restore the quorum within START_S, the status may be out of date. Every volume then
@@ -85,7 +85,11 @@ def start_missing_pods(context: Context) -> Decision | None:
     if context.mode is Mode.FOUNDING and workload is not None and workload.replicas > 0:
         # Only the first pod is needed, and the members of older images fail with this pod template.
         return None
-    needed = _pods_last_known(context) if context.view.membership is None else _pods_of_members(context)
+    needed = (
+        _pod_count_from_status(context)
+        if context.view.membership is None
+        else _pod_count_from_members(context)
+    )
     if workload is None or needed <= workload.replicas:
         return None
     ordinal = needed - 1
@@ -132,11 +136,11 @@ def promote_learner(context: Context) -> Decision | None:
         return problem
     for ordinal, member in context.view.by_ordinal.items():
         if member.is_learner and ordinal < context.storage.member_count:
-            return _bring_up(context, ordinal, member)
+            return _advance_learner(context, ordinal, member)
     return None
 
 
-def _bring_up(context: Context, ordinal: int, member: MemberView) -> Decision:
+def _advance_learner(context: Context, ordinal: int, member: MemberView) -> Decision:
     current = context.operation
     is_replacement = _is_replacing(context, ordinal)
     kind = OperationType.REPLACE if is_replacement else OperationType.SCALE_OUT
@@ -145,13 +149,13 @@ def _bring_up(context: Context, ordinal: int, member: MemberView) -> Decision:
     operation = continue_operation(context, kind, ordinal, step, member_id=member.id)
     pod = context.observed.pod(ordinal)
 
-    is_late = current is not None and current.ordinal == ordinal and context.now_s >= operation.deadline_s
-    if is_late and _is_tied_to_bad_node(context, ordinal):
+    is_overdue = current is not None and current.ordinal == ordinal and context.now_s >= operation.deadline_s
+    if is_overdue and _is_tied_to_bad_node(context, ordinal):
         # Only a new volume can move to another node. A running learner may copy for as long as it needs.
-        return _give_up(context, ordinal, member, operation)
+        return _remove_stuck_learner(context, ordinal, member, operation)
 
     if not member.has_started:
-        operation = _with_bad_volume(context, operation)
+        operation = _discard_volume_if_unusable(context, operation)
         if discarding := discard_volume(context, ordinal, operation):
             return discarding
         operation = replace(operation, discard_claim_uid=None)
@@ -166,7 +170,7 @@ def _is_tied_to_bad_node(context: Context, ordinal: int) -> bool:
     return pod is not None and (pod.is_node_lost or (pod.waiting_reason == "Unschedulable" and has_volume))
 
 
-def _with_bad_volume(context: Context, operation: Operation) -> Operation:
+def _discard_volume_if_unusable(context: Context, operation: Operation) -> Operation:
     """If a member that has never run can't use its volume, keep the member and replace only the volume."""
     claim = context.observed.claim(operation.ordinal)
     if claim is None or operation.discard_claim_uid == claim.uid:
@@ -184,7 +188,7 @@ def _why_unusable(context: Context, claim: ObservedClaim, since_s: float) -> str
     pod = context.observed.pod(claim.ordinal)
     if why := context.storage.outdated.get(claim.ordinal):
         return why
-    if _awaits_former_volume(context, claim):
+    if _is_stale_unbound_claim(context, claim):
         return "it got no volume with the former template"
     fault = fault_of(pod)
     operation = context.operation
@@ -193,7 +197,7 @@ def _why_unusable(context: Context, claim: ObservedClaim, since_s: float) -> str
     return fault.why if pod and pod.last_exit and pod.last_exit.finished_s >= since_s else ""
 
 
-def _awaits_former_volume(context: Context, claim: ObservedClaim) -> bool:
+def _is_stale_unbound_claim(context: Context, claim: ObservedClaim) -> bool:
     """Whether an unbound claim from an older claim template fails to provision, or is too large."""
     workload = context.observed.workload
     if workload is None or context.volume(claim).content is not Content.NOTHING:
@@ -239,7 +243,9 @@ def _promote(context: Context, ordinal: int, member: MemberView) -> Decision:
     return act(promotion, f"promoting {name} as soon as it has caught up")
 
 
-def _give_up(context: Context, ordinal: int, member: MemberView, operation: Operation) -> Decision:
+def _remove_stuck_learner(
+    context: Context, ordinal: int, member: MemberView, operation: Operation
+) -> Decision:
     """Remove a learner that no node can run, together with its volume, and start over."""
     view = context.view
     name = context.pod_name(ordinal)
@@ -248,7 +254,7 @@ def _give_up(context: Context, ordinal: int, member: MemberView, operation: Oper
         return wait(
             f"learner {name} is past its deadline", reason=Reason.DEADLINE_EXCEEDED, operation=operation
         )
-    again = Operation(
+    replacement = Operation(
         type=OperationType.REPLACE,
         ordinal=ordinal,
         step=Step.REMOVE_MEMBER,
@@ -264,7 +270,7 @@ def _give_up(context: Context, ordinal: int, member: MemberView, operation: Oper
         why=f"no node has run this learner for {context.spec.progress_deadline_s:.0f} s",
     )
     return act(
-        action, f"learner {name} is past its deadline", reason=Reason.DEADLINE_EXCEEDED, operation=again
+        action, f"learner {name} is past its deadline", reason=Reason.DEADLINE_EXCEEDED, operation=replacement
     )
 
 
@@ -282,15 +288,15 @@ def stop_leftover_pods(context: Context) -> Decision | None:
     ):
         # This ordinal has no member right now, but will get one.
         needed = max(needed, operation.ordinal + 1)
-    while needed < context.storage.member_count and _is_new(context, needed):
+    while needed < context.storage.member_count and _is_unused_ordinal(context, needed):
         needed += 1
     if workload.replicas > needed:
         ordinal = workload.replicas - 1
         operation = continue_operation(context, OperationType.SCALE_IN, ordinal, Step.STOP_POD)
         # Don't list every surplus pod: somebody may have scaled the StatefulSet to a million.
-        gone = context.pod_name(needed) + (" or above" if workload.replicas > needed + 1 else "")
+        surplus_pods = context.pod_name(needed) + (" or above" if workload.replicas > needed + 1 else "")
         members = ", ".join(hex_id(member_id) for member_id in context.view.member_ids)
-        action = scale_to(context, needed, f"no member runs in {gone}; the members are {members}")
+        action = scale_to(context, needed, f"no member runs in {surplus_pods}; the members are {members}")
         return act(
             action, f"stopping pod {context.pod_name(ordinal)}", reason=Reason.SCALING_IN, operation=operation
         )
@@ -323,10 +329,10 @@ def delete_leftover_volumes(context: Context) -> Decision | None:
 def _is_retained(context: Context, claim: ObservedClaim) -> bool:
     storage, workload = context.storage, context.observed.workload
     # Don't retain the volume of a spare that was removed early: it would block the spare's return.
-    is_of_spare = claim.ordinal == context.spec.replicas and any(n < claim.ordinal for n in storage.outdated)
+    is_spare = claim.ordinal == context.spec.replicas and any(n < claim.ordinal for n in storage.outdated)
     is_recent = workload is not None and claim.created_s >= workload.created_s
     volume = context.volume(claim)
-    if volume.content is Content.NOTHING or (is_of_spare and (is_recent or volume.is_fresh)):
+    if volume.content is Content.NOTHING or (is_spare and (is_recent or volume.is_fresh)):
         return False
     return context.spec.when_scaled is Retention.RETAIN
 
@@ -344,8 +350,8 @@ def shrink(context: Context) -> Decision | None:
         (ordinal for ordinal in view.by_ordinal if ordinal >= context.storage.member_count),
         key=lambda ordinal: (not view.by_ordinal[ordinal].is_learner, ordinal not in faulty, -ordinal),
     )
-    is_missing_one = any(n not in view.by_ordinal for n in range(context.storage.member_count))
-    if not extra or (is_missing_one and not view.by_ordinal[extra[0]].is_learner):
+    is_member_missing = any(n not in view.by_ordinal for n in range(context.storage.member_count))
+    if not extra or (is_member_missing and not view.by_ordinal[extra[0]].is_learner):
         # Add missing members before removing others, so that there is still a member to copy the data from.
         return None
     removable = (n for n in extra if can_remove(view.by_ordinal[n].id, view.voter_ids, view.healthy_ids))
@@ -362,9 +368,9 @@ def shrink(context: Context) -> Decision | None:
     operation = continue_operation(
         context, OperationType.SCALE_IN, ordinal, Step.REMOVE_MEMBER, member_id=member.id
     )
-    moved = move_leader_off(context, ordinal, why="it will be removed", operation=operation)
-    if moved is not None:
-        return replace(moved, reason=Reason.SCALING_IN)
+    leader_transfer = move_leader_off(context, ordinal, why="it will be removed", operation=operation)
+    if leader_transfer is not None:
+        return replace(leader_transfer, reason=Reason.SCALING_IN)
     if draining := drain(context, ordinal, reason=Reason.SCALING_IN, operation=operation):
         return draining
     action = RemoveMember(
@@ -389,7 +395,7 @@ def grow(context: Context) -> Decision | None:
         return problem
     if not has_quorum(view.voter_ids, view.healthy_ids):
         return wait(f"{name} can't be added: too few voters are healthy", reason=Reason.SCALING_OUT)
-    if ordinal >= workload.replicas or _is_new(context, ordinal):
+    if ordinal >= workload.replicas or _is_unused_ordinal(context, ordinal):
         operation = continue_operation(context, OperationType.SCALE_OUT, ordinal, Step.ADD_LEARNER)
         blocked = _remove_old_volume(context, ordinal, operation) if ordinal >= workload.replicas else None
         reason = Reason.SCALING_OUT
@@ -404,7 +410,7 @@ def grow(context: Context) -> Decision | None:
     return act(action, f"adding {name} as a learner", reason=reason, operation=operation)
 
 
-def _is_new(context: Context, ordinal: int) -> bool:
+def _is_unused_ordinal(context: Context, ordinal: int) -> bool:
     """Whether no member has run at this ordinal yet: its pod may have been started ahead."""
     claim = context.observed.claim(ordinal)
     if _is_replacing(context, ordinal):

@@ -32,7 +32,7 @@ __all__ = ["dismiss_spare", "end_trial", "free_node", "replace_outdated", "run_t
 def free_node(context: Context) -> Decision | None:
     """Delete a pod without data that was scheduled ahead of a lower ordinal. This needs no quorum.
 
-    It is a spare, or a pod of a scale-out for which there are too few nodes.
+    Such a pod belongs to the spare or to a scale-out, and may occupy the node that the lower ordinal needs.
     """
     observed = context.observed
     for pod in reversed(observed.pods):
@@ -54,7 +54,7 @@ def free_node(context: Context) -> Decision | None:
 
 
 def dismiss_spare(context: Context) -> Decision | None:
-    """Remove an unwanted spare before waiting for a new member, which may need its node or its volume."""
+    """Remove an unneeded spare early: a new member may be waiting for the spare's node or volume."""
     view, storage, count = context.view, context.storage, context.spec.replicas
     if storage.method is None or storage.member_count > count or max(view.by_ordinal, default=0) > count:
         return None
@@ -68,8 +68,10 @@ def dismiss_spare(context: Context) -> Decision | None:
         or membership.delete_leftover_volumes(context)
         or membership.shrink(context)
     )
-    begun = context.operation
-    is_repairing = begun is not None and begun.type is OperationType.REPLACE and begun.ordinal < count
+    operation = context.operation
+    is_repairing = (
+        operation is not None and operation.type is OperationType.REPLACE and operation.ordinal < count
+    )
     return replace(step, operation=KEEP) if step and is_repairing else step
 
 
@@ -77,7 +79,7 @@ def _outdated_members(context: Context) -> list[int]:
     return [ordinal for ordinal in context.storage.outdated if ordinal < context.spec.replicas]
 
 
-def _wanted_trial(context: Context) -> Manifest | None:
+def _desired_trial_job(context: Context) -> Manifest | None:
     if context.storage.method is not Method.TRIAL or not _outdated_members(context):
         return None
     return trial_job(context.observed, context.spec, context.images, context.storage.size)
@@ -87,22 +89,24 @@ def end_trial(context: Context) -> Decision | None:
     """Delete the trial Job once it has passed or is outdated. Its volume is deleted with its pod."""
     if (trial := context.observed.trial) is None:
         return None
-    wanted = _wanted_trial(context)
-    if wanted and wanted["metadata"]["annotations"][ANNOTATION_APPLIED_HASH] == trial.manifest_hash:
+    desired_job = _desired_trial_job(context)
+    if desired_job and desired_job["metadata"]["annotations"][ANNOTATION_APPLIED_HASH] == trial.manifest_hash:
         return None
     action = DeleteObject(kind="Job", name=trial.name, uid=trial.uid)
     return act(action, f"deleting Job {trial.name}", reason=Reason.RESIZING)
 
 
 def run_trial(context: Context) -> Decision | None:
-    wanted = _wanted_trial(context)
+    desired_job = _desired_trial_job(context)
     trial = context.observed.trial
-    if wanted is None or context.storage.awaits_rollout:
+    if desired_job is None or context.storage.awaits_rollout:
         return None
-    name = wanted["metadata"]["name"]
+    name = desired_job["metadata"]["name"]
     message = f"Job {name} tries a volume as in spec.storage, before members are replaced without a spare"
     if trial is None:
-        return act(CreateJob(manifest=wanted, why=message), message, reason=Reason.RESIZING, operation=None)
+        return act(
+            CreateJob(manifest=desired_job, why=message), message, reason=Reason.RESIZING, operation=None
+        )
     reason = trial.cause or Reason.RESIZING
     if context.now_s - trial.created_s >= context.spec.progress_deadline_s and not reason.severity.is_problem:
         reason = Reason.DEADLINE_EXCEEDED
@@ -131,8 +135,8 @@ def replace_outdated(context: Context) -> Decision | None:
         or is_changing_nodes(context.observed)
         or (pod and pod.has_failed)
     )
-    if away := not_serving(context, besides=(ordinal,) if may_be_down else ()):
-        message = f"waiting for {away} before {context.pod_name(ordinal)} gets a new volume"
+    if unavailable_member := not_serving(context, besides=(ordinal,) if may_be_down else ()):
+        message = f"waiting for {unavailable_member} before {context.pod_name(ordinal)} gets a new volume"
         return wait(message, reason=Reason.REPAIRING)
     fault = Fault(ordinal=ordinal, why=storage.outdated[ordinal])
     return remove_to_replace(context, fault, view.by_ordinal[ordinal], is_planned=True)

@@ -17,11 +17,11 @@ __all__ = ["change_scheme", "wait_for_next_step"]
 
 def change_scheme(context: Context) -> Decision | None:
     """Switch each member's peer URL between http and https, once all pods serve the new scheme."""
-    present = present_transports(context.observed)
+    transports = present_transports(context.observed)
     for ordinal, member in context.view.by_ordinal.items():
         name, url = context.pod_name(ordinal), context.peer_url(ordinal)
         scheme = url.partition(":")[0]
-        is_served = bool(present) and all(scheme in schemes(transport.peer) for transport in present)
+        is_served = bool(transports) and all(scheme in schemes(transport.peer) for transport in transports)
         if is_served and not all(peer_url.startswith(f"{scheme}:") for peer_url in member.peer_urls):
             action = UpdateMember(member_id=member.id, pod_name=name, before=member.peer_urls, peer_url=url)
             return act(action, f"changing TLS: moving {name} to {url}", reason=Reason.ROLLING_OUT)

@@ -10,7 +10,7 @@ __all__ = ["shares_node", "was_placed_too_early"]
 def shares_node(context: Context, ordinal: int) -> bool:
     """Whether the pod shares a node with another member, although the spec prefers separate nodes."""
     pod = context.observed.pod(ordinal)
-    return pod is not None and any(other.node == pod.node for other in _to_avoid(context, ordinal))
+    return pod is not None and any(other.node == pod.node for other in _pods_to_avoid(context, ordinal))
 
 
 def was_placed_too_early(context: Context, claim: ObservedClaim) -> bool:
@@ -23,12 +23,12 @@ def was_placed_too_early(context: Context, claim: ObservedClaim) -> bool:
     pod = context.observed.pod(claim.ordinal)
     return any(
         pod is None or pod.node in ("", other.node) or pod.zone == other.zone != ""
-        for other in _to_avoid(context, claim.ordinal)
+        for other in _pods_to_avoid(context, claim.ordinal)
         if other.ordinal > claim.ordinal and other.created_s >= claim.created_s
     )
 
 
-def _to_avoid(context: Context, ordinal: int) -> list[ObservedPod]:
+def _pods_to_avoid(context: Context, ordinal: int) -> list[ObservedPod]:
     spec = context.spec
     members = context.view.by_ordinal.keys() - {ordinal}
     if spec.anti_affinity is AntiAffinity.NONE and not (spec.pod.affinity or spec.pod.topology_spread):

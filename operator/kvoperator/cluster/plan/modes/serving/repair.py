@@ -82,32 +82,32 @@ def take_replace_request(context: Context) -> Decision | None:
     request = request_of(context, ANNOTATION_REPLACE_MEMBER, OperationType.REPLACE)
     if request is None:
         return None
-    begun = under_way(context, request)
+    current = under_way(context, request)
     # After its deadline, a replacement no longer blocks a new request.
-    if begun is not None and context.now_s < begun.deadline_s:
-        return refuse(context, request, f"a replacement of {context.pod_name(begun.ordinal)} is under way")
+    if current is not None and context.now_s < current.deadline_s:
+        return refuse(context, request, f"a replacement of {context.pod_name(current.ordinal)} is under way")
     ordinal = request.ordinal
-    known = context.view.by_ordinal
-    member = known.get(ordinal) if ordinal is not None else None
+    members_by_ordinal = context.view.by_ordinal
+    member = members_by_ordinal.get(ordinal) if ordinal is not None else None
     if reader_ordinal(context.observed.name, request.value) in context.observed.readers.pods:
         command = f"kubectl delete pod {request.value} -n {context.observed.namespace}"
         return refuse(context, request, f"it is a reader. To replace it, delete its pod: {command}")
     if ordinal is None or member is None:
-        members = ", ".join(context.pod_name(n) for n in sorted(known))
+        members = ", ".join(context.pod_name(n) for n in sorted(members_by_ordinal))
         return refuse(context, request, f"no member has this name; the members are {members}")
-    if why := _why_needed(context, member):
+    if why := _why_irreplaceable(context, member):
         return refuse(context, request, why)
     return accept(context, request, ordinal, reason=Reason.REPAIRING, member_id=member.id)
 
 
-def _why_needed(context: Context, member: MemberView) -> str:
+def _why_irreplaceable(context: Context, member: MemberView) -> str:
     """Why the member must not be replaced now, or ""."""
     if len(context.view.voter_ids) == 1 and not member.is_learner:
         return "it is the only voter"
     trial = context.observed.trial
     warnings = [claim.warning for claim in context.own_claims if claim.phase == "Pending"]
-    lacks_class = any(map(means_missing_class, [*warnings, trial.obstacle if trial else ""]))
-    if lacks_class and member.id in context.view.healthy_ids:
+    is_class_missing = any(map(means_missing_class, [*warnings, trial.obstacle if trial else ""]))
+    if is_class_missing and member.id in context.view.healthy_ids:
         return "its successor would get no volume. Correct spec.storage.storageClassName first"
     return ""
 
@@ -151,17 +151,17 @@ def _why_give_up(context: Context, request: Operation, member: MemberView) -> st
 def correct_peer_url(context: Context) -> Decision | None:
     """If a member doesn't serve and its peer URL isn't its pod's URL, correct the peer URL.
 
-    A member with a new or lost volume finds itself in the member list only by this URL. One that has started
-    and runs, but doesn't answer the operator, keeps its URL: the other members may still reach it there.
+    A member with a new or lost volume finds itself in the member list only by this URL. A running member that
+    has joined, but doesn't answer the operator, keeps its URL: the other members may still reach it there.
     """
-    taken = {url for member in context.view.by_ordinal.values() for url in member.peer_urls}
-    taken.update(url for member in context.view.foreign_members for url in member.peer_urls)
+    used_urls = {url for member in context.view.by_ordinal.values() for url in member.peer_urls}
+    used_urls.update(url for member in context.view.foreign_members for url in member.peer_urls)
     for ordinal, member in context.view.by_ordinal.items():
         peer_url, health = context.peer_url(ordinal), context.view.health(member)
         has_answered = ordinal in context.observed.statuses
         is_known = has_answered or not member.has_started
-        is_away = health is Health.UNHEALTHY or (health is Health.UNKNOWN and is_known)
-        if is_away and peer_url not in taken:
+        is_down = health is Health.UNHEALTHY or (health is Health.UNKNOWN and is_known)
+        if is_down and peer_url not in used_urls:
             action = UpdateMember(
                 member_id=member.id,
                 pod_name=context.pod_name(ordinal),
@@ -200,9 +200,9 @@ def remove_to_replace(
             reason=Reason.REPAIRING,
             operation=operation,
         )
-    moved = move_leader_off(context, fault.ordinal, why="it will be replaced", operation=operation)
-    if moved is not None:
-        return moved
+    leader_transfer = move_leader_off(context, fault.ordinal, why="it will be replaced", operation=operation)
+    if leader_transfer is not None:
+        return leader_transfer
     if draining := drain(context, fault.ordinal, reason=Reason.REPAIRING, operation=operation):
         return draining
     action = RemoveMember(
@@ -221,10 +221,10 @@ def place_again(context: Context) -> Decision | None:
     """
     missing = next((n for n in range(context.spec.replicas) if n not in context.view.by_ordinal), None)
     claim = None if missing is None else context.observed.claim(missing)
-    begun = context.operation
+    current = context.operation
     if claim is None or not context.volume(claim).is_fresh or not was_placed_too_early(context, claim):
         return None
-    if begun is not None and (begun.type, begun.ordinal) == (OperationType.REPLACE, missing):
+    if current is not None and (current.type, current.ordinal) == (OperationType.REPLACE, missing):
         return None
     why = "its empty volume may be in the node or zone of another member"
     operation = continue_operation(

@@ -41,13 +41,13 @@ def roll_out(context: Context) -> Decision | None:
         context, OperationType.ROLLOUT, ordinal, Step.RESTART_POD, member_id=member.id
     )
     if len(view.voter_ids) > 1:
-        away = not_serving(context, besides=(ordinal,))
-        if away is not None and view.health(member) is Health.HEALTHY:
+        unavailable_member = not_serving(context, besides=(ordinal,))
+        if unavailable_member is not None and view.health(member) is Health.HEALTHY:
             # The operation keeps naming the last restarted pod, so that only its absence counts as planned.
             if context.operation is not None and context.operation.type is OperationType.ROLLOUT:
                 operation = context.operation
             return wait(
-                f"waiting for {away} before {pod.name} is restarted",
+                f"waiting for {unavailable_member} before {pod.name} is restarted",
                 reason=Reason.ROLLING_OUT,
                 operation=operation,
             )
@@ -57,9 +57,9 @@ def roll_out(context: Context) -> Decision | None:
                 reason=Reason.ROLLING_OUT,
                 operation=operation,
             )
-        moved = move_leader_off(context, ordinal, why="it will be restarted", operation=operation)
-        if moved is not None:
-            return replace(moved, reason=Reason.ROLLING_OUT)
+        leader_transfer = move_leader_off(context, ordinal, why="it will be restarted", operation=operation)
+        if leader_transfer is not None:
+            return replace(leader_transfer, reason=Reason.ROLLING_OUT)
     why = "a restart was requested" if pod.spec_hash == context.wanted_hash else "its spec has changed"
     if pod.holds_backup:
         why = "it still holds the volume with the snapshot"
@@ -86,11 +86,13 @@ def _wait_for_restarted(context: Context) -> Decision | None:
     operation = context.operation
     if operation is None or operation.type is not OperationType.ROLLOUT:
         return None
-    away = not_serving(context, besides=())
-    if away is None:
+    unavailable_member = not_serving(context, besides=())
+    if unavailable_member is None:
         return None
     waiting = continue_operation(context, OperationType.ROLLOUT, operation.ordinal, Step.WAIT_HEALTHY)
-    return wait(f"waiting for {away} to serve again", reason=Reason.ROLLING_OUT, operation=waiting)
+    return wait(
+        f"waiting for {unavailable_member} to serve again", reason=Reason.ROLLING_OUT, operation=waiting
+    )
 
 
 def hold_restarts(context: Context) -> Decision | None:

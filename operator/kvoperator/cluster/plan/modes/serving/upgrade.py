@@ -60,55 +60,62 @@ _BROKEN_IMAGE_REASONS: Final = frozenset(
 
 def current_upgrade(spec: ClusterSpec, observed: Observed, images: Images) -> Upgrade | None:
     """The upgrade in the status, or the one that the spec now asks for."""
-    wanted = node_image(spec.image, images.node)
-    known = observed.status.upgrade
+    target_image = node_image(spec.image, images.node)
+    recorded = observed.status.upgrade
     attempt = observed.annotations.get(ANNOTATION_RETRY, "")
     workload = observed.workload
     if observed.status.cluster_id is None or is_copy(observed):
         return None
     wanted_hash = spec_hash(spec, images, observed.annotations.get(names.ANNOTATION_RESTARTED_AT, ""))
-    if known is None:
-        return _new_upgrade(observed, wanted, wanted_hash, attempt)
-    has_gone_back = known.has_failed and workload is not None and workload.image == known.old_image
-    if has_gone_back and _working_image(observed) == wanted:
+    if recorded is None:
+        return _new_upgrade(observed, target_image, wanted_hash, attempt)
+    is_rolled_back = recorded.has_failed and workload is not None and workload.image == recorded.old_image
+    if is_rolled_back and _working_image(observed) == target_image:
         # The rollback doesn't work, and all members that serve have the wanted image. So roll forward.
-        return Upgrade(old_image=wanted, new_image=wanted, attempt=attempt, phase=UpgradePhase.ROLLING_OUT)
+        return Upgrade(
+            old_image=target_image, new_image=target_image, attempt=attempt, phase=UpgradePhase.ROLLING_OUT
+        )
     is_applied = workload is not None and workload.spec_hash == wanted_hash
-    return _continued(spec, known, wanted, attempt, is_applied=is_applied)
+    return _continue_upgrade(spec, recorded, target_image, attempt, is_applied=is_applied)
 
 
-def _new_upgrade(observed: Observed, wanted: str, wanted_hash: str, attempt: str) -> Upgrade | None:
+def _new_upgrade(observed: Observed, target_image: str, wanted_hash: str, attempt: str) -> Upgrade | None:
     workload = observed.workload
-    working = _working_image(observed)
-    if workload is not None and working and wanted in (workload.image, working):
+    working_image = _working_image(observed)
+    if workload is not None and working_image and target_image in (workload.image, working_image):
         # The status was lost in the middle of a rollout.
-        return Upgrade(old_image=working, new_image=wanted, attempt=attempt, phase=UpgradePhase.ROLLING_OUT)
-    if workload is None or workload.image in ("", wanted):
+        return Upgrade(
+            old_image=working_image, new_image=target_image, attempt=attempt, phase=UpgradePhase.ROLLING_OUT
+        )
+    if workload is None or workload.image in ("", target_image):
         return None
-    # The spec's hash is unchanged, so somebody has edited the template's image. That is no upgrade.
+    # The spec's hash is unchanged, so somebody has edited the template's image. That isn't an upgrade.
     if wanted_hash in (workload.spec_hash, *(pod.spec_hash for pod in observed.pods)):
         return None
-    return Upgrade(old_image=working or workload.image, new_image=wanted, attempt=attempt)
+    return Upgrade(old_image=working_image or workload.image, new_image=target_image, attempt=attempt)
 
 
-def _continued(
-    spec: ClusterSpec, known: Upgrade, wanted: str, attempt: str, *, is_applied: bool
+def _continue_upgrade(
+    spec: ClusterSpec, recorded: Upgrade, target_image: str, attempt: str, *, is_applied: bool
 ) -> Upgrade | None:
-    """Adapt the upgrade recorded in the status (``known``) to the image that the spec now asks for.
+    """Adapt the upgrade recorded in the status to the image that the spec now asks for.
 
     For example, after a failed upgrade from version 1 to 2: asking for 1 ends the upgrade, 2 leaves it
     failed, and 3 starts a new one.
     """
-    fresh = Upgrade(old_image=known.old_image, new_image=wanted, attempt=attempt)
-    if known.phase is UpgradePhase.ROLLING_OUT:
+    new_upgrade = Upgrade(old_image=recorded.old_image, new_image=target_image, attempt=attempt)
+    if recorded.phase is UpgradePhase.ROLLING_OUT:
         # If the version is corrected during a rollout, take no second snapshot and don't wait for healthy
         # members. Only a possible downgrade to a third version is checked again.
-        is_checked = wanted in (known.old_image, known.new_image) or not _needs_level(fresh)
-        return replace(known, new_image=wanted, attempt=attempt) if is_checked else fresh
-    if wanted == known.old_image:
+        is_known_image = target_image in (recorded.old_image, recorded.new_image)
+        is_checked = is_known_image or not _needs_feature_level_check(new_upgrade)
+        return replace(recorded, new_image=target_image, attempt=attempt) if is_checked else new_upgrade
+    if target_image == recorded.old_image:
         return None
-    is_same = (known.new_image, known.attempt) == (wanted, attempt)
-    upgrade = known if is_same and not (known.has_failed and _is_forced(spec, known)) else fresh
+    is_same = (recorded.new_image, recorded.attempt) == (target_image, attempt)
+    upgrade = (
+        recorded if is_same and not (recorded.has_failed and _is_forced(spec, recorded)) else new_upgrade
+    )
     if is_applied and not upgrade.has_failed:
         # An old status was restored. The members must not go back to the image that it names.
         return replace(upgrade, phase=UpgradePhase.ROLLING_OUT)
@@ -117,9 +124,11 @@ def _continued(
 
 def _working_image(observed: Observed) -> str:
     """The image that all ready pods share, if every pod with the template's image is broken; else ""."""
-    tried = [pod for pod in observed.pods if observed.workload and pod.image == observed.workload.image]
+    updated_pods = [
+        pod for pod in observed.pods if observed.workload and pod.image == observed.workload.image
+    ]
     ready = {pod.image for pod in observed.pods if pod.is_ready and pod.is_running}
-    return ready.pop() if len(ready) == 1 and tried and all(map(_is_broken, tried)) else ""
+    return ready.pop() if len(ready) == 1 and updated_pods and all(map(_is_broken, updated_pods)) else ""
 
 
 def spec_during(upgrade: Upgrade | None, spec: ClusterSpec) -> ClusterSpec:
@@ -137,7 +146,9 @@ def watch(context: Context) -> Decision | None:
     if upgrade.phase is UpgradePhase.ROLLING_OUT and upgrade.new_image != upgrade.old_image and not is_forced:
         for pod in context.observed.pods:
             if problem := _why_failed(context, pod):
-                return _enter(context, replace(upgrade, phase=UpgradePhase.ROLLED_BACK, message=problem))
+                return _enter_phase(
+                    context, replace(upgrade, phase=UpgradePhase.ROLLED_BACK, message=problem)
+                )
     if context.view.membership is not None:
         # If a learner can't start with the old image, `promote_learner` waits forever, and the later rule
         # `prepare` never runs. So call it from here.
@@ -146,7 +157,7 @@ def watch(context: Context) -> Decision | None:
         )
         stuck = [pod.ordinal for pod in learners if pod is not None and _is_broken(pod)]
         return prepare(context) if stuck and not not_serving(context, besides=stuck) else None
-    return _without_quorum(context, upgrade, context.observed.pods)
+    return _roll_out_without_quorum(context, upgrade, context.observed.pods)
 
 
 def unblock_recovery(context: Context) -> Decision | None:
@@ -154,18 +165,20 @@ def unblock_recovery(context: Context) -> Decision | None:
     upgrade, operation = context.upgrade, context.operation
     if upgrade is None or operation is None:
         return None
-    chosen = context.observed.pod(operation.ordinal)
-    if chosen is None or context.view.membership is not None:
+    survivor = context.observed.pod(operation.ordinal)
+    if survivor is None or context.view.membership is not None:
         return None
-    return _without_quorum(context, upgrade, [chosen])
+    return _roll_out_without_quorum(context, upgrade, [survivor])
 
 
-def _without_quorum(context: Context, upgrade: Upgrade, pods: Sequence[ObservedPod]) -> Decision | None:
+def _roll_out_without_quorum(
+    context: Context, upgrade: Upgrade, pods: Sequence[ObservedPod]
+) -> Decision | None:
     """Roll the wanted image out to ``pods`` without a quorum, if their image may have caused the outage."""
     if upgrade.phase in (UpgradePhase.CHECKING, UpgradePhase.SNAPSHOTTING):
         if _is_forced(context.spec, upgrade) or any(map(_is_broken, pods)):
             message = "without a quorum, nothing was checked and no snapshot was taken"
-            return _enter(context, replace(upgrade, phase=UpgradePhase.ROLLING_OUT, message=message))
+            return _enter_phase(context, replace(upgrade, phase=UpgradePhase.ROLLING_OUT, message=message))
     elif upgrade.phase is not UpgradePhase.REFUSED:
         return _replace_hung_pod(context, upgrade, pods)
     return None
@@ -180,21 +193,21 @@ def prepare(context: Context) -> Decision | None:
     if (
         upgrade.phase is UpgradePhase.CHECKING
         and not is_forced
-        and (held := _check_version(context, upgrade))
+        and (blocker := _check_version(context, upgrade))
     ):
-        return held
+        return blocker
     # A member whose container can't run is upgraded first. The others follow only if it then serves.
     broken = [pod.ordinal for pod in context.observed.pods if _is_broken(pod)]
-    if not is_forced and (away := not_serving(context, besides=broken)):
+    if not is_forced and (unavailable_member := not_serving(context, besides=broken)):
         # Another change of the spec may be what this member needs.
         restart = roll_out(context)
         if restart is not None and restart.action is not None:
             return restart
-        message = f"{_name(upgrade)} waits until {away} is healthy"
+        message = f"{_upgrade_text(upgrade)} waits until {unavailable_member} is healthy"
         return wait(message, _how_to_force(context, upgrade), reason=Reason.UPGRADING, operation=None)
-    if context.spec.upgrade.snapshot_target is not None and (held := _take_snapshot(context, upgrade)):
-        return held
-    return _enter(context, replace(upgrade, phase=UpgradePhase.ROLLING_OUT))
+    if context.spec.upgrade.snapshot_target is not None and (blocker := _take_snapshot(context, upgrade)):
+        return blocker
+    return _enter_phase(context, replace(upgrade, phase=UpgradePhase.ROLLING_OUT))
 
 
 def conclude(context: Context) -> Decision | None:
@@ -203,30 +216,30 @@ def conclude(context: Context) -> Decision | None:
     if upgrade is None:
         return None
     if upgrade.has_failed:
-        return replace(_describe(context, upgrade), operation=None, requeue_after_s=REQUEUE_IDLE_S)
-    if away := not_serving(context, besides=()):
-        return wait(f"waiting for {away} to serve again", reason=Reason.ROLLING_OUT)
-    done = wait(f"{_name(upgrade)} is done", reason=Reason.ROLLING_OUT, operation=None)
+        return replace(_status_decision(context, upgrade), operation=None, requeue_after_s=REQUEUE_IDLE_S)
+    if unavailable_member := not_serving(context, besides=()):
+        return wait(f"waiting for {unavailable_member} to serve again", reason=Reason.ROLLING_OUT)
+    done = wait(f"{_upgrade_text(upgrade)} is done", reason=Reason.ROLLING_OUT, operation=None)
     return replace(done, upgrade=None, requeue_after_s=REQUEUE_ACTED_S)
 
 
 def upgrade_conditions(context: Context, upgrade: Upgrade | None) -> tuple[Condition, ...]:
     if upgrade is None:
         return ()
-    verdict = _describe(context, upgrade).verdict
+    verdict = _status_decision(context, upgrade).verdict
     return (context.condition(ConditionType.UPGRADED, False, *verdict),)
 
 
 def _check_version(context: Context, upgrade: Upgrade) -> Decision | None:
-    if not _needs_level(upgrade):
+    if not _needs_feature_level_check(upgrade):
         return None
     level = context.observed.upgrade_facts.feature_level
     if level is None:
-        message = f"{_name(upgrade)} waits for the cluster's feature level"
+        message = f"{_upgrade_text(upgrade)} waits for the cluster's feature level"
         return wait(message, _how_to_force(context, upgrade), reason=Reason.UPGRADING)
     if problem := why_too_old(version_of(upgrade.new_image), level):
         problem += ". To go back that far, restore a snapshot from before the upgrade into a new cluster"
-        return _enter(context, replace(upgrade, phase=UpgradePhase.REFUSED, message=problem))
+        return _enter_phase(context, replace(upgrade, phase=UpgradePhase.REFUSED, message=problem))
     return None
 
 
@@ -238,7 +251,7 @@ def _take_snapshot(context: Context, upgrade: Upgrade) -> Decision | None:
         # Don't lengthen the suffix: with the longest cluster name, this name is at a KVSnapshot's limit. It
         # goes into the status first, so that a restarted operator takes no second snapshot.
         name = f"{observed.name}-up-{int(context.now_s):x}"
-        return _enter(context, replace(upgrade, phase=UpgradePhase.SNAPSHOTTING, snapshot=name))
+        return _enter_phase(context, replace(upgrade, phase=UpgradePhase.SNAPSHOTTING, snapshot=name))
     if facts.snapshot_phase is None:
         action = CreateSnapshot(name=name, target=context.spec.upgrade.snapshot_target or {})
         return act(action, f"creating KVSnapshot {name}", reason=Reason.UPGRADING)
@@ -246,9 +259,13 @@ def _take_snapshot(context: Context, upgrade: Upgrade) -> Decision | None:
         return None
     detail = facts.snapshot_message[:256] or facts.snapshot_phase
     if facts.snapshot_phase != SnapshotPhase.FAILED:
-        return wait(f"{_name(upgrade)} waits for KVSnapshot {name}: {detail}", reason=Reason.UPGRADING)
+        return wait(
+            f"{_upgrade_text(upgrade)} waits for KVSnapshot {name}: {detail}", reason=Reason.UPGRADING
+        )
     phase = UpgradePhase.ROLLING_OUT if _is_forced(context.spec, upgrade) else UpgradePhase.REFUSED
-    return _enter(context, replace(upgrade, phase=phase, message=f"KVSnapshot {name} has failed: {detail}"))
+    return _enter_phase(
+        context, replace(upgrade, phase=phase, message=f"KVSnapshot {name} has failed: {detail}")
+    )
 
 
 def _why_failed(context: Context, pod: ObservedPod) -> str:
@@ -266,10 +283,10 @@ def _why_failed(context: Context, pod: ObservedPod) -> str:
         return ""  # it may copy the data for as long as it needs
     deadline_s = context.spec.progress_deadline_s
     detail = pod.message and f": {pod.message}"
-    return f"{pod.name} did not serve within {deadline_s:.0f} s{detail}" if _is_late(context, pod) else ""
+    return f"{pod.name} did not serve within {deadline_s:.0f} s{detail}" if _is_overdue(context, pod) else ""
 
 
-def _is_late(context: Context, pod: ObservedPod) -> bool:
+def _is_overdue(context: Context, pod: ObservedPod) -> bool:
     operation, deadline_s = context.operation, context.spec.progress_deadline_s
     if pod.unready_since_s is not None:
         return context.now_s - pod.unready_since_s >= deadline_s
@@ -286,8 +303,8 @@ def _is_late(context: Context, pod: ObservedPod) -> bool:
 
 def _replace_hung_pod(context: Context, upgrade: Upgrade, pods: Sequence[ObservedPod]) -> Decision | None:
     """Delete a pod that runs a bad image and doesn't serve. Without a quorum, no rollout would do that."""
-    wanted = node_image(context.spec.image, context.images.node)
-    good_versions = (version_of(upgrade.old_image), version_of(wanted))
+    target_image = node_image(context.spec.image, context.images.node)
+    good_versions = (version_of(upgrade.old_image), version_of(target_image))
     is_forced = _is_forced(context.spec, upgrade)
     for pod in restartable(context):
         if pod not in pods or not context.is_outdated(pod):
@@ -299,25 +316,27 @@ def _replace_hung_pod(context: Context, upgrade: Upgrade, pods: Sequence[Observe
     return None
 
 
-def _enter(context: Context, upgrade: Upgrade) -> Decision:
+def _enter_phase(context: Context, upgrade: Upgrade) -> Decision:
     """Write the next phase into the status. Only the next pass acts on it."""
     operation = context.operation
     if operation is not None and operation.type is OperationType.ROLLOUT:
-        operation = None  # the next rollout gets a deadline of its own
-    decision = _describe(context, upgrade)
+        operation = None  # the next rollout gets a new deadline
+    decision = _status_decision(context, upgrade)
     return replace(decision, operation=operation, upgrade=upgrade, requeue_after_s=REQUEUE_ACTED_S)
 
 
-def _describe(context: Context, upgrade: Upgrade) -> Decision:
+def _status_decision(context: Context, upgrade: Upgrade) -> Decision:
     if not upgrade.has_failed:
-        return wait(f"{_name(upgrade)} is in the phase {upgrade.phase}", reason=Reason.UPGRADING)
+        return wait(f"{_upgrade_text(upgrade)} is in the phase {upgrade.phase}", reason=Reason.UPGRADING)
     observed = context.observed
     attempt = int(upgrade.attempt) + 1 if upgrade.attempt.isdecimal() else 1
     retry = by_annotating(observed, "Correct spec.version, or try again", ANNOTATION_RETRY, attempt)
     retry = replace(retry, plugin_command=f"kubectl kv retry-upgrade {observed.name} -n {observed.namespace}")
     if upgrade.phase is UpgradePhase.REFUSED:
-        return wait(f"{_name(upgrade)} is refused: {upgrade.message}", retry, reason=Reason.UPGRADE_REFUSED)
-    message = f"{_name(upgrade)} was rolled back: {upgrade.message}"
+        return wait(
+            f"{_upgrade_text(upgrade)} is refused: {upgrade.message}", retry, reason=Reason.UPGRADE_REFUSED
+        )
+    message = f"{_upgrade_text(upgrade)} was rolled back: {upgrade.message}"
     return wait(message, retry, reason=Reason.UPGRADE_ROLLED_BACK)
 
 
@@ -326,7 +345,7 @@ def _how_to_force(context: Context, upgrade: Upgrade) -> Remedy:
     return by_patch(context.observed, "To go on without checks", spec)
 
 
-def _name(upgrade: Upgrade) -> str:
+def _upgrade_text(upgrade: Upgrade) -> str:
     old, new = version_of(upgrade.old_image), version_of(upgrade.new_image)
     return f"the change from {old} to {new}" if old != new else f"the change to {upgrade.new_image}"
 
@@ -340,6 +359,6 @@ def _is_forced(spec: ClusterSpec, upgrade: Upgrade) -> bool:
     return spec.upgrade.forced_version == version_of(upgrade.new_image)
 
 
-def _needs_level(upgrade: Upgrade) -> bool:
+def _needs_feature_level_check(upgrade: Upgrade) -> bool:
     """Whether this may be a downgrade, so that the feature level of the stored data must be checked."""
     return may_be_downgrade(version_of(upgrade.old_image), version_of(upgrade.new_image))
