@@ -31,7 +31,7 @@ from kvnode.status import KvError
 __all__ = ["Leases", "check_keys_fit"]
 
 #: Gets a lease's new TTL, or an error.
-Renewed = Callable[[int | KvError], object]
+RenewCallback = Callable[[int | KvError], object]
 
 _TTL = struct.Struct(">q?")
 
@@ -55,7 +55,7 @@ CHECKPOINT_BATCH = 1000
 LAST_CHECKPOINT_S = 0.3
 LAST_CHECKPOINT_BATCH = 5000
 
-#: A listed key takes its length and this much more, in each copy of the answer.
+#: The overhead of each key in a TimeToLive response, for each copy of the response.
 LISTED_KEY_BYTES = 8
 
 log = logging.getLogger(__name__)
@@ -80,8 +80,8 @@ class Leases:
         stats: MemberStats,
         memory: MemoryBudget,
     ) -> None:
-        self._saves_times = config.feature_gates["LeaseCheckpoint"]
-        self._renews_fast = config.feature_gates["FastLeaseKeepAlive"]
+        self._uses_checkpoints = config.feature_gates["LeaseCheckpoint"]
+        self._uses_fast_keep_alive = config.feature_gates["FastLeaseKeepAlive"]
         self._consensus = consensus
         self._state = state
         self._calls = calls
@@ -90,7 +90,7 @@ class Leases:
         self._loop = asyncio.get_running_loop()
         self._timeout_s = config.request_timeout_s
         #: Renewals that arrived in this turn of the event loop; they go to the leader together.
-        self._renewals: list[tuple[int, Renewed]] = []
+        self._renewals: list[tuple[int, RenewCallback]] = []
         #: Keeps the tasks alive, because the loop holds only weak references to them.
         self._tasks: set[asyncio.Task[None]] = set()
         #: Only one entry with expired leases is under way, or clients' writes would wait behind them all.
@@ -100,7 +100,7 @@ class Leases:
 
     # For clients of this member.
 
-    def renew(self, lease_id: int, done: Renewed) -> None:
+    def renew(self, lease_id: int, done: RenewCallback) -> None:
         """Renew a lease.
 
         Args:
@@ -116,7 +116,7 @@ class Leases:
         if len(self._renewals) >= RENEW_BATCH:
             self._renewals = []
 
-    async def _renew(self, batch: Sequence[tuple[int, Renewed]]) -> None:
+    async def _renew(self, batch: Sequence[tuple[int, RenewCallback]]) -> None:
         self._renewals = []  # later renewals must not join a batch that is under way
         try:
             body = await self._calls.ask_leader(
@@ -158,9 +158,9 @@ class Leases:
         renewal = Renewal(self._consensus.replica, lease_ids, self._loop.time())
         if renewal.checkpointed:
             await self._checkpoint([(lease_id, 0) for lease_id in renewal.checkpointed])
-        await self._consensus.confirm_linearizable(needs_state=not self._renews_fast)
+        await self._consensus.confirm_linearizable(needs_state=not self._uses_fast_keep_alive)
         ttls_s = renewal.finish(self._loop.time())
-        if self._renews_fast and not self._is_final(lease_ids, ttls_s):
+        if self._uses_fast_keep_alive and not self._is_final(lease_ids, ttls_s):
             await self._consensus.confirm_linearizable()
             ttls_s = renewal.finish(self._loop.time())
         if (following := self._state.applier.following).state.fenced_by:
@@ -195,13 +195,15 @@ class Leases:
                     await self._state.written()
             except TimeoutError:
                 raise RequestTimeoutError from None
-        life = self._state.applier.lessor.time_to_live(lease_id, self._loop.time(), with_keys=keys)
-        if life is None:
+        ttl_info = self._state.applier.lessor.time_to_live(lease_id, self._loop.time(), with_keys=keys)
+        if ttl_info is None:
             return LeaseTimeToLiveResponse(ID=lease_id, TTL=-1).SerializeToString()
-        check_keys_fit(self._memory, life.keys)
-        answer = LeaseTimeToLiveResponse(ID=lease_id, TTL=life.remaining_s, grantedTTL=life.granted_ttl_s)
+        check_keys_fit(self._memory, ttl_info.keys)
+        answer = LeaseTimeToLiveResponse(
+            ID=lease_id, TTL=ttl_info.remaining_s, grantedTTL=ttl_info.granted_ttl_s
+        )
         parts = [answer.SerializeToString()]
-        for chunk in slices_of(life.keys, ITEMS_PER_STEP):
+        for chunk in slices_of(ttl_info.keys, ITEMS_PER_STEP):
             await this_scheduler().pause()
             # Sort only within a chunk.  Sorting 100,000 keys would take 0.1 s, and etcd's clients expect no
             # order.
@@ -232,7 +234,7 @@ class Leases:
                 self._stats.lease_expired += len(expired)
                 if (lessor.next_expiry_s() or math.inf) <= now_s:
                     pause_s = PAUSE_S
-            due = lessor.checkpoints_due(now_s, CHECKPOINT_BATCH) if self._saves_times else []
+            due = lessor.checkpoints_due(now_s, CHECKPOINT_BATCH) if self._uses_checkpoints else []
             if due:
                 try:
                     await self._checkpoint(due)
@@ -244,7 +246,7 @@ class Leases:
 
     async def save_remaining_times(self) -> None:
         """Tell the next leader how much time each lease has left, if that can be done quickly."""
-        if not self._saves_times:
+        if not self._uses_checkpoints:
             return
         lessor = self._state.applier.lessor
         lease_ids = lessor.ids()
@@ -267,8 +269,8 @@ class Leases:
         lessor = self._state.applier.lessor
         lease_ids = [lease_id for lease_id, remaining_s in checkpoints if remaining_s]
         lessor.checkpoints_proposed(lease_ids)
-        logged: asyncio.Future[object] = self._loop.create_future()
-        resolve = resolver(logged)
+        committed: asyncio.Future[object] = self._loop.create_future()
+        resolve = resolver(committed)
 
         def done(result: object) -> None:
             if not isinstance(result, KvError):
@@ -276,7 +278,7 @@ class Leases:
             resolve(result)
 
         self._consensus.propose_as_leader(CommandKind.LEASE_CHECKPOINT, request.SerializeToString(), done)
-        await logged
+        await committed
 
 
 def _encode_numbers(numbers: Sequence[int]) -> bytes:

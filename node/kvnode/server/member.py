@@ -1,7 +1,7 @@
 """One member of a cluster: creates its parts, connects them, and starts and stops them.
 
-Each part knows only those that are created before it.  What happens in ``Consensus`` reaches the later parts
-through ``ConsensusCallbacks``.
+Each part knows only the parts that are created before it.  What happens in ``Consensus`` reaches the later
+parts through ``ConsensusCallbacks``.
 """
 
 import asyncio
@@ -212,8 +212,8 @@ class Member:
         except BaseException:
             await member.stop()
             raise
-        engines.on_damage = member._found_damage
-        handle_loop_errors(loop, member._found_damage)
+        engines.on_damage = member._on_corruption
+        handle_loop_errors(loop, member._on_corruption)
         member._run()
         return member
 
@@ -226,13 +226,13 @@ class Member:
             self.applier.applied_index,
             consensus.node.term,
         )
-        self._follow_cluster()
+        self._on_cluster_changed()
         consensus.start(
             self._transport,
             ConsensusCallbacks(
                 tick=self._tick,
                 applied=self._applied,
-                cluster_changed=self._follow_cluster,
+                cluster_changed=self._on_cluster_changed,
                 removed=self._removed,
                 compacted=self._compaction.start,
                 raise_level=self.leveling.raise_level,
@@ -313,7 +313,7 @@ class Member:
         self._log_compaction.applied(index, size_bytes)
         self._memory_monitor.applied(size_bytes)
 
-    def _follow_cluster(self) -> None:
+    def _on_cluster_changed(self) -> None:
         """React to a change of the membership, the feature level or the alarms.
 
         This connects to exactly the current members and notifies the other parts.  It ends this member if a
@@ -344,7 +344,7 @@ class Member:
             )
 
     def _removed(self) -> None:
-        """Mark the data directory as that of a removed member, and end."""
+        """Record the removal in the data directory, and end this member."""
         if self.consensus.failure.is_reported:
             return
         try:
@@ -359,7 +359,7 @@ class Member:
             )
         )
 
-    def _found_damage(self, error: StorageCorruptError) -> None:
+    def _on_corruption(self, error: StorageCorruptError) -> None:
         """End this member, because stored data is damaged.  May be called from any thread.
 
         Even if only one request, watch or snapshot has read damaged data, there may be more.

@@ -19,17 +19,17 @@ from kvnode.storage.directory.identity import Identity
 __all__ = ["PeerSide", "describe_cluster"]
 
 #: Forwarded proposals are held back during a long apply, which is polled every HOLD_S.  They are released
-#: anyway after MAX_CHECKS polls, or once MAX_HELD are waiting.
+#: anyway after MAX_POLLS polls, or once MAX_DELAYED are waiting.
 HOLD_S: Final = 0.001
-MAX_CHECKS: Final = 500
-MAX_HELD: Final = 256
+MAX_POLLS: Final = 500
+MAX_DELAYED: Final = 256
 
 
 class PeerSide:
     """``ports.PeerHandler`` for a member.
 
-    The network needs this handler before the parts that handle messages exist, because these need the network
-    to answer.  So ``Member`` sets them afterwards, and only then accepts connections.
+    The network needs this handler before the parts that handle messages exist, because those parts need the
+    network to answer.  So ``Member`` sets them afterwards, and only then accepts connections.
     """
 
     consensus: Consensus
@@ -43,7 +43,7 @@ class PeerSide:
         self.member_id = identity.member_id
         self.stats = stats
         self.removed_by_peer = on_removed
-        self._held: list[Message] = []
+        self._delayed_proposals: list[Message] = []
 
     @property
     def cluster_level(self) -> int:
@@ -63,20 +63,22 @@ class PeerSide:
         applies more slowly, for example because it serves the watchers, would otherwise fall ever further
         behind.
         """
-        if type(message) is Propose and (self._held or self.consensus.applying.is_busy):
-            self._held.append(message)
-            if len(self._held) == 1:
-                self._release_held(self.state.applier.applied_index, MAX_CHECKS)
+        if type(message) is Propose and (self._delayed_proposals or self.consensus.applying.is_busy):
+            self._delayed_proposals.append(message)
+            if len(self._delayed_proposals) == 1:
+                self._release_proposals(self.state.applier.applied_index, MAX_POLLS)
         else:
             self.consensus.step(message)
 
-    def _release_held(self, applied_index: int, checks: int) -> None:
+    def _release_proposals(self, applied_index: int, polls_left: int) -> None:
         is_busy = self.consensus.applying.is_busy and self.state.applier.applied_index == applied_index
-        if is_busy and checks and len(self._held) < MAX_HELD:
-            asyncio.get_running_loop().call_later(HOLD_S, self._release_held, applied_index, checks - 1)
+        if is_busy and polls_left and len(self._delayed_proposals) < MAX_DELAYED:
+            asyncio.get_running_loop().call_later(
+                HOLD_S, self._release_proposals, applied_index, polls_left - 1
+            )
             return
-        held, self._held = self._held, []
-        for message in held:
+        proposals, self._delayed_proposals = self._delayed_proposals, []
+        for message in proposals:
             self.consensus.step(message)
 
     def peer_unreachable(self, member_id: int) -> None:

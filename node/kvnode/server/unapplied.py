@@ -19,13 +19,14 @@ from kvnode.server.core.replica import Replica
 
 __all__ = ["may_affect_leases", "unapplied_entries"]
 
-#: If the unapplied entries exceed either limit, a renewal just waits.  Scanning 2000 commands takes about 2
-#: ms.
+#: If the unapplied entries exceed either limit, a renewal just waits.  It takes about 2 ms to scan 2000
+#: commands.
 MAX_COMMANDS: Final = 2000
 MAX_BYTES: Final = 16 * 2**20
 
 _AS_USER: Final = int(CommandKind.AS_USER)
-#: These end no lease, shorten none, and don't stop renewals.  A kind that isn't listed makes renewals wait.
+#: These commands can't end or shorten a lease, or stop renewals.  A kind that isn't listed makes renewals
+#: wait.
 _HARMLESS: Final = frozenset(
     {
         CommandKind.PUT,

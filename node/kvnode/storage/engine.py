@@ -16,7 +16,7 @@ The event loop avoids waiting for the disk to read a large value: it asks only f
 After a miss, a thread runs a *prefetch* for that value and the next ones.  The loop then reads the first
 value even if that blocks, so it makes progress however small the page cache is.
 
-A *list* is a range request over many keys.
+A *list* is a range request over many keys, like a LIST in Kubernetes.
 """
 
 from collections.abc import Iterable, Iterator
@@ -188,7 +188,7 @@ class Engine(RevisionsView, Protocol):
 
     @property
     def located(self) -> LocatedRecords:
-        """What ``locate`` and earlier lists have looked up."""
+        """The cache of the references that ``locate`` and earlier lists have looked up."""
 
     def warm_cache(self, room_bytes: int) -> Steps[None]:
         """Read up to this much into the kernel's cache: first the records, then the newest large values."""

@@ -14,7 +14,7 @@ BLOCK_BYTES: Final = 4096
 _PUNCH_HOLE: Final = 1 | 2
 #: ``f_type`` of btrfs and ZFS.  btrfs keeps a whole extent while any part of it is in use, although
 #: ``st_blocks`` shrinks.  ZFS frees only whole records, of 128 KiB by default.
-_KEEPING_TYPES: Final = (0x9123683E, 0x2FC12FC1)
+_TYPES_THAT_KEEP_SPACE: Final = (0x9123683E, 0x2FC12FC1)
 
 _statfs = c_function("statfs", ctypes.c_int, ctypes.c_char_p, ctypes.c_void_p)
 #: Python's own ``os.posix_fallocate`` can't free anything.
@@ -26,7 +26,7 @@ def keeps_punched_space(path: str | Path) -> bool:
     fields = (ctypes.c_ulong * 64)()  # more than ``struct statfs``, which begins with the type
     if _statfs is None or _statfs(os.fsencode(path), fields):
         return False
-    return fields[0] & 0xFFFFFFFF in _KEEPING_TYPES
+    return fields[0] & 0xFFFFFFFF in _TYPES_THAT_KEEP_SPACE
 
 
 def punch_hole(descriptor: int, offset: int, size: int) -> None:

@@ -152,7 +152,7 @@ def split_seal_key(key: bytes) -> int:
     """Return the revision that a batch ended with.
 
     Raises:
-        ValueError: ``key`` is not that of a seal.
+        ValueError: ``key`` is not a seal's key.
     """
     if len(key) == _SEAL_KEY_BYTES:
         prefix, main, mark = _SEAL.unpack(key)

@@ -7,8 +7,8 @@ for the disk.  Until ``finish``, readers see the log as it was before.
 
 Threads: use everything in one thread, except ``PreparedSave.write``, which touches only the engine.
 
-Compaction needs no write of its own: ``compact`` moves the base in memory, and the next save writes the new
-base and deletes the entries below it.
+The *base* is the last compacted entry.  Compaction needs no separate write: ``compact`` moves the base in
+memory, and the next save writes the new base and deletes the entries below it.
 
 Recent entries stay in memory, up to a number of bytes, so replication to members that keep up reads no disk.
 The terms of all entries are kept in memory run-length encoded, so ``term`` never reads the disk.
@@ -61,7 +61,8 @@ _METADATA: Final = struct.Struct(">QQHH4x")
 _ENTRY_HEAD: Final = struct.Struct(">QB")
 _ENTRY_HEAD_BYTES: Final = _ENTRY_HEAD.size
 _KINDS: Final = tuple(EntryKind)
-#: Look up this many entries at a time.  A member may be a million behind, but gets only some in each message.
+#: Look up this many entries at a time.  A member may be a million entries behind, but each message carries
+#: only some of them.
 _STEP_ENTRIES: Final = 1000
 #: Memory that an entry uses besides its data.
 _ENTRY_OVERHEAD_BYTES: Final = 150
@@ -174,7 +175,7 @@ class LogStore:
 
         This reads every entry once, to verify its checksum and to check for missing indexes and decreasing
         terms.  ``initial_state`` and ``snapshot`` return the membership of the last installed snapshot until
-        ``create_snapshot`` is called with that of the state.
+        ``create_snapshot`` is called with the state's membership.
 
         Raises:
             StorageCorruptError: Records are missing, or contradict each other.
@@ -432,12 +433,12 @@ class LogStore:
         recent.extend(entries)
         self._recent_bytes += size_bytes + _ENTRY_OVERHEAD_BYTES * len(entries)
         if self._recent_bytes > self.cache_bytes:
-            recent_first, recent = self._evicted(recent_first, recent)
+            recent_first, recent = self._evict(recent_first, recent)
         self._view = _ReadableLog(
             base_index, base_term, entries[-1].index, recent_first, recent, starts, terms
         )
 
-    def _evicted(self, recent_first: Index, recent: list[Entry]) -> tuple[Index, list[Entry]]:
+    def _evict(self, recent_first: Index, recent: list[Entry]) -> tuple[Index, list[Entry]]:
         """Shrink the cache to half its limit, so that eviction is rare.  The newest entry always stays."""
         count, limit = 0, self.cache_bytes // 2
         while self._recent_bytes > limit and count < len(recent) - 1:

@@ -2,7 +2,7 @@
 
 Each batch ends with a seal, whose key follows the keys of the batch's revisions.  So everything that a batch
 writes comes after all older records, and LevelDB does not have to merge it: a table with only new revisions
-overlaps no other.  If, say, the applied index had a key of its own, that key would be in every table.
+overlaps no other.  If, say, the applied index had a separate key, that key would be in every table.
 
 Only the last seal counts.  The next compaction deletes the earlier ones.
 

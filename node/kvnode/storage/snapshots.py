@@ -242,7 +242,7 @@ class SnapshotReader:
         self._skips_long = skips_long
         self._hashes = not is_from_peer
         #: The frame that is being skipped: (offset, bytes still to come, CRC so far, expected CRC).
-        self._skipping: tuple[int, int, int, int] | None = None
+        self._skipped_frame: tuple[int, int, int, int] | None = None
         self._name = name
         self._allows_digest = allows_digest
         self._header: SnapshotHeader | None = None
@@ -280,13 +280,13 @@ class SnapshotReader:
             self._has_magic = True
             self._consume(len(MAGIC))
         while not self._has_footer:
-            if self._skipping is not None:
+            if self._skipped_frame is not None:
                 if not buffer:
                     return records
-                self._skip(*self._skipping)
+                self._skip(*self._skipped_frame)
             elif (frame := self._next_frame()) is not None:
                 self._take(*frame, records)
-            elif self._skipping is None:
+            elif self._skipped_frame is None:
                 return records
         if len(buffer) > PADDING_BYTES + _DIGEST_BYTES:
             raise self._error("bytes follow the end of the snapshot")
@@ -358,7 +358,7 @@ class SnapshotReader:
         self._last_key = key
         self._record_count += 1
         self._data_bytes += key_bytes + value_bytes
-        self._skipping = (self._size_bytes, length, zlib.crc32(_FRAME_BODY.pack(tag, length)), checksum)
+        self._skipped_frame = (self._size_bytes, length, zlib.crc32(_FRAME_BODY.pack(tag, length)), checksum)
         self._consume(_FRAME.size)
         return False
 
@@ -366,8 +366,8 @@ class SnapshotReader:
         count = min(missing_bytes, len(self._buffer))
         crc = zlib.crc32(memoryview(self._buffer)[:count], crc)
         self._consume(count)
-        self._skipping = (at, missing_bytes - count, crc, checksum) if count < missing_bytes else None
-        if self._skipping is None and crc != checksum:
+        self._skipped_frame = (at, missing_bytes - count, crc, checksum) if count < missing_bytes else None
+        if self._skipped_frame is None and crc != checksum:
             raise self._error(f"the frame at byte {at} fails its checksum")
 
     def _take(self, tag: int, payload: bytes, records: list[tuple[bytes, bytes]]) -> None:
@@ -379,12 +379,12 @@ class SnapshotReader:
             except ValueError as error:
                 raise self._error(str(error)) from error
         elif tag == _TAG_DATA:
-            self._split(payload, records)
+            self._parse_records(payload, records)
         else:
             self._check_footer(payload)
         self._consume(_FRAME.size + len(payload))
 
-    def _split(self, payload: bytes, records: list[tuple[bytes, bytes]]) -> None:
+    def _parse_records(self, payload: bytes, records: list[tuple[bytes, bytes]]) -> None:
         at, end, last_key = 0, len(payload), self._last_key
         before = len(records)
         while at < end:

@@ -28,14 +28,14 @@ def bind_peer_urls(urls: Iterable[str], *, reuse_port: bool = False) -> list[tup
             continue
         try:
             addresses = _addresses(url)
-            missing = 0
+            failures = 0
             for family, address in addresses:
                 try:
                     bound.append((url, _bind(family, address, reuse_port, len(addresses) > 1)))
                 except OSError as error:
                     # "localhost" may stand for ::1 on a machine without IPv6.
-                    missing += 1
-                    if error.errno == errno.EADDRINUSE or missing == len(addresses):
+                    failures += 1
+                    if error.errno == errno.EADDRINUSE or failures == len(addresses):
                         raise
         except OSError as error:
             for _, sock in bound:

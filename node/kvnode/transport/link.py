@@ -1,8 +1,8 @@
 """The outgoing connections to one peer: connects and reconnects, and sends messages and calls.
 
 The main connection can carry everything.  On a slow or lossy network, entries queue up in it for seconds, and
-heartbeats that waited behind them would cause needless elections.  So small messages take a second one, the
-control connection.  They may overtake entries, which Raft allows.
+heartbeats that waited behind them would cause needless elections.  So small messages use a separate *control
+connection*.  They may overtake entries, which Raft allows.
 
 Messages take the control connection only while pings get through the main one.  Otherwise a leader whose
 entries never arrive could stay leader by its heartbeats alone.  Either connection is replaced if it hangs.
@@ -411,5 +411,5 @@ class PeerLink:
         if code == StatusCode.OK:
             answer.set_result(rest)
         else:
-            known = StatusCode(code) if code in _CODES else StatusCode.UNKNOWN
-            answer.set_exception(CallError(known, rest.decode(errors="replace")))
+            status_code = StatusCode(code) if code in _CODES else StatusCode.UNKNOWN
+            answer.set_exception(CallError(status_code, rest.decode(errors="replace")))

@@ -44,7 +44,7 @@ __all__ = ["PeerListener"]
 #: Close a connection that has not been identified as a member's in this time.
 HELLO_TIMEOUT_S = 5.0
 
-#: Maximum number of connections that are not identified as a member's; a further one closes the oldest.
+#: Maximum number of connections that are not identified as a member's; beyond that, the oldest is closed.
 MAX_UNIDENTIFIED = 256
 
 #: Stop reading from the connection while this many snapshot chunks wait for the disk.
@@ -282,6 +282,7 @@ class PeerListener:
     async def _admit_unless_twin(
         self, twins: Twins, connection: PeerConnection, inbound: _Inbound, hello: Hello
     ) -> None:
+        """Admit the caller unless it is a twin: a second process that runs with a live member's ID."""
         refusal = await twins.refusal(connection, hello)
         if refusal is not None:
             self._refuse(connection, refusal)
@@ -336,7 +337,7 @@ class PeerListener:
             log.warning("peer %x sent a malformed message: %s", hello.from_id, error)
             connection.abort()
             return
-        # A snapshot needs a connection of its own: without its data, this member would have no state.
+        # A snapshot needs a separate connection: without its data, this member would have no state.
         if message.from_id != hello.from_id or isinstance(message, InstallSnapshot):
             connection.abort()
             return

@@ -73,7 +73,7 @@ log = logging.getLogger(__name__)
 
 
 class Peers:
-    """The connections to all other members, and the listener for theirs."""
+    """The connections to all other members, and the listener for incoming connections."""
 
     def __init__(
         self, handler: PeerHandler, *, peer_urls: Sequence[str], tls: TlsConfig | None, local_host: str = ""
@@ -170,11 +170,11 @@ class Peers:
             frames = control if type(message) in _CONTROL_MESSAGES else main
             encoded = frame_parts(FrameType.MESSAGE, message_parts(message))
             target = int(message.to_id)
-            known = frames.get(target)
-            if known is None:
+            queued_parts = frames.get(target)
+            if queued_parts is None:
                 frames[target] = encoded
             else:
-                known += encoded
+                queued_parts += encoded
         for target, parts in main.items():
             self._send(target, b"".join(parts), is_control=False)
         for target, parts in control.items():
@@ -308,7 +308,7 @@ def _write(connection: PeerConnection, stats: PeerStats, kind: FrameType, body: 
 
 
 class _Answer:
-    """Waits for the first frame of one kind on a connection of its own."""
+    """Waits for the first frame of one kind on a dedicated connection."""
 
     def __init__(self, kind: FrameType) -> None:
         self._kind = kind

@@ -75,9 +75,9 @@ class Twins:
         self._context = context
         self._local_host = local_host
         #: The process that last answered at each member's URL.
-        self._confirmed: dict[int, int] = {}
+        self._confirmed_processes: dict[int, int] = {}
         self._callers: list[_Caller] = []
-        self._twins: deque[int] = deque(maxlen=_MAX_TWINS)
+        self._twin_process_ids: deque[int] = deque(maxlen=_MAX_TWINS)
         #: Set while a caller may be a twin.
         self._needs_recheck = asyncio.Event()
         self._task = asyncio.get_running_loop().create_task(supervised("checking peers", self._recheck))
@@ -95,7 +95,7 @@ class Twins:
         if not self._is_confirmed(hello):
             for other in self._callers_as(hello.from_id):
                 other.connection.write(_PROBE)
-            listener = await self._ask(hello)
+            listener = await self._find_listener(hello)
             if self._is_twin(caller, listener):
                 # Use an existing reason: version 0.1.0 would not show the text of a new one.
                 return RefusedError(RefusedReason.WRONG_MEMBER, self._describe(caller))
@@ -113,7 +113,7 @@ class Twins:
         )
 
     def _is_confirmed(self, hello: Hello) -> bool:
-        return hello.process_id != 0 and self._confirmed.get(hello.from_id) == hello.process_id
+        return hello.process_id != 0 and self._confirmed_processes.get(hello.from_id) == hello.process_id
 
     def _callers_as(self, member_id: int) -> list[_Caller]:
         return [
@@ -125,30 +125,33 @@ class Twins:
     def _is_twin(self, caller: _Caller, listener: _Listener | None) -> bool:
         process_id = caller.hello.process_id
         if listener is None:
-            return process_id in self._twins
+            return process_id in self._twin_process_ids
         if not process_id and not listener.process_id:
-            return self._has_better_rival(caller, listener)
-        if process_id not in (0, listener.process_id, *self._twins):
-            self._twins.append(process_id)
+            return self._has_likelier_caller(caller, listener)
+        if process_id not in (0, listener.process_id, *self._twin_process_ids):
+            self._twin_process_ids.append(process_id)
         return process_id != listener.process_id
 
-    def _has_better_rival(self, caller: _Caller, listener: _Listener) -> bool:
+    def _has_likelier_caller(self, caller: _Caller, listener: _Listener) -> bool:
         """Whether another open connection is more likely the real member's.  For peers of version 0.1.0."""
         link = self._link_to(caller.hello.from_id)
         if link is None or link.connected_since_s is None or caller.hello.purpose is not Purpose.RAFT:
             return False
 
-        def likeness(candidate: _Caller) -> tuple[bool, bool]:
+        def match_score(candidate: _Caller) -> tuple[bool, bool]:
             return candidate.host == listener.host, not set(link.urls).isdisjoint(candidate.hello.peer_urls)
 
-        # A rival from before this member's own connection may be the stale connection of an earlier process.
+        # A connection that is older than this member's own link may be left over from an earlier process.
         earliest_s = link.connected_since_s - _BOTH_WAYS_S
         return any(
-            (likeness(rival), caller.since_s) > (likeness(caller), rival.since_s)
-            for rival in self._callers_as(caller.hello.from_id)
-            if rival.hello.purpose is Purpose.RAFT
-            and not rival.hello.process_id
-            and (rival.since_s >= earliest_s or likeness(rival) == (True, True) != likeness(caller))
+            (match_score(competitor), caller.since_s) > (match_score(caller), competitor.since_s)
+            for competitor in self._callers_as(caller.hello.from_id)
+            if competitor.hello.purpose is Purpose.RAFT
+            and not competitor.hello.process_id
+            and (
+                competitor.since_s >= earliest_s
+                or match_score(competitor) == (True, True) != match_score(caller)
+            )
         )
 
     def _drop_twins(self, member_id: int, listener: _Listener | None) -> None:
@@ -166,12 +169,12 @@ class Twins:
                 hellos = [caller.hello for caller in self._callers_as(member_id)]
                 # A single process without an ID can't be compared with anything.
                 process_ids = [hello.process_id for hello in hellos]
-                is_lone_old = process_ids == [0] and not self._confirmed.get(member_id)
-                if not is_lone_old and not all(map(self._is_confirmed, hellos)):
+                is_single_without_id = process_ids == [0] and not self._confirmed_processes.get(member_id)
+                if not is_single_without_id and not all(map(self._is_confirmed, hellos)):
                     self._needs_recheck.set()
-                    self._drop_twins(member_id, await self._ask(hellos[0]))
+                    self._drop_twins(member_id, await self._find_listener(hellos[0]))
 
-    async def _ask(self, hello: Hello) -> _Listener | None:
+    async def _find_listener(self, hello: Hello) -> _Listener | None:
         """Return the process at the URL of the caller's member; None if that member doesn't answer there."""
         link = self._link_to(hello.from_id)
         if link is None:
@@ -182,7 +185,7 @@ class Twins:
             process_id = hello.process_in(signature)
             # Without a signature, only the link shows that the process there is this member.
             if process_id or (not signature and link.is_connected):
-                self._confirmed[hello.from_id] = process_id
+                self._confirmed_processes[hello.from_id] = process_id
                 self._needs_recheck.set()
                 return _Listener(process_id, host)
         return None

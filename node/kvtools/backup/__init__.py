@@ -1,7 +1,7 @@
 """Backups in a folder or bucket: snapshots, and the changes between them.
 
 `archiver` writes an `archive.Archive`.  `plan` decides from a `listing` what a restore would give,
-`restoring` carries that out, and `verify` proves it.  `rollback` puts keys back into a running cluster.
+`restoring` carries that out, and `verify` tests it.  `rollback` puts keys back into a running cluster.
 
 - An archive has the backups of one cluster.
 - A generation is the part of an archive with one history of revisions.  A catalog lists its files.

@@ -83,7 +83,7 @@ class Archive:
         )
 
     def generation(self, number: int) -> "Archive":
-        """Return a generation as an archive of its own."""
+        """Return a generation as a separate archive."""
         return (
             self if number == 1 else Archive(Subfolder(self.store, folder_of_generation(number)), self._key)
         )
@@ -95,8 +95,8 @@ class Archive:
             if any(window.lacks_files for window in islice(catalog.windows(), 1)):
                 # A listing may miss files that are added while it runs.  A second listing is complete up to
                 # the last segment of the first.
-                again = Catalog(self.generation(catalog.generation).store.scan(), catalog.generation)
-                listing.histories[index] = replace(history, catalog=again.until(catalog.last_number))
+                second_listing = Catalog(self.generation(catalog.generation).store.scan(), catalog.generation)
+                listing.histories[index] = replace(history, catalog=second_listing.until(catalog.last_number))
         return listing
 
     def catalogs(self, cluster_id: int | None = None) -> list[Catalog]:
@@ -202,22 +202,24 @@ class Archive:
         """
         catalog = catalog or self.catalog()
         names = list[str]()
-        later = list[Snapshot]()
-        # A doubt marks files that may belong to a new history.  The last window (a snapshot and its segments)
-        # before each recent doubt is kept, in case it is the end of the old history.
-        to_spare = SPARED_DOUBTS
+        later_snapshots = list[Snapshot]()
+        # The files after an unproven boundary may belong to a new history.  The last window (a snapshot and
+        # its segments) before each recent boundary is kept, in case it is the end of the old history.
+        windows_to_keep = SPARED_DOUBTS
         earlier = self.catalogs()[::-1] if catalog.generation > 1 else []
         # Skip generations that were written concurrently with this one: their own writers prune them.
         earlier = [old for old in earlier if max(old.generation, old.outlived) < catalog.generation]
         for old in (catalog, *earlier):
             files = self.generation(old.generation)
-            kept = retention.oldest_kept(old, now_ms, later)
-            later = old.snapshots + later
+            kept = retention.oldest_kept(old, now_ms, later_snapshots)
+            later_snapshots = old.snapshots + later_snapshots
             if kept is not None:
-                spared = list(islice(filter(files._is_intact, before_doubts(old, kept)), to_spare))
-                to_spare -= len(spared)
+                kept_windows = list(
+                    islice(filter(files._is_intact, before_doubts(old, kept)), windows_to_keep)
+                )
+                windows_to_keep -= len(kept_windows)
                 try:
-                    names += files._delete(files_before(old, kept, spared), kept)
+                    names += files._delete(files_before(old, kept, kept_windows), kept)
                 except DamagedFileError:
                     if old is catalog:  # a new snapshot can't repair older generations, so skip them
                         raise

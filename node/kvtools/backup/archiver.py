@@ -1,6 +1,7 @@
 """Keeps an archive up to date: scheduled snapshots, the changes between them, test restores and retention.
 
-Each job is a task of its own, so a long snapshot doesn't delay the changes.
+Each job is a separate task, so a long snapshot doesn't delay the changes.  The *recorder* is the job that
+archives the changes.  A *generation* is the part of an archive with one history of revisions.
 """
 
 import asyncio
@@ -54,7 +55,7 @@ class Archiver:
         self.status = Status()
         self._needs_snapshot = asyncio.Event()
         #: Whether a snapshot that was needed has begun, but is not stored yet.
-        self._lacks_base = False
+        self._is_base_snapshot_pending = False
         #: Callers of `snapshot_now` whose snapshot has not begun, and those whose snapshot has.
         self._queued_requests: list[asyncio.Future[Snapshot]] = []
         self._running_requests: list[asyncio.Future[Snapshot]] = []
@@ -75,7 +76,7 @@ class Archiver:
     @property
     def _stored_revision(self) -> int:
         """The last revision in the store, or 0 while a snapshot is needed."""
-        if self.status.snapshot is None or self._lacks_base or self._needs_snapshot.is_set():
+        if self.status.snapshot is None or self._is_base_snapshot_pending or self._needs_snapshot.is_set():
             return 0
         return max(self.status.revision, self.status.snapshot.revision)
 
@@ -97,10 +98,10 @@ class Archiver:
         """Wait until the cluster's present revision can be restored, if this process archives the changes.
 
         Args:
-            revision: The one to wait for.  Without it, this waits only while changes are being recorded.
+            revision: The revision to wait for.  Without it, this waits only while changes are being recorded.
 
         Raises:
-            KvClientError: The cluster doesn't tell its revision.
+            KvClientError: The cluster doesn't report its revision.
         """
         must_wait = bool(revision)
         if not (must_wait or self.is_recording):
@@ -175,7 +176,7 @@ class Archiver:
                 self._needs_snapshot.set()
 
     async def _watch_barriers(self) -> None:
-        """Keep recording whether the cluster refuses writes: as a standby, or after a switch to one."""
+        """Record the cluster's write barriers: it refuses writes as a standby, and after a cutover."""
 
         async def update() -> None:
             with suppress(KvClientError):  # the other jobs report a cluster that doesn't answer
@@ -235,7 +236,7 @@ class Archiver:
         return await self._snapshot()
 
     async def _snapshot(self, on_progress: Progress = None) -> Snapshot:
-        self._lacks_base |= self._needs_snapshot.is_set()
+        self._is_base_snapshot_pending |= self._needs_snapshot.is_set()
         self._needs_snapshot.clear()
         self._running_requests, self._queued_requests = [*self._running_requests, *self._queued_requests], []
         # Prefer a follower, to keep the load off the leader.
@@ -250,6 +251,6 @@ class Archiver:
             if not (await self.status.refresh(self._archive)).snapshots:
                 raise BackupError(f"{self._archive.store} doesn't list the new snapshot; check its endpoint")
         self.status.snapshot = snapshot
-        self._lacks_base = False
+        self._is_base_snapshot_pending = False
         logger.info("saved a snapshot of revision %d in %s", snapshot.revision, self._archive.store)
         return snapshot

@@ -1,9 +1,9 @@
 """Lists one generation of an archive, and works out from the file names what can be restored.
 
 A generation holds one history of a cluster: snapshots, numbered segments of changes, and `notes` with
-metadata.  A `Claim` notes that a writer has taken over the uploads.  A `Doubt` notes that later files are not
-proven to continue the earlier ones.  A `Hole` is a period in which the times of writes are unknown.  A
-`Window` is a snapshot with the segments after it.
+metadata.  A `Claim` notes that a writer has taken over the uploads.  An `UnprovenBoundary` notes that later
+files are not proven to continue the earlier ones.  A `Hole` is a period in which the times of writes are
+unknown.  A `Window` is a snapshot with the segments after it.
 """
 
 import re
@@ -61,7 +61,7 @@ class Catalog:
         self.snapshots: list[Snapshot] = []
         self.snapshot_data: list[Snapshot] = []
         self._notes: list[Note] = []
-        self._packed: list[bytes] = []
+        self._packed_segments: list[bytes] = []
         for file in files:
             self.add(*((file, 0) if isinstance(file, str) else (file.name, file.size)))
         self.finish()
@@ -71,7 +71,7 @@ class Catalog:
         if (match := _FOLDER.match(name)) and name != GENERATIONS_MARKER:
             self._check_folder(name, int(match[1]), int(match[2], 16))
             if segment := Segments.pack(name, size_bytes):
-                self._packed.append(segment)
+                self._packed_segments.append(segment)
             elif snapshot := parse_snapshot(name):
                 (self.snapshots if name.endswith(".json") else self.snapshot_data).append(snapshot)
             elif note := parse_note(name):
@@ -79,19 +79,19 @@ class Catalog:
 
     def finish(self) -> None:
         self.snapshots.sort()
-        listed = Segments.join(self.cluster_id or 0, self._packed)
+        listed = Segments.join(self.cluster_id or 0, self._packed_segments)
         strays = _strays(listed, claims := self.notes(Claim))
         #: The segments that a writer has uploaded after another one took over.
         self.strays = [listed[index] for index in strays]
         for index in reversed(strays):
-            del self._packed[index]
-        self.segments = Segments.join(listed.cluster_id, self._packed) if strays else listed
-        self._packed = []
+            del self._packed_segments[index]
+        self.segments = Segments.join(listed.cluster_id, self._packed_segments) if strays else listed
+        self._packed_segments = []
         #: The segments up to this number are from version 0.2.0, which noted no holes.
         self.unclaimed = min(claim.segment for claim in claims) - 1 if claims else self.last_number
-        unnoted = outages(self.until(self.unclaimed).segments)
-        self._doubts = self.notes(Doubt)
-        self._holes = [*self.notes(Hole), *unnoted, *clock_jumps(self.segments)]
+        inferred_holes = outages(self.until(self.unclaimed).segments)
+        self._boundaries = self.notes(Doubt)
+        self._holes = [*self.notes(Hole), *inferred_holes, *clock_jumps(self.segments)]
 
     def _check_folder(self, name: str, version: int, cluster_id: int) -> None:
         if version != FORMAT_VERSION:
@@ -137,9 +137,9 @@ class Catalog:
         return self.last_snapshot_number + self.last_number
 
     def doubt_after(self, snapshot: Snapshot, before: Snapshot | None = None) -> Doubt | None:
-        """Return the first doubt after a snapshot, or between two."""
-        doubt = next((doubt for doubt in self._doubts if doubt.snapshot >= snapshot.number), None)
-        return doubt if doubt and (before is None or doubt.snapshot < before.number) else None
+        """Return the first unproven boundary after a snapshot, or between two snapshots."""
+        boundary = next((note for note in self._boundaries if note.snapshot >= snapshot.number), None)
+        return boundary if boundary and (before is None or boundary.snapshot < before.number) else None
 
     def synced_ms(self, time_ms: int) -> int:
         """Return ``time_ms``.  If the cluster was a lagging standby then, return when the lag began."""
@@ -187,18 +187,18 @@ class Catalog:
         That includes the segment just before the first needed one.  Its number distinguishes a gap in
         revisions from a missing file.  And if it is the newest segment, the next upload continues from it.
         """
-        rest = copy(self)
-        rest.snapshots = [file for file in self.snapshots if file[:2] >= kept[:2]]
-        rest.snapshot_data = [file for file in self.snapshot_data if file[:2] >= kept[:2]]
-        rest.segments = self.segments[max(rest._starts()[0] - 1, 0) :]
-        return rest
+        subset = copy(self)
+        subset.snapshots = [file for file in self.snapshots if file[:2] >= kept[:2]]
+        subset.snapshot_data = [file for file in self.snapshot_data if file[:2] >= kept[:2]]
+        subset.segments = self.segments[max(subset._starts()[0] - 1, 0) :]
+        return subset
 
     def until(self, number: int) -> "Catalog":
         """Return the files before the first segment that has a higher number."""
-        rest = copy(self)
+        subset = copy(self)
         higher = (index for index, (listed, _, _, _) in enumerate(self.segments.spans()) if listed > number)
-        rest.segments = self.segments[: next(higher, None)]
-        return rest
+        subset.segments = self.segments[: next(higher, None)]
+        return subset
 
     def windows(self, damaged: Collection[str] = ()) -> Iterator[Window]:
         """Yield how far each snapshot can be brought forward without the damaged files, newest first.
@@ -246,8 +246,8 @@ class Catalog:
         latest = self.last_revision
         tried = []
         for window in self.windows(damaged):
-            is_short = bool(window.problem) or window.last_revision < latest
-            if window.has(point) and not (point.is_latest and is_short):
+            ends_early = bool(window.problem) or window.last_revision < latest
+            if window.has(point) and not (point.is_latest and ends_early):
                 return window
             tried.append(window)
         raise refusal(point, tried, latest)
@@ -268,18 +268,18 @@ class Catalog:
         """Follow the segments after a snapshot, up to a break or to the run of a later snapshot."""
         revision = snapshot.revision
         end_ms = 0
-        doubt = self.doubt_after(snapshot)
-        highest = max(snapshot.segment, self.segments[start - 1].number if start else 0)
+        boundary = self.doubt_after(snapshot)
+        highest_number = max(snapshot.segment, self.segments[start - 1].number if start else 0)
         for index, (number, after, last, time_ms) in enumerate(self.segments[start:].spans(), start):
             problem = ""
             lacks_files = True
             # A missing segment matters even if no revision is missing, because it may have held changes to
             # users.  Segment numbers from version 0.2.0 are less exact.
             is_needed = after > revision or index > start or (after == revision and number > self.unclaimed)
-            if doubt and number > doubt.segment:
+            if boundary and number > boundary.segment:
                 problem = f"the cluster was not proven to continue revision {revision}"
                 lacks_files = False
-            elif number > highest + 1 and is_needed:
+            elif number > highest_number + 1 and is_needed:
                 problem = f"{folder_of(self.segments.cluster_id)}/changes/{number - 1:012}-* is missing"
             elif after > revision:
                 problem = f"revisions {revision + 1} to {after} were compacted before they could be archived"
@@ -293,7 +293,7 @@ class Catalog:
                 return later._replace(start=start)
             revision = max(revision, last)
             end_ms = max(end_ms, time_ms)
-            highest = max(highest, number)
+            highest_number = max(highest_number, number)
         return _Run(start, len(self.segments), revision, end_ms)
 
     def _window(self, snapshot: Snapshot, run: _Run) -> Window:

@@ -23,7 +23,7 @@ def check_own_urls(domain: str, urls: Sequence[str]) -> None:
         StartError: No peer URL of this member is in ``domain``.
     """
     if domain and not _any_in(domain, urls):
-        raise _copied(domain, f"--initial-advertise-peer-urls is {','.join(urls)}")
+        raise _copied_member_error(domain, f"--initial-advertise-peer-urls is {','.join(urls)}")
 
 
 def check_members(domain: str, opened: OpenData) -> None:
@@ -37,7 +37,7 @@ def check_members(domain: str, opened: OpenData) -> None:
     membership = membership_at_log_end(opened)
     urls = _urls(membership)
     if len(membership.members) > 1 and not _any_in(domain, urls):
-        raise _copied(domain, f"its data has the members {', '.join(urls)}")
+        raise _copied_member_error(domain, f"its data has the members {', '.join(urls)}")
 
 
 def _urls(membership: Membership) -> list[str]:
@@ -49,7 +49,7 @@ def _any_in(domain: str, urls: Iterable[str]) -> bool:
     return any(f".{domain.lower().strip('.')}." in f".{urlsplit(url).hostname}." for url in urls)
 
 
-def _copied(domain: str, evidence: str) -> StartError:
+def _copied_member_error(domain: str, evidence: str) -> StartError:
     # Operators before 0.3.0 recognize this error by the name of the flag.
     return StartError(
         f"this member is a copy, and would disturb its original: --peer-domain is {domain}, but {evidence}"

@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 
 
 class Readers:
-    """Tracks the lag of readers.  A reader knows its own lag, and the leader that of every reader."""
+    """Tracks the lag of readers.  A reader knows its own lag, and the leader knows every reader's."""
 
     def __init__(self, consensus: Consensus, state: State) -> None:
         self._consensus = consensus
@@ -38,7 +38,7 @@ class Readers:
         #: When the last answered read began.
         self._confirmed_s = self._now_s()
         #: Quick reads that this reader still needs to be ready.
-        self._missing_count = 1
+        self._quick_reads_needed = 1
 
     @property
     def lag_s(self) -> float:
@@ -48,7 +48,7 @@ class Readers:
     @property
     def problem(self) -> str:
         """Why clients should avoid this reader; empty if it has caught up."""
-        if not self._missing_count and self.lag_s < MAX_LAG_S:
+        if not self._quick_reads_needed and self.lag_s < MAX_LAG_S:
             return ""
         if not self._consensus.node.leader_id:
             return "this reader has no leader"
@@ -61,22 +61,22 @@ class Readers:
             try:
                 await self._consensus.confirm_linearizable()
             except KvError:
-                self._count(is_quick=False)
+                self._record_read(is_quick=False)
             else:
-                self._count(is_quick=self._now_s() - begun_s <= QUICK_S)
+                self._record_read(is_quick=self._now_s() - begun_s <= QUICK_S)
                 self._confirmed_s = begun_s
             await asyncio.sleep(CHECK_S)
 
-    def _count(self, *, is_quick: bool) -> None:
-        if not self._missing_count:
+    def _record_read(self, *, is_quick: bool) -> None:
+        if not self._quick_reads_needed:
             if self.lag_s >= MAX_LAG_S:
                 log.warning("this reader has fallen %.1f s behind, and is not ready for clients", self.lag_s)
-                self._missing_count = QUICK_COUNT
+                self._quick_reads_needed = QUICK_COUNT
         elif not is_quick:
-            self._missing_count = QUICK_COUNT
+            self._quick_reads_needed = QUICK_COUNT
         else:
-            self._missing_count -= 1
-            if not self._missing_count:
+            self._quick_reads_needed -= 1
+            if not self._quick_reads_needed:
                 log.info("this reader has caught up")
 
     def missing_entries(self) -> dict[int, int]:

@@ -116,8 +116,8 @@ class Reconfiguration:
             await self._consensus.confirm_linearizable()
             # Check first, so that the level is not raised for a request that will be refused anyway.
             change = MemberChange(0, ConfChangeKind.ADD_LEARNER, NO_MEMBER, tuple(peer_urls), is_reader=True)
-            if refused := self._refusal(change):
-                raise refused
+            if refusal := self._refusal(change):
+                raise refusal
             has_data = self._state.applier.store.current_revision > FIRST_REVISION
             await self._leveling.reach(READER_LEVEL, waits=has_data and not skip_delay)
         # From this level on, no leader is so old that it would ignore "is_reader".
@@ -150,8 +150,8 @@ class Reconfiguration:
         # The member may have been added through another member a moment ago.
         await self._consensus.confirm_linearizable()
         membership = self._state.applier.membership
-        if refused := membership.check_attributes(attributes) or self._url_clash(member_id, peer_urls):
-            raise refused
+        if refusal := membership.check_attributes(attributes) or self._url_clash(member_id, peer_urls):
+            raise refusal
         await self._consensus.propose_and_wait(
             CommandKind.MEMBER_ATTRIBUTES, encode_member_attributes(attributes)
         )
@@ -211,10 +211,10 @@ class Reconfiguration:
 
     async def _promote_checked(self, member_id: int) -> None:
         change = MemberChange(0, ConfChangeKind.ADD_VOTER, MemberId(member_id), is_promotion=True)
-        refused = self._refusal(change)
+        refusal = self._refusal(change)
         record = self._state.applier.membership.get(change.member_id)
-        if refused is not None and (record is None or isinstance(refused, ReaderPromotionError)):
-            raise refused
+        if refusal is not None and (record is None or isinstance(refusal, ReaderPromotionError)):
+            raise refusal
         status = self._consensus.node.status()
         progress = status.progress.get(MemberId(member_id))
         # Like etcd, check whether the member keeps up before checking whether it is a voter already.
@@ -232,8 +232,8 @@ class Reconfiguration:
         await self._propose(change)
 
     def _refusal(self, change: MemberChange) -> ApplyError | None:
-        refused = self._state.applier.membership.check(change, max_learners=self._config.max_learners)
-        return refused or self._url_clash(change.member_id, change.peer_urls)
+        refusal = self._state.applier.membership.check(change, max_learners=self._config.max_learners)
+        return refusal or self._url_clash(change.member_id, change.peer_urls)
 
     def _url_clash(self, member_id: int, peer_urls: Sequence[str]) -> ApplyError | None:
         """Refuse a new URL that another member has in another spelling.
@@ -253,19 +253,19 @@ class Reconfiguration:
         if config.strict_reconfig_check:
             # Give a new leader time to hear from all voters.
             await wait_until(self._all_respond, config.election_timeout_ms / 1000.0)
-        needs_notice = change.kind is ConfChangeKind.REMOVE
+        must_announce_removal = change.kind is ConfChangeKind.REMOVE
         while True:
             if not consensus.node.is_leader:
                 raise NotLeaderError
             # Check again after a pause, because an earlier change may have been applied meanwhile.
-            if refused := self._refusal(change):
-                raise refused
+            if refusal := self._refusal(change):
+                raise refusal
             if config.strict_reconfig_check:
                 self._check_quorum(change)
-            if needs_notice:
+            if must_announce_removal:
                 # Only after the checks, so that a refused removal disturbs no client.
                 await self.departure.announce(change.member_id)
-                needs_notice = False
+                must_announce_removal = False
                 continue
             outcome: asyncio.Future[object] = self._loop.create_future()
             request_id = consensus.proposals.expect(resolver(outcome), consensus.node.term, self._loop.time())
@@ -323,12 +323,12 @@ class Reconfiguration:
             if not change.is_promotion and self._count_active(voters, HEALTHY_AFTER_S) < needed:
                 raise UnhealthyClusterError
         elif any(voter.id == member_id for voter in voters):
-            rest = [voter for voter in voters if voter.id != member_id]
-            if _count_started(rest) < majority(len(rest)):
+            remaining = [voter for voter in voters if voter.id != member_id]
+            if _count_started(remaining) < majority(len(remaining)):
                 raise NotEnoughStartedMembersError
             # Removing a member that is down never weakens the quorum.
             is_down = member_id != self._own_id and not self._transport.connected(member_id)
-            if not is_down and self._count_active(rest, HEALTHY_AFTER_S) < majority(len(rest)):
+            if not is_down and self._count_active(remaining, HEALTHY_AFTER_S) < majority(len(remaining)):
                 raise UnhealthyClusterError
 
     def _count_active(self, voters: Sequence[MemberRecord], seconds: float) -> int:
@@ -336,12 +336,12 @@ class Reconfiguration:
         latest_s = self._loop.time() - seconds
         progress = self._consensus.node.status().progress
         # A frozen process keeps its connections, so look for responses too.
-        respond = {member_id for member_id, member in progress.items() if member.recent_active}
+        responding_ids = {member_id for member_id, member in progress.items() if member.recent_active}
         active = 0
         for voter in voters:
             since_s = self._transport.connected_since_s(voter.id)
             is_connected = since_s is not None and since_s <= latest_s
-            active += voter.id == self._own_id or (is_connected and voter.id in respond)
+            active += voter.id == self._own_id or (is_connected and voter.id in responding_ids)
         return active
 
 

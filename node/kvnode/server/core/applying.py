@@ -25,9 +25,9 @@ from kvnode.server.stats import MemberStats
 
 __all__ = ["Applying"]
 
-#: After applying this many bytes, ask the state's engine whether it can take more.  If not, apply nothing and
-#: ask again every ROOM_CHECK_S.  Otherwise a burst of large values would block the event loop, and with it
-#: the heartbeats, while the disk makes room.
+#: After applying this many bytes, check whether the state's database can take more writes.  If not, apply
+#: nothing and ask again every ROOM_CHECK_S.  Otherwise a burst of large values would block the event loop,
+#: and with it the heartbeats, while the disk makes room.
 ROOM_CHECK_BYTES = 256 * 1024
 ROOM_CHECK_S = 0.005
 
@@ -71,7 +71,7 @@ class Applying:
         self._failure = failure
         self._wake = wake
         self._stats = stats
-        self._reactions: ConsensusCallbacks
+        self._callbacks: ConsensusCallbacks
         self._is_stopped = False
         #: Set while entries are being applied that take several steps.
         self._work: Work | None = None
@@ -85,18 +85,18 @@ class Applying:
         #: Entries to apply at the start of the next turn.
         self._postponed: Apply | None = None
         self._unchecked_bytes = 0
-        self._room_handle: asyncio.TimerHandle | None = None
+        self._backlog_timer: asyncio.TimerHandle | None = None
 
     def start(self, reactions: ConsensusCallbacks) -> None:
         """Set the functions to call in other parts of the member.  Call this before anything is applied."""
-        self._reactions = reactions
+        self._callbacks = reactions
 
     def stop(self) -> None:
         self._is_stopped = True
         if self._work is not None:
             self._work.cancel()
-        if self._room_handle is not None:
-            self._room_handle.cancel()
+        if self._backlog_timer is not None:
+            self._backlog_timer.cancel()
 
     @property
     def is_busy(self) -> bool:
@@ -113,7 +113,7 @@ class Applying:
 
     @property
     def has_same_access_state(self) -> bool:
-        """Whether the open batch has left auth and alarms unchanged, and this cluster is not a standby.
+        """Whether the current batch has left auth and alarms unchanged, and this cluster is not a standby.
 
         Unlike changes to keys, changes to auth and alarms are visible before the batch ends.
         """
@@ -167,12 +167,12 @@ class Applying:
             return
         self._replica.node.hold_committed(on=True)
         self.delays_reads.set()
-        ended = partial(self._ended, effect, begun_s)
+        ended = partial(self._on_work_ended, effect, begun_s)
         self._work = this_scheduler().start(steps, Priority.APPLY, ended, thread=self._write, after=step)
         if self._is_stopped:
             self._work.cancel()
 
-    def _ended(self, effect: Apply, begun_s: float, result: object) -> None:
+    def _on_work_ended(self, effect: Apply, begun_s: float, result: object) -> None:
         """Handle the result of an apply that took several steps."""
         if isinstance(result, BaseException):
             self._failure.report_unexpected(result)
@@ -180,7 +180,7 @@ class Applying:
         self._work = None
         self._work_ended.set()
         self._work_ended.clear()
-        self._failure.guard(self._check_room)
+        self._failure.guard(self._check_backlog)
         self._failure.guard(partial(self._finished, effect, begun_s, True))
 
     def _applied(self, batch: AppliedBatch) -> Steps[None]:
@@ -192,15 +192,15 @@ class Applying:
             self.delays_reads.set()
         yield from self._state.applied(batch)
         if batch.membership_changed or batch.alarms_changed:
-            self._reactions.cluster_changed()
+            self._callbacks.cluster_changed()
         if batch.is_removed:
             log.warning("this member was removed from the cluster")
-            self._loop.call_later(REMOVED_LINGER_S, self._reactions.removed)
+            self._loop.call_later(REMOVED_LINGER_S, self._callbacks.removed)
         if self._replica.applier.store.is_compacting:
-            self._reactions.compacted()
+            self._callbacks.compacted()
 
-    def _finished(self, effect: Apply, begun_s: float, is_due: bool) -> None:
-        if is_due:
+    def _finished(self, effect: Apply, begun_s: float, needs_turn: bool) -> None:
+        if needs_turn:
             self._wake()
         entries = effect.entries
         if not entries:
@@ -208,11 +208,11 @@ class Applying:
         self._measure(effect, time.perf_counter() - begun_s)
         self._replica.begin_lease_clocks(self._loop.time())
         size_bytes = sum(len(entry.data) for entry in entries)
-        self._reactions.applied(entries[-1].index, size_bytes)
+        self._callbacks.applied(entries[-1].index, size_bytes)
         self._unchecked_bytes += size_bytes
         if self._unchecked_bytes >= ROOM_CHECK_BYTES:
             self._unchecked_bytes = 0
-            self._check_room()
+            self._check_backlog()
 
     def _measure(self, effect: Apply, took_s: float) -> None:
         self._stats.apply_s.observe(took_s)
@@ -228,17 +228,19 @@ class Applying:
                 },
             )
 
-    def _check_room(self) -> None:
+    def _check_backlog(self) -> None:
         """Stop applying entries until the state's engine can take them without waiting for the disk."""
         if self.is_busy:
             return
-        if self._room_handle is not None:
-            self._room_handle.cancel()
+        if self._backlog_timer is not None:
+            self._backlog_timer.cancel()
         is_behind = self._replica.applier.engine.is_behind()
         self._replica.node.hold_committed(on=is_behind)
-        self._room_handle = self._loop.call_later(ROOM_CHECK_S, self._room_due) if is_behind else None
+        self._backlog_timer = (
+            self._loop.call_later(ROOM_CHECK_S, self._on_backlog_timer) if is_behind else None
+        )
 
-    def _room_due(self) -> None:
-        self._failure.guard(self._check_room)
-        if self._room_handle is None:
+    def _on_backlog_timer(self) -> None:
+        self._failure.guard(self._check_backlog)
+        if self._backlog_timer is None:
             self._wake()

@@ -46,12 +46,12 @@ class Calls:
         Raises:
             KvError: The request's own error, or this member is not the leader.
         """
-        served = self._methods.get(method)
-        if served is None:
+        registration = self._methods.get(method)
+        if registration is None:
             raise KvError(f"no such call: {method}")
-        if served.needs_leader and not self._consensus.node.is_leader:
+        if registration.needs_leader and not self._consensus.node.is_leader:
             raise NotLeaderError
-        return await served.answer(payload)
+        return await registration.answer(payload)
 
     async def ask_leader(
         self,
@@ -75,21 +75,21 @@ class Calls:
         now_s = asyncio.get_running_loop().time
         deadline_s = now_s() + self._timeout_s
         while True:
-            left_s = deadline_s - now_s()
-            if left_s <= 0:
+            remaining_s = deadline_s - now_s()
+            if remaining_s <= 0:
                 raise RequestTimeoutError if consensus.node.leader_id else NoLeaderError
             try:
                 if consensus.node.is_leader:
                     return await self.answer(method, payload)
                 if consensus.node.leader_id:
-                    call = self._transport.call(consensus.node.leader_id, method, payload, left_s)
-                    return await (self._while_it_leads(call) if follows_leader else call)
+                    call = self._transport.call(consensus.node.leader_id, method, payload, remaining_s)
+                    return await (self._until_leader_changes(call) if follows_leader else call)
             except KvError as error:
                 if not may_ask_again(error):
                     raise
-            await asyncio.sleep(min(RETRY_S, left_s))
+            await asyncio.sleep(min(RETRY_S, remaining_s))
 
-    async def _while_it_leads(self, call: Coroutine[Any, Any, bytes]) -> bytes:
+    async def _until_leader_changes(self, call: Coroutine[Any, Any, bytes]) -> bytes:
         """Return the current leader's answer, but stop waiting when the leader changes.
 
         A leader that is frozen or cut off keeps its connection and never answers.
@@ -98,7 +98,7 @@ class Calls:
             KvError: The request's own error, or the leader has changed.
         """
         loop = asyncio.get_running_loop()
-        asking = loop.create_task(call)
+        call_task = loop.create_task(call)
         changed: asyncio.Future[None] = loop.create_future()
 
         def leader_changed() -> None:
@@ -107,13 +107,13 @@ class Calls:
 
         unsubscribe = self._consensus.on_leader_change(leader_changed)
         try:
-            await asyncio.wait((asking, changed), return_when=asyncio.FIRST_COMPLETED)
-            if not asking.done():
+            await asyncio.wait((call_task, changed), return_when=asyncio.FIRST_COMPLETED)
+            if not call_task.done():
                 raise NotLeaderError
-            return asking.result()
+            return call_task.result()
         finally:
             unsubscribe()
-            asking.cancel()
+            call_task.cancel()
 
 
 def is_unavailable(error: KvError) -> bool:

@@ -3,6 +3,9 @@
 All requests and peer messages that arrive in one turn of the event loop go through consensus
 together: one proposal, one log write, one message to each peer, one apply.  The throughput comes
 from sharing these costs.
+
+The *core* is the Raft algorithm (``raft.raw_node``), which does no IO.  Its output becomes *effects* for this
+module to perform: messages to send, log writes, and entries to apply.
 """
 
 import asyncio
@@ -88,11 +91,11 @@ class Consensus:
             config, replica, self._requests, state, self.log_thread, self.failure, self.wake, stats
         )
         self._transport: PeerTransport
-        self._reactions: ConsensusCallbacks
+        self._callbacks: ConsensusCallbacks
         self._leader_callbacks: list[Callable[[], None]] = []
         #: Set while clients should ask another member, because this one's disk has stalled.
         self.refuses_clients = False
-        #: Set while this cluster replicates another one, to forward writes there (``follow.forwarding``).
+        #: Forwards writes to the source cluster while this cluster is its standby (``follow.forwarding``).
         #: Gets the arguments of ``propose``, and returns whether it will handle the command.
         self.divert: Callable[[CommandKind, bytes, Callable[[Any], None], Caller | None], bool] | None = None
         #: Set when this member begins to stop: it refuses linearizable reads then, and soon also writes.
@@ -102,23 +105,23 @@ class Consensus:
         self._tick_s = config.heartbeat_interval_ms / 1000.0
         self._lease_extend_s = config.election_timeout_ms / 1000.0
         self._beat: Beat
-        self._ticked_s = 0.0
+        self._last_tick_s = 0.0
         self._tick_handle: asyncio.TimerHandle | None = None
         self._delay_handle: asyncio.TimerHandle | None = None
         self._is_scheduled = False
         self._is_running = False
         #: The received state whose snapshot the core may accept.
-        self._staged: StagedState | None = None
+        self._staged_state: StagedState | None = None
 
     # Start and end.
 
     def start(self, transport: PeerTransport, reactions: ConsensusCallbacks) -> None:
         """Start the ticks and turns.  Messages that came earlier were ignored, as if they were lost."""
         self._transport = transport
-        self._reactions = reactions
+        self._callbacks = reactions
         self.applying.start(reactions)
         self._is_running = True
-        self._ticked_s = self._loop.time()
+        self._last_tick_s = self._loop.time()
         self._beat = Beat(self._tick_s)
         self._tick_handle = self._loop.call_at(self._beat.due_s, self._tick)
         self.wake()
@@ -196,7 +199,7 @@ class Consensus:
             else:
                 done(error)
 
-        self._reactions.raise_level(COMMAND_LEVELS[kind], on_level_raised)
+        self._callbacks.raise_level(COMMAND_LEVELS[kind], on_level_raised)
 
     def propose_as_leader(self, kind: CommandKind, payload: bytes, done: Callable[[Any], None]) -> None:
         """Propose a command that is valid only in this leader's term.  It is never retried in a later one."""
@@ -212,7 +215,7 @@ class Consensus:
         if self.replica.applier.features.allows(kind):
             on_level_raised(None)
         else:
-            self._reactions.raise_level(COMMAND_LEVELS[kind], on_level_raised)
+            self._callbacks.raise_level(COMMAND_LEVELS[kind], on_level_raised)
 
     def linearizable(self, done: Callable[[KvError | None], None], *, is_urgent: bool = False) -> None:
         """Call ``done(None)`` once this member has applied every entry that any member has applied by now.
@@ -286,12 +289,12 @@ class Consensus:
 
         If it does, the state must stay until ``ConsensusCallbacks.snapshot_installed``.
         """
-        self._staged = staged
+        self._staged_state = staged
         self.step(message)
         if self.replica.is_installing(message.metadata):
             return True
         # Meanwhile the log has passed this snapshot, or another member leads.
-        self._staged = None
+        self._staged_state = None
         return False
 
     def _tick(self) -> None:
@@ -304,9 +307,9 @@ class Consensus:
             stats.heartbeat_send_failures += 1
         self._beat.advance(now_s)
         self._tick_handle = self._loop.call_at(self._beat.due_s, self._tick)
-        elapsed_s = now_s - self._ticked_s
-        self._ticked_s = now_s
-        self.failure.guard(lambda: self._reactions.tick(elapsed_s))
+        elapsed_s = now_s - self._last_tick_s
+        self._last_tick_s = now_s
+        self.failure.guard(lambda: self._callbacks.tick(elapsed_s))
         self.failure.guard(self.replica.tick)
         stats.proposals_failed += self.proposals.expire(now_s)
         self._reads.expire(now_s)
@@ -411,7 +414,7 @@ class Consensus:
     def _send(self, messages: tuple[Message, ...]) -> None:
         for message in messages:
             if type(message) is InstallSnapshot:
-                self._reactions.send_snapshot(message)
+                self._callbacks.send_snapshot(message)
         self._transport.send(m for m in messages if type(m) is not InstallSnapshot)
 
     # Disk writes.
@@ -419,10 +422,10 @@ class Consensus:
     def _write(self, persist: Persist) -> None:
         generation = None
         if persist.snapshot is not None:
-            if self._staged is None:
+            if self._staged_state is None:
                 # Fail before writing: after a restart, the log would start at a snapshot that has no state.
                 raise RuntimeError(f"the state of {persist.snapshot} was never received")
-            generation = self._staged.generation
+            generation = self._staged_state.generation
         save = self.replica.begin_write(persist, state_generation=generation)
         stats = self._stats
         stats.log_bytes += sum(len(entry.data) for entry in persist.entries)
@@ -437,23 +440,23 @@ class Consensus:
             if isinstance(result, BaseException):
                 self.failure.report_unexpected(result)
             elif self._is_running:
-                self.failure.guard(lambda: self._saved(persist, save))
+                self.failure.guard(lambda: self._on_log_saved(persist, save))
 
         self.log_thread.submit(write, done, is_write=True, then=save.write_sync_marker)
 
-    def _saved(self, persist: Persist, save: PreparedSave) -> None:
-        if persist.snapshot is None or self._staged is None:
-            self._written(persist, save, None)
+    def _on_log_saved(self, persist: Persist, save: PreparedSave) -> None:
+        if persist.snapshot is None or self._staged_state is None:
+            self._finish_write(persist, save, None)
         else:
-            self._staged.load(partial(self._loaded, persist, save))
+            self._staged_state.load(partial(self._on_state_loaded, persist, save))
 
-    def _loaded(self, persist: Persist, save: PreparedSave, result: object) -> None:
+    def _on_state_loaded(self, persist: Persist, save: PreparedSave, result: object) -> None:
         if isinstance(result, BaseException):
             self.failure.report_unexpected(result)
         elif self._is_running:
-            self.failure.guard(partial(self._written, persist, save, cast(Applier, result)))
+            self.failure.guard(partial(self._finish_write, persist, save, cast(Applier, result)))
 
-    def _written(self, persist: Persist, save: PreparedSave, applier: Applier | None) -> None:
+    def _finish_write(self, persist: Persist, save: PreparedSave, applier: Applier | None) -> None:
         messages = self.replica.written(persist, save)
         if persist.snapshot is not None:
             # Before the core hands out the entries after the snapshot.
@@ -468,13 +471,13 @@ class Consensus:
 
     def _install(self, metadata: SnapshotMetadata, applier: Applier | None) -> None:
         """Switch to the staged state, because the log now starts at its snapshot."""
-        staged, self._staged = self._staged, None
+        staged, self._staged_state = self._staged_state, None
         if staged is None or applier is None or self.node.is_leader:
             raise RuntimeError(f"the core installed {metadata}, but this member leads or has no state for it")
         self.replica.restored(metadata, applier)
         self._state.replaced()
-        self._reactions.snapshot_installed(staged)
-        self._reactions.cluster_changed()
+        self._callbacks.snapshot_installed(staged)
+        self._callbacks.cluster_changed()
         self._requests.skipped(metadata)
         if applier.store.is_compacting:
-            self._reactions.compacted()
+            self._callbacks.compacted()

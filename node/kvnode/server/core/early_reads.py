@@ -1,9 +1,10 @@
 """Answers linearizable reads from the state before a long command, such as a large deletion.
 
-A committed command takes effect for clients only once some member has applied it.  So while this member is
-busy, it asks *all* others, including learners and read replicas, how far they have applied the log.  If none
-is ahead, the reads that arrived before the question can't miss anything that a client has seen.  Otherwise
-the reads keep waiting, even those of unrelated keys: clients rely on the revision in the response header.
+Such reads would normally wait until the command is applied.  But a committed command takes effect for clients
+only once some member has applied it.  So while this member is busy, it asks *all* others, including learners
+and read replicas, how far they have applied the log.  If none is ahead, the reads that arrived before the
+question can't miss anything that a client has seen.  Otherwise the reads keep waiting, even those of
+unrelated keys: clients rely on the revision in the response header.
 
 Three kinds of members could have exposed more to clients than these answers say:
 
@@ -60,11 +61,11 @@ class EarlyReads:
             await self._applying.delays_reads.wait()
             self._applying.delays_reads.clear()
             index = self._replica.applied_index
-            held = self._reads.held()
-            if index == failed_index or not held or not self._applying.is_busy:
+            blocked_reads = self._reads.held()
+            if index == failed_index or not blocked_reads or not self._applying.is_busy:
                 continue
             if await self._is_latest_visible(index) and self._applying.has_same_access_state:
-                self._reads.answer_early(held)
+                self._reads.answer_early(blocked_reads)
                 self._wake()
             else:
                 failed_index = index

@@ -1,7 +1,7 @@
 """The order in which a turn's work is done.
 
-``Ready`` says what to do, this module in which order.  ``server.core.consensus`` carries it out step by
-step.
+Raft's ``Ready`` says what to do.  This module turns it into a sequence of *effects*, which
+``server.core.consensus`` performs one by one.
 """
 
 from collections.abc import Iterator

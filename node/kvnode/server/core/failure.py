@@ -35,7 +35,7 @@ class Failure:
     def guard(self, work: Callable[[], object]) -> None:
         """Do a piece of this member's own work; if it raises, the member has to end.
 
-        Only the disk and the core can cause that.  ``outcomes`` handles errors in clients' callbacks,
+        Only the disk and the Raft core can cause that.  ``outcomes`` handles errors in clients' callbacks,
         and ``apply.faults`` skips a command that fails.
         """
         try:

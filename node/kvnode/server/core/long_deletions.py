@@ -29,7 +29,7 @@ MANY_KEYS = 1000
 _HEADER_BYTES: Final[int] = COMMAND_HEADER.size
 _AS_USER: Final = int(CommandKind.AS_USER)
 #: Transactions are left out, because parsing each of them here would slow down all updates.
-_DELETING: Final = frozenset(
+_DELETING_KINDS: Final = frozenset(
     map(int, (CommandKind.DELETE_RANGE, CommandKind.LEASE_REVOKE, CommandKind.LEASE_REVOKE_MANY))
 )
 
@@ -57,8 +57,8 @@ def is_long_deletion(entry: Entry, applier: Applier) -> bool:
         if at > len(data):
             break
         is_wrapped = kind == _AS_USER and length > AS_USER_KIND_OFFSET
-        inner = data[start + AS_USER_KIND_OFFSET] if is_wrapped else kind
-        if inner in _DELETING and _count_keys(kind, data[start:at], applier) >= MANY_KEYS:
+        inner_kind = data[start + AS_USER_KIND_OFFSET] if is_wrapped else kind
+        if inner_kind in _DELETING_KINDS and _count_keys(kind, data[start:at], applier) >= MANY_KEYS:
             return True
     return False
 
@@ -71,8 +71,10 @@ def _count_keys(kind: int, payload: bytes, applier: Applier) -> int:
             request = parse(DeleteRangeRequest, payload)
             end = request.range_end
             return applier.store.index.count(request.key, stop_of(end)) if end else 1
-        is_one = kind == CommandKind.LEASE_REVOKE
-        lease_ids = [parse(LeaseRevokeRequest, payload).ID] if is_one else list(decode_lease_ids(payload))
+        is_single_lease = kind == CommandKind.LEASE_REVOKE
+        lease_ids = (
+            [parse(LeaseRevokeRequest, payload).ID] if is_single_lease else list(decode_lease_ids(payload))
+        )
     except MalformedCommandError:
         return 0
     return sum(len(lease.keys) for lease in map(applier.lessor.get, lease_ids) if lease is not None)

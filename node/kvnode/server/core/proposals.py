@@ -4,10 +4,10 @@ Each waiting write has a request ID, which is part of the log entry.  So the mem
 answers it when it applies the entry, no matter which members led in between.
 
 A write proposed in term T can enter the log only through T's leader, because proposals carry their
-term and a leader accepts only those of its own.  So once this member applies an entry of a later term,
-it has applied every entry of term T that will ever be committed (Raft paper section 5.4.3, Leader
-Completeness).  A write that is still waiting then was certainly lost, and is proposed again.  Clients
-don't notice a change of leader: they get no error, and no write is executed twice.
+term and a leader accepts only proposals of its own term.  So once this member applies an entry of a later
+term, it has applied every entry of term T that will ever be committed (Raft paper section 5.4.3, Leader
+Completeness).  A write that is still waiting then was certainly lost, and is proposed again.  Clients don't
+notice a change of leader: they get no error, and no write is executed twice.
 """
 
 from collections.abc import Callable, Iterable
@@ -28,7 +28,7 @@ __all__ = ["ALONE_BYTES", "Done", "Proposals"]
 
 #: A write of at least this size gets its own log entry, which costs less than copying it into a shared one.
 ALONE_BYTES: Final = 32 << 10
-#: Writes up to this size may use part of the reserve.  Enough for a lock, a lease or a small object.
+#: Writes up to this size may use part of ``RESERVE_BYTES``.  Enough for a lock, a lease or a small object.
 SMALL_BYTES: Final = 4 << 10
 
 
@@ -38,7 +38,7 @@ class Done(Protocol):
     def __call__(self, result: object, /) -> None: ...
 
 
-class _Waiting:
+class _PendingWrite:
     __slots__ = ("command", "deadline_s", "done", "only_term", "term")
 
     def __init__(self, command: bytes, deadline_s: float, done: Done, only_term: int = 0) -> None:
@@ -76,10 +76,10 @@ class Proposals:
         self._last_id = self._session | 0xFFFFFFFF
         self._timeout_s = timeout_s
         self._counter = 0
-        self._waiting: dict[int, _Waiting] = {}
+        self._waiting: dict[int, _PendingWrite] = {}
         self._queue: list[int] = []
         #: The request IDs that the last ``take`` covered.
-        self._taken: list[int] = []
+        self._last_taken_ids: list[int] = []
         self._bytes = 0
         self._is_stopped = False
         #: The request whose result ``resolve`` is delivering.
@@ -131,7 +131,7 @@ class Proposals:
         self._counter += 1
         request_id = self._session | (self._counter & 0xFFFFFFFF)
         command = encode_command(kind, request_id, payload)
-        self._waiting[request_id] = _Waiting(command, now_s + self._timeout_s, done, only_term)
+        self._waiting[request_id] = _PendingWrite(command, now_s + self._timeout_s, done, only_term)
         self._queue.append(request_id)
         self._bytes += len(command)
 
@@ -155,7 +155,7 @@ class Proposals:
         The change is never proposed again: it fails if an entry of a later term is applied first.
         """
         request_id = self.next_id()
-        write = _Waiting(b"", now_s + self._timeout_s, done, term)
+        write = _PendingWrite(b"", now_s + self._timeout_s, done, term)
         write.term = term
         self._waiting[request_id] = write
         return request_id
@@ -175,13 +175,13 @@ class Proposals:
         batch: list[bytes] = []
         size = 0
         waiting = self._waiting
-        outdated: list[int] = []
+        wrong_term_ids: list[int] = []
         for request_id in self._queue:
             write = waiting.get(request_id)
             if write is None:
                 continue
             if write.only_term and write.only_term != term:
-                outdated.append(request_id)
+                wrong_term_ids.append(request_id)
                 continue
             write.term = term
             command = write.command
@@ -194,9 +194,9 @@ class Proposals:
             size = batch_bytes if is_large else size + len(command)
         if batch:
             entry_data.append(b"".join(batch))
-        self._taken, self._queue = self._queue, []
-        if outdated:
-            self._fail(outdated, LeaderChangedError)
+        self._last_taken_ids, self._queue = self._queue, []
+        if wrong_term_ids:
+            self._fail(wrong_term_ids, LeaderChangedError)
         return entry_data
 
     def resolve(self, results: Iterable[tuple[int, object]]) -> None:
@@ -221,14 +221,14 @@ class Proposals:
 
     def dropped(self) -> None:
         """Queue the writes of the last ``take`` again, because they never left this member."""
-        self._queue_again(self._taken)
+        self._queue_again(self._last_taken_ids)
 
     def _queue_again(self, request_ids: list[int]) -> bool:
-        again = [request_id for request_id in request_ids if request_id in self._waiting]
-        for request_id in again:
+        pending_ids = [request_id for request_id in request_ids if request_id in self._waiting]
+        for request_id in pending_ids:
             self._waiting[request_id].term = 0
-        self._queue[:0] = again
-        return bool(again)
+        self._queue[:0] = pending_ids
+        return bool(pending_ids)
 
     def skipped_to(self, term: int) -> None:
         """Fail the writes that a snapshot up to ``term`` may or may not contain."""
@@ -238,16 +238,16 @@ class Proposals:
 
     def expire(self, now_s: float) -> int:
         """Fail writes that have waited too long.  Return their number."""
-        late: list[int] = []
+        expired_ids: list[int] = []
         for request_id, write in self._waiting.items():
             # All have the same timeout, and the table keeps the order of arrival.
             if write.deadline_s > now_s:
                 break
-            late.append(request_id)
+            expired_ids.append(request_id)
         lost_s = self.leader_lost_s
         after_loss = lost_s is not None and now_s - lost_s <= self._timeout_s + 1
-        self._fail(late, LeaderFailureTimeoutError if after_loss else RequestTimeoutError)
-        return len(late)
+        self._fail(expired_ids, LeaderFailureTimeoutError if after_loss else RequestTimeoutError)
+        return len(expired_ids)
 
     def stop(self) -> None:
         """Refuse new writes; waiting ones may still be answered."""

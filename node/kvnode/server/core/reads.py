@@ -1,6 +1,6 @@
 """Linearizable reads in batches: one round of the quorum serves all reads that arrived before it.
 
-This is ReadIndex, Raft thesis section 6.4.  Reads that arrive during a round share the next.  Each
+This is ReadIndex, Raft thesis section 6.4.  Reads that arrive during a round share the next round.  Each
 round has a context that is never used again, so a late confirmation counts only for the reads that
 arrived before its round.  Late confirmations can't just be ignored: no read would succeed while rounds take
 longer than ``RETRY_S``.
@@ -22,6 +22,7 @@ from kvnode.status import KvError
 __all__ = ["Reads"]
 
 ReadDone = Callable[[KvError | None], None]
+#: Each read's deadline and callback.
 _Batch = list[tuple[float, ReadDone]]
 
 #: Repeat a round that is not answered in this time, because a message or the leader was lost.
@@ -58,12 +59,13 @@ class Reads:
         self._prefix = member_id.to_bytes(8, "big") + session.to_bytes(4, "big")
         self._counter = 0
         self._timeout_s = timeout_s
+        #: Reads that wait for a round to begin, and reads whose round is not confirmed yet.
         self._arrived: _Batch = []
         self._asked: _Batch = []
         #: Maps the context of each unanswered round to the number of reads it covers, from the start of
         #: ``_asked``.
         self._rounds: dict[bytes, int] = {}
-        self._asked_s = 0.0
+        self._last_round_s = 0.0
         #: Confirmed reads whose index is not applied yet, ordered by index.
         self._confirmed: list[tuple[int, _Batch]] = []
         #: Reads that can be answered, the next one first.
@@ -71,7 +73,7 @@ class Reads:
         #: Waiting reads that are answered before others, and whether ``answer_early`` may answer each.
         self._urgent: dict[ReadDone, bool] = {}
         #: Urgent reads that need only the quorum's confirmation, and don't wait for entries to be applied.
-        self._stateless: set[ReadDone] = set()
+        self._quorum_only: set[ReadDone] = set()
         self.leader_lost_s: float | None = None
         self.failed = 0
         self.slow = 0
@@ -101,13 +103,13 @@ class Reads:
         if is_urgent:
             self._urgent[done] = may_be_early
         if not needs_state:
-            self._stateless.add(done)
+            self._quorum_only.add(done)
         self._arrived.append((now_s + self._timeout_s, done))
 
     def next_context(self, now_s: float) -> bytes | None:
         """Start a round if one is due.  Return its context, or None."""
         if self._asked:
-            waited_s = now_s - self._asked_s
+            waited_s = now_s - self._last_round_s
             if waited_s >= RETRY_S:
                 self.slow += 1
             elif not self._arrived or waited_s < OVERLAP_S or len(self._rounds) >= MAX_ROUNDS:
@@ -122,7 +124,7 @@ class Reads:
         self._counter += 1
         context = self._prefix + self._counter.to_bytes(8, "big")
         self._rounds[context] = len(self._asked)
-        self._asked_s = now_s
+        self._last_round_s = now_s
         return context
 
     def _take_asked(self, count: int) -> _Batch:
@@ -134,7 +136,7 @@ class Reads:
 
     def leader_changed(self) -> None:
         """Ask the new leader in the next turn instead of waiting for the old one."""
-        self._asked_s = 0.0
+        self._last_round_s = 0.0
 
     def confirmed(self, index: int, context: bytes) -> bool:
         """Record that a round was confirmed: its reads can be answered once ``index`` is applied.
@@ -145,15 +147,15 @@ class Reads:
         count = self._rounds.get(context, 0)
         if count:
             batch = self._take_asked(count)
-            self._confirmed.append((index, self._answer_stateless(batch) if self._stateless else batch))
+            self._confirmed.append((index, self._answer_quorum_only(batch) if self._quorum_only else batch))
         return bool(self._arrived)
 
-    def _answer_stateless(self, batch: _Batch) -> _Batch:
+    def _answer_quorum_only(self, batch: _Batch) -> _Batch:
         """Answer the reads that waited only for their round.  Return the others."""
         others: _Batch = []
         for deadline_s, done in batch:
-            if done in self._stateless:
-                self._stateless.remove(done)
+            if done in self._quorum_only:
+                self._quorum_only.remove(done)
                 self._urgent.pop(done, None)
                 tell(done, None, self._on_error)
             else:
@@ -177,11 +179,11 @@ class Reads:
             for batch in ready:
                 self.ready.extend(done for _, done in batch)
         else:
-            first: list[ReadDone] = []
+            urgent_reads: list[ReadDone] = []
             for batch in ready:
                 for _, done in batch:
-                    (first if done in urgent else self.ready).append(done)
-            for done in first:
+                    (urgent_reads if done in urgent else self.ready).append(done)
+            for done in urgent_reads:
                 urgent.pop(done, None)
                 tell(done, None, self._on_error)
         self.release()
@@ -190,9 +192,9 @@ class Reads:
         """Return the reads that wait only for entries to be applied, and may be answered early."""
         return [read for _, batch in self._confirmed for read in batch if self._urgent.get(read[1], True)]
 
-    def answer_early(self, held: _Batch) -> None:
-        """Answer those of ``held`` that still wait; see ``early_reads``."""
-        chosen = set(held)
+    def answer_early(self, blocked_reads: _Batch) -> None:
+        """Answer the given reads if they are still waiting; see ``early_reads``."""
+        chosen = set(blocked_reads)
         early = [read for _, batch in self._confirmed for read in batch if read in chosen]
         later = [(index, [read for read in batch if read not in chosen]) for index, batch in self._confirmed]
         self._confirmed = [(0, early)] + [(index, batch) for index, batch in later if batch]
@@ -213,14 +215,14 @@ class Reads:
         lost_s = self.leader_lost_s
         after_loss = lost_s is not None and now_s - lost_s <= self._timeout_s + 1
         error = LeaderFailureTimeoutError if after_loss else RequestTimeoutError
-        late: list[ReadDone] = []
-        self._arrived = _drop_expired(self._arrived, now_s, late)
-        self._take_asked(len(self._asked) - len(_drop_expired(self._asked, now_s, late)))
-        confirmed = [(index, _drop_expired(batch, now_s, late)) for index, batch in self._confirmed]
+        expired: list[ReadDone] = []
+        self._arrived = _drop_expired(self._arrived, now_s, expired)
+        self._take_asked(len(self._asked) - len(_drop_expired(self._asked, now_s, expired)))
+        confirmed = [(index, _drop_expired(batch, now_s, expired)) for index, batch in self._confirmed]
         self._confirmed = [(index, batch) for index, batch in confirmed if batch]
-        self.failed += len(late)
-        self._stateless.difference_update(late)
-        for done in late:
+        self.failed += len(expired)
+        self._quorum_only.difference_update(expired)
+        for done in expired:
             self._urgent.pop(done, None)
             tell(done, error(), self._on_error)
 
@@ -232,14 +234,14 @@ class Reads:
         self._rounds.clear()
         self.ready.clear()
         self._urgent.clear()
-        self._stateless.clear()
+        self._quorum_only.clear()
         for batch in batches:
             for _, done in batch:
                 tell(done, StoppedError(), self._on_error)
 
 
-def _drop_expired(batch: _Batch, now_s: float, late: list[ReadDone]) -> _Batch:
+def _drop_expired(batch: _Batch, now_s: float, expired: list[ReadDone]) -> _Batch:
     if not batch or batch[0][0] > now_s:
         return batch
-    late.extend(done for deadline_s, done in batch if deadline_s <= now_s)
+    expired.extend(done for deadline_s, done in batch if deadline_s <= now_s)
     return [read for read in batch if read[0] > now_s]

@@ -30,7 +30,7 @@ BATCH_BYTES = 1 << 20
 STATE_BATCH_BYTES = 4 << 20
 #: Answer this many writes between two readings of the clock.  An answer with a large value takes
 #: milliseconds.
-FEW_RESULTS = 8
+RESULTS_PER_CLOCK_CHECK = 8
 #: Added to each lease when a standby cluster takes over from its source, because renewals wait during the
 #: switch.
 SWITCH_EXTEND_S = 1.0
@@ -51,10 +51,10 @@ class Replica:
         self.applier = applier
         #: Called on the leader before it appends commands.  It may raise ``ProposalDroppedError``.
         self.before_proposal: Callable[[], None] = lambda: None
-        self._deferred: list[Message] = []
+        self._deferred_proposals: list[Message] = []
         #: The ``extend_s`` for ``Lessor.promote``, while this member leads but has not started the leases'
         #: clocks.
-        self._clocks_extend_s: float | None = None
+        self._lease_extension_s: float | None = None
 
     def step(self, message: Message) -> None:
         """Handle a message from a peer.
@@ -69,8 +69,8 @@ class Replica:
             if self.node.role is not Role.LEADER or message.term != self.node.term:
                 return
             if self.node.lead_transferee:
-                if len(self._deferred) < self.DEFERRED_LIMIT:
-                    self._deferred.append(message)
+                if len(self._deferred_proposals) < self.DEFERRED_LIMIT:
+                    self._deferred_proposals.append(message)
                 return
             try:
                 self.before_proposal()
@@ -81,8 +81,8 @@ class Replica:
     def tick(self) -> None:
         """Count one heartbeat interval."""
         self.node.tick()
-        if self._deferred and not self.node.lead_transferee:
-            deferred, self._deferred = self._deferred, []
+        if self._deferred_proposals and not self.node.lead_transferee:
+            deferred, self._deferred_proposals = self._deferred_proposals, []
             for message in deferred:
                 self.step(message)
 
@@ -121,7 +121,7 @@ class Replica:
             batch = yield from self.applier.steps(entries, limit_bytes=STATE_BATCH_BYTES)
         except BrokenCommandError as fault:
             if self.applier.lessor.is_primary:
-                self._clocks_extend_s = 0.0  # all leases restart
+                self._lease_extension_s = 0.0  # all leases restart
             self.applier, batch = apply_again(self.applier, entries, fault)
         for change in batch.conf_changes:
             self.node.apply_conf_change(change)
@@ -132,11 +132,11 @@ class Replica:
         """Let leases expire on the leader only; see ``Lessor.promote`` for ``extend_s``."""
         for event in events:
             if isinstance(event, BecameLeader):
-                self._clocks_extend_s = extend_s
+                self._lease_extension_s = extend_s
         lessor = self.applier.lessor
         if self.node.role is not Role.LEADER:
-            self._clocks_extend_s = None
-        if lessor.is_primary and (self.node.role is not Role.LEADER or self._clocks_extend_s is not None):
+            self._lease_extension_s = None
+        if lessor.is_primary and (self.node.role is not Role.LEADER or self._lease_extension_s is not None):
             lessor.demote()
         self.begin_lease_clocks(now_s)
 
@@ -149,16 +149,16 @@ class Replica:
         old checkpoint.
         """
         applier = self.applier
-        extend_s = self._clocks_extend_s
+        extend_s = self._lease_extension_s
         if extend_s is not None and applier.applied_term == self.node.term and not applier.following.is_on:
             applier.lessor.promote(now_s, extend_s)
-            self._clocks_extend_s = None
+            self._lease_extension_s = None
 
     def stop_lease_clocks(self) -> None:
         """On a standby, leave lease expiry to the source.  Leases get their full TTL at the switch."""
         if self.applier.lessor.is_primary:
             self.applier.lessor.demote()
-            self._clocks_extend_s = SWITCH_EXTEND_S
+            self._lease_extension_s = SWITCH_EXTEND_S
 
     def is_installing(self, metadata: SnapshotMetadata) -> bool:
         """Return whether the core has accepted this snapshot; its state must then stay until ``restored``."""
@@ -178,10 +178,10 @@ class Replica:
 class Renewal:
     """One renewal of leases by the leader, in two steps with a linearizable read in between.
 
-    A leader that was cut off or frozen does not know whether another one keeps the leases' clocks by now.
-    The read begins after the first step.  Once it is confirmed in the same term, there was no other leader
-    when it began.  A later leader gives each lease its whole TTL again, unless the log has a checkpoint
-    of it: ``checkpointed`` lists the leases whose checkpoints must be deleted before the read.
+    A leader that was cut off or frozen does not know whether a new leader is already counting down the
+    leases.  The read begins after the first step.  Once it is confirmed in the same term, there was no other
+    leader when it began.  A later leader gives each lease its whole TTL again, unless the log has a
+    checkpoint of it: ``checkpointed`` lists the leases whose checkpoints must be deleted before the read.
     """
 
     def __init__(self, replica: Replica, lease_ids: Sequence[int], now_s: float) -> None:
@@ -268,16 +268,16 @@ class Requests:
             Whether ``begin`` has more to do.
         """
         proposals, reads = self._proposals, self._reads
-        is_due = False
+        has_more_work = False
         for read in effect.read_states:
-            is_due = reads.confirmed(read.index, read.context) or is_due
+            has_more_work = reads.confirmed(read.index, read.context) or has_more_work
         if effect.entries:
             while True:
                 batch = yield from self._replica.apply(
                     before_long_deletion(effect.entries, self._replica.applier)
                 )
                 yield from on_applied(batch)
-                if len(batch.results) <= FEW_RESULTS:
+                if len(batch.results) <= RESULTS_PER_CLOCK_CHECK:
                     proposals.resolve(batch.results)
                 else:
                     yield from self._resolve_in_steps(batch.results)
@@ -288,18 +288,18 @@ class Requests:
             term = effect.entries[-1].term
             if term > self._applied_term:
                 self._applied_term = term
-                is_due = proposals.term_passed(term) or is_due
+                has_more_work = proposals.term_passed(term) or has_more_work
         reads.applied(self._replica.applied_index)
-        return is_due
+        return has_more_work
 
     def _resolve_in_steps(self, results: Sequence[tuple[int, object]]) -> Steps[None]:
         clock = self._replica.applier.store.operations.clock
         until_s = clock() + STEP_S
-        for start in range(0, len(results), FEW_RESULTS):
+        for start in range(0, len(results), RESULTS_PER_CLOCK_CHECK):
             if clock() > until_s:
                 yield None
                 until_s = clock() + STEP_S
-            self._proposals.resolve(results[start : start + FEW_RESULTS])
+            self._proposals.resolve(results[start : start + RESULTS_PER_CLOCK_CHECK])
 
     def skipped(self, metadata: SnapshotMetadata) -> None:
         """Stop waiting for entries that an installed snapshot has replaced."""

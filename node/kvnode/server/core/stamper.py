@@ -58,23 +58,23 @@ class Stamper:
             return
         now_ms = self._now_ms()
         monotonic_ms = int(time.monotonic() * 1000)
-        former_ms = max(self._boot_ms + monotonic_ms, 1)
+        expected_ms = max(self._boot_ms + monotonic_ms, 1)
         is_new_term = self._term != node.term
-        was_set = not is_new_term and abs(now_ms - former_ms) > SKEW_MS
+        clock_was_set = not is_new_term and abs(now_ms - expected_ms) > SKEW_MS
         # A new or restored cluster has no history ID until a stamp assigns one.  A standby that is still
         # copying its source's snapshot has to wait.
-        may_begin = not (applier.history.is_open or applier.following.is_filling)
+        needs_history_id = not (applier.history.is_open or applier.following.is_filling)
         if (
             is_new_term
-            or was_set
+            or clock_was_set
             or (has_proposal and now_ms // 1000 != self._second)
-            or (may_begin and applier.applied_index >= self._index)
+            or (needs_history_id and applier.applied_index >= self._index)
         ):
             stamp = LeaderStamp(
                 time_ms=now_ms,
                 term_id=_random_id() if is_new_term else self._term_id,
                 history_id=_random_id(),
-                former_time_ms=former_ms if was_set else 0,
+                former_time_ms=expected_ms if clock_was_set else 0,
             )
             node.propose([encode_command(CommandKind.STAMP, 0, stamp.SerializeToString())])
             self._term = node.term

@@ -30,13 +30,13 @@ from kvnode.storage.errors import StorageFullError
 __all__ = ["State"]
 
 #: Size of the state without any keys: the membership and similar records.
-OWN_RECORDS_BYTES: Final = 1024
+METADATA_BYTES: Final = 1024
 
 #: Pause between two passes of ``free_space``.  Each pass syncs, and a running compaction keeps creating work.
 FREE_PAUSE_S = 0.1
 
 #: How long a measured size of the state database is reused.
-SIZE_AGE_S: Final = 1.0
+SIZE_CACHE_TTL_S: Final = 1.0
 
 #: If a request leaves more than this much of the quota free, its exact cost is not computed.
 QUOTA_MARGIN_BYTES: Final = 1 << 20
@@ -61,7 +61,7 @@ class State:
         self._stats = stats
         self._member_id = member_id
         self._quota_bytes = config.quota_backend_bytes
-        self._size_bytes, self._size_s = 0, -SIZE_AGE_S
+        self._size_bytes, self._size_measured_s = 0, -SIZE_CACHE_TTL_S
         self.tokens = tokens
         self._store = replica.applier.store
         self.hub = WatchHub(self._store)
@@ -77,7 +77,7 @@ class State:
         #: Called when FOLLOW commands, which copy another cluster's changes, may have been applied.
         self.on_followed: Callable[[], None] = _do_nothing
         #: The futures of ``until``, with their conditions.
-        self._awaiting: dict[asyncio.Future[None], Callable[[], bool]] = {}
+        self._waiters: dict[asyncio.Future[None], Callable[[], bool]] = {}
         self.defragment_count = 0
         #: For work on the state's database that may take long.
         self.thread = StorageThread(self._loop, "kvnode-state")
@@ -104,7 +104,7 @@ class State:
             await self.until(lambda: not self.applier.store.has_unsealed)
 
     async def sleep(self, pause_s: float, has_work: Callable[[], bool]) -> None:
-        """Wait ``until`` there is work, and then for ``pause_s``."""
+        """Wait until ``has_work()``, then sleep for ``pause_s``.  Repeat if the work is gone by then."""
         while True:
             await self.until(has_work)
             await asyncio.sleep(on_beat(pause_s))
@@ -120,14 +120,14 @@ class State:
         if condition():
             future.set_result(None)
         else:
-            self._awaiting[future] = condition
+            self._waiters[future] = condition
         return future
 
     def _wake(self) -> None:
         for wakeup in self.wakeups:
             wakeup.set()
-        for future in [future for future, condition in self._awaiting.items() if condition()]:
-            del self._awaiting[future]
+        for future in [future for future, condition in self._waiters.items() if condition()]:
+            del self._waiters[future]
             if not future.done():
                 future.set_result(None)
 
@@ -160,7 +160,7 @@ class State:
         for _ in self.auth_changes.tell(self.applier.auth):
             pass
         self._read_membership()
-        self._size_s = -SIZE_AGE_S
+        self._size_measured_s = -SIZE_CACHE_TTL_S
 
     def limit_answers(self) -> None:
         """Limit the responses of the next batch to the memory that is free now."""
@@ -201,19 +201,19 @@ class State:
         bound.
         """
         now_s = self._loop.time()
-        if now_s - self._size_s >= SIZE_AGE_S:
+        if now_s - self._size_measured_s >= SIZE_CACHE_TTL_S:
             self._size_bytes = self.applier.engine.approximate_size_bytes()
-            self._size_s = now_s
+            self._size_measured_s = now_s
         return max(self._size_bytes, self.applier.store.retained_bytes)
 
     def forget_size(self) -> None:
         """Measure the size again when it is next needed."""
-        self._size_s = -SIZE_AGE_S
+        self._size_measured_s = -SIZE_CACHE_TTL_S
 
     @property
     def db_size_in_use_bytes(self) -> int:
         """Bytes of the retained records; never 0 nor more than the size on disk, as clients expect."""
-        return min(OWN_RECORDS_BYTES + self.applier.store.retained_bytes, self.db_size_bytes)
+        return min(METADATA_BYTES + self.applier.store.retained_bytes, self.db_size_bytes)
 
     @property
     def quota_bytes(self) -> int | None:
@@ -253,7 +253,7 @@ class State:
         finally:
             self._stats.is_defragmenting = False
             self._stats.defragment_s.observe(self._loop.time() - begun_s)
-            self._size_s = -SIZE_AGE_S
+            self._size_measured_s = -SIZE_CACHE_TTL_S
 
     async def free_space(self, *, values_only: bool = False) -> None:
         """Give the space of deleted records back to the disk; requests are served meanwhile.

@@ -54,7 +54,7 @@ _WRITE_METHODS: Final = frozenset(method for method, _ in _WRITES.values())
 
 
 class _SourceError(KvError):
-    """The source's own error."""
+    """An error that the source has returned."""
 
     prefix = ""
 
@@ -83,15 +83,16 @@ class Forwarder:
         self._loop = asyncio.get_running_loop()
         self.relay = Relay(state)
         self._memory = memory
-        self._held_bytes = 0
+        self._pending_bytes = 0
         self._tasks: set[asyncio.Task[None]] = set()
         #: Set and replaced whenever FOLLOW commands, which carry the source's changes, were applied.
-        self._followed = asyncio.Event()
-        #: The reads for the next round, and how many wait in all rounds.
+        self._follow_applied = asyncio.Event()
+        #: A round is one request for the source's revision.  These are the reads for the next round, and how
+        #: many wait in all rounds.
         self._reads: list[Callable[[KvError | None], None]] = []
         self._read_count = 0
         #: Whether a round waits for the source's answer.
-        self._is_asking = False
+        self._is_round_in_flight = False
         state.on_followed = self._on_follow_state
         self._on_follow_state()
 
@@ -115,8 +116,8 @@ class Forwarder:
         self._consensus.divert = self._divert if is_diverted else None
         if not is_diverted:
             self.relay.end_repeatable()
-        self._followed.set()
-        self._followed = asyncio.Event()
+        self._follow_applied.set()
+        self._follow_applied = asyncio.Event()
 
     @property
     def _is_forwarding(self) -> bool:
@@ -240,30 +241,30 @@ class Forwarder:
         The next round may begin as soon as the source answers, while this one still waits for that revision
         to be replicated.
         """
-        if self._is_asking or not self._reads:
+        if self._is_round_in_flight or not self._reads:
             return
-        reads, self._reads, self._is_asking = self._reads, [], True
-        has_asked = False
+        reads, self._reads, self._is_round_in_flight = self._reads, [], True
+        is_answered = False
 
-        def asked() -> None:
-            nonlocal has_asked
-            if not has_asked:
-                has_asked = True
-                self._is_asking = False
+        def on_answered() -> None:
+            nonlocal is_answered
+            if not is_answered:
+                is_answered = True
+                self._is_round_in_flight = False
                 self._begin_round()
 
         def ended(error: KvError | None) -> None:
             self._read_count -= len(reads)
             for done in reads:
                 tell(done, error, unexpected)
-            asked()
+            on_answered()
 
-        self._start(partial(self._catch_up_with_source, asked), ended)
+        self._start(partial(self._catch_up_with_source, on_answered), ended)
 
-    async def _catch_up_with_source(self, asked: Callable[[], None] = lambda: None) -> None:
+    async def _catch_up_with_source(self, on_answered: Callable[[], None] = lambda: None) -> None:
         begun_s = self._loop.time()
         answer = await self._call(RelayCall.REVISION, b"")
-        asked()
+        on_answered()
         if answer is not None:
             await self._wait_for_revision(pb.RangeResponse.FromString(answer).header.revision, begun_s)
 
@@ -272,19 +273,19 @@ class Forwarder:
     def _start(
         self, work: Callable[[], Coroutine[Any, Any, Any]], done: Callable[[Any], None], size_bytes: int = 0
     ) -> None:
-        if len(self._tasks) >= MAX_CALLS or (size_bytes and self._held_bytes >= self._memory.writes_bytes):
+        if len(self._tasks) >= MAX_CALLS or (size_bytes and self._pending_bytes >= self._memory.writes_bytes):
             done(TooManyRequestsError())
             return
 
         def ended(task: asyncio.Task[Any]) -> None:
             self._tasks.discard(task)
-            self._held_bytes -= size_bytes
+            self._pending_bytes -= size_bytes
             outcome = StoppedError() if task.cancelled() else task.exception() or task.result()
             if isinstance(outcome, Exception) and not isinstance(outcome, KvError):
                 outcome = unexpected(outcome, "a call to the source")
             tell(done, outcome, unexpected)
 
-        self._held_bytes += size_bytes
+        self._pending_bytes += size_bytes
         task = self._loop.create_task(work())
         self._tasks.add(task)
         task.add_done_callback(ended)
@@ -325,7 +326,7 @@ class Forwarder:
 
     async def _until_switched(self) -> None:
         while self._state.applier.following.is_on:
-            await self._followed.wait()
+            await self._follow_applied.wait()
 
     async def _wait_for_revision(self, revision: int, begun_s: float, compact_revision: int = -1) -> None:
         """Wait until this member has these revisions, or nothing more comes from the source."""
@@ -335,6 +336,6 @@ class Forwarder:
                     applier.store.current_revision < revision
                     or applier.store.compact_revision < compact_revision
                 ):
-                    await self._followed.wait()
+                    await self._follow_applied.wait()
         except TimeoutError:
             raise RequestTimeoutError from None

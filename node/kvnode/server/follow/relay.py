@@ -63,7 +63,7 @@ class Relay:
         self._links: set[Link] = set()
         self._ids = count(1)
         #: The links of the calls under way that are harmless to make twice, by the call's ID.
-        self._repeatable: dict[int, Link] = {}
+        self._idempotent_calls: dict[int, Link] = {}
         #: The source's revisions that this member didn't have yet, and when they were reported.
         self._reports: deque[tuple[int, float]] = deque()
         self._caught_up_s = self._loop.time()
@@ -103,7 +103,7 @@ class Relay:
         link.date_report(message.clock_ms)
         if message.source_revision and link.follower == self._state.applier.following.state.follower:
             self._source_revision = message.source_revision
-            self._use_reports()
+            self._update_caught_up_time()
             if len(self._reports) < MAX_REPORTS:
                 self._reports.append((message.source_revision, link.reported_s))
 
@@ -116,7 +116,7 @@ class Relay:
 
     def end_repeatable(self) -> None:
         """Stop waiting for reads and renewals after the switch.  The source may never answer them."""
-        for call_id, link in list(self._repeatable.items()):
+        for call_id, link in list(self._idempotent_calls.items()):
             self._resolve(link, call_id, None)
 
     async def call(
@@ -129,11 +129,11 @@ class Relay:
         link.unsent.append(RelayCall(id=call_id, method=method, request=data))
         link.has_unsent.set()
         if may_repeat:
-            self._repeatable[call_id] = link
+            self._idempotent_calls[call_id] = link
         try:
             return await answer
         finally:
-            self._repeatable.pop(call_id, None)
+            self._idempotent_calls.pop(call_id, None)
             link.answers.pop(call_id, None)
             link.parts.pop(call_id, None)
 
@@ -154,13 +154,13 @@ class Relay:
     @property
     def source_revision(self) -> int:
         applier = self._state.applier
-        heard = self._source_revision or applier.following.state.source_revision
-        return max(heard, applier.store.current_revision)
+        reported_revision = self._source_revision or applier.following.state.source_revision
+        return max(reported_revision, applier.store.current_revision)
 
     @property
     def lag_s(self) -> float:
         """Seconds since this member last had all of the source's data; at least the uptime if unknown."""
-        self._use_reports()
+        self._update_caught_up_time()
         lag_s = self._loop.time() - self._caught_up_s
         stored_ms = self._state.applier.following.state.synced_ms
         return lag_s if self._has_caught_up or not stored_ms else max(lag_s, time.time() - stored_ms / 1000)
@@ -171,7 +171,7 @@ class Relay:
         lag_s = self.lag_s
         return round((time.time() - lag_s) * 1000) if self._has_caught_up else 0
 
-    def _use_reports(self) -> None:
+    def _update_caught_up_time(self) -> None:
         applier = self._state.applier
         revision = 0 if applier.following.is_filling else applier.store.current_revision
         while self._reports and self._reports[0][0] <= revision:

@@ -117,7 +117,7 @@ class Account:
             raise self.shortage(size_bytes, advice)
 
     def take_for(self, owner: Owner, size_bytes: int, advice: str = "try again later") -> None:
-        """Like ``take``.  Clients that hold little may overdraw the account, by ``reserve_bytes`` in all."""
+        """Like ``take``.  Clients that use little may overdraw the account, by ``reserve_bytes`` in all."""
         if self.ledger.is_light(owner[:1], size_bytes, self.reserve_bytes - self.excess_bytes):
             self.add(size_bytes)
         else:
@@ -169,7 +169,7 @@ class MemoryBudget:
         self.events = Account(self, "events")
         self.accounts = (self.streams, self.requests, self.answers, self.watches, self.events)
         self.process = ProcessSize()
-        #: Set it when memory may have changed.  ``upkeep.memory_monitor`` sleeps until then.
+        #: Set this event when memory use may have changed.  ``upkeep.memory_monitor`` sleeps until then.
         self.has_changed = asyncio.Event()
         self._resizers: list[Callable[[], None]] = []
         self.container_bytes = memory_limit_bytes()
@@ -230,6 +230,7 @@ class MemoryBudget:
 
     @property
     def writes_bytes(self) -> int:
+        """The current limit on the memory for writes; see ``Ceilings.writes``."""
         return min(self.ceilings.writes, self.total_bytes // _COPIES)
 
     @property
@@ -239,6 +240,7 @@ class MemoryBudget:
 
     @property
     def revision_bytes(self) -> int:
+        """The current limit on one revision's watch events that are encoded in memory."""
         return min(self.ceilings.revision, self.total_bytes // _COPIES)
 
     @property

@@ -3,8 +3,8 @@
 No member can refuse a write that is already in the log, so the member that receives the request decides.  It
 refuses nothing until the data's share of the memory (``Plan.data``) is full.  From then on, growth comes out
 of a reserve (``Plan.spare``), and is charged to an *owner*.  An owner is one client's new keys under one
-prefix, its old versions under one prefix, or its leases with similar TTLs.  Only owners that hold little may
-grow.  A charge lasts until the memory is freed, whoever frees it.
+prefix, its old versions under one prefix, or its leases with similar TTLs.  Only owners that use little of
+the reserve may grow.  A charge lasts until the memory is freed, whoever frees it.
 """
 
 import re
@@ -55,7 +55,7 @@ class _Charge:
         self.owner = owner
         self.overhead_bytes = overhead_bytes
         self.size_bytes = 0
-        #: Its last write may not be applied yet.
+        #: Whether the client's last write may not be applied yet.
         self.is_recent = True
 
 
@@ -65,7 +65,7 @@ class StateBudget:
     def __init__(self, plan: Plan) -> None:
         #: Returns the member's state, once it has one.
         self.applier: Callable[[], Applier] | None = None
-        #: The plan of the member with the least memory for data, and its name.
+        #: The plan and the name of the member with the least memory for data.
         self.plan = plan
         self.smallest = "this member"
         #: Whether some member runs 0.3.0 or older, which needs much memory to delete keys.
@@ -77,15 +77,15 @@ class StateBudget:
         self.is_full = False
         self._ledger = Ledger()
         self._charges: dict[tuple[bytes, Part, bytes], _Charge] = {}
-        self._added: Counter[bytes] = Counter()
-        self._due_in_bytes = 0
+        self._added_bytes_by_client: Counter[bytes] = Counter()
+        self._bytes_until_measurement = 0
 
     @property
     def room_bytes(self) -> int:
         """What is left of the capacity.
 
-        A little is left even if the data exceeds it, as after the limit was lowered.  Kubernetes, for one,
-        has to write before it compacts.
+        A little is left even if the data exceeds it, as after the limit was lowered.  Kubernetes, for
+        example, has to write before it compacts.
         """
         min_bytes = (self.plan.spare - self._ledger.total_bytes) // LIGHT_PARTS
         return max(self.plan.capacity - self.needed_bytes, min_bytes)
@@ -113,12 +113,12 @@ class StateBudget:
 
     def heaviest(self) -> list[tuple[bytes, int]]:
         """Return the clients, and what they have added through this member since the warning."""
-        return self._added.most_common()
+        return self._added_bytes_by_client.most_common()
 
     def must_check(self, request_bytes: int) -> bool:
         """Count a write's bytes, and measure the state if that is due.  Return whether to call ``admits``."""
-        self._due_in_bytes -= request_bytes
-        if self._due_in_bytes < 0:
+        self._bytes_until_measurement -= request_bytes
+        if self._bytes_until_measurement < 0:
             self.measure()
         return self.is_low
 
@@ -127,9 +127,11 @@ class StateBudget:
         if self.is_full and not self._take(client, growth):
             return False
         if growth:
-            if len(self._added) > 2 * _MAX_CLIENTS:
-                self._added = Counter(dict(self._added.most_common(_MAX_CLIENTS)))
-            self._added[client] += sum([item.size_bytes for item in growth])
+            if len(self._added_bytes_by_client) > 2 * _MAX_CLIENTS:
+                self._added_bytes_by_client = Counter(
+                    dict(self._added_bytes_by_client.most_common(_MAX_CLIENTS))
+                )
+            self._added_bytes_by_client[client] += sum([item.size_bytes for item in growth])
         return True
 
     def _take(self, client: bytes, growth: list[Growth]) -> bool:
@@ -154,23 +156,25 @@ class StateBudget:
         if self.applier is not None:
             self.footprint = footprint_of(self.applier())
         self.needed_bytes = sum(self.footprint)
-        self._due_in_bytes = max(_MEASURE_BYTES, (self.plan.warning - self.needed_bytes) // _GROWTH_PER_BYTE)
+        self._bytes_until_measurement = max(
+            _MEASURE_BYTES, (self.plan.warning - self.needed_bytes) // _GROWTH_PER_BYTE
+        )
         self.is_full = self.needed_bytes > self.plan.data
         self.is_low = self.is_full or self.needed_bytes > self.plan.warning
         if self._charges and not self.is_full:
             self._ledger = Ledger()
             self._charges = {}
         if not self.is_low:
-            self._added.clear()
+            self._added_bytes_by_client.clear()
 
     def settle(self) -> Steps[None]:
         """Refund owners for data that has expired, was compacted, or was never written."""
         for count, name in enumerate(list(self._charges), 1):
-            self._settle(name)
+            self._refund(name)
             if count % RECORDS_PER_STEP == 0:
                 yield None
 
-    def _settle(self, name: tuple[bytes, Part, bytes]) -> None:
+    def _refund(self, name: tuple[bytes, Part, bytes]) -> None:
         charge = self._charges.get(name)
         if charge is None or self.applier is None or self.applier().store.is_unloaded:
             return

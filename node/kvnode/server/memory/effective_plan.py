@@ -1,7 +1,11 @@
 """Corrects a member's memory plan by what it has measured.  This module is pure.
 
-A store that opens with more than its capacity *inherits* extra room; see ``plan_for``.  That is decided once
-for each store and limit.  From then on the amount only falls, so a restart gives a write flood no more room.
+A *plan* divides the memory limit into shares, one of which is for the data.  It needs correcting in two
+cases.
+
+A store may already exceed its share when it opens, as after a restore or an upgrade.  To keep working, it
+gets extra room, called its *inheritance*; see ``plan_for``.  The amount is decided once for each store and
+limit.  From then on the amount only falls, so a restart gives a write flood no more room.
 
 A process that is larger than planned, as when its memory is fragmented, gets less room for data.  It often
 keeps its size when data is freed, and uses that memory again.  So only a process that *grows* loses room.
@@ -39,19 +43,19 @@ class EffectivePlan(NamedTuple):
     tolerated_bytes: int = 0
 
 
-def effective_plan(before: EffectivePlan, measured: Measurements) -> EffectivePlan:
-    inherited = max(before.inherited_bytes, measured.granted)
+def effective_plan(previous: EffectivePlan, measured: Measurements) -> EffectivePlan:
+    inherited = max(previous.inherited_bytes, measured.granted)
     if inherited and measured.keys is not None:
         inherited = min(inherited, measured.keys) if measured.data > plan_for(measured.limit).warning else 0
     plan = plan_for(measured.limit, inherited)
-    if (plan.limit, inherited) != (before.plan.limit, before.inherited_bytes):
-        before = EffectivePlan(plan)
+    if (plan.limit, inherited) != (previous.plan.limit, previous.inherited_bytes):
+        previous = EffectivePlan(plan)
     tolerated = measured.process + plan.spare
-    if measured.process > max(before.tolerated_bytes, plan.soft_limit):
-        data = min(before.plan.data, measured.data)
+    if measured.process > max(previous.tolerated_bytes, plan.soft_limit):
+        data = min(previous.plan.data, measured.data)
     else:
-        data = max(before.plan.data, measured.data + plan.soft_limit - measured.process)
-        tolerated = min(before.tolerated_bytes, tolerated)
+        data = max(previous.plan.data, measured.data + plan.soft_limit - measured.process)
+        tolerated = min(previous.tolerated_bytes, tolerated)
     return EffectivePlan(with_data(plan, data), inherited, tolerated)
 
 

@@ -10,7 +10,7 @@ __all__ = ["Ceilings", "Plan", "ceilings_for", "largest_process", "limit_for_dat
 
 _MIB: Final = 2**20
 #: Most sizes are multiples of the limit divided by this.
-_PARTS: Final = 64
+_LIMIT_DIVISOR: Final = 64
 #: The smallest limit that we advise.
 _SMALL_LIMIT_BYTES: Final = 128 * _MIB
 #: One page of a page table maps this many pages.
@@ -30,13 +30,13 @@ class Plan(NamedTuple):
     program: int
     #: Page tables, and the files that are being written.
     kernel: int
-    #: See ``_BUFFERS``.  LevelDB reads their size, and that of its cache, only when it opens.
+    #: See ``_BUFFERS``.  LevelDB reads the sizes of its buffers and its cache only when it opens.
     buffers: int
     #: Small, because LevelDB maps its tables, and caches only compressed blocks, which we don't write.
     block_cache: int
     #: The cache of where large values are in their files (``storage.values.located``).
     located: int
-    #: Clients always have this, and borrow what the data doesn't need.
+    #: Reserved for clients, who may also borrow what the data doesn't need.
     clients: int
     #: A reserve for clients that add little, once ``data`` is full.  Until then, the record cache uses it.
     spare: int
@@ -102,8 +102,8 @@ def plan_for(limit_bytes: int, inherited_bytes: int = 0) -> Plan:
     because keys are stored packed, so their memory doesn't jump as a dictionary's does when it resizes.
     """
     inherited_bytes = max(0, min(inherited_bytes, limit_bytes - _SMALL_LIMIT_BYTES))
-    part = limit_bytes // _PARTS
-    margin = (limit_bytes - inherited_bytes) // _PARTS
+    part = limit_bytes // _LIMIT_DIVISOR
+    margin = (limit_bytes - inherited_bytes) // _LIMIT_DIVISOR
     caches = min(part, 32 * _MIB)
     shares = Plan(
         program=0,
@@ -115,9 +115,9 @@ def plan_for(limit_bytes: int, inherited_bytes: int = 0) -> Plan:
         spare=2 * margin,
         data=8 * part,  # the minimum, even if that leaves too little for the program
     )
-    left_bytes = limit_bytes - shares.limit
-    program_bytes = min(_PROGRAM_BYTES, left_bytes)
-    return shares._replace(program=program_bytes, data=shares.data + left_bytes - program_bytes)
+    remaining_bytes = limit_bytes - shares.limit
+    program_bytes = min(_PROGRAM_BYTES, remaining_bytes)
+    return shares._replace(program=program_bytes, data=shares.data + remaining_bytes - program_bytes)
 
 
 def largest_process(limit_bytes: int) -> int:
@@ -126,7 +126,7 @@ def largest_process(limit_bytes: int) -> int:
 
 
 def ceilings_for(limit_bytes: int) -> Ceilings:
-    part = limit_bytes // _PARTS
+    part = limit_bytes // _LIMIT_DIVISOR
     return Ceilings(
         total=32 * part,
         lasting=16 * part,

@@ -29,7 +29,7 @@ class CompactionPlan:
         #: (time, revision), oldest first.  Once the member has run for a whole window, the first is a window
         #: old.
         self._history: deque[tuple[float, int]] = deque([(now_s, revision)])
-        self._last_s = now_s
+        self._last_compaction_s = now_s
         self._is_first = True
         self._compacted_revision = 0
 
@@ -50,7 +50,7 @@ class CompactionPlan:
         wait_s = self._window_s if self._is_first else self._period_s
         if (
             seen_s > now_s - self._window_s
-            or now_s - self._last_s < wait_s
+            or now_s - self._last_compaction_s < wait_s
             or target <= self._compacted_revision
         ):
             return None
@@ -59,5 +59,5 @@ class CompactionPlan:
     def compacted(self, now_s: float, revision: int) -> None:
         """Record that the result of ``poll`` was compacted, by this member or already by a client."""
         self._is_first = False
-        self._last_s = now_s
+        self._last_compaction_s = now_s
         self._compacted_revision = revision

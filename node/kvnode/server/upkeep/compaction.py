@@ -74,7 +74,7 @@ class Compaction:
         target = self._state.applier.store.compact_revision
         await self._saved_index.save_if_outdated()
         counted_puts = paused_at_puts = stats.operations.puts
-        due_records = 0.0
+        backlog_records = 0.0
         priority = Priority.UPKEEP
         while self._state.applier.store.is_compacting:
             await this_scheduler().pause(priority)
@@ -83,10 +83,10 @@ class Compaction:
             store = self._state.applier.store
             puts = stats.operations.puts
             is_late = store.compact_revision > target
-            due_records += (puts - counted_puts) * (LATE_RECORDS_PER_PUT if is_late else RECORDS_PER_PUT)
-            due_records -= records
+            backlog_records += (puts - counted_puts) * (LATE_RECORDS_PER_PUT if is_late else RECORDS_PER_PUT)
+            backlog_records -= records
             counted_puts = puts
-            if records and due_records > 0:
+            if records and backlog_records > 0:
                 priority = Priority.APPLY if is_late else Priority.CLIENT
             elif store.is_compacting:
                 busy_s = 0.0 if is_late else min((puts - paused_at_puts) * PAUSE_PER_PUT_S, BUSY_PAUSE_S)
@@ -108,8 +108,8 @@ class Compaction:
         if store.compacted_revision == store.compactor.intact_revision:
             return 0, took_s  # the compaction is done, or waits for reads in progress
         # Aim at SLICE_S, but at most double the slice.
-        fitting = max(int(records * SLICE_S / max(took_s, SLICE_S / 2)), MIN_SLICE_RECORDS)
-        self._slice_records = min(fitting, RECORDS_PER_STEP, self._config.compaction_batch_limit)
+        next_slice_records = max(int(records * SLICE_S / max(took_s, SLICE_S / 2)), MIN_SLICE_RECORDS)
+        self._slice_records = min(next_slice_records, RECORDS_PER_STEP, self._config.compaction_batch_limit)
         return records, took_s
 
     async def follow_policy(self) -> None:

@@ -86,10 +86,10 @@ def suspects(
     hashes = {member: a.hash for member, a in answers.items() if a.compact_revision == compact_revision}
     if len(set(hashes.values())) == 1:
         return []
-    counted = Counter(found for member, found in hashes.items() if member in voters)
-    for trusted, count in counted.items():
+    votes = Counter(found for member, found in hashes.items() if member in voters)
+    for majority_hash, count in votes.items():
         if count >= majority(len(voters)):
-            return sorted(member for member, found in hashes.items() if found != trusted)
+            return sorted(member for member, found in hashes.items() if found != majority_hash)
     others = {found for member, found in hashes.items() if member == own_id or member not in readers}
     return [0] if len(others) > 1 else []
 
@@ -113,7 +113,7 @@ class CorruptionChecks:
         calls.serve("hash_kv", self._answer, needs_leader=False)
         calls.serve("rolling_hash", self._answer_rolling, needs_leader=False)
         #: The compact revision at which all members were last compared.
-        self._compared = NEVER_COMPACTED
+        self._compared_revision = NEVER_COMPACTED
         #: The index whose rolling hashes are compared next, once all members have applied it.
         self._next_index: Index = 0
         self._compared_index: Index = 0
@@ -145,7 +145,7 @@ class CorruptionChecks:
                 log.warning("corruption check failed: %s", error)
 
     async def check_before_serving(self) -> None:
-        """Compare this member's current data with those of the members that answer soon.
+        """Compare this member's current data with the data of the members that answer soon.
 
         Raises:
             StartError: The data differs from the majority's, or nobody knows which data is right.
@@ -171,7 +171,7 @@ class CorruptionChecks:
     async def _check_compacted(self) -> None:
         """As leader: compare all members at the compact revision, until all have answered, as in etcd."""
         revision = self._state.applier.store.compact_revision
-        if revision > max(self._compared, 0):
+        if revision > max(self._compared_revision, 0):
             answers = await self._check(revision)
             own = answers[self._own_id]
             compared = {
@@ -180,7 +180,7 @@ class CorruptionChecks:
             # Don't require the readers' answers: while one is down, the other members would hash again and
             # again.
             if compared.issuperset(self._others(asks_readers=False)):
-                self._compared = revision
+                self._compared_revision = revision
 
     async def _check_rolling(self) -> None:
         """As leader: compare the rolling hashes at the index that was the newest at the previous check."""
@@ -263,7 +263,7 @@ class CorruptionChecks:
     async def _ask(
         self, member_id: int, method: str, payload: bytes, timeout_s: float, retries: int
     ) -> HashAnswer | None:
-        last: KvError | None = None
+        last_error: KvError | None = None
         now_s = asyncio.get_running_loop().time
         deadline_s = now_s() + timeout_s
         for attempt in range(retries + 1):
@@ -273,10 +273,10 @@ class CorruptionChecks:
                 body = await self._transport.call(member_id, method, payload, timeout_s)
                 return HashAnswer(*_ANSWER.unpack(body))
             except KvError as error:
-                last = error
+                last_error = error
             if now_s() >= deadline_s and self._state.applier.membership.is_reader(member_id):
                 break  # a frozen reader would hold up the comparison of the voters for ten minutes
-        log.info("cannot get the hash of member %x: %s", member_id, last)
+        log.info("cannot get the hash of member %x: %s", member_id, last_error)
         return None
 
 

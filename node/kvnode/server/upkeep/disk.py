@@ -44,8 +44,8 @@ log = logging.getLogger(__name__)
 def free_and_reserve_bytes(path: Path, config: NodeConfig) -> tuple[int, int]:
     """Return how much of a volume is free, and how much to keep free for deletions and compactions."""
     usage = shutil.disk_usage(path)
-    given = config.disk_reserve_bytes
-    return usage.free, default_reserve_bytes(usage.total) if given is None else given
+    configured_bytes = config.disk_reserve_bytes
+    return usage.free, default_reserve_bytes(usage.total) if configured_bytes is None else configured_bytes
 
 
 class Disk:
@@ -73,14 +73,14 @@ class Disk:
         self._volumes = {paths.home, config.wal_dir or paths.home}
         #: Returns a hint on freeing space, for the end of the messages about a full disk.
         self.space_advice: Callable[[], str] = lambda: ""
-        self._alarm_due_s = 0.0
+        self._next_alarm_s = 0.0
         #: The revision to which the state was compacted when it was last rewritten to free space.
         self._rewritten_revision = 0
-        self._is_low = False
+        self._is_low_on_space = False
         #: This member is a reader, and has refused a write because of its quota.
-        self._is_refusing = False
+        self._is_reader_over_quota = False
         #: Callbacks of over-quota writes, whose refusal waits until the NOSPACE alarm is raised.
-        self._over_quota: list[Callable[[KvError], None]] = []
+        self._over_quota_callbacks: list[Callable[[KvError], None]] = []
         stats.disk_free_bytes = min(free for free, _ in self._measure_room())
 
     # Stalls.
@@ -114,7 +114,7 @@ class Disk:
         node.report_fitness(is_fit=not stalls.is_stalled)
         self._consensus.wake()
 
-    # Room.
+    # Free space.
 
     async def keep_room(self) -> None:
         """Raise the NOSPACE alarm while the disk is nearly full, and clear it when there is room again."""
@@ -122,28 +122,28 @@ class Disk:
             await asyncio.sleep(on_beat(SPACE_CHECK_S))
             try:
                 # In a thread, because a file system that hangs must not block the event loop.
-                has_second_state, rooms = await asyncio.to_thread(self._inspect_volumes)
+                has_second_state, volume_spaces = await asyncio.to_thread(self._inspect_volumes)
             except OSError as error:
                 log.warning("cannot check the free disk space: %s", error)
                 continue
-            self._check_room(rooms, has_second_state)
+            self._check_room(volume_spaces, has_second_state)
 
     def alarms_changed(self) -> None:
         """If NOSPACE was disarmed while the disk is still nearly full, raise it again at once.
 
         Otherwise writes could use up the reserve before the next periodic check.
         """
-        if self._is_low and not self._has_alarm:
-            self._alarm_due_s = 0.0
+        if self._is_low_on_space and not self._has_alarm:
+            self._next_alarm_s = 0.0
             with suppress(OSError):  # ``keep_room`` reports it
-                has_second_state, rooms = self._inspect_volumes()
-                self._check_room(rooms, has_second_state)
+                has_second_state, volume_spaces = self._inspect_volumes()
+                self._check_room(volume_spaces, has_second_state)
 
     def _inspect_volumes(self) -> tuple[bool, list[tuple[int, int]]]:
         """Return ``_has_second_state``, and the free and the reserved bytes of each volume."""
-        rooms = self._measure_room()
-        if all(free >= reserve for free, reserve in rooms):
-            return False, rooms  # skip the directory listing, the costliest part of this check
+        volume_spaces = self._measure_room()
+        if all(free >= reserve for free, reserve in volume_spaces):
+            return False, volume_spaces  # skip the directory listing, the costliest part of this check
         return self._has_second_state(), self._measure_room()  # in this order, because a state may vanish
 
     def _has_second_state(self) -> bool:
@@ -157,26 +157,28 @@ class Disk:
     def _measure_room(self) -> list[tuple[int, int]]:
         return [free_and_reserve_bytes(path, self._config) for path in self._volumes]
 
-    def _check_room(self, rooms: list[tuple[int, int]], has_second_state: bool) -> None:
-        free, reserve = min(rooms, key=lambda room: room[0] - room[1])
+    def _check_room(self, volume_spaces: list[tuple[int, int]], has_second_state: bool) -> None:
+        free, reserve = min(volume_spaces, key=lambda room: room[0] - room[1])
         stats = self._stats
         stats.disk_free_bytes = free
         stats.disk_reserve_bytes = reserve
         if free < reserve and not has_second_state:
-            if not self._is_low:
+            if not self._is_low_on_space:
                 text = "the disk has %d bytes free, less than the reserve of %d bytes%s"
                 log.warning(text, free, reserve, self.space_advice())
-            self._is_low = True
+            self._is_low_on_space = True
             if not self._may_be_reader and not self._has_alarm:
                 reason = f"the disk is nearly full{self.space_advice()}"
                 self._propose(AlarmRequest.ACTIVATE, self._own_id, reason)
         elif free >= reserve * RESERVE_FREE_TIMES:
-            self._is_low = False
+            self._is_low_on_space = False
         if self._consensus.node.is_leader:
             self._clear_alarms_of_removed()
         if not self._config.nospace_auto_disarm:
             return
-        if self._has_alarm or (self._state.is_reader and (self._is_low or self._is_refusing)):
+        if self._has_alarm or (
+            self._state.is_reader and (self._is_low_on_space or self._is_reader_over_quota)
+        ):
             self._make_room(free)
 
     @property
@@ -194,8 +196,8 @@ class Disk:
         quota = self._state.quota_bytes
         store = self._state.applier.store
         is_within_quota = quota is None or self._state.db_size_bytes < quota * QUOTA_FREE_PART
-        if is_within_quota and not self._is_low:
-            self._is_refusing = False
+        if is_within_quota and not self._is_low_on_space:
+            self._is_reader_over_quota = False
             if self._has_alarm:
                 self._propose(AlarmRequest.DEACTIVATE, self._own_id, "there is enough space again")
         elif (
@@ -214,23 +216,23 @@ class Disk:
             refuse(NoSpaceError())
             return
         if self._may_be_reader:
-            if not self._is_refusing:
+            if not self._is_reader_over_quota:
                 log.warning(
                     "the state has reached --quota-backend-bytes=%s: this reader refuses to add data",
                     self._state.quota_bytes,
                 )
-            self._is_refusing = True
+            self._is_reader_over_quota = True
             refuse(NoSpaceError())
             return
-        self._over_quota.append(refuse)
-        if len(self._over_quota) == 1:
+        self._over_quota_callbacks.append(refuse)
+        if len(self._over_quota_callbacks) == 1:
             reason = f"the state has reached --quota-backend-bytes={self._state.quota_bytes}"
             self._propose_now(
                 AlarmRequest.ACTIVATE, self._own_id, reason, AlarmType.NOSPACE, self._refuse_all
             )
 
     def _refuse_all(self, _: object) -> None:
-        waiting, self._over_quota = self._over_quota, []
+        waiting, self._over_quota_callbacks = self._over_quota_callbacks, []
         for refuse in waiting:
             self._loop.call_soon(refuse, NoSpaceError())  # separately, so that one failure stops no other
 
@@ -247,7 +249,7 @@ class Disk:
         reason: str,
         alarm: int = AlarmType.NOSPACE,
     ) -> None:
-        if self._loop.time() < self._alarm_due_s:
+        if self._loop.time() < self._next_alarm_s:
             return
         self._propose_now(action, member_id, reason, alarm, lambda _: None)
 
@@ -259,7 +261,7 @@ class Disk:
         alarm: int,
         done: Callable[[object], None],
     ) -> None:
-        self._alarm_due_s = self._loop.time() + SPACE_CHECK_S / 2
+        self._next_alarm_s = self._loop.time() + SPACE_CHECK_S / 2
         kind = AlarmType.ValueType(alarm)
         verb = "raising" if action == AlarmRequest.ACTIVATE else "clearing"
         log.warning("%s: %s the %s alarm of member %x", reason, verb, AlarmType.Name(kind), member_id)

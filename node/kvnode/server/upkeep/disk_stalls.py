@@ -8,7 +8,7 @@ __all__ = ["StallDetector"]
 class StallDetector:
     """Finds a write or sync that has been under way for too long.
 
-    Each call of ``update`` counts for a limited time, as the core's ticks do.  Otherwise the disk would be
+    Each call of ``update`` counts for a limited time, as Raft's ticks do.  Otherwise the disk would be
     blamed for time in which the process was frozen or the event loop blocked.
 
     Args:
@@ -38,8 +38,8 @@ class StallDetector:
         step_s = min(elapsed_s, self._step_s)
         before = self._jobs or [(0, 0.0)] * len(jobs)
         self._jobs = [
-            (job, waited_s + step_s) if job and job == known else (job, 0.0)
-            for job, (known, waited_s) in zip(jobs, before, strict=True)
+            (job, waited_s + step_s) if job and job == previous_job else (job, 0.0)
+            for job, (previous_job, waited_s) in zip(jobs, before, strict=True)
         ]
         was_stalled = self.is_stalled
         self.is_stalled = 0 < self._limit_s <= self.waited_s

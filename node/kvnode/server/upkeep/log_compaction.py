@@ -14,7 +14,7 @@ from kvnode.server.upkeep.snapshots import Snapshots
 
 __all__ = ["LogCompaction"]
 
-#: Whatever ``--snapshot-count`` is, the log is compacted after so many bytes of entries, and to this size.
+#: Whatever ``--snapshot-count`` is, the log is compacted after this many bytes of entries, and to this size.
 LOG_BYTES = 32 * 2**20
 #: For a slow member, the log may grow to the size of the state; beyond that, a snapshot is cheaper.  It never
 #: takes more than the free space divided by this.
@@ -56,7 +56,7 @@ class LogCompaction:
         self._stats = stats
         self._log = consensus.replica.log
         #: (index, bytes applied up to it since the start), about one per MiB.
-        self._marks: deque[tuple[Index, int]] = deque()
+        self._size_samples: deque[tuple[Index, int]] = deque()
         self._applied_bytes = 0
         #: The applied index and the applied bytes when the last compaction began.
         self._compacted_index: Index = 0
@@ -65,8 +65,8 @@ class LogCompaction:
     def applied(self, index: Index, size_bytes: int) -> None:
         """Count applied entries, and compact the log once there are enough."""
         self._applied_bytes += size_bytes
-        if not self._marks or self._applied_bytes - self._marks[-1][1] >= 1 << 20:
-            self._marks.append((index, self._applied_bytes))
+        if not self._size_samples or self._applied_bytes - self._size_samples[-1][1] >= 1 << 20:
+            self._size_samples.append((index, self._applied_bytes))
         kept_from = max(self._log.first_index() + self._catch_up_count, self._compacted_index)
         new_bytes = self._applied_bytes - self._compacted_bytes
         if index - kept_from >= self._snapshot_count or new_bytes >= LOG_BYTES:
@@ -94,33 +94,33 @@ class LogCompaction:
         self._jobs.start("freeing space", self._state.free_space)
 
     def _keep_from(self, index: Index) -> Index:
-        """Choose where the log should begin, at ``index`` or before.  Forget the earlier marks."""
-        needed = self._needed_by_peers()
+        """Choose where the log should begin, at ``index`` or before.  Forget the earlier samples."""
+        needed_index = self._needed_by_peers()
         spare_bytes = min(self._state.db_size_bytes, self._stats.disk_free_bytes // FREE_SPACE_DIVISOR)
-        if self._state.db_size_bytes > ABSENCE_BYTES and self._is_peer_away():
+        if self._state.db_size_bytes > ABSENCE_BYTES and self._has_unreachable_peer():
             # A new leader doesn't know which entries that member has.
             keep_from = 0
-            usual_bytes = max(LOG_BYTES, min(ABSENCE_BYTES, spare_bytes))
+            default_limit_bytes = max(LOG_BYTES, min(ABSENCE_BYTES, spare_bytes))
         else:
-            keep_from = min(index - self._catch_up_count, needed)
-            usual_bytes = LOG_BYTES
-        while len(self._marks) > 1:
-            mark, bytes_before = self._marks[0]
-            limit_bytes = usual_bytes
+            keep_from = min(index - self._catch_up_count, needed_index)
+            default_limit_bytes = LOG_BYTES
+        while len(self._size_samples) > 1:
+            sample_index, bytes_before = self._size_samples[0]
+            limit_bytes = default_limit_bytes
             limit_entries = MAX_ENTRIES
-            if mark > needed:
+            if sample_index > needed_index:
                 limit_bytes = max(LOG_BYTES, spare_bytes)
                 limit_entries = max(MAX_ENTRIES, self._state.db_size_bytes // STATE_BYTES_PER_ENTRY)
-            if self._applied_bytes - bytes_before <= limit_bytes and index - mark <= limit_entries:
+            if self._applied_bytes - bytes_before <= limit_bytes and index - sample_index <= limit_entries:
                 break
-            keep_from = max(keep_from, min(mark, index))
-            self._marks.popleft()
-        while len(self._marks) > 1 and self._marks[0][0] < keep_from:
-            self._marks.popleft()
+            keep_from = max(keep_from, min(sample_index, index))
+            self._size_samples.popleft()
+        while len(self._size_samples) > 1 and self._size_samples[0][0] < keep_from:
+            self._size_samples.popleft()
         return keep_from
 
-    def _is_peer_away(self) -> bool:
-        """Return whether this member leads, and another one doesn't answer or hasn't said what it has."""
+    def _has_unreachable_peer(self) -> bool:
+        """Return whether this member leads, and a peer is inactive or its match index is unknown."""
         node = self._consensus.node
         others = [peer for member_id, peer in node.status().progress.items() if member_id != node.member_id]
         return not all(peer.recent_active and peer.match_index for peer in others)
@@ -132,12 +132,12 @@ class LogCompaction:
         sent one snapshot after another, because the log would never reach back to the previous snapshot.
         """
         first = self._log.first_index()
-        needed = self._state.applier.applied_index
+        needed_index = self._state.applier.applied_index
         for member_id, progress in self._consensus.node.status().progress.items():
             # A member that opens a large snapshot may be too busy to answer for a while.
             if not (progress.recent_active or progress.pending_snapshot):
                 continue
             peer_index = max(progress.match_index, self._snapshots.sent_index(member_id))
             if peer_index + 1 >= first:
-                needed = min(needed, peer_index)
-        return needed
+                needed_index = min(needed_index, peer_index)
+        return needed_index

@@ -77,13 +77,13 @@ class MemoryMonitor:
         self._state_path = state_path
         self._start_limit_bytes = memory.data_plan.limit
         self._saved_path = state_path()
-        self._saved = read_inheritance(state_path())
+        self._saved_inheritance = read_inheritance(state_path())
         #: The last known plan of each other member, kept while it is down.  None if its version reports no
         #: limit.
         self._plans: dict[int, Plan | None] = {}
         self._refreshed_s = self._warned_s = -math.inf
-        self._warned = (False, False)
-        self._unseen_bytes = 0
+        self._warned_level = (False, False)
+        self._unmeasured_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
         this_scheduler().on_turn = self._trim
         calls.serve(_METHOD, self._answer, needs_leader=False)
@@ -91,15 +91,18 @@ class MemoryMonitor:
         was_guarded = is_new_cluster and state.applier.store.rolling.since_revision <= FIRST_REVISION
         self._replan(
             inheritance_at_start(
-                self._saved, self._start_limit_bytes, self._budget.needed_bytes, was_guarded=was_guarded
+                self._saved_inheritance,
+                self._start_limit_bytes,
+                self._budget.needed_bytes,
+                was_guarded=was_guarded,
             )
         )
 
     def applied(self, size_bytes: int) -> None:
         """Count entries that were applied."""
-        self._unseen_bytes += size_bytes
+        self._unmeasured_bytes += size_bytes
         has_changed = self._memory.has_changed
-        if self._unseen_bytes >= QUIET_BYTES:
+        if self._unmeasured_bytes >= QUIET_BYTES:
             has_changed.set()
         elif self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(on_beat(QUIET_S), has_changed.set)
@@ -110,7 +113,7 @@ class MemoryMonitor:
             has_changed.clear()
             if self._timer is not None:
                 self._timer.cancel()
-            self._unseen_bytes = 0
+            self._unmeasured_bytes = 0
             self._timer = None
             if self._now_s() - self._refreshed_s >= REFRESH_S:
                 self._refresh()
@@ -129,7 +132,7 @@ class MemoryMonitor:
 
     def _refresh(self) -> None:
         self._refreshed_s = self._now_s()
-        self._follow_limit()
+        self._reload_limit()
         members = self._state.applier.membership.members
         self._plans = {member_id: plan for member_id, plan in self._plans.items() if member_id in members}
         self._jobs.start("asking for the members' memory limits", self._ask_all)
@@ -137,7 +140,7 @@ class MemoryMonitor:
             settle = partial(this_scheduler().run, self._budget.settle(), Priority.UPKEEP)
             self._jobs.start("crediting freed memory", settle)
 
-    def _follow_limit(self) -> None:
+    def _reload_limit(self) -> None:
         memory = self._memory
         if memory.follow_limit():
             log.info("the memory limit has changed to %d MiB", memory.container_bytes >> 20)
@@ -167,7 +170,7 @@ class MemoryMonitor:
             memory.inherit(self._effective.inherited_bytes)
             memory.has_changed.set()
             budget.measure()
-        self._find_smallest()
+        self._use_smallest_plan()
         memory.lend()
         # The caches give way to data and clients.
         room_bytes = max(memory.data_plan.soft_limit - uncached_bytes, 0)
@@ -180,14 +183,14 @@ class MemoryMonitor:
         size_bytes = -(-self._memory.inherited_bytes // 2**20) * 2**20
         path = self._state_path()
         inheritance = Inheritance(self._start_limit_bytes, size_bytes)
-        if (path, inheritance) != (self._saved_path, self._saved):
+        if (path, inheritance) != (self._saved_path, self._saved_inheritance):
             self._saved_path = path
-            self._saved = inheritance
+            self._saved_inheritance = inheritance
             # If this fails, as on a full disk, the next start decides again.
             self._state.thread.submit(partial(write_inheritance, path, inheritance), lambda _: None)
 
     async def _answer(self, payload: bytes) -> bytes:
-        self._follow_limit()
+        self._reload_limit()
         plan = self._effective.plan
         if payload != _WITH_SHARES:
             return b"%d" % plan.limit
@@ -204,10 +207,10 @@ class MemoryMonitor:
         except KvError as error:
             if error.code is not StatusCode.UNKNOWN:
                 return
-            self._plans[member_id] = None
+            self._plans[member_id] = None  # its version doesn't know this call
         else:
             self._take_answer(member_id, *map(int, answer.split()))
-        if self._find_smallest():
+        if self._use_smallest_plan():
             self._memory.has_changed.set()
 
     def _take_answer(
@@ -230,11 +233,11 @@ class MemoryMonitor:
         used_bytes = self._replan()
         container = plan_for(memory.container_bytes, memory.inherited_bytes)
         if used_bytes > largest_process(container.limit) and budget.needed_bytes > container.capacity:
-            self._follow_limit()
+            self._reload_limit()
             if memory.container_bytes == container.limit:
                 raise too_little_memory(budget.needed_bytes, container.limit)
 
-    def _find_smallest(self) -> bool:
+    def _use_smallest_plan(self) -> bool:
         """Give the budget the plan with the least memory for data.  Return whether that has changed."""
         budget = self._budget
         before = self._budget.plan
@@ -256,16 +259,16 @@ class MemoryMonitor:
     def _warn(self) -> None:
         budget = self._budget
         level = (budget.is_low, budget.is_full)
-        if level > self._warned or (budget.is_low and self._now_s() - self._warned_s >= WARN_S):
+        if level > self._warned_level or (budget.is_low and self._now_s() - self._warned_s >= WARN_S):
             log.warning(
                 "%s: %s",
                 "memory is full, so what keeps growing is refused" if budget.is_full else "memory is low",
                 budget.warning,
                 extra={"clients": [client.decode() for client, _ in budget.heaviest()[:3]]},
             )
-            self._warned = level
+            self._warned_level = level
             self._warned_s = self._now_s()
         # With a margin, so that data hovering at the threshold doesn't flood the log.
-        elif any(self._warned) and budget.needed_bytes < budget.plan.warning - budget.plan.spare:
+        elif any(self._warned_level) and budget.needed_bytes < budget.plan.warning - budget.plan.spare:
             log.info("the data has enough memory again")
-            self._warned = level
+            self._warned_level = level

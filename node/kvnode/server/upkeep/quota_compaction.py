@@ -46,7 +46,7 @@ POLL_INTERVAL_S: Final = 0.1
 #: Start making room above this fraction of the quota or of the memory for data.  The rest is for writes that
 #: arrive meanwhile.
 THRESHOLD_SHARE: Final = 0.7
-#: Rewrite the state if the files exceed the records by this part of the quota.
+#: Rewrite the state if the files exceed the records by this fraction of the quota.
 GARBAGE_SHARE: Final = 0.15
 
 log = logging.getLogger(__name__)
@@ -93,7 +93,7 @@ class QuotaCompaction:
         #: The revision to which the state was compacted when it was last rewritten.
         self._rewritten_revision = 0
         #: A fingerprint of the state at the last search that found too few deletions, to avoid repeating it.
-        self._searched: dict[Shortage, tuple[int, int]] = {}
+        self._failed_searches: dict[Shortage, tuple[int, int]] = {}
 
     @property
     def _quota_bytes(self) -> int:
@@ -117,17 +117,17 @@ class QuotaCompaction:
         self._budget.measure()
         # If the write waited for a slow compaction, report the lack of memory.  A timeout error would tell
         # the client neither the cause nor that nothing was written.
-        is_refused = shortage is Shortage.MEMORY and self._is_worth_waiting
+        is_refused = shortage is Shortage.MEMORY and self._awaits_compaction
         self._waiting[shortage].pop(key).done(self._budget.refusal() if is_refused else RequestTimeoutError())
 
     async def keep_room(self) -> None:
         """Make room whenever the data nears its quota or memory limit.  Sleep while nothing changes."""
         while True:
             self._has_work.clear()
-            has_worked = await self._serve(Shortage.QUOTA, self._free_quota)
-            has_worked |= await self._serve(Shortage.MEMORY, self._free_memory)
+            made_progress = await self._serve(Shortage.QUOTA, self._free_quota)
+            made_progress |= await self._serve(Shortage.MEMORY, self._free_memory)
             await asyncio.sleep(0 if any(self._waiting.values()) else on_beat(POLL_INTERVAL_S))
-            if not (has_worked or self._state.applier.alarms.has_no_space):
+            if not (made_progress or self._state.applier.alarms.has_no_space):
                 await self._has_work.wait()
 
     async def _serve(self, shortage: Shortage, free: Callable[[], Awaitable[bool]]) -> bool:
@@ -135,27 +135,27 @@ class QuotaCompaction:
         loop = asyncio.get_running_loop()
         waiting = self._waiting[shortage]
         was_urgent = bool(waiting)
-        has_worked = await free()
+        made_progress = await free()
         for intent, done, timer in waiting.values():
             timer.cancel()
             fits = (
                 self._state.has_room_for(intent) if shortage is Shortage.QUOTA else not self._budget.is_full
             )
-            if fits or has_worked or not was_urgent:
+            if fits or made_progress or not was_urgent:
                 loop.call_soon(done, None)
             elif shortage is Shortage.QUOTA:
                 loop.call_soon(self._disk.over_quota, done)
             else:
                 loop.call_soon(done, self._budget.refusal())
         waiting.clear()
-        return has_worked
+        return made_progress
 
     async def _free_memory(self) -> bool:
         budget = self._budget
         is_urgent = bool(self._waiting[Shortage.MEMORY])
         if self._state.applier.store.is_compacting:
             if is_urgent:  # a client's compaction counts too
-                await wait_until(lambda: not self._is_worth_waiting, math.inf)
+                await wait_until(lambda: not self._awaits_compaction, math.inf)
                 budget.measure()
             return is_urgent
         if is_urgent:
@@ -173,7 +173,7 @@ class QuotaCompaction:
         return await self._compact(target, "memory is short")
 
     @property
-    def _is_worth_waiting(self) -> bool:
+    def _awaits_compaction(self) -> bool:
         """Whether writes wait for a running compaction to free memory.  They may fit before it ends."""
         is_needed = bool(self._waiting[Shortage.MEMORY]) and self._budget.is_full
         return is_needed and self._state.applier.store.is_compacting
@@ -187,7 +187,8 @@ class QuotaCompaction:
         target = self._middle_revision()
         history_bytes = budget.footprint.old_versions + budget.footprint.deleted_keys
         freed_bytes = history_bytes * (target - oldest) // max(store.current_revision - oldest, 1)
-        # When memory is full, even a little history can get a light writer refused, so small gains count.
+        # When memory is full, even a little history can block a client that writes little, so small gains
+        # count.
         room_bytes = max(budget.plan.data - budget.needed_bytes, budget.room_bytes // LIGHT_PARTS**2)
         return target if freed_bytes * LIGHT_PARTS > room_bytes else 0
 
@@ -198,7 +199,9 @@ class QuotaCompaction:
         if not footprint.deleted_keys or footprint.deleted_keys + footprint.old_versions < min_bytes:
             return 0
         fingerprint = footprint.deleted_keys, budget.plan.data
-        return await self._search(Shortage.MEMORY, fingerprint, min_bytes, min_bytes + budget.plan.spare)
+        return await self._search_deletions(
+            Shortage.MEMORY, fingerprint, min_bytes, min_bytes + budget.plan.spare
+        )
 
     async def _free_quota(self) -> bool:
         state = self._state
@@ -206,23 +209,23 @@ class QuotaCompaction:
         waiting = self._waiting[Shortage.QUOTA]
         if not quota_bytes:
             return bool(waiting)
-        usual_bytes = quota_bytes * THRESHOLD_SHARE
-        threshold_bytes = max(self._threshold_bytes, usual_bytes)
+        default_threshold = quota_bytes * THRESHOLD_SHARE
+        threshold_bytes = max(self._threshold_bytes, default_threshold)
         is_urgent = bool(waiting) or state.applier.alarms.has_no_space
-        has_worked = False
-        if waiting or state.db_size_bytes >= (usual_bytes if is_urgent else threshold_bytes):
-            has_worked = await self._make_room(is_urgent=is_urgent)
+        made_progress = False
+        if waiting or state.db_size_bytes >= (default_threshold if is_urgent else threshold_bytes):
+            made_progress = await self._make_room(is_urgent=is_urgent)
             threshold_bytes = math.inf
         # If live data takes most of the quota, don't retry every few writes: wait until a quarter of the
         # remaining room is used.
         self._threshold_bytes = min(threshold_bytes, (3 * state.db_size_bytes + quota_bytes) / 4)
-        return has_worked
+        return made_progress
 
     async def _make_room(self, *, is_urgent: bool) -> bool:
         """Free garbage, or else the older half of the history.  Return False if there was neither."""
         state = self._state
         await self._wait_for_maintenance()
-        # A client's compaction, or that of another member, may have been enough.
+        # A client's compaction, or another member's, may have been enough.
         if await self._rewrite(self._quota_bytes * GARBAGE_SHARE):
             return True
         if not self._waiting[Shortage.QUOTA] and state.db_size_bytes < self._quota_bytes * THRESHOLD_SHARE:
@@ -253,25 +256,25 @@ class QuotaCompaction:
         if not self._waiting[Shortage.QUOTA] and self._state.db_size_bytes < quota_bytes * QUOTA_FREE_PART:
             return 0
         min_bytes = store.retained_bytes - quota_bytes * QUOTA_FREE_PART
-        wanted_bytes = store.retained_bytes - quota_bytes * THRESHOLD_SHARE
-        return await self._search(
-            Shortage.QUOTA, (store.current_revision, quota_bytes), min_bytes, wanted_bytes
+        target_bytes = store.retained_bytes - quota_bytes * THRESHOLD_SHARE
+        return await self._search_deletions(
+            Shortage.QUOTA, (store.current_revision, quota_bytes), min_bytes, target_bytes
         )
 
-    async def _search(
-        self, shortage: Shortage, fingerprint: tuple[int, int], min_bytes: float, wanted_bytes: float
+    async def _search_deletions(
+        self, shortage: Shortage, fingerprint: tuple[int, int], min_bytes: float, target_bytes: float
     ) -> int:
         """Return how far to compact so that deleted keys make room for writes, or 0 if they can't.
 
         A full store creates no new revisions, so its deletions would never age out of the protected range.
         """
-        if fingerprint == self._searched.get(shortage) or not self._may_compact:
+        if fingerprint == self._failed_searches.get(shortage) or not self._may_compact:
             return 0
-        steps = _freed_by_deletions(self._state.applier.store, shortage, wanted_bytes)
+        steps = _freed_by_deletions(self._state.applier.store, shortage, target_bytes)
         revision, freed_bytes = await this_scheduler().run(steps, Priority.UPKEEP)
         if revision and freed_bytes > min_bytes:
             return revision
-        self._searched[shortage] = fingerprint
+        self._failed_searches[shortage] = fingerprint
         return 0
 
     @property
@@ -314,15 +317,16 @@ class QuotaCompaction:
         return True
 
 
-def _freed_by_deletions(store: Store, shortage: Shortage, wanted_bytes: float) -> Steps[tuple[int, int]]:
-    """Sum what compacting deleted keys would free, up to ``wanted_bytes``.  Return (revision, sum)."""
+def _freed_by_deletions(store: Store, shortage: Shortage, target_bytes: float) -> Steps[tuple[int, int]]:
+    """Sum what compacting deleted keys would free, up to ``target_bytes``.  Return (revision, sum)."""
     start, stop = (revision_key(bound + 1, 0) for bound in (store.compact_revision, store.current_revision))
     revision = freed_bytes = 0
-    for seen, (db_key, outline, _) in enumerate(store.engine.outlines(start, stop), 1):
+    # An outline is a record without its large value, so no value file is read here.
+    for seen, (db_key, record, _) in enumerate(store.engine.outlines(start, stop), 1):
         if not is_seal_key(db_key):
-            key = key_of_record(outline)
+            key = key_of_record(record)
             packed = parse_key(db_key)
-            if revision and freed_bytes >= wanted_bytes:
+            if revision and freed_bytes >= target_bytes:
                 break
             is_deleted = is_tombstone(packed) or not store.index.latest(key)
             if is_deleted and (previous := store.index.previous(key, packed)):

@@ -1,4 +1,4 @@
-"""The background work for the quotas of prefixes."""
+"""Background jobs for per-prefix quotas."""
 
 import asyncio
 import logging

@@ -88,10 +88,10 @@ class Snapshots:
         self._transport = transport
         self._stats = stats
         self._loop = asyncio.get_running_loop()
-        self._sending: dict[int, asyncio.Task[None]] = {}
+        self._send_tasks: dict[int, asyncio.Task[None]] = {}
         self._sent_index: dict[int, Index] = {}
-        self._for_readers = ReaderSnapshots()
-        self._receiving = asyncio.Lock()
+        self._replica_throttle = ReaderSnapshots()
+        self._receive_lock = asyncio.Lock()
         #: The transfers that hold this lock or wait for it, each with its sender's term.
         self._transfers: dict[asyncio.Timeout, Term] = {}
         #: Does all work on a received state until the state is installed or deleted.  So the event loop never
@@ -99,19 +99,19 @@ class Snapshots:
         self._thread = StorageThread(self._loop, "kvnode-received")
         #: Reads the chunks for clients and peers.  Only one thread, because the event loop may have to wait
         #: 5 ms for the GIL for every thread that computes.
-        self._reader = ThreadPoolExecutor(1, "kvnode-snapshot-reader")
+        self._read_thread = ThreadPoolExecutor(1, "kvnode-snapshot-reader")
         #: Set while the core installs a received state.
-        self._installed: asyncio.Future[None] | None = None
+        self._install_done: asyncio.Future[None] | None = None
         #: The current database and its generation.
-        self._current: tuple[Engine, str] = (state.applier.engine, generation)
+        self._current_database: tuple[Engine, str] = (state.applier.engine, generation)
         #: The databases that an installed snapshot has replaced.
-        self._replaced: list[tuple[Engine, str]] = []
+        self._replaced_databases: list[tuple[Engine, str]] = []
         #: Number of open snapshots.  No replaced database is closed while there are any.
         self._open_count = 0
 
     @property
     def is_receiving(self) -> bool:
-        return self._receiving.locked()
+        return self._receive_lock.locked()
 
     # Sending.
 
@@ -158,25 +158,25 @@ class Snapshots:
             raise TooManyRequestsError
         begun_s = self._loop.time()
         snapshot = self.open(CLIENT_CHUNK_BYTES, as_etcd, is_backup=True)
-        left = None if as_etcd else snapshot.size_bytes
+        remaining_bytes = None if as_etcd else snapshot.size_bytes
         with self._chunks_of(snapshot) as chunks:
             async for chunk in chunks:
                 if not chunk:
                     continue
-                if left is None:
+                if remaining_bytes is None:
                     meta = newest_meta(chunk)
                     assert meta is not None
-                    left = meta.size_bytes
-                left = max(left - len(chunk), 0)
-                yield chunk, left
+                    remaining_bytes = meta.size_bytes
+                remaining_bytes = max(remaining_bytes - len(chunk), 0)
+                yield chunk, remaining_bytes
         self._stats.snapshot_s.observe(self._loop.time() - begun_s)
 
     @contextmanager
     def _chunks_of(self, snapshot: OpenSnapshot) -> Iterator[AsyncIterator[bytes]]:
-        """Read a snapshot in ``_reader``.  Close it at the end, once that thread no longer uses it."""
+        """Read a snapshot in ``_read_thread``.  Close it at the end, once that thread no longer uses it."""
 
         def read() -> asyncio.Future[bytes | None]:
-            return self._loop.run_in_executor(self._reader, next, snapshot.chunks, None)
+            return self._loop.run_in_executor(self._read_thread, next, snapshot.chunks, None)
 
         reading = read()
 
@@ -194,9 +194,11 @@ class Snapshots:
     def send(self, message: InstallSnapshot) -> None:
         """Stream the current state to the peer that ``message`` is for."""
         # Ask the task itself: the core may want the next snapshot before a done callback would have run.
-        task = self._sending.get(message.to_id)
+        task = self._send_tasks.get(message.to_id)
         if task is None or task.done():
-            self._sending[message.to_id] = self._loop.create_task(self._send(message), name="send snapshot")
+            self._send_tasks[message.to_id] = self._loop.create_task(
+                self._send(message), name="send snapshot"
+            )
 
     def sent_index(self, member_id: MemberId) -> Index:
         """Return the index of the state last sent to this member, even if it is still being sent, or 0."""
@@ -204,21 +206,23 @@ class Snapshots:
 
     async def _send(self, message: InstallSnapshot) -> None:
         if self._state.applier.membership.is_reader(message.to_id):
-            is_sent = await self._for_readers.in_turn(message.to_id, partial(self._try_if_needed, message))
+            is_sent = await self._replica_throttle.in_turn(
+                message.to_id, partial(self._try_send_if_needed, message)
+            )
         else:
-            is_sent = await self._try(message)
+            is_sent = await self._try_send(message)
         self._consensus.node.report_snapshot(message.to_id, is_sent)
         self._consensus.wake()
 
-    async def _try_if_needed(self, message: InstallSnapshot) -> bool:
-        """Like ``_try``, unless the reader was removed or the term ended while it waited for its turn."""
+    async def _try_send_if_needed(self, message: InstallSnapshot) -> bool:
+        """Like ``_try_send``, unless the read replica was removed or the term ended during the wait."""
         status = self._consensus.node.status()
         progress = status.progress.get(message.to_id)
         if status.term != message.term or progress is None or progress.state is not ProgressState.SNAPSHOT:
             return False
-        return await self._try(message)
+        return await self._try_send(message)
 
-    async def _try(self, message: InstallSnapshot) -> bool:
+    async def _try_send(self, message: InstallSnapshot) -> bool:
         """Send the state once.  Return whether it has arrived."""
         begun_s = self._loop.time()
         peer = self._stats.peer(message.to_id)
@@ -294,10 +298,10 @@ class Snapshots:
             del self._transfers[transfer]
 
     async def _receive(self, message: InstallSnapshot, chunks: AsyncIterator[bytes]) -> None:
-        async with self._receiving:
-            if self._installed is not None:
+        async with self._receive_lock:
+            if self._install_done is not None:
                 # The connection of an earlier transfer broke while its state was being installed.
-                await asyncio.shield(self._installed)
+                await asyncio.shield(self._install_done)
             if message.metadata.index <= self._state.applier.applied_index:
                 self._consensus.step(message)
                 return
@@ -308,8 +312,8 @@ class Snapshots:
                 self._discard(staged.engine, staged.generation)
                 return
             # Wait, however slow the disk is: the log will refer to this state, so it must not be deleted.
-            self._installed = self._loop.create_future()
-            await asyncio.shield(self._installed)
+            self._install_done = self._loop.create_future()
+            await asyncio.shield(self._install_done)
 
     async def _stage(self, metadata: SnapshotMetadata, chunks: AsyncIterator[bytes]) -> StagedState:
         """Write a received snapshot to a new database, and return once it can replace the state."""
@@ -388,18 +392,18 @@ class Snapshots:
     def installed(self, staged: StagedState) -> None:
         """Retire the database that the received state has replaced."""
         log.info("continuing from the leader's snapshot at index %d", self._state.applier.applied_index)
-        self._replaced.append(self._current)
-        self._current = (staged.engine, staged.generation)
+        self._replaced_databases.append(self._current_database)
+        self._current_database = (staged.engine, staged.generation)
         self._delete_replaced()
         self._stats.is_installing_snapshot = False
-        installed, self._installed = self._installed, None
+        installed, self._install_done = self._install_done, None
         if installed is not None:
             installed.set_result(None)
 
     def _delete_replaced(self) -> None:
-        if self._open_count or not self._replaced:
+        if self._open_count or not self._replaced_databases:
             return
-        replaced, self._replaced = self._replaced, []
+        replaced, self._replaced_databases = self._replaced_databases, []
 
         def delete() -> None:
             # Only these: the next snapshot may be arriving already.
@@ -410,10 +414,10 @@ class Snapshots:
         # Queued after the work that the thread still has to do with the old engine.
         self._state.thread.submit(delete, lambda _: None)
 
-    # The end.
+    # Shutdown.
 
     async def cancel(self) -> None:
-        tasks = list(self._sending.values())
+        tasks = list(self._send_tasks.values())
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -423,5 +427,5 @@ class Snapshots:
         await asyncio.to_thread(self._thread.close)
         await wait_until(lambda: self._open_count == 0, CLOSE_S)
         if self._open_count == 0:
-            for engine, _ in (self._current, *self._replaced):
+            for engine, _ in (self._current_database, *self._replaced_databases):
                 engine.close()

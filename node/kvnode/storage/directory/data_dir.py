@@ -1,6 +1,6 @@
 """The data directory, which gives a process its identity as a member.
 
-At its top::
+At its top level::
 
     lock                 held by flock while a process uses the directory
     restoring            a restore has begun, and not ended
@@ -18,11 +18,13 @@ The data, where ``layout`` places them::
     state-<generation>/  LevelDB: the state; its ``values`` has hard links to log segments with large values
 
 The checks decide whether this process may be this member.  A member whose votes are counted can lose
-acknowledged writes if it starts with an empty or foreign disk (Raft thesis 11.2 on lost disks).  So every
-doubt raises an error, and never leads to a fresh start.  Files with other names are left alone, as in etcd.
+acknowledged writes if it starts with an empty or foreign disk (Raft thesis 11.2 on lost disks).  So any
+unclear case raises an error, and never leads to a fresh start.  Files with other names are left alone, as in
+etcd.
 
-A snapshot is received into a new generation while the old one stays in use.  One synced batch of the log then
-switches to the new one.  The next start deletes all generations that the log does not name.
+A *generation* is one numbered copy of the state database.  A snapshot is received into a new generation while
+the old one stays in use.  One synced batch of the log then switches to the new one.  The next start deletes
+all generations that the log does not name.
 """
 
 import os
@@ -147,7 +149,7 @@ class DataDirectory:
     Args:
         path: Created with mode 0700 if it does not exist.
         engines: Creates and opens the databases.
-        wal_dir: Where to keep the log, if not in ``path``, for example on a disk of its own.
+        wal_dir: Where to keep the log, if not in ``path``, for example on a separate disk.
 
     Raises:
         DataDirectoryLockedError: Another process uses it, or ``wal_dir``.
@@ -162,17 +164,17 @@ class DataDirectory:
         #: The log's database and its owner, once they are open.
         self._log_engine: LogEngine | None = None
         self._owner: LogOwner | None = None
-        with ExitStack() as held:
-            held.callback(os.close, _lock(self.path, _LOCK, os.O_RDWR | os.O_CREAT))
+        with ExitStack() as cleanup:
+            cleanup.callback(os.close, _lock(self.path, _LOCK, os.O_RDWR | os.O_CREAT))
             # Two data directories may name the same log.
-            held.callback(os.close, _lock(wal_dir or self.path, ".", os.O_RDONLY))
+            cleanup.callback(os.close, _lock(wal_dir or self.path, ".", os.O_RDONLY))
             try:
-                self.paths = self._resolve_layout(held)
+                self.paths = self._resolve_layout(cleanup)
             except OSError as error:
                 raise DataDirectoryError(
                     str(error.filename or path), f"can't be used: {error.strerror}"
                 ) from error
-            self._held = held.pop_all()
+            self._cleanup = cleanup.pop_all()
 
     def __enter__(self) -> "DataDirectory":
         return self
@@ -182,26 +184,26 @@ class DataDirectory:
 
     def close(self) -> None:
         """Release the directory for other processes.  Idempotent."""
-        self._held.close()
+        self._cleanup.close()
 
     def watch_crashes(self) -> None:
         """Check the data if the last run crashed, and record a crash of this one; see ``crashes``."""
         check_after_crash(self.paths)
-        report_crashes(self.path, self._held)
+        report_crashes(self.path, self._cleanup)
 
     # Paths.
 
     def use_member_folder(self) -> None:
         """Keep the data in the folder ``member`` from now on.  No database may be open."""
         make_directory(self.path / layout.HOME, 0o700)
-        self.paths = self._resolve_layout(self._held)
+        self.paths = self._resolve_layout(self._cleanup)
 
-    def _resolve_layout(self, held: ExitStack) -> DataPaths:
+    def _resolve_layout(self, cleanup: ExitStack) -> DataPaths:
         paths = DataPaths.of(self.path)
         _refuse_foreign_links(paths)
         if paths.is_nested and not self._is_home_locked:
             # Two containers may share only the folder `member`.
-            held.callback(os.close, _lock(paths.home, ".", os.O_RDONLY))
+            cleanup.callback(os.close, _lock(paths.home, ".", os.O_RDONLY))
             self._is_home_locked = True
             _refuse_two_stores(paths)
         return move_into_home(paths)
@@ -263,14 +265,14 @@ class DataDirectory:
             return None
         if not self._generations():
             raise DataDirectoryLostError(str(self.path), f"the state of {identity} is missing")
-        if not is_directory(self._log_path) and not self._log_left_inside():
+        if not is_directory(self._log_path) and not self._segments_outside_wal_dir():
             raise DataDirectoryLostError(
                 str(self._log_path), f"the log of {identity} is missing; check --wal-dir"
             )
         return identity
 
     def mark_removed(self) -> None:
-        """Mark the directory as that of a removed member, so that no process uses it again."""
+        """Record that the member was removed, so that no process uses the directory again."""
         # `kubeadm reset` empties the directory while the member still runs, and the next `kubeadm join` needs
         # it to stay empty.
         if self.paths.entry(IDENTITY).exists():
@@ -478,7 +480,7 @@ class DataDirectory:
         with closing(self._engines.state(path, create=False)) as state:
             if mismatch := mismatch_of(log, state, identity.cluster_id):
                 raise self._foreign_log(identity, mismatch)
-            if read_seal(state).index <= GENESIS_INDEX and is_used(log) and self._log_left_inside():
+            if read_seal(state).index <= GENESIS_INDEX and is_used(log) and self._segments_outside_wal_dir():
                 raise self._foreign_log(identity, f"that data is new, and its log is {self.paths.entry(LOG)}")
             check_position(log, state, self._log_path)
         owner = owner or LogOwner.new(identity.cluster_id, identity.member_id)
@@ -486,12 +488,12 @@ class DataDirectory:
         return owner
 
     def _foreign_log(self, identity: Identity, reason: str) -> DataDirectoryForeignError:
-        advice = "; after a restore, --wal-dir must be empty" if self._log_left_inside() else ""
+        advice = "; after a restore, --wal-dir must be empty" if self._segments_outside_wal_dir() else ""
         return DataDirectoryForeignError(
             str(self._log_path), f"is not the log of {identity} in {self.path}: {reason}{advice}"
         )
 
-    def _log_left_inside(self) -> list[Path]:
+    def _segments_outside_wal_dir(self) -> list[Path]:
         """Return the segments of a log in the data directory, if the log should be elsewhere."""
         inside = self.paths.entry(LOG)
         return [] if os.path.realpath(inside) == os.path.realpath(self._log_path) else segment_files(inside)
@@ -499,7 +501,7 @@ class DataDirectory:
     def _move_log_to_wal_dir(self) -> None:
         """Move the log of a directory that was restored without ``--wal-dir``."""
         follow_moved_link(self.paths, self._log_path)
-        segments = self._log_left_inside()
+        segments = self._segments_outside_wal_dir()
         if not segments or segment_files(self._log_path):
             return
         inside = self.paths.entry(LOG)

@@ -1,6 +1,6 @@
 """Records the extra memory that a store gets if it was too large at its restore or upgrade.
 
-``server.memory.effective_plan`` decides the amount.  The file has two decimal numbers, and lies in the
+``server.memory.effective_plan`` decides the amount.  The file has two decimal numbers.  It is in the
 state's directory, so a restored store has none.
 """
 
@@ -15,7 +15,7 @@ _FILE: Final = "inherited-memory"
 
 
 class Inheritance(NamedTuple):
-    #: The memory limit for which it was decided.
+    #: The memory limit for which ``size_bytes`` was granted.
     limit_bytes: int
     size_bytes: int
 

@@ -7,7 +7,7 @@ because the manual of 0.4.0 says to delete ``member`` after an import from etcd.
 
 A nested directory may have real entries at its top level too: they have not been moved yet, or an earlier
 version has written them.  But archiving tools also turn symlinks into copies, empty folders, short files or
-other symlinks.  None of those may hide the data in ``HOME``.
+other symlinks.  None of these substitutes may hide the data in ``HOME``.
 """
 
 import filecmp
@@ -74,7 +74,13 @@ class DataPaths:
                 raise
             return cls(root, root)  # An imported folder may belong to etcd's user.
         return cls(
-            root, home, frozenset(top.name for top in entries_in(root) if _overrides(top, home / top.name))
+            root,
+            home,
+            frozenset(
+                top_entry.name
+                for top_entry in entries_in(root)
+                if _overrides(top_entry, home / top_entry.name)
+            ),
         )
 
     @property
@@ -97,10 +103,14 @@ class DataPaths:
         return [link for link in links if link.exists() and not (self.root / HOME / link.name).exists()]
 
     def has_two_stores(self) -> bool:
-        """Whether the data at the top and those in ``HOME`` are neither parts nor copies of one store."""
-        tops = [top for top in entries_in(self.root) if has_data(top) and not _is_rewritten_link(top)]
-        for top in tops:
-            first, second = _head_file(top), _head_file(self.home / top.name)
+        """Whether the top-level data and the data in ``HOME`` are neither parts nor copies of one store."""
+        tops = [
+            top_entry
+            for top_entry in entries_in(self.root)
+            if has_data(top_entry) and not _is_rewritten_link(top_entry)
+        ]
+        for top_entry in tops:
+            first, second = _head_file(top_entry), _head_file(self.home / top_entry.name)
             if first and second and not filecmp.cmp(first, second, shallow=False):
                 return True
         states = [path for path in (*tops, *entries_in(self.home)) if _STATE.fullmatch(path.name)]
@@ -146,12 +156,12 @@ def _is_rewritten_link(path: Path) -> bool:
     return path.is_symlink() and path.readlink().match(f"{HOME}/{path.name}")
 
 
-def _overrides(top: Path, inner: Path) -> bool:
+def _overrides(top_entry: Path, home_entry: Path) -> bool:
     """Whether to use an entry at the top instead of the one in ``HOME``."""
-    if is_link_text(top):
+    if is_link_text(top_entry):
         return False
-    if not inner.exists():
+    if not home_entry.exists():
         return True
-    if _is_rewritten_link(top):
+    if _is_rewritten_link(top_entry):
         return False
-    return has_data(top) and not has_data(inner) if inner.is_dir() else top.is_file()
+    return has_data(top_entry) and not has_data(home_entry) if home_entry.is_dir() else top_entry.is_file()

@@ -3,8 +3,8 @@
 The two can be separated: by ``--wal-dir``, by a restore, or by a copy.  So the log has a record that names
 its owner, and the directory of each state generation has the same bytes in a file.
 
-Version 0.1.0 doesn't write, read or delete either of them.  So any state may lack the file.  Such a state is
-compared with the log by its content, and then gets the file.  The record is always written first.
+Version 0.1.0 doesn't write, read or delete the record or the file.  So any state may lack the file.  Such a
+state is compared with the log by its content, and then gets the file.  The record is always written first.
 """
 
 import secrets

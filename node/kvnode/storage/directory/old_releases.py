@@ -1,6 +1,7 @@
 """Keeps a nested data directory usable for versions up to 0.4.0, which expect the data at its top.
 
-They find a symbolic link there for each entry; see ``layout``.  This version needs none of the links.
+A nested directory has its data in the subfolder ``HOME`` (see ``layout``).  For those versions, the top level
+has a symbolic link to each entry.  This version needs none of the links.
 """
 
 import logging
@@ -31,7 +32,7 @@ def move_into_home(paths: DataPaths) -> DataPaths:
     for top in entries_in(paths.root) if paths.is_nested else ():
         with suppress(OSError):  # It is a mount point, or the disk is full.
             if top.name not in paths.at_top:
-                _clear(top, paths.root)
+                _remove_link_substitute(top, paths.root)
             elif not top.is_symlink():
                 if (inner := paths.home / top.name).is_dir():
                     _set_aside(inner, paths.root)
@@ -78,7 +79,7 @@ def follow_moved_link(paths: DataPaths, moved: Path) -> None:
     update_links(paths)
 
 
-def _clear(top: Path, root: Path) -> None:
+def _remove_link_substitute(top: Path, root: Path) -> None:
     """Remove or set aside whatever an archiving tool has put in the place of one of our symlinks."""
     if top.name == LOG and top.is_dir() and not has_data(top):
         top.rmdir()  # Only if it is empty: people also use this name for `--log-outputs`.

@@ -17,7 +17,7 @@ Where plyvel or LevelDB differ from the engine protocol, and what this module do
 
 Large values stay in the Raft log's files, and their records hold a *reference* (``values.files``).  An
 *outline* is a record without its large value.  A *pin* keeps the values that a reader may need from being
-freed.
+freed.  A *seal* is the commit record of a write batch.
 """
 
 import os
@@ -107,7 +107,7 @@ STATE_OPTIONS: Final = LevelDbOptions(
 #: An outline also lacks the tag and the length of the value, which take at least this much.
 _FIELD_BYTES: Final = 3
 #: Scanning this many bytes of a table takes less time than a ``get``.
-_SCANNED_BYTES: Final = 1000
+_SCAN_BYTES_PER_GET: Final = 1000
 #: When values move into LevelDB, a write ends at this many bytes, or after ``PREFETCH_RECORDS`` values.
 _MOVED_BYTES: Final = 256 << 10
 
@@ -181,7 +181,7 @@ class LevelDbBatch:
 
 
 class LevelDbEngine(LevelDbView):
-    """A LevelDB database in a directory of its own.
+    """A LevelDB database in its own directory.
 
     Args:
         path: The directory.
@@ -198,10 +198,10 @@ class LevelDbEngine(LevelDbView):
     __slots__ = (
         "_compact_bytes",
         "_db",
-        "_deleted_at",
         "_failure",
         "_garbage_bytes",
         "_info_log",
+        "_last_deletion",
         "_syncer",
         "_write_batch",
         "_write_buffer_bytes",
@@ -240,10 +240,10 @@ class LevelDbEngine(LevelDbView):
         #: The size of deleted records that LevelDB may still have, by bucket; see ``garbage``.
         self._garbage_bytes: Counter[int] = Counter()
         #: The last result of ``record_deletions``, or 0 if ``free_space`` has looked for garbage since.
-        self._deleted_at = 0
+        self._last_deletion = 0
         self.moved_revision = 0
         if not create:
-            with suppress(StorageCorruptError):  # whoever reads the seal reports it
+            with suppress(StorageCorruptError):  # the next ``read_seal`` reports it
                 discard_unsealed(self)
         if not create and log is not None:
             seal = read_seal(self)
@@ -274,7 +274,7 @@ class LevelDbEngine(LevelDbView):
         if batch.deleted_from or batch.garbage_bytes:
             self._values.located.forget(batch.released)
             self._garbage_bytes.update(batch.garbage_bytes)
-            self._deleted_at = self._values.record_deletions(batch.deleted_from)
+            self._last_deletion = self._values.record_deletions(batch.deleted_from)
         if sync:
             self.sync()
         if self.on_write is not None:
@@ -351,7 +351,7 @@ class LevelDbEngine(LevelDbView):
         if not keys or self._stored(keys[-1]) is None:
             return
         # Revisions don't tell how far apart records are, because those between them may be compacted.
-        room_bytes = len(keys) * _SCANNED_BYTES
+        room_bytes = len(keys) * _SCAN_BYTES_PER_GET
         if self._db.approximate_size(keys[0], keys[-1]) > room_bytes:
             return
         records = [b""] * len(keys)
@@ -372,7 +372,7 @@ class LevelDbEngine(LevelDbView):
 
     def free_space(self, *, values_only: bool = False, last_revision: int = 0) -> Steps[bool]:
         # The values come first: no batch may be open when that work begins.
-        had_values = yield from self._check_values(values_only, last_revision or sys.maxsize)
+        had_values = yield from self._free_deleted_values(values_only, last_revision or sys.maxsize)
         had_moves = yield from self._move_values(values_only, last_revision or sys.maxsize)
         had_values = had_values or had_moves
         if values_only:
@@ -382,21 +382,21 @@ class LevelDbEngine(LevelDbView):
 
     def _free_garbage(self) -> Steps[bool]:
         """Rewrite the parts of the database that have many deleted records."""
-        deleted_at = self._deleted_at
+        deleted_at = self._last_deletion
         # LevelDB would keep the records for an older snapshot, and might never merge their table again.
         if not deleted_at or self._values.has_pin_before(deleted_at):
             return False
         parts: list[Part] = []
         yield partial(self._find_garbage, self._garbage_bytes.copy(), parts)
         for part in parts:
-            if self._values.has_pin_before(self._deleted_at):
+            if self._values.has_pin_before(self._last_deletion):
                 return False
             freed: list[int] = []
             yield partial(self._rewrite, part, freed)
             for bucket in freed:
                 self._garbage_bytes.pop(bucket, 0)
-        if self._deleted_at == deleted_at:
-            self._deleted_at = 0
+        if self._last_deletion == deleted_at:
+            self._last_deletion = 0
         return bool(parts)
 
     def _find_garbage(self, garbage_bytes: Counter[int], parts: list[Part]) -> None:
@@ -412,7 +412,7 @@ class LevelDbEngine(LevelDbView):
             self._compact(part.start, part.stop)
             freed += part.buckets
 
-    def _check_values(self, is_thorough: bool, last_revision: int) -> Steps[bool]:
+    def _free_deleted_values(self, is_thorough: bool, last_revision: int) -> Steps[bool]:
         """Free the space of deleted values in the value files.  Return whether any file was due."""
         files = files_to_check(self._values, is_thorough, last_revision)
         if not files:
@@ -435,7 +435,7 @@ class LevelDbEngine(LevelDbView):
         return True
 
     def _move_values(self, is_thorough: bool, last_revision: int) -> Steps[bool]:
-        """Write the values of some files into LevelDB.  The next ``_check_values`` frees their space."""
+        """Copy some files' values into LevelDB.  The next ``_free_deleted_values`` frees their space."""
         with self._guard:
             table_bytes = self._db.approximate_size(b"", _AFTER_ALL_KEYS)
         files = files_to_move(self._values, table_bytes, is_thorough, last_revision)

@@ -1,4 +1,4 @@
-"""Turns LevelDB's errors into those of ``storage.errors``."""
+"""Turns LevelDB's errors into the exceptions in ``storage.errors``."""
 
 import errno
 import os

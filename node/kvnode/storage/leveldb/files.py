@@ -75,16 +75,16 @@ class RecordFile:
                 continue
             checksum, length, kind = _HEADER.unpack_from(data, at)
             end = at + _HEADER.size + length
-            checked = data[at + _HEADER.size - 1 : end]
+            checksummed = data[at + _HEADER.size - 1 : end]
             fits = end - at <= block_left and kind in ((_MIDDLE, _LAST) if parts else (_FULL, _FIRST))
             if fits and end > len(data):
-                self.ending = Ending.GARBLED if _ends_earlier(checked, checksum) else Ending.SHORT
+                self.ending = Ending.GARBLED if _ends_earlier(checksummed, checksum) else Ending.SHORT
                 return
-            if not fits or _masked(google_crc32c.value(checked)) != checksum:
+            if not fits or _masked(google_crc32c.value(checksummed)) != checksum:
                 has_zeros = _has_zeros(data, at, end if fits else at + _HEADER.size)
                 self.ending = Ending.ZEROS if has_zeros else Ending.GARBLED
                 return
-            parts.append(checked[1:])
+            parts.append(checksummed[1:])
             at = end
             if kind in (_FULL, _LAST):
                 yield b"".join(parts)
@@ -127,11 +127,11 @@ def _masked(crc: int) -> int:
     return ((crc >> 15 | crc << 17) + _CRC_MASK_DELTA) & 0xFFFFFFFF
 
 
-def _ends_earlier(checked: bytes, checksum: int) -> bool:
+def _ends_earlier(checksummed: bytes, checksum: int) -> bool:
     """Whether a prefix of a seemingly truncated record matches its CRC, so only its length is damaged."""
     crc = 0
-    for at in range(len(checked)):
-        crc = google_crc32c.extend(crc, checked[at : at + 1])
+    for at in range(len(checksummed)):
+        crc = google_crc32c.extend(crc, checksummed[at : at + 1])
         if _masked(crc) == checksum:
             return True
     return False

@@ -28,7 +28,7 @@ class Part(NamedTuple):
 
     start: bytes
     stop: bytes
-    #: Those of its buckets that have garbage.
+    #: The buckets in this range that have garbage.
     buckets: list[int]
 
 

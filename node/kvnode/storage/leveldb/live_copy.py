@@ -7,7 +7,7 @@ are inspected in a copy, which is made without the lock:
 - The manifest and the logs only grow, and are copied.  The manifest comes first, then the logs from the
   newest to the oldest, because a log that has a successor is complete.
 - Files with large values are hard-linked like tables, both before and after everything else is copied.  While
-  the copy has its link to one, the member frees no space in it.
+the copy has a link to such a file, the member frees no space in it.
 - LevelDB may delete obsolete files meanwhile.  If the manifest names a missing file, it is outdated, and the
   copy starts again.
 
@@ -88,18 +88,18 @@ def _copy_once(source: Path, target: Path) -> bool:
             shutil.copyfile(log, target / log.name)
         except FileNotFoundError:
             return False  # its content is in a table that our manifest doesn't name
-    wanted = Manifest(target / name).tables
+    expected_tables = Manifest(target / name).tables
     for file in list(target.iterdir()):
         if not _TABLE_NAME.fullmatch(file.name):
             continue
-        if int(file.stem) not in wanted:
+        if int(file.stem) not in expected_tables:
             # Our manifest doesn't name this table, so LevelDB would reuse its number for a new table
             # of the copy.  Through the hard link, it would overwrite the original.
             file.unlink()
-        wanted.discard(int(file.stem))
+        expected_tables.discard(int(file.stem))
     _forget_newest_values(source, target)
     _link_values(source, target)
-    return not wanted
+    return not expected_tables
 
 
 def _link_values(source: Path, target: Path) -> None:

@@ -45,7 +45,7 @@ def recover(path: Path) -> None:
     """
     file = manifest_of(path)
     if file is None:
-        return  # LevelDB reports this in better words
+        return  # LevelDB reports this with a better message
     manifest = Manifest(file)
     marker = read_marker(file)
     # Earlier logs are in tables.  LevelDB was about to delete them.
@@ -59,7 +59,7 @@ def recover(path: Path) -> None:
         ends[file] = max(manifest.end, marker[file.name].size_bytes if marker else 0)
     for torn, end in reversed(ends.items()):
         if end < torn.stat().st_size:
-            _cut(torn, end, is_unsynced=marker is not None)
+            _truncate(torn, end, is_unsynced=marker is not None)
 
 
 def _check_synced(file: Path, part: SyncedPart) -> None:
@@ -90,17 +90,19 @@ def _ends_of_logs(
     logs: list[Path], table_sequence: int, marker: dict[str, SyncedPart] | None
 ) -> dict[Path, int]:
     """Return the offset at which to truncate each log, oldest first; empty if all logs are intact."""
-    expected = 0
+    next_sequence = 0
     for at, file in enumerate(logs):
         records = RecordFile(file)
         # After an empty log, only the marker can tell that nothing was in it.
         may_be_first = at == 0 or file.name in (marker or ())
         for record in records:
             sequence, count = _BATCH.unpack_from(record.ljust(_BATCH.size, b"\0"))
-            is_next = sequence == expected if expected else may_be_first and sequence > table_sequence
+            is_next = (
+                sequence == next_sequence if next_sequence else may_be_first and sequence > table_sequence
+            )
             if not is_next:
                 break
-            expected = sequence + count
+            next_sequence = sequence + count
         else:
             if not _has_torn_end(records, marker):
                 continue
@@ -117,7 +119,7 @@ def _has_torn_end(records: RecordFile, marker: dict[str, SyncedPart] | None) -> 
     return records.ending in (Ending.ZEROS, Ending.GARBLED)
 
 
-def _cut(file: Path, end: int, *, is_unsynced: bool) -> None:
+def _truncate(file: Path, end: int, *, is_unsynced: bool) -> None:
     log.warning("dropping writes that a power failure has left incomplete: %s from byte %d on", file, end)
     with file.open("r+b") as opened:
         if not is_unsynced:

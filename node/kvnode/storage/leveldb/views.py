@@ -5,6 +5,9 @@ damaged last block would end an iteration early without an error.  Backwards, it
 ``start`` if there is no other.  ``RawIterator`` checks the status after every step, but takes almost twice
 the time.  So forward iterations use it only for one step after their end, and backward iterations use it
 throughout.
+
+Large values are in separate files (``values.files``).  Their records in LevelDB hold a *reference* to the
+value, which the reads in this module resolve.
 """
 
 import threading
@@ -133,7 +136,7 @@ class LevelDbView:
     ) -> list[Record]:
         """See ``RevisionsView``."""
         with self._guard:
-            return self._get_many(keys, self._located(keys, references), room_bytes, blocking_reads)
+            return self._get_many(keys, self._cached_references(keys, references), room_bytes, blocking_reads)
 
     def _get_many(
         self, keys: list[bytes], known: list[bytes], room_bytes: int, blocking_reads: int
@@ -175,7 +178,7 @@ class LevelDbView:
 
     def sizes(self, keys: list[bytes]) -> list[int]:
         """See ``RevisionsView``."""
-        records = self._located(keys)
+        records = self._cached_references(keys)
         sizes: list[int] = []
         with self._guard:
             self._add_neighbours(keys, records, _CHUNK_BYTES)
@@ -189,7 +192,7 @@ class LevelDbView:
                 sizes.append(whole_size(record) if is_reference(key, record) else len(record))
         return sizes
 
-    def _located(self, keys: list[bytes], references: list[bytes] | None = None) -> list[bytes]:
+    def _cached_references(self, keys: list[bytes], references: list[bytes] | None = None) -> list[bytes]:
         """Return the known references, or ``b""``.  A closed snapshot gets none, so that its reads fail."""
         return list(map(self._values.located.records.get, keys, references or repeat(b"")))
 
@@ -210,25 +213,25 @@ class LevelDbView:
         try:
             while at + _RUN_RECORDS <= len(order) and room_bytes >= 0:
                 first = at
-                wanted = keys[order[at]]
-                ahead = keys[order[at + _RUN_RECORDS - 1]]
-                distance = split_revision_key(ahead)[0] - split_revision_key(wanted)[0]
+                target_key = keys[order[at]]
+                run_end_key = keys[order[at + _RUN_RECORDS - 1]]
+                distance = split_revision_key(run_end_key)[0] - split_revision_key(target_key)[0]
                 if is_dense or distance <= _RUN_RECORDS * _SKIPPED_RECORDS:
                     if scan is None:
                         scan = self._iterator(verify_checksums=True, fill_cache=False)
-                    scan.seek(wanted)
+                    scan.seek(target_key)
                     skipped = 0
                     for pair in scan:
                         key: bytes = pair[0]
                         record: bytes = pair[1]
                         room_bytes -= len(record)
                         skipped += 1
-                        if key == wanted:
+                        if key == target_key:
                             records[order[at]] = record
                             at += 1
                             if at == len(order):
                                 break
-                            wanted, skipped = keys[order[at]], 0
+                            target_key, skipped = keys[order[at]], 0
                         if skipped > max_skipped or room_bytes < 0:
                             break
                 if at < first + _RUN_RECORDS:
@@ -390,8 +393,8 @@ class LevelDbSnapshot(LevelDbView):
         with self._guard:
             return super().get_cached(key)
 
-    def _located(self, keys: list[bytes], references: list[bytes] | None = None) -> list[bytes]:
-        return [b""] * len(keys) if self._snapshot is None else super()._located(keys, references)
+    def _cached_references(self, keys: list[bytes], references: list[bytes] | None = None) -> list[bytes]:
+        return [b""] * len(keys) if self._snapshot is None else super()._cached_references(keys, references)
 
     def stored_from(self, start: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records from a key on, with references in place of large values."""
@@ -455,13 +458,13 @@ def _read_backward(
     records: list[tuple[bytes, bytes]] = []
     room = _CHUNK_BYTES
     while raw.valid():
-        here = raw.key()
-        if start is not None and here < start:
+        current_key = raw.key()
+        if start is not None and current_key < start:
             return records, True
         if len(records) == limit or room <= 0:
             return records, False
         data = raw.value() if include_value else b""
         room -= len(data)
-        records.append((here, data))
+        records.append((current_key, data))
         raw.prev()
     return records, True

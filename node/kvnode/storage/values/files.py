@@ -6,10 +6,10 @@ each segment with such values.  So the log can delete its segments as if nobody 
 
 The name of a link is the segment's number and the revision of the first value in it, in hexadecimal.  Later
 revisions never refer to an earlier segment (``ValueFiles.refer`` makes sure of it), so the references to a
-file are all between its revision and that of the next file.
+file are all between its revision and the next file's revision.
 
-``space`` frees the space of deleted values.  On btrfs and ZFS, holes may free nothing, so new values go
-into LevelDB there.
+``space`` frees the space of deleted values by punching holes.  On btrfs and ZFS, holes may free nothing, so
+new values go into LevelDB there.
 
 A power failure may lose links that were made since the last ``sync``.  The log still has these segments,
 because it deletes only what a synced state contains, and syncs a segment before it unlinks it.  So
@@ -50,7 +50,7 @@ __all__ = ["LARGE_BYTES", "VALUES", "Location", "ValueFile", "ValueFiles", "coun
 #: Values of this size or more stay in the log.  For smaller ones, the reference and the rest of the entry
 #: would take as much as the value (``make bench-storage``).
 LARGE_BYTES: Final = 400
-#: Name of the directory with the links, inside that of the state database.
+#: Name of the directory with the links, inside the state database's directory.
 VALUES: Final = "values"
 
 _NAME: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})")
@@ -61,7 +61,7 @@ _MAX_TRIES: Final = 8
 #: spends a microsecond setting up a longer search.
 _NEAR_BYTES: Final = 1000
 #: The files with a snapshot's values are numbered from here on.  No segment gets such a number.
-_FIRST_LOADED: Final = 1 << 60
+_FIRST_SNAPSHOT_FILE: Final = 1 << 60
 #: The approximate size of these files.  Not ``Final``, so that tests can have small ones.
 LOADED_FILE_BYTES = 32 << 20
 #: Only this many files of a snapshot stay in the kernel's cache.  More would evict data that clients read.
@@ -147,16 +147,16 @@ class ValueFiles:
         self._first_keys: list[bytes] = []
         self.located = LocatedRecords()
         self.mapped = MappedFiles()
-        self._has_unsynced = False
+        self._has_unsynced_links = False
         #: Numbers the pins and deletions, to tell which came first.
-        self._numbers = itertools.count(1)
+        self._sequence = itertools.count(1)
         self._last_deletion = 0
         #: The numbers of all pins, which begin and end in any thread.
         self._pins: set[int] = set()
         # The entry that is being applied: its index, its data, and how far the data was searched.
-        self._entry = 0
-        self._data = b""
-        self._searched = 0
+        self._entry_index = 0
+        self._entry_data = b""
+        self._search_offset = 0
         #: See ``WriteBatch.expect_value``.
         self.expected_at = 0
         self._location: Location | None = None
@@ -164,7 +164,7 @@ class ValueFiles:
         self._loaded_revision = 0
         if is_directory(self._directory):
             # The process that made the last links may have been killed before it synced them.
-            self._has_unsynced = True
+            self._has_unsynced_links = True
             for name in sorted(os.listdir(self._directory)):
                 match = _NAME.fullmatch(name)
                 if match is not None:
@@ -200,7 +200,7 @@ class ValueFiles:
                 os.unlink(temporary)
             os.link(segment, temporary)
             os.replace(temporary, path)
-            self._has_unsynced = True
+            self._has_unsynced_links = True
         except OSError:
             self._can_refer = False
 
@@ -238,7 +238,7 @@ class ValueFiles:
 
     def pin(self) -> ValuePin:
         """Keep all present values for as long as the returned object exists."""
-        return ValuePin(next(self._numbers), self._pins)
+        return ValuePin(next(self._sequence), self._pins)
 
     def is_current(self, pin: ValuePin | None) -> bool:
         """Return whether nothing was deleted since this pin was taken.  None means the engine itself."""
@@ -254,9 +254,9 @@ class ValueFiles:
     def begin_entry(self, index: int, data: bytes) -> None:
         """From now on, look for values in ``data``, the data of the log entry that is being applied."""
         if self._can_refer:
-            self._entry = index
-            self._data = data
-            self._searched = 0
+            self._entry_index = index
+            self._entry_data = data
+            self._search_offset = 0
             self._location = None
 
     def refer(self, key: bytes, record: bytes, value: bytes, at: int) -> bytes:
@@ -269,20 +269,20 @@ class ValueFiles:
         if found < 0 or self._log is None:
             return record
         if self._location is None:
-            self._location = self._log.locate(log_entry_key(self._entry))
+            self._location = self._log.locate(log_entry_key(self._entry_index))
             # ``_link_again`` needs a complete first block.
             if self._location is None or self._location.end < BLOCK_BYTES:
-                self._data = b""
+                self._entry_data = b""
                 return record
         path, number, end = self._location
-        newest = self.files[-1].number if self.files and self.files[-1].number < _FIRST_LOADED else -1
+        newest = self.files[-1].number if self.files and self.files[-1].number < _FIRST_SNAPSHOT_FILE else -1
         if number < newest or (number > newest and not self._link(path, number, split_revision_key(key)[0])):
-            self._data = b""
+            self._entry_data = b""
             return record
         size = len(value)
-        self._searched = found + size
+        self._search_offset = found + size
         self.files[-1].used_bytes += counted_bytes(size)
-        return with_reference(record, value, at, number, end - len(self._data) + found)
+        return with_reference(record, value, at, number, end - len(self._entry_data) + found)
 
     def load(self, records: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
         """Write and sync the large values of a snapshot's next records.  Return the records to store."""
@@ -314,9 +314,9 @@ class ValueFiles:
         is_new_revision = revision > self._loaded_revision
         self._loaded_revision = revision
         if not self.files or (is_new_revision and self.files[-1].size_bytes >= LOADED_FILE_BYTES):
-            number = _FIRST_LOADED + len(self.files)
+            number = _FIRST_SNAPSHOT_FILE + len(self.files)
             self._add(self._new_path(number, revision), number, revision)
-            self._has_unsynced = True
+            self._has_unsynced_links = True
         return self.files[-1]
 
     def _new_path(self, number: int, revision: int) -> str:
@@ -326,14 +326,14 @@ class ValueFiles:
 
     def _find(self, value: bytes) -> int:
         """Return the offset of a value in the current entry, or -1 if it is not there."""
-        data = self._data
-        if self.expected_at >= self._searched and data.startswith(value, self.expected_at):
+        data = self._entry_data
+        if self.expected_at >= self._search_offset and data.startswith(value, self.expected_at):
             return self.expected_at
         probe = value[:_PROBE_BYTES]
-        at = data.find(probe, self._searched, self._searched + _NEAR_BYTES)
+        at = data.find(probe, self._search_offset, self._search_offset + _NEAR_BYTES)
         if at >= 0 and data.startswith(value, at):
             return at
-        at = self._searched - 1
+        at = self._search_offset - 1
         for _ in range(_MAX_TRIES):
             at = data.find(probe, at + 1)
             if at < 0 or data.startswith(value, at):
@@ -342,7 +342,7 @@ class ValueFiles:
             at = -1
         if at < 0:
             # Otherwise an unusual entry would be searched again for each of its values.
-            self._data = b""
+            self._entry_data = b""
         return at
 
     def _link(self, path: str, number: int, revision: int) -> bool:
@@ -353,14 +353,14 @@ class ValueFiles:
             # Other errors are permanent: the log is on another file system, or this one has no links.
             self._can_refer = error.errno in _TEMPORARY_ERRORS
             return False
-        self._has_unsynced = True
+        self._has_unsynced_links = True
         self._add(target, number, revision)
         return True
 
     def sync(self) -> None:
         """Sync the links.  Call this before syncing the records that need them."""
-        if self._has_unsynced:
-            self._has_unsynced = False
+        if self._has_unsynced_links:
+            self._has_unsynced_links = False
             sync_directory(Path(self._directory))
             sync_directory(Path(self._directory).parent)
 
@@ -398,7 +398,7 @@ class ValueFiles:
 
     def record_deletions(self, files: Iterable[ValueFile]) -> int:
         """Remember that references to these files were deleted.  Return the number of this deletion."""
-        number = self._last_deletion = next(self._numbers)
+        number = self._last_deletion = next(self._sequence)
         for file in files:
             file.deleted_at = number
         return number

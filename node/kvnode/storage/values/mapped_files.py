@@ -8,7 +8,8 @@ Only the kernel ever touches a mapping.  So a read error or a truncated file fai
 SIGBUS.  Only pages that ``mincore`` has just reported as cached are copied, so the call waits for the disk
 only if the kernel has dropped one since.  After any failure, ordinary reads take over and report the error.
 
-Python's ``mmap`` is no use: it hides the address of a read-only mapping, and takes a descriptor for each.
+Python's ``mmap`` doesn't work here: it hides the address of a read-only mapping, and takes a descriptor for
+each mapping.
 """
 
 import ctypes

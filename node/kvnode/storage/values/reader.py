@@ -34,13 +34,20 @@ class ValueReader:
             Otherwise a copy of a large store would push out what clients need.
     """
 
-    __slots__ = ("_can_avoid_waiting", "_files", "_open", "_open_files", "_spares_cache", "_uncached")
+    __slots__ = (
+        "_can_avoid_waiting",
+        "_evicts_after_read",
+        "_files",
+        "_max_open_files",
+        "_open",
+        "_uncached",
+    )
 
     def __init__(self, files: ValueFiles, open_files: int, spares_cache: bool = False) -> None:
         self._files = files
-        self._open_files = open_files
+        self._max_open_files = open_files
         self._can_avoid_waiting = _NO_WAIT != 0
-        self._spares_cache = spares_cache
+        self._evicts_after_read = spares_cache
         #: The open files that are to be dropped from the cache.
         self._uncached: set[int] = set()
         #: File objects and not descriptors, because Python closes them even if nobody calls ``close``.
@@ -57,10 +64,10 @@ class ValueReader:
         path = self._files.path_of(number)
         try:
             if file is None:
-                if len(self._open) >= self._open_files:
+                if len(self._open) >= self._max_open_files:
                     self._close_file(next(iter(self._open)))
                 file = self._open[number] = FileIO(path)
-                if self._spares_cache and not self._read_cached(file.fileno(), size, offset):
+                if self._evicts_after_read and not self._read_cached(file.fileno(), size, offset):
                     self._uncached.add(number)
             value: Any = None
             if self._can_avoid_waiting and not may_wait:
@@ -84,9 +91,9 @@ class ValueReader:
         """
         if records and self._can_avoid_waiting:
             self._gather(records)
-            left = [record for record in records if record.value is None and record.number in self._open]
-            left.sort(key=attrgetter("number", "offset"))
-            self._read_runs(left)
+            unread = [record for record in records if record.value is None and record.number in self._open]
+            unread.sort(key=attrgetter("number", "offset"))
+            self._read_runs(unread)
 
     def _gather(self, records: list[SplitRecord]) -> None:
         """Read the values in mapped files, all with one system call."""
@@ -110,7 +117,7 @@ class ValueReader:
 
     def _read_runs(self, records: list[SplitRecord]) -> None:
         """Read values that are sorted by file and offset.  Neighbours share a system call."""
-        singles: list[int] = []
+        single_read_files: list[int] = []
         descriptors: dict[int, int] = {}
         end = 0
         while end < len(records):
@@ -126,13 +133,13 @@ class ValueReader:
             if end - first == 1:
                 last.accept(buffer)
                 if last.value_bytes < _LONG_READ_BYTES:
-                    singles.append(number)
+                    single_read_files.append(number)
                 continue
             data = memoryview(buffer)
             for record in records[first:end]:
                 record.accept(data[record.offset - start : record.offset - start + record.value_bytes])
-        if singles:
-            self._files.mapped.count_single_reads(singles, descriptors)
+        if single_read_files:
+            self._files.mapped.count_single_reads(single_read_files, descriptors)
 
     def _read_cached(self, descriptor: int, size: int, offset: int) -> Any:
         buffer = bytearray(size)

@@ -98,7 +98,7 @@ def whole_size(record: bytes) -> int:
 
 
 def outline_size(record: bytes) -> int:
-    """Return the size of what ``without_value`` returns."""
+    """Return the size of the record without its large value; see ``without_value``."""
     return len(record) - _REFERENCE_BYTES - _field_bytes(_uint32(record, _SIZE_AT))
 
 

@@ -4,8 +4,8 @@ Once the log has unlinked a segment, a *check* punches holes in the blocks witho
 two kinds of dead bytes: the holes, which tar and rsync fill again, and *waste* in blocks that also have a
 live value.  To get rid of both, a file's values *move* into LevelDB, and the file is deleted.
 
-Moves cost writes, and most values die soon anyway.  So the limits apply to all files together, and only the
-emptiest ones move.
+Moves cost writes, and most values are deleted soon anyway.  So the limits apply to all files together, and
+only the emptiest files are moved.
 """
 
 import os
@@ -34,8 +34,7 @@ Extent: TypeAlias = tuple[bytes, int, int]
 
 #: This many dead bytes are always allowed, unless the disk is short of space.  Not ``Final``, for tests.
 SPARE_BYTES = 32 << 20
-#: Waste is limited to the state's size divided by the first number, and to the free space divided by the
-#: second.
+#: Waste is limited to the state's size / _WASTE_DIVISOR, and to the free space / _WASTED_FREE_DIVISOR.
 _WASTE_DIVISOR: Final = 2
 _WASTED_FREE_DIVISOR: Final = 4
 #: Moving a file frees too little unless its waste is at least its space divided by this.
@@ -47,8 +46,8 @@ _SPARSE_DIVISOR: Final = 16
 #: bytes divided by this.
 _DELETED_DIVISOR: Final = 16
 _FILES_AT_ONCE: Final = 64
-#: One round moves at most this much, and the free space divided by the second number.  Until the next round,
-#: the values are in their file, in LevelDB's log, and in the input and output of its merges.
+#: One round moves at most _MOVED_BYTES, and at most the free space / _MOVED_FREE_DIVISOR.  Until the next
+#: round, the values are in their file, in LevelDB's log, and in the input and output of its merges.
 _MOVED_BYTES: Final = 32 << 20
 _MOVED_FREE_DIVISOR: Final = 8
 
@@ -164,8 +163,8 @@ def _free_unused(file: ValueFile, found: list[Extent], has_holes: bool) -> None:
         size_bytes = os.fstat(opened.fileno()).st_size
         try:
             if has_holes:
-                kept = sorted([(offset, size) for _, offset, size in found])
-                _punch_between(opened.fileno(), [*kept, (size_bytes, 0)])
+                live_ranges = sorted([(offset, size) for _, offset, size in found])
+                _punch_between(opened.fileno(), [*live_ranges, (size_bytes, 0)])
         except OSError as error:
             # The file system may have no holes, or no space to record them.  The values can still move.
             if error.errno in DAMAGE_ERRORS:
@@ -174,9 +173,9 @@ def _free_unused(file: ValueFile, found: list[Extent], has_holes: bool) -> None:
         file.size_bytes = size_bytes
 
 
-def _punch_between(descriptor: int, kept: list[tuple[int, int]]) -> None:
+def _punch_between(descriptor: int, live_ranges: list[tuple[int, int]]) -> None:
     start = 0
-    for offset, size in kept:
+    for offset, size in live_ranges:
         start += -start % BLOCK_BYTES
         stop = offset - offset % BLOCK_BYTES
         if stop > start:

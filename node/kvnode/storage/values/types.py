@@ -18,7 +18,7 @@ class ValuePin:
     their objects.  This class is in this module because only uncompiled classes have a ``__del__``.
 
     Args:
-        number: Higher than that of every earlier pin and deletion.
+        number: A sequence number, higher than any earlier pin's or deletion's.
         pins: The numbers of all pins that exist.
     """
 

@@ -11,7 +11,7 @@ copied to the newest segment.  When a segment is full and its successor is on di
 so.  Thus a missing segment is noticed, even if it is the last one.  The state may keep a hard link to a
 segment, because large values stay in it (``values``).
 
-No write is accepted after a failed one, because it is unknown how much of that is on disk.
+No write is accepted after a failed one, because it is unknown how much of the failed write is on disk.
 
 Threads: one thread may write while others read, as ``Engine`` says.
 """
@@ -67,7 +67,7 @@ _MIN_SEGMENT_BYTES: Final = _MIB
 #: On a small disk, a segment takes at most the disk's size divided by this.
 _SEGMENT_DIVISOR: Final = 128
 #: Delete the oldest segments when their live data totals at most the segment size divided by this.
-_CARRIED_DIVISOR: Final = 32
+_LIVE_DATA_DIVISOR: Final = 32
 _LENGTH: Final = struct.Struct(">H")
 #: If a batch's values total at least this many bytes, its parts are written without being joined first,
 #: unless there are more than ``_MAX_PARTS``.
@@ -180,7 +180,7 @@ class _ValuePosition:
 
 
 class WalEngine:
-    """A log in a directory of its own.
+    """A log in its own directory.
 
     Args:
         path: The directory.
@@ -199,19 +199,19 @@ class WalEngine:
     __slots__ = (
         "_average_bytes",
         "_checked_s",
+        "_count_at_last_locate",
         "_failure",
         "_has_unsynced",
         "_is_closed",
         "_is_read_only",
         "_is_writing",
         "_keys",
-        "_located_at",
         "_lock",
         "_long_bytes",
         "_marker",
         "_positions",
         "_readers",
-        "_records",
+        "_record_count",
         "_retired",
         "_segment_bytes",
         "_segments",
@@ -236,9 +236,9 @@ class WalEngine:
         self._long_bytes = long_bytes
         self._zeros = bytes(padding_bytes)
         #: The number of records written, and the moving average of their size.
-        self._records = self._average_bytes = 0
-        #: ``_records`` at the last call of ``locate``.
-        self._located_at = -_AVERAGED_RECORDS
+        self._record_count = self._average_bytes = 0
+        #: ``_record_count`` at the last call of ``locate``.
+        self._count_at_last_locate = -_AVERAGED_RECORDS
         #: Gets errors about damaged data, in the thread that has read them.
         self.on_damage: Callable[[StorageCorruptError], None] | None = None
         self._positions: dict[bytes, _ValuePosition] = {}
@@ -301,7 +301,7 @@ class WalEngine:
         A call also signals that large values are arriving, which may turn padding off; see
         ``_UNPADDED_AVERAGE_BYTES``.
         """
-        self._located_at = self._records
+        self._count_at_last_locate = self._record_count
         with self._lock:
             position = self._positions.get(key)
             if position is None:
@@ -474,12 +474,12 @@ class WalEngine:
         at = segment.end
         header = encode_header(segment.number, at, flags, count, key_bytes, batch.value_bytes, batch.crc)
         parts, end = [header, *batch.parts], at + size
-        self._records += 1
+        self._record_count += 1
         self._average_bytes += (min(size, _MAX_PADDED_BYTES) - self._average_bytes) // _AVERAGED_RECORDS
         if end > segment.written_end:
-            has_values = self._records - self._located_at < _AVERAGED_RECORDS
-            is_bulky = has_values and self._average_bytes >= _UNPADDED_AVERAGE_BYTES
-            if flags & SYNCED and size <= _MAX_PADDED_BYTES and not is_bulky:
+            has_large_values = self._record_count - self._count_at_last_locate < _AVERAGED_RECORDS
+            skips_padding = has_large_values and self._average_bytes >= _UNPADDED_AVERAGE_BYTES
+            if flags & SYNCED and size <= _MAX_PADDED_BYTES and not skips_padding:
                 parts.append(self._zeros[: segment.size - end])
                 end += len(parts[-1])
             segment.written_end = end
@@ -505,10 +505,10 @@ class WalEngine:
                 if error.errno != errno.EOPNOTSUPP:
                     raise
                 self._supports_dsync = False
-        left = b"".join(parts)[written:]
-        while left:
-            count = os.pwrite(segment.descriptor, left, at + written)
-            left, written = left[count:], written + count
+        unwritten = b"".join(parts)[written:]
+        while unwritten:
+            count = os.pwrite(segment.descriptor, unwritten, at + written)
+            unwritten, written = unwritten[count:], written + count
         self._has_unsynced = True
         if syncs:
             self._sync()
@@ -524,14 +524,14 @@ class WalEngine:
             self._sync()
         room = SEGMENT_HEAD_BYTES + record_bytes + EMPTY_RECORD_BYTES
         size = max(self._segment_bytes, room)
-        following = create_segment(self.path, segment.number + 1, segment.end, size)
+        successor = create_segment(self.path, segment.number + 1, segment.end, size)
         crc = google_crc32c.value(END_MARK)
         header = encode_header(segment.number, segment.end, SYNCED | CONTINUED, 0, 0, 0, crc)
         self._write_at(segment, [header, END_MARK], EMPTY_RECORD_BYTES, segment.end, SYNCED)
         with self._lock:
-            self._segments.append(following)
+            self._segments.append(successor)
         self._write_marker(True)
-        return following
+        return successor
 
     def _retire_segments(self) -> None:
         """Delete the oldest segments if little in them is live.  Copy that to the newest segment first."""
@@ -540,14 +540,14 @@ class WalEngine:
         valid_bytes = 0
         for segment in segments[:-1]:
             valid_bytes += segment.valid_bytes
-            if valid_bytes > self._segment_bytes // _CARRIED_DIVISOR:
+            if valid_bytes > self._segment_bytes // _LIVE_DATA_DIVISOR:
                 break
             obsolete.append(segment)
         if not obsolete:
             return
-        left_bytes = sum([segment.valid_bytes for segment in obsolete])
-        if left_bytes:
-            carried = self.batch()
+        bytes_to_copy = sum([segment.valid_bytes for segment in obsolete])
+        if bytes_to_copy:
+            live_batch = self.batch()
             record: Record | None = None
             data = b""
             for key, position in self._positions.items():
@@ -555,11 +555,11 @@ class WalEngine:
                     if position.record is not record:  # a record can hold thousands of values
                         record = position.record
                         data = self._read(record)
-                    carried.put(key, data[position.at : position.at + position.size])
-                    left_bytes -= position.size + len(key)
-                    if not left_bytes:
+                    live_batch.put(key, data[position.at : position.at + position.size])
+                    bytes_to_copy -= position.size + len(key)
+                    if not bytes_to_copy:
                         break  # usually soon, because old keys come first
-            self._append(carried, SYNCED)
+            self._append(live_batch, SYNCED)
         elif self._has_unsynced:
             # The records that deleted or replaced those keys must be on disk first.
             self._sync()
@@ -578,7 +578,7 @@ class WalEngine:
     def _index_record(self, record: Record, keys: list[bytes], sizes: list[int], at: int) -> None:
         """Make written operations visible to readers; the first value begins at ``at`` in the record."""
         positions = self._positions
-        order = self._keys
+        sorted_keys = self._keys
         segment = record.segment
         added_bytes = 0
         for number in range(len(keys)):
@@ -592,10 +592,10 @@ class WalEngine:
             added_bytes += size + len(key)
             if old is not None:
                 old.record.segment.valid_bytes -= old.size + len(key)
-            elif not order or key > order[-1]:
-                order.append(key)
+            elif not sorted_keys or key > sorted_keys[-1]:
+                sorted_keys.append(key)
             else:
-                insort(order, key)
+                insort(sorted_keys, key)
         segment.valid_bytes += added_bytes
 
     def _delete_range(self, bounds: bytes) -> None:
@@ -618,10 +618,10 @@ class WalEngine:
         if not segments:
             raise StorageCorruptError(path, "the log's files are missing")
         is_clean = True
-        for segment, following in zip(segments, [*segments[1:], None], strict=True):
-            if following is not None and following.number != segment.number + 1:
+        for segment, successor in zip(segments, [*segments[1:], None], strict=True):
+            if successor is not None and successor.number != segment.number + 1:
                 raise StorageCorruptError(path, f"segment {segment.number + 1} is missing")
-            is_clean = load_segment(segment, following, marker, self._is_read_only, self._index_record)
+            is_clean = load_segment(segment, successor, marker, self._is_read_only, self._index_record)
         if self._is_read_only:
             return
         # A process that was killed may have left its last writes only in the kernel's cache.

@@ -1,6 +1,6 @@
 """Reads the Raft log at startup.
 
-The leftovers of a power failure must be distinguished from damage.  A broken record is damage if the sync
+A write torn by a power failure must be distinguished from damage.  A broken record is damage if the sync
 marker (``sync_marker``) or a later record shows that it was synced.  Otherwise it counts as never
 acknowledged, and is dropped.  A log without a marker gives less evidence, so there the record must also have
 a sector of zeros, as preallocated space usually does.
@@ -47,7 +47,7 @@ _SECTOR_BYTES: Final = 512
 
 def load_segment(
     segment: Segment,
-    following: Segment | None,
+    next_segment: Segment | None,
     marker: SyncedEnd | None,
     is_read_only: bool,
     on_record: Callable[[Record, list[bytes], list[int], int], None],
@@ -57,30 +57,30 @@ def load_segment(
     ``on_record`` also gets the record's keys, the sizes of their values, and where these begin in it.
     """
     data = read_bytes(segment, 0, segment.size)
-    stop = segment.size if following is None else following.previous_end
+    stop = segment.size if next_segment is None else next_segment.previous_end
     if not SEGMENT_HEAD_BYTES <= stop <= segment.size:
-        _damaged(segment, stop, "the next segment gives an impossible end")
+        _raise_corrupt(segment, stop, "the next segment gives an impossible end")
     synced_end = marker.end if marker is not None and marker.matches(segment.number, data) else 0
     while segment.end < stop:
         at = segment.end
         header = header_at(segment, data, at)
         if header is None:
-            if following is not None or at < synced_end:
-                _damaged(segment, at, "the record can't be read")
+            if next_segment is not None or at < synced_end:
+                _raise_corrupt(segment, at, "the record can't be read")
             if not _looks_interrupted(
                 segment, data, at, at + HEADER_BYTES, segment.size, synced_end, is_read_only
             ):
-                _damaged(segment, at, "the record's header fails its checksum")
+                _raise_corrupt(segment, at, "the record's header fails its checksum")
             if not is_read_only and _was_synced(segment, data, at):
-                _damaged(segment, at, "the record is missing, but later ones exist")
+                _raise_corrupt(segment, at, "the record is missing, but later ones exist")
             return data.count(0, at) == segment.size - at
         flags, count, key_bytes, value_bytes, crc = header
         values_at = SIZES_BYTES * count + key_bytes
         end = at + EMPTY_RECORD_BYTES + values_at + value_bytes
         if end > segment.size:
-            _damaged(segment, at, "the record is larger than the segment")
+            _raise_corrupt(segment, at, "the record is larger than the segment")
         if flags & CONTINUED:
-            if following is None and not is_read_only:
+            if next_segment is None and not is_read_only:
                 raise StorageCorruptError(
                     os.path.dirname(segment.path), f"segment {segment.number + 1} is missing"
                 )
@@ -88,17 +88,17 @@ def load_segment(
         offset = at + HEADER_BYTES
         if google_crc32c.value(data[offset:end]) != crc:
             if (
-                following is not None
+                next_segment is not None
                 or at < synced_end
                 or not _looks_interrupted(segment, data, at, end, end, synced_end, is_read_only)
                 or (not is_read_only and _was_synced(segment, data, at))
             ):
-                _damaged(segment, at, "the record fails its checksum")
+                _raise_corrupt(segment, at, "the record fails its checksum")
             return False
         keys, sizes = operations_at(data, offset, count)
         value_sizes = [size for size in sizes if size != RANGE_DELETED]
         if (sum([len(key) for key in keys]), sum(value_sizes)) != (key_bytes, value_bytes):
-            _damaged(segment, at, "the record's sizes contradict each other")
+            _raise_corrupt(segment, at, "the record's sizes contradict each other")
         on_record(Record(segment, offset, end - offset, crc), keys, sizes, values_at)
         segment.end = end
     return True
@@ -162,5 +162,5 @@ def _has_unwritten_sector(data: bytes, start: int, stop: int, limit: int) -> boo
     return False
 
 
-def _damaged(segment: Segment, at: int, detail: str) -> NoReturn:
+def _raise_corrupt(segment: Segment, at: int, detail: str) -> NoReturn:
     raise StorageCorruptError(segment.path, f"at byte {at}: {detail}")

@@ -212,8 +212,10 @@ def header_at(segment: Segment, data: bytes, at: int) -> tuple[int, int, int, in
     if at + HEADER_BYTES > len(data):
         return None
     mark, flags, count, key_bytes, value_bytes, crc, header_crc, end = _HEADER.unpack_from(data, at)
-    wanted = google_crc32c.value(_pack_checked(segment.number, at, flags, count, key_bytes, value_bytes, crc))
-    if mark != MARK or end != _END or header_crc != wanted:
+    expected_crc = google_crc32c.value(
+        _pack_checked(segment.number, at, flags, count, key_bytes, value_bytes, crc)
+    )
+    if mark != MARK or end != _END or header_crc != expected_crc:
         return None
     return flags, count, key_bytes, value_bytes, crc
 
