@@ -94,7 +94,7 @@ def has_history(file: Path) -> bool:
 def convert_snapshot(
     source: Path, target: Path, *, file_format: "SnapshotFormat | None" = None, warn: Warn = logger.warning
 ) -> "SnapshotFormat":
-    """Write a snapshot in ``file_format``, by default the one that ``source`` isn't in.  Return the format.
+    """Write a snapshot in ``file_format``, by default the other of the two formats.  Return the format.
 
     An existing ``target`` is replaced only at the end.
 
@@ -124,11 +124,11 @@ def convert_snapshot(
 @contextmanager
 def _private_files() -> Iterator[None]:
     """Create files that only their owner can read.  By default LevelDB's files are readable by all users."""
-    former = os.umask(0o077)
+    previous_umask = os.umask(0o077)
     try:
         yield
     finally:
-        os.umask(former)
+        os.umask(previous_umask)
 
 
 @_private_files()

@@ -3,7 +3,7 @@
 Most concern the archiver of 0.2.0.  After an outage it went on without checking that the cluster was the
 same, stamped the writes that it had missed with the time of the reconnection, and left no record of that.  So
 its outages are inferred from the pauses between its polls of the cluster, and between its segments (files of
-changes). `kvtools.backup.unproven` reports the revisions that this leaves in doubt.
+changes). `kvtools.backup.unproven` reports the revisions that therefore can't be verified.
 """
 
 from collections.abc import Iterable
@@ -68,10 +68,10 @@ class Interruptions:
 
     def any_since(self, revision: int) -> bool:
         """Whether an outage has ended at this revision or later, and new revisions have followed it."""
-        spans_ms = [after.time_ms - before.time_ms for before, after in pairwise(self._polls[1:])]
-        usual_ms = max(median_low(spans_ms) if len(spans_ms) > 1 else 0, DEFAULT_POLL_MS)
+        intervals_ms = [after.time_ms - before.time_ms for before, after in pairwise(self._polls[1:])]
+        poll_interval_ms = max(median_low(intervals_ms) if len(intervals_ms) > 1 else 0, DEFAULT_POLL_MS)
         return any(
-            is_outage(after.time_ms - before.time_ms, usual_ms, has_restarted=after.follows_restart)
+            is_outage(after.time_ms - before.time_ms, poll_interval_ms, has_restarted=after.follows_restart)
             for before, after in pairwise([*self._polls, self._end])
             if revision <= after.revision and before.revision < self._end.revision
         )

@@ -53,7 +53,7 @@ async def save_snapshot(
     path = Path(path)
     descriptor, name = tempfile.mkstemp(dir=path.parent, prefix=f"{path.name}.", suffix=".part")
     part = Path(name)
-    whole = hashlib.sha256()
+    file_digest = hashlib.sha256()
     size_bytes = 0
     served_by = version = ""
     pending = bytearray()
@@ -61,7 +61,7 @@ async def save_snapshot(
         try:
             async with aclosing(client.maintenance.snapshot(endpoint, file_format=file_format)) as chunks:
                 async for chunk in chunks:
-                    whole.update(chunk.data)
+                    file_digest.update(chunk.data)
                     size_bytes += len(chunk.data)
                     served_by = chunk.endpoint
                     version = chunk.version or version
@@ -82,4 +82,4 @@ async def save_snapshot(
             part.unlink(missing_ok=True)
             raise
     sync_directory(path.parent)
-    return SavedFile(path, size_bytes, whole.hexdigest(), version, served_by)
+    return SavedFile(path, size_bytes, file_digest.hexdigest(), version, served_by)

@@ -68,7 +68,7 @@ class Relays:
         self._target = target
         self._forwarder = forwarder
         self._follower = follower
-        self._streams: set[_Outbox] = set()
+        self._outboxes: set[_Outbox] = set()
         self._calls: set[asyncio.Task[None]] = set()
         self._is_leaving = self.has_rival = False
 
@@ -96,9 +96,9 @@ class Relays:
 
     def report(self, source_revision: int = 0) -> None:
         """Send the source's revision and any problem to all members."""
-        for stream in self._streams:
-            stream.report = self._report(source_revision)
-            stream.is_due.set()
+        for outbox in self._outboxes:
+            outbox.report = self._report(source_revision)
+            outbox.is_due.set()
 
     async def leave(self) -> None:
         """Tell the members to send no more calls, and wait until the pending ones are answered."""
@@ -106,8 +106,8 @@ class Relays:
         self.report()
         with suppress(TimeoutError):
             async with asyncio.timeout(_LEAVE_TIMEOUT_S):
-                for stream in list(self._streams):
-                    await stream.has_ended.wait()
+                for outbox in list(self._outboxes):
+                    await outbox.has_ended.wait()
 
     def _report(self, source_revision: int) -> RelayRequest:
         return RelayRequest(
@@ -147,34 +147,34 @@ class Relays:
                 metadata=aio.Metadata(*token_metadata(token))
             )
             stack.callback(call.cancel)
-            stream = _Outbox(self._report(0))
-            self._streams.add(stream)
-            stack.callback(stream.has_ended.set)
-            stack.callback(self._streams.discard, stream)
-            stack.callback(asyncio.create_task(_send(call, stream)).cancel)
+            outbox = _Outbox(self._report(0))
+            self._outboxes.add(outbox)
+            stack.callback(outbox.has_ended.set)
+            stack.callback(self._outboxes.discard, outbox)
+            stack.callback(asyncio.create_task(_send(call, outbox)).cancel)
             try:
                 while isinstance(message := await call.read(), RelayResponse):
                     for relay_call in message.calls:
-                        task = asyncio.create_task(self._answer(relay_call, stream))
+                        task = asyncio.create_task(self._answer(relay_call, outbox))
                         self._calls.add(task)
                         task.add_done_callback(self._calls.discard)
             except aio.AioRpcError as error:
                 raise error_from_rpc(error, url) from None
 
-    async def _answer(self, call: RelayCall, stream: _Outbox) -> None:
+    async def _answer(self, call: RelayCall, outbox: _Outbox) -> None:
         answer = await self._forwarder.answer(call)
         response = answer.response
-        last = max(len(response) - 1, 0) // _PIECE_BYTES * _PIECE_BYTES
-        for start in range(0, last, _PIECE_BYTES):
+        last_part_start = max(len(response) - 1, 0) // _PIECE_BYTES * _PIECE_BYTES
+        for start in range(0, last_part_start, _PIECE_BYTES):
             part = response[start : start + _PIECE_BYTES]
-            stream.answers.append(RelayAnswer(id=answer.id, response=part, has_more=True))
-        answer.response = response[last:]
-        stream.answers.append(answer)
-        stream.is_due.set()
+            outbox.answers.append(RelayAnswer(id=answer.id, response=part, has_more=True))
+        answer.response = response[last_part_start:]
+        outbox.answers.append(answer)
+        outbox.is_due.set()
 
 
-async def _send(call: _Call, stream: _Outbox) -> None:
+async def _send(call: _Call, outbox: _Outbox) -> None:
     with suppress(aio.AioRpcError, asyncio.InvalidStateError):  # `_serve` gets the error when it reads
         while True:
-            await stream.is_due.wait()
-            await call.write(stream.take())
+            await outbox.is_due.wait()
+            await call.write(outbox.take())

@@ -83,13 +83,13 @@ async def _expiries(source: Client) -> dict[int, _Expiry]:
     # A claim is a lease that the migration itself grants, to record who has raised the alarm.
     ids = [lease.ID for lease in (await source.lease.list()).leases if not is_claim(lease.ID)]
     for start in range(0, len(ids), _PARALLEL_CALLS):
-        asked_s = loop.time()
+        requested_s = loop.time()
         for lease in await asyncio.gather(
             *map(source.lease.time_to_live, ids[start : start + _PARALLEL_CALLS])
         ):
             if lease.TTL > 0:  # expired leases aren't revoked during the alarm
                 expiries[lease.ID] = _Expiry(
-                    asked_s + lease.TTL, loop.time() + lease.TTL + _ROUNDING_S, lease.grantedTTL
+                    requested_s + lease.TTL, loop.time() + lease.TTL + _ROUNDING_S, lease.grantedTTL
                 )
     return expiries
 

@@ -40,8 +40,8 @@ class _Hash(NamedTuple):
 class Switch:
     """Carries out one request to switch.
 
-    ``raised`` has the IDs of the switches that are known to have raised an alarm at a source that doesn't
-    store an alarm's owner.  See `Fence`.
+    Some sources don't store who has raised an alarm.  For them, ``raised`` has the IDs of the switches that
+    are known to have raised one.  See `Fence`.
     """
 
     def __init__(
@@ -141,23 +141,29 @@ async def compare(source: Client, target: Client, feed: Feed) -> float | None:
     loop = asyncio.get_running_loop()
     for _ in range(_TRIES):
         revision = feed.revision
-        begun_s = loop.time()
+        started_s = loop.time()
         results = await asyncio.gather(*(_hash(client, revision) for client in (source, target)))
-        theirs, ours = results
-        if theirs and ours and theirs.compact_revision < ours.compact_revision == revision:
+        source_hash, target_hash = results
+        if (
+            source_hash
+            and target_hash
+            and source_hash.compact_revision < target_hash.compact_revision == revision
+        ):
             # At its compact revision, etcd answers with the hash that it made before that compaction.
-            theirs = await _hash(source, revision, only_if_current=True)
-        if theirs and ours and theirs.compact_revision == ours.compact_revision:
+            source_hash = await _hash(source, revision, only_if_current=True)
+        if source_hash and target_hash and source_hash.compact_revision == target_hash.compact_revision:
             # Without any key, etcd's hash covers compacted versions too.
-            if theirs != ours and not all([await _is_empty(client, revision) for client in (source, target)]):
+            if source_hash != target_hash and not all(
+                [await _is_empty(client, revision) for client in (source, target)]
+            ):
                 raise FollowError(
-                    f"the hashes differ at revision {revision}: the source has {theirs.value}, this cluster"
-                    f" {ours.value}.  If etcd was ever restored with --bump-revision, they always differ;"
-                    " then use --skip-hash-check"
+                    f"the hashes differ at revision {revision}: the source has {source_hash.value},"
+                    f" this cluster {target_hash.value}.  If etcd was ever restored with --bump-revision,"
+                    " they always differ; then use --skip-hash-check"
                 )
-            return loop.time() - begun_s
-        if theirs is not None:
-            feed.compacted(theirs.compact_revision)
+            return loop.time() - started_s
+        if source_hash is not None:
+            feed.compacted(source_hash.compact_revision)
         await feed.sync()
     return None
 
@@ -166,13 +172,13 @@ async def _hash(client: Client, revision: int, *, only_if_current: bool = False)
     """Return the compact revision and the hash at a revision, or None if the member can't compute that."""
     # Older versions of etcd refuse to hash at the compact revision, unless it is the current revision and is
     # requested as 0.
-    for asked in (0,) if only_if_current else (revision, 0):
+    for requested_revision in (0,) if only_if_current else (revision, 0):
         try:
-            found = await client.maintenance.hash_kv(revision=asked, timeout_s=HASH_TIMEOUT_S)
+            response = await client.maintenance.hash_kv(revision=requested_revision, timeout_s=HASH_TIMEOUT_S)
         except (CompactedError, FutureRevisionError):
             continue
-        if asked or (found.hash_revision or found.header.revision) == revision:
-            return _Hash(found.compact_revision, found.hash)
+        if requested_revision or (response.hash_revision or response.header.revision) == revision:
+            return _Hash(response.compact_revision, response.hash)
     return None
 
 

@@ -25,11 +25,11 @@ class MessagePrinter(Printer):
         if isinstance(response, Message):
             self.message(response)
 
-    def _whole(self, response: Any, *_: Any, **__: Any) -> None:
+    def _print_response(self, response: Any, *_: Any, **__: Any) -> None:
         self.message(response)
 
-    put = range = delete = txn = members = alarms = _whole
-    lease_granted = lease_renewed = lease_time_to_live = leases = _whole
+    put = range = delete = txn = members = alarms = _print_response
+    lease_granted = lease_renewed = lease_time_to_live = leases = _print_response
 
     def member_added(self, name: str, response: rpc_pb2.MemberAddResponse) -> None:
         self.message(response)

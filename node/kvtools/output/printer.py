@@ -154,7 +154,7 @@ class RestoredSnapshot:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AnswerView:
-    """How to print a response that has no print method of its own."""
+    """How to print a response that has no dedicated print method."""
 
     text: str
     """Text for people; may have several lines or be empty."""
@@ -187,14 +187,14 @@ class Printer(ABC):
 
     def txn_responses(self, response: "rpc_pb2.TxnResponse", views: "TxnViews") -> None:
         """Print the responses of a transaction's operations, with the methods for single requests."""
-        chosen = views.success if response.succeeded else views.failure
+        branch_views = views.success if response.succeeded else views.failure
         for position, op in enumerate(response.responses):
             self.before_txn_response()
             match op.WhichOneof("response"):
                 case "response_put":
                     self.put(op.response_put)
                 case "response_range":
-                    view = chosen[position] if position < len(chosen) else RangeView()
+                    view = branch_views[position] if position < len(branch_views) else RangeView()
                     self.range(op.response_range, view)
                 case "response_delete_range":
                     self.delete(op.response_delete_range)

@@ -45,7 +45,7 @@ class SimplePrinter(Printer):
     def put(self, response: rpc_pb2.PutResponse) -> None:
         write_line("OK")
         if response.HasField("prev_kv"):
-            self._pair(response.prev_kv)
+            self._write_kv(response.prev_kv)
 
     def range(self, response: rpc_pb2.RangeResponse, view: RangeView) -> None:
         if view.count_only:
@@ -53,13 +53,13 @@ class SimplePrinter(Printer):
             return
         for kv in response.kvs:
             if not view.values_only:
-                self._bytes(kv.key)
-            self._bytes(kv.value)
+                self._write_bytes(kv.key)
+            self._write_bytes(kv.value)
 
     def delete(self, response: rpc_pb2.DeleteRangeResponse) -> None:
         write_line(str(response.deleted))
         for kv in response.prev_kvs:
-            self._pair(kv)
+            self._write_kv(kv)
 
     def txn(self, response: rpc_pb2.TxnResponse, views: TxnViews) -> None:
         write_line("SUCCESS" if response.succeeded else "FAILURE")
@@ -74,8 +74,8 @@ class SimplePrinter(Printer):
         for event in batch.events:
             write_line(kv_pb2.Event.EventType.Name(event.type))
             if event.HasField("prev_kv"):
-                self._pair(event.prev_kv)
-            self._pair(event.kv)
+                self._write_kv(event.prev_kv)
+            self._write_kv(event.kv)
 
     def lease_granted(self, response: rpc_pb2.LeaseGrantResponse) -> None:
         write_line(f"lease {response.ID:016x} granted with TTL({response.TTL}s)")
@@ -109,16 +109,16 @@ class SimplePrinter(Printer):
         role = " as reader" if added.isReader else " as learner" if added.isLearner else ""
         cluster_id = response.header.cluster_id
         write_line(f"Member {added.ID:>16x} added{role} to cluster {cluster_id:>16x}")
-        everyone = []
+        initial_cluster = []
         for member in response.members:
             if member.isReader and member.ID != added.ID:
-                continue  # readers come and go, and a new member needs only the voters to join
+                continue  # readers (non-voting members) come and go; joining needs only the voters
             member_name = name if member.ID == added.ID else member.name
-            everyone += [f"{member_name}={url}" for url in member.peerURLs]
-        everyone.sort()
+            initial_cluster += [f"{member_name}={url}" for url in member.peerURLs]
+        initial_cluster.sort()
         write_line("")
         write_line(f'ETCD_NAME="{name}"')
-        write_line(f'ETCD_INITIAL_CLUSTER="{",".join(everyone)}"')
+        write_line(f'ETCD_INITIAL_CLUSTER="{",".join(initial_cluster)}"')
         write_line(f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{",".join(response.member.peerURLs)}"')
         write_line('ETCD_INITIAL_CLUSTER_STATE="existing"')
 
@@ -183,11 +183,11 @@ class SimplePrinter(Printer):
 
     # -- private ---------------------------------------------------------------
 
-    def _pair(self, kv: kv_pb2.KeyValue) -> None:
-        self._bytes(kv.key)
-        self._bytes(kv.value)
+    def _write_kv(self, kv: kv_pb2.KeyValue) -> None:
+        self._write_bytes(kv.key)
+        self._write_bytes(kv.value)
 
-    def _bytes(self, data: bytes) -> None:
+    def _write_bytes(self, data: bytes) -> None:
         write_bytes(hex_escaped(data).encode() if self._is_hex else data)
 
 
@@ -199,7 +199,7 @@ def member_row(member: rpc_pb2.Member) -> list[str]:
         member.name,
         ",".join(member.peerURLs),
         ",".join(member.clientURLs),
-        _truth(member.isLearner),
+        _bool_text(member.isLearner),
     ]
 
 
@@ -231,14 +231,14 @@ def status_row(report: EndpointStatus) -> list[str]:
         size(status.dbSizeInUse),
         f"{unused_percent(status)}%",
         size(status.dbSizeQuota),
-        _truth(status.leader == status.header.member_id),
-        _truth(status.isLearner),
+        _bool_text(status.leader == status.header.member_id),
+        _bool_text(status.isLearner),
         str(status.raftTerm),
         str(status.raftIndex),
         str(status.raftAppliedIndex),
         ", ".join(status.errors),
         status.downgradeInfo.targetVersion,
-        _truth(status.downgradeInfo.enabled),
+        _bool_text(status.downgradeInfo.enabled),
     ]
 
 
@@ -249,5 +249,5 @@ def unused_percent(status: rpc_pb2.StatusResponse) -> int:
     return 100 - status.dbSizeInUse * 100 // status.dbSize
 
 
-def _truth(value: bool) -> str:
+def _bool_text(value: bool) -> str:
     return "true" if value else "false"

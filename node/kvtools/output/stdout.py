@@ -1,7 +1,7 @@
 """Writes to standard output as bytes, because keys and values may not be text.
 
-A terminal would obey escape sequences that somebody has stored in a key, a value or a name, so there they are
-made visible.  Pipes and files get the exact bytes.
+A terminal would obey escape sequences that somebody has stored in a key, a value or a name, so they are
+escaped on a terminal.  Pipes and files get the exact bytes.
 """
 
 import re

@@ -80,7 +80,7 @@ class TablePrinter(Printer):
         )
 
     def txn(self, response: rpc_pb2.TxnResponse, views: TxnViews) -> None:
-        self._say("SUCCESS" if response.succeeded else "FAILURE")
+        self._print_line("SUCCESS" if response.succeeded else "FAILURE")
         self.txn_responses(response, views)
 
     def watch(self, batch: WatchBatch) -> None:
@@ -120,7 +120,7 @@ class TablePrinter(Printer):
         self._plain.member_added(name, response)
 
     def cluster(self, state: ClusterState) -> None:
-        self._say(state.summary)
+        self._print_line(state.summary)
         columns = ("MEMBER", "ROLE", "ENDPOINT", "VERSION", "DB SIZE", "RAFT INDEX", "ERRORS")
         rows = [state_row(member) for member in state.members]
         self._table(columns, rows, least_important=("VERSION", "RAFT INDEX", "DB SIZE"))
@@ -148,11 +148,11 @@ class TablePrinter(Printer):
         if self._fits_window and any(report.response.isReader for report in reports):
             # etcdctl's two columns would show a reader (a member that never votes) as a learner.  Only
             # scripts depend on them, so show the role instead.
-            both = slice(columns.index("IS LEADER"), columns.index("IS LEARNER") + 1)
-            columns[both] = ["ROLE"]
+            role_columns = slice(columns.index("IS LEADER"), columns.index("IS LEARNER") + 1)
+            columns[role_columns] = ["ROLE"]
             for row, report in zip(rows, reports, strict=True):
-                row[both] = [role_of(report.response, report.response.leader)]
-        least_important = [name for name in _MIN_IMPORTANT_OF_STATUS if name in columns]
+                row[role_columns] = [role_of(report.response, report.response.leader)]
+        least_important = [name for name in _STATUS_COLUMNS_TO_DROP if name in columns]
         self._table(columns, rows, least_important=least_important)
 
     def endpoint_health(self, reports: Sequence[EndpointHealth]) -> None:
@@ -258,7 +258,7 @@ class TablePrinter(Printer):
     ) -> None:
         """Print a table; ``least_important`` columns are left out first, in this order, if it is too wide."""
         if title:
-            self._say(title)
+            self._print_line(title)
             if not cells:
                 return
         rows = [[str(cell) for cell in row] for row in cells]
@@ -269,32 +269,32 @@ class TablePrinter(Printer):
             return
         rows = [[stdout.visible(cell) for cell in row] for row in rows]
         console = self._console
-        shown = list(range(len(columns)))
+        shown_columns = list(range(len(columns)))
         # Each column also takes two spaces of padding and one border.
-        widths = [3 + max(len(row[at]) for row in [columns, *rows]) for at in shown]
+        widths = [3 + max(len(row[index]) for row in [columns, *rows]) for index in shown_columns]
         if self._fits_window:
-            empty = [name for at, name in enumerate(columns) if not any(row[at] for row in rows)]
+            empty = [name for index, name in enumerate(columns) if not any(row[index] for row in rows)]
             for name in dict.fromkeys([*empty, *least_important]):
-                if 1 + sum(widths[at] for at in shown) <= console.width:
+                if 1 + sum(widths[index] for index in shown_columns) <= console.width:
                     break
-                shown.remove(columns.index(name))
-            if 1 + sum(widths[at] for at in shown) > console.width:
-                self._list(columns, rows)
+                shown_columns.remove(columns.index(name))
+            if 1 + sum(widths[index] for index in shown_columns) > console.width:
+                self._print_as_list(columns, rows)
                 return
         else:
             # The terminal wraps long lines, as it does with etcdctl.
             console = Console(width=1 + sum(widths))
         table = Table(box=box.ROUNDED)
-        for position in shown:
+        for position in shown_columns:
             table.add_column(columns[position], overflow="fold")
         for row in rows:
-            table.add_row(*(_cell(columns[at], row[at]) for at in shown))
+            table.add_row(*(_cell(columns[index], row[index]) for index in shown_columns))
         console.print(table)
-        if len(shown) < len(columns):
+        if len(shown_columns) < len(columns):
             console.print(Text("-w table shows all columns.", "dim"))
 
-    def _list(self, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-        """Print each value in a line of its own, for a window in which a table would break every word."""
+    def _print_as_list(self, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
+        """Print each value on a separate line, for a window in which a table would break every word."""
         width = max(map(len, columns))
         for row in rows:
             for name, value in zip(columns, row, strict=True):
@@ -302,14 +302,14 @@ class TablePrinter(Printer):
                     self._console.print(Text.assemble((f"{name:{width}}  ", "bold"), _cell(name, value)))
             self._console.print()
 
-    def _say(self, line: str) -> None:
+    def _print_line(self, line: str) -> None:
         if self._is_terminal:
             self._console.print(Text(stdout.visible(line)))
         else:
             stdout.write_line(line)
 
 
-_MIN_IMPORTANT_OF_STATUS = (
+_STATUS_COLUMNS_TO_DROP = (
     "DOWNGRADE TARGET VERSION",
     "DOWNGRADE ENABLED",
     "STORAGE VERSION",
@@ -361,8 +361,8 @@ def _ascii_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> Itera
     yield "| " + " | ".join(names) + " |"
     yield rule
     for row in cells:
-        for at in range(max(len(lines) for lines in row)):
-            parts = [lines[at] if at < len(lines) else "" for lines in row]
+        for index in range(max(len(lines) for lines in row)):
+            parts = [lines[index] if index < len(lines) else "" for lines in row]
             padded = (part.rjust(width) for part, width in zip(parts, widths, strict=True))
             yield "| " + " | ".join(padded) + " |"
     if rows:

@@ -11,11 +11,21 @@ __all__ = ["Pool", "new_cluster"]
 
 # Without fsync, only a crash of the machine loses data; a killed member doesn't.
 _FLAGS: Final = {"unsafe-no-fsync": "true", "bcrypt-cost": "4"}
-_CALLED: Final = re.compile(
+_CALLED_METHOD: Final = re.compile(
     r'grpc_server_started_total\{grpc_method="(\w+)",grpc_service="\S+?(\w+)".* [1-9]'
 )
 #: Services and methods that change only keys and leases.  After any other call, the cluster is replaced.
-_HARMLESS: Final = {"KV", "Watch", "Lease", "Lock", "Election", "Health", "History", "MemberList", "Status"}
+_HARMLESS_CALLS: Final = {
+    "KV",
+    "Watch",
+    "Lease",
+    "Lock",
+    "Election",
+    "Health",
+    "History",
+    "MemberList",
+    "Status",
+}
 _ALL_KEYS: Final = {"key": "AA==", "range_end": "AA=="}
 #: Revoking more leases than this takes longer than starting a new cluster.
 _MAX_LEASES: Final = 300
@@ -65,14 +75,14 @@ def _try_to_empty(cluster: LocalCluster) -> bool:
             return False
         for lease in leases:
             first.post("/v3/lease/revoke", lease)
-        _forget_history(first, int(revision))
+        _compact_history(first, int(revision))
     except (RuntimeError, *NO_ANSWER):
         return False
     # The probe fails after an alarm.  Its linearizable read also makes each member catch up.
     return all(member.passes("/health") for member in cluster)
 
 
-def _forget_history(member: Member, revision: int) -> None:
+def _compact_history(member: Member, revision: int) -> None:
     if revision > 1:
         try:
             member.post("/v3/kv/compaction", {"revision": revision})
@@ -82,5 +92,5 @@ def _forget_history(member: Member, revision: int) -> None:
 
 
 def _got_only_harmless_calls(member: Member) -> bool:
-    calls = _CALLED.findall(member.http_get("/metrics")[1])
-    return all(_HARMLESS.intersection(names) for names in calls)
+    calls = _CALLED_METHOD.findall(member.http_get("/metrics")[1])
+    return all(_HARMLESS_CALLS.intersection(names) for names in calls)

@@ -49,8 +49,8 @@ class Profile:
         """The address of a store that isn't Amazon's, if one is configured."""
         if self.is_on("ignore_configured_endpoint_urls"):
             return ""
-        given = variable("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
-        return given or self._s3_settings.get("endpoint_url") or self.get("endpoint_url")
+        from_environment = variable("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
+        return from_environment or self._s3_settings.get("endpoint_url") or self.get("endpoint_url")
 
     def identity(self) -> dict[str, Any]:
         """Return the arguments of S3Store that say who signs the requests."""
@@ -85,8 +85,8 @@ class Profile:
         if address := variable(AWS_METADATA_VARIABLE):
             self._session.set_config_variable("ec2_metadata_service_endpoint", address)
         try:
-            found = self._session.get_credentials()
-            keys = found and found.get_frozen_credentials()
+            credentials = self._session.get_credentials()
+            keys = credentials and credentials.get_frozen_credentials()
         except Exception as error:  # botocore passes on the errors of programs, files and parsers
             raise StoreError(f"AWS's credentials can't be read: {error}") from error
         if not keys:

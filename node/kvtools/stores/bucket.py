@@ -38,9 +38,9 @@ class Bucket(Store):
             raise StoreError(f"{self} can't be used: a folder in a bucket can't be named '.' or '..'")
         # obstore refuses these characters in a key, and S3 doesn't. So such a prefix becomes part of the
         # endpoint's URL.
-        is_odd = scheme == "s3" and re.search(r"//|/$|[\x00-\x1f\x7f]", prefix)
-        self._root = prefix if is_odd else ""
-        self._prefix = f"{prefix}/" if prefix and not is_odd else ""
+        has_unusual_prefix = scheme == "s3" and re.search(r"//|/$|[\x00-\x1f\x7f]", prefix)
+        self._root = prefix if has_unusual_prefix else ""
+        self._prefix = f"{prefix}/" if prefix and not has_unusual_prefix else ""
         self._has_checksums = False
         self._client = self._connect()
 
@@ -48,7 +48,7 @@ class Bucket(Store):
         return f"{self._url}/{name}" if name else self._url
 
     def put(self, name: str, data: bytes | Iterable[bytes], *, size_hint: int = 0) -> int:
-        part = max(_PART_BYTES, size_hint // _PLANNED_PARTS)
+        part_bytes = max(_PART_BYTES, size_hint // _PLANNED_PARTS)
 
         def copy(file: io.BufferedIOBase) -> None:
             for piece in [data] if isinstance(data, bytes) else data:
@@ -60,14 +60,19 @@ class Bucket(Store):
             content = pieces if is_large else b"".join(pieces)
             key = self._prefix + name
             obstore.put(
-                client, key, content, use_multipart=is_large, chunk_size=part, max_concurrency=_PARALLEL_PARTS
+                client,
+                key,
+                content,
+                use_multipart=is_large,
+                chunk_size=part_bytes,
+                max_concurrency=_PARALLEL_PARTS,
             )
 
-        # In a thread of its own, so that `data` may come from a bucket: obstore's calls can't be nested.
+        # In a separate thread, so that `data` may come from a bucket: obstore's calls can't be nested.
         with closing(written_by(copy)) as source:
-            body = _Body(source, (_PARALLEL_PARTS + 2) * part)
+            body = _Body(source, (_PARALLEL_PARTS + 2) * part_bytes)
             # Read ahead, to find out whether the data needs a multipart upload.
-            is_large = any(body.size > part for _ in body)
+            is_large = any(body.size > part_bytes for _ in body)
             try:
                 self._call(name, "written", send, lambda: body.is_repeatable)
             finally:
@@ -91,7 +96,7 @@ class Bucket(Store):
             except _FAILURES as error:
                 failures += 1
                 if failures > self._options.retries:
-                    raise _explain(self.url(name), "read", error) from error
+                    raise _as_store_error(self.url(name), "read", error) from error
                 time.sleep(0.1 * 2**failures)
                 if position < size:
                     # The ETag makes sure that the rest belongs to the same file.
@@ -122,16 +127,16 @@ class Bucket(Store):
             )
             return chain(next(pages, ()), chain.from_iterable(pages))
 
-        found = self._call(folder, "listed", begin)
+        objects = self._call(folder, "listed", begin)
         try:
-            for meta in found:
+            for meta in objects:
                 # Skip the placeholder that web consoles create for a folder.
                 if (path := meta["path"]) != top:
                     yield Entry(
                         path.removeprefix(self._prefix), meta["size"], meta["last_modified"].timestamp()
                     )
         except _FAILURES as error:
-            raise _explain(self.url(folder), "listed", error) from error
+            raise _as_store_error(self.url(folder), "listed", error) from error
 
     def _connect(self) -> Client:
         try:
@@ -139,7 +144,7 @@ class Bucket(Store):
                 self._scheme, self._bucket, self._options, root=self._root, has_checksums=self._has_checksums
             )
         except _FAILURES as error:
-            raise _explain(self._url, "opened", error) from error
+            raise _as_store_error(self._url, "opened", error) from error
 
     def _call(
         self,
@@ -148,24 +153,28 @@ class Bucket(Store):
         call: Callable[[Client], _T],
         can_repeat: Callable[[], bool] = lambda: True,
     ) -> _T:
-        repeats = 2  # one retry to correct the region, and one to turn on checksums
+        retries_left = 2  # one retry to correct the region, and one to turn on checksums
         while True:
             client = self._client
             try:
                 return call(client)
             except _FAILURES as error:
-                if not (repeats and can_repeat() and (client is not self._client or self._adapt(str(error)))):
-                    raise _explain(self.url(name), verb, error) from error
-                repeats -= 1
+                if not (
+                    retries_left
+                    and can_repeat()
+                    and (client is not self._client or self._reconnect_after(str(error)))
+                ):
+                    raise _as_store_error(self.url(name), verb, error) from error
+                retries_left -= 1
 
-    def _adapt(self, refusal: str) -> bool:
+    def _reconnect_after(self, error_text: str) -> bool:
         """Reconnect with checksums or another region if the error calls for that. Return whether to retry."""
         if self._scheme != "s3":
             return False
-        if not self._has_checksums and re.search(r"content-?md5|x-amz-(sdk-)?checksum", refusal, re.I):
+        if not self._has_checksums and re.search(r"content-?md5|x-amz-(sdk-)?checksum", error_text, re.I):
             # Object Lock demands checksums, and R2 and others refuse them.
             self._has_checksums = True
-        elif re.search(r"redirect|400 Bad", refusal, re.I) and (
+        elif re.search(r"redirect|400 Bad", error_text, re.I) and (
             region := region_of(self._bucket, self._options)
         ):
             self._options = replace(self._options, region=region)
@@ -183,14 +192,14 @@ class _Body:
         self.error: BaseException | None = None
         self._source = source
         self._limit = limit
-        self._kept: list[bytes] = []
+        self._buffered: list[bytes] = []
 
     @property
     def is_repeatable(self) -> bool:
         return self.size <= self._limit and self.error is None
 
     def __iter__(self) -> Iterator[bytes]:
-        return chain(iter(self._kept), iter(self._next, None))
+        return chain(iter(self._buffered), iter(self._next, None))
 
     def _next(self) -> bytes | None:
         try:
@@ -200,17 +209,18 @@ class _Body:
             raise
         if piece is not None:
             self.size += len(piece)
-            self._kept.append(piece)
+            self._buffered.append(piece)
             if not self.is_repeatable:
-                self._kept.clear()
+                self._buffered.clear()
         return piece
 
 
-def _explain(url: str, verb: str, error: Exception) -> StoreError:
+def _as_store_error(url: str, verb: str, error: Exception) -> StoreError:
     """Shorten one of obstore's long errors to the store's own message, or to the innermost cause."""
     summary, _, details = str(error).partition("\n\nDebug source:")
-    if own := summary.partition(f"{StoreError.__name__}: ")[2]:  # obstore keeps only the text of our errors
-        return StoreError(f"{url} can't be {verb}: {own.strip()}")
+    # obstore keeps only the text of our errors.
+    if own_message := summary.partition(f"{StoreError.__name__}: ")[2]:
+        return StoreError(f"{url} can't be {verb}: {own_message.strip()}")
     messages = [found[1] for tag in ("Code", "Message") if (found := re.search(f"<{tag}>([^<\n]+)", summary))]
     # A URL's query may hold a signature.
     cause = ": ".join(messages) or " ".join(re.sub(r"(https?://[^\s?]*)\?\S*", r"\1", summary).split())[:500]

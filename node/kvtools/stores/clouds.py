@@ -29,28 +29,33 @@ def connect(scheme: str, bucket: str, options: StoreOptions, *, root: str, has_c
     sends a SHA-256 with each upload.
     """
     profile = Profile(options.region) if scheme == "s3" else None
-    client: Any = {"allow_http": True, "connect_timeout": "10s", "read_timeout": "120s", "timeout": "1h"}
+    client_options: Any = {
+        "allow_http": True,
+        "connect_timeout": "10s",
+        "read_timeout": "120s",
+        "timeout": "1h",
+    }
     if authorities := _ca_certificates(options, profile):
-        client["root_certificate"] = authorities
+        client_options["root_certificate"] = authorities
     backoff = {"init_backoff": timedelta(seconds=0.2), "max_backoff": timedelta(seconds=10), "base": 2}
     retry = {"max_retries": options.retries, "retry_timeout": timedelta(minutes=5), "backoff": backoff}
-    common: Any = {"client_options": client, "retry_config": retry}
-    endpoint = options.endpoint and _checked(options.endpoint)
+    store_arguments: Any = {"client_options": client_options, "retry_config": retry}
+    endpoint = options.endpoint and _validated_endpoint(options.endpoint)
     if scheme == "gs":
-        common |= {"base_url": endpoint} if endpoint else {}
-        return GCSStore(bucket, **common | google_settings())
-    if profile is None:
-        common |= azure_settings()
-        if address := endpoint or common.get("endpoint"):
-            common["endpoint"] = _checked(address)
-        return AzureStore(bucket, **common)
-    common |= profile.identity()
+        store_arguments |= {"base_url": endpoint} if endpoint else {}
+        return GCSStore(bucket, **store_arguments | google_settings())
+    if profile is None:  # Azure
+        store_arguments |= azure_settings()
+        if address := endpoint or store_arguments.get("endpoint"):
+            store_arguments["endpoint"] = _validated_endpoint(address)
+        return AzureStore(bucket, **store_arguments)
+    store_arguments |= profile.identity()
     if has_checksums:
-        common["checksum_algorithm"] = "SHA256"
+        store_arguments["checksum_algorithm"] = "SHA256"
     url = _s3_url(bucket, options, profile) + (f"/{quote(root)}" if root else "")
     # To obstore, "virtual" only means that the endpoint names the bucket. Not every store deletes in bulk.
-    common |= {"virtual_hosted_style_request": True, "disable_bulk_delete": True}
-    return S3Store(bucket, endpoint=url, aws_endpoint_url_s3=url, region=profile.region, **common)
+    store_arguments |= {"virtual_hosted_style_request": True, "disable_bulk_delete": True}
+    return S3Store(bucket, endpoint=url, aws_endpoint_url_s3=url, region=profile.region, **store_arguments)
 
 
 def region_of(bucket: str, options: StoreOptions) -> str | None:
@@ -82,17 +87,17 @@ def _s3_url(bucket: str, options: StoreOptions, profile: Profile) -> str:
     service += ".dualstack" if profile.is_on("use_dualstack_endpoint") else ""
     domain = {"cn": "amazonaws.com.cn", "eusc": "amazonaws.eu"}.get(region.partition("-")[0], "amazonaws.com")
     amazon = f"https://{service}.{region}.{domain}"
-    endpoint = _checked(custom_endpoint or amazon)
+    endpoint = _validated_endpoint(custom_endpoint or amazon)
     wants_virtual_host = options.addressing_style == "virtual" or (
         options.addressing_style == "auto" and not custom_endpoint
     )
-    is_address = re.fullmatch(r"[\d.]+|.*:.*", urlsplit(endpoint).hostname or "")
-    if wants_virtual_host and not is_address and re.fullmatch(r"[a-z0-9-]+", bucket):
+    is_ip_address = re.fullmatch(r"[\d.]+|.*:.*", urlsplit(endpoint).hostname or "")
+    if wants_virtual_host and not is_ip_address and re.fullmatch(r"[a-z0-9-]+", bucket):
         return endpoint.replace("://", f"://{bucket}.", 1)
     return f"{endpoint}/{bucket}"
 
 
-def _checked(endpoint: str) -> str:
+def _validated_endpoint(endpoint: str) -> str:
     if not re.fullmatch(r"https?://([\w.-]+|\[[0-9a-f:]+\])(:\d{1,5})?(/[\w./~%-]*)?", endpoint, re.I | re.A):
         raise StoreError(f"the endpoint {endpoint!r} must be a URL such as https://host:port")
     return endpoint.rstrip("/")

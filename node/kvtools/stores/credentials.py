@@ -27,7 +27,7 @@ _GOOGLE_SECRETS: Final = (
 def variable(*names: str) -> str:
     """Return the first of these variables that has a value, or ""."""
     for name in names:
-        # A Secret that was made with `echo` ends with a line break, which is no part of the value.
+        # A Secret that was made with `echo` ends with a line break, which is not part of the value.
         if value := os.environ.get(name, "").strip():
             if not re.fullmatch(r"[ -~]*", value):
                 raise StoreError(
@@ -40,15 +40,15 @@ def variable(*names: str) -> str:
 def azure_settings() -> dict[str, str]:
     """Return the arguments of AzureStore for the account and its secret."""
     account = variable("AZURE_STORAGE_ACCOUNT_NAME", "AZURE_STORAGE_ACCOUNT")
-    found = {"account_name": account, "account_key": variable("AZURE_STORAGE_ACCOUNT_KEY")}
-    if not (found["account_key"] or variable(*(f"AZURE_STORAGE_{name}" for name in _AZURE_SECRETS))):
+    settings = {"account_name": account, "account_key": variable("AZURE_STORAGE_ACCOUNT_KEY")}
+    if not (settings["account_key"] or variable(*(f"AZURE_STORAGE_{name}" for name in _AZURE_SECRETS))):
         if text := variable("AZURE_STORAGE_CONNECTION_STRING"):
-            found = _parse_connection_string(text, account)
+            settings = _parse_connection_string(text, account)
         elif key := variable("AZURE_STORAGE_KEY"):
-            found["account_key"] = key
+            settings["account_key"] = key
         else:
             _check_azure_login()
-    return {name: value for name, value in found.items() if value}
+    return {name: value for name, value in settings.items() if value}
 
 
 def google_settings() -> dict[str, str]:
@@ -56,9 +56,9 @@ def google_settings() -> dict[str, str]:
     if any(os.environ.get(f"GOOGLE_{name}") for name in _GOOGLE_SECRETS):
         return {}
     folder = os.environ.get("CLOUDSDK_CONFIG") or os.path.expanduser("~/.config/gcloud")
-    given = os.environ.get("GOOGLE_APPLICATION_CREDENTIALS")
-    path = given or f"{folder}/application_default_credentials.json"
-    if not (given or os.path.exists(path)):
+    configured_path = os.environ.get("GOOGLE_APPLICATION_CREDENTIALS")
+    path = configured_path or f"{folder}/application_default_credentials.json"
+    if not (configured_path or os.path.exists(path)):
         return {}
     try:
         kind = json.loads(Path(path).read_bytes())["type"]

@@ -1,4 +1,4 @@
-"""A folder as a store. obstore has one too, but it doesn't sync its files."""
+"""A folder as a store. obstore's local store isn't used, because it doesn't sync its files."""
 
 import os
 import re
@@ -18,13 +18,13 @@ __all__ = ["Folder"]
 
 _UNFINISHED: Final = re.compile(r".*\.[0-9a-f]{8}\.part")
 _ABANDONED_S: Final = 3600
-"""An unfinished file that hasn't grown for so long belongs to a writer that was killed."""
+"""An unfinished file that hasn't grown for this long belongs to a writer that was killed."""
 
 
 class Folder(Store):
     def __init__(self, root: Path) -> None:
         self._root = root.absolute()
-        self._swept: set[Path] = set()
+        self._cleaned_folders: set[Path] = set()
 
     def url(self, name: str = "") -> str:
         return str(self._root / name)
@@ -37,7 +37,7 @@ class Folder(Store):
         with _as_store_error(path, "written"):
             if not path.parent.exists():
                 make_directory(path.parent)
-            self._sweep(path.parent)
+            self._delete_abandoned_files(path.parent)
             file = part.open("xb")
         try:
             for piece in [data] if isinstance(data, bytes) else data:
@@ -76,7 +76,7 @@ class Folder(Store):
             yield from self._walk(top)
 
     def _walk(self, folder: Path) -> Iterator[Entry]:
-        start = "" if folder == self._root else f"{folder.relative_to(self._root).as_posix()}/"
+        prefix = "" if folder == self._root else f"{folder.relative_to(self._root).as_posix()}/"
         # Whatever is missing was deleted meanwhile. A volume's lost+found belongs to root.
         with suppress(FileNotFoundError), os.scandir(folder) as files:
             for file in files:
@@ -84,18 +84,18 @@ class Folder(Store):
                     yield from () if file.name == "lost+found" else self._walk(folder / file.name)
                 elif not _UNFINISHED.fullmatch(file.name):
                     with suppress(FileNotFoundError):
-                        found = file.stat()
-                        yield Entry(start + file.name, found.st_size, found.st_mtime)
+                        stat = file.stat()
+                        yield Entry(prefix + file.name, stat.st_size, stat.st_mtime)
 
     def _path(self, name: str) -> Path:
         if name.startswith("/") or ".." in name.split("/"):
             raise StoreError(f"{name!r} is not a name inside {self}")
         return self._root / name
 
-    def _sweep(self, folder: Path) -> None:
+    def _delete_abandoned_files(self, folder: Path) -> None:
         """Delete the unfinished files of killed writers, once for each folder."""
-        if folder not in self._swept:
-            self._swept.add(folder)
+        if folder not in self._cleaned_folders:
+            self._cleaned_folders.add(folder)
             for path in folder.glob("*.part"):
                 with suppress(OSError):
                     if _UNFINISHED.fullmatch(path.name) and time.time() - path.stat().st_mtime > _ABANDONED_S:

@@ -63,24 +63,24 @@ def _decompressed(pieces: Iterable[bytes], name: str) -> Iterator[bytes]:
 
     # Only `stream_reader` limits the size of its output, but it doesn't notice a truncated file. So append a
     # frame with a random marker. The marker is decoded only if the file's last frame was complete.
-    mark = secrets.token_bytes(16) * 16
-    source = Source(chain(pieces, [zstandard.compress(mark)]))
+    marker = secrets.token_bytes(16) * 16
+    source = Source(chain(pieces, [zstandard.compress(marker)]))
     file = io.BufferedReader(source)
     reader = zstandard.ZstdDecompressor().stream_reader(file, PIECE_BYTES, read_across_frames=True)
-    held = b""
+    tail = b""
     try:
         while piece := reader.read(PIECE_BYTES):
-            if held and len(piece) >= len(mark):
-                yield held
-                held = b""
-            held += piece
+            if tail and len(piece) >= len(marker):
+                yield tail
+                tail = b""
+            tail += piece
     except zstandard.ZstdError as error:
         source.check()
         raise DamagedError(f"{name} is damaged or cut off: {error}") from error
     source.check()
-    if not held.endswith(mark):
+    if not tail.endswith(marker):
         raise DamagedError(f"{name} is damaged or cut off: its compressed data have no end")
-    yield held[: -len(mark)]
+    yield tail[: -len(marker)]
 
 
 def _encrypted(pieces: Iterable[bytes], key: Key) -> Iterator[bytes]:

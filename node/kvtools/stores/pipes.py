@@ -63,14 +63,14 @@ def written_by(write: Callable[[io.BufferedIOBase], object]) -> Generator[bytes]
     sink = _Sink()
 
     def run() -> None:
-        end = None
+        final_error = None
         try:
             with io.BufferedWriter(sink, PIECE_BYTES) as file:
                 write(file)
         except BaseException as error:
-            end = error
+            final_error = error
         if not sink.is_abandoned:
-            sink.pieces.put(end)
+            sink.pieces.put(final_error)
 
     threading.Thread(target=run, daemon=True).start()
     try:

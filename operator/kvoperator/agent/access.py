@@ -73,5 +73,5 @@ def _with_root(users: AuthStore, password: str) -> AuthStore:
 def _is_root(user: User | None, password: str) -> bool:
     try:
         return user is not None and user.is_root and bcrypt.checkpw(password.encode(), user.password_hash)
-    except ValueError:  # the user has no password, or this one is too long
+    except ValueError:  # the user has no password, or the given password is too long
         return False

@@ -44,7 +44,7 @@ _REPORT_ERRORS_AFTER_S: Final = 10.0
 _CATCH_UP_S: Final = 15.0
 """How long to archive the last writes at shutdown. With the preStop hook and the last upload, this fits into
 the pod's grace period of 30 s."""
-_MAX_ERROR: Final = 1024
+_MAX_ERROR_LENGTH: Final = 1024
 
 
 @contextmanager
@@ -62,8 +62,9 @@ def client_tls(directory: Path | None, more_authorities: str) -> Iterator[TlsCon
 class ArchiverService:
     """Backs up one cluster into the folder ``target``.
 
-    Each history of the cluster is a generation within that folder. Version 0.2.0 used the folders
-    ``target-2``, ``target-3`` and so on instead. If they exist, backups continue in the last one.
+    If the cluster's history no longer continues the archive, as after a rollback, a new generation of
+    backups begins within that folder. Version 0.2.0 used the folders ``target-2``, ``target-3`` and so on
+    instead. If they exist, backups continue in the last one.
     """
 
     def __init__(
@@ -90,9 +91,9 @@ class ArchiverService:
         self._archiver: Archiver | None = None
         self._location = self._request = self._start_error = ""
         self._started_ms = now_ms()
-        self._survey = Survey(client, cluster_id, target, options, ignored)
+        self._scanner = Survey(client, cluster_id, target, options, ignored)
         self._failing_since_s: dict[str, float] = {}
-        self._listed: tuple[Catalog, ArchiverReport, int | None] | None = None
+        self._window_cache: tuple[Catalog, ArchiverReport, int | None] | None = None
         """A cache: the last catalog, its `_window`, and its count of gaps (None if a restore would fail)."""
 
     async def run(self, host: str | None, port: int) -> None:
@@ -136,22 +137,22 @@ class ArchiverService:
         archive = Archive(open_store(self._location, self._options), self._key)
         archiver = self._archiver = Archiver(self._client, archive, self._settings)
         archiver.status.proven_ms, self._proven_ms = self._proven_ms, 0
-        jobs = [archiver.run(), self._follow_requests(archiver), self._survey.run(archiver.status)]
-        jobs.append(self._survey.watch_standbys())
-        jobs.append(record_takeover(self._client, self._survey.marks))
+        jobs = [archiver.run(), self._poll_snapshot_requests(archiver), self._scanner.run(archiver.status)]
+        jobs.append(self._scanner.watch_standbys())
+        jobs.append(record_takeover(self._client, self._scanner.marks))
         await until_one_fails(*jobs)
 
     async def _prepare(self) -> str:
         """Check that the right cluster answers, and return the last folder in use."""
-        if (found := (await current(self._client)).cluster_id) != self._cluster_id:
-            raise AgentError(f"cluster {found:x} answers instead of cluster {self._cluster_id:x}")
+        if (actual_id := (await current(self._client)).cluster_id) != self._cluster_id:
+            raise AgentError(f"cluster {actual_id:x} answers instead of cluster {self._cluster_id:x}")
         parent, _, name = self._target.rpartition("/")
         number = 1
         while await in_thread(partial(open_store(parent, self._options).list, f"{name}-{number + 1}")):
             number += 1
         return self._target if number == 1 else f"{self._target}-{number}"
 
-    async def _follow_requests(self, archiver: Archiver) -> None:
+    async def _poll_snapshot_requests(self, archiver: Archiver) -> None:
         """Poll the request file, and take a snapshot for each new value."""
         while True:
             await asyncio.sleep(_POLL_S)
@@ -177,48 +178,53 @@ class ArchiverService:
     def report(self) -> ArchiverReport:
         now_s = time.monotonic()
         errors = {
-            job: text[:_MAX_ERROR]
+            job: text[:_MAX_ERROR_LENGTH]
             for job, text in self._errors().items()
+            # A failed test restore (proof) is reported at once.
             if job == PROOF_JOB or now_s - self._failing_since_s.get(job, now_s) >= _REPORT_ERRORS_AFTER_S
         }
         if self._archiver is None or (catalog := self._archiver.status.catalog) is None:
             return ArchiverReport(errors=errors)
         status = self._archiver.status
         is_continuous = self._settings.is_continuous
-        others = self._survey.report or ArchiverReport(generation=-1)
-        if others.generation != (status.generation if status.snapshot else 0) and not errors:
-            return ArchiverReport()  # Until the survey ends, another archive may have newer data.
-        if self._listed is None or self._listed[0] is not catalog:
-            self._listed = catalog, _window(catalog, is_continuous), status.gaps if status.plan else None
-        _, found, gaps = self._listed
+        scan_report = self._scanner.report or ArchiverReport(generation=-1)
+        if scan_report.generation != (status.generation if status.snapshot else 0) and not errors:
+            return ArchiverReport()  # Until the scan ends, another archive may have newer data.
+        if self._window_cache is None or self._window_cache[0] is not catalog:
+            self._window_cache = (
+                catalog,
+                _window(catalog, is_continuous),
+                status.gaps if status.plan else None,
+            )
+        _, window, gaps = self._window_cache
         if (newest := status.snapshot) is not None:
             # Changes after a gap can be restored only once the snapshot that follows the gap is stored.
             is_gapless = is_continuous and status.revision >= newest.revision and status.gaps == gaps
-            found = replace(
-                found,
+            window = replace(
+                window,
                 snapshot_ms=newest.time_ms,
                 snapshot_revision=newest.revision,
-                latest_ms=max(found.latest_ms, status.stored_ms if is_gapless else 0),
-                latest_revision=max(found.latest_revision, status.revision if is_gapless else 0),
+                latest_ms=max(window.latest_ms, status.stored_ms if is_gapless else 0),
+                latest_revision=max(window.latest_revision, status.revision if is_gapless else 0),
                 due_ms=self._settings.schedule.due_ms(newest.time_ms),
             )
-        synced_ms = catalog.synced_ms(found.latest_ms)
-        lag_ms = status.clock.now_ms() - synced_ms if found.snapshots else now_ms() - self._started_ms
+        synced_ms = catalog.synced_ms(window.latest_ms)
+        lag_ms = status.clock.now_ms() - synced_ms if window.snapshots else now_ms() - self._started_ms
         return replace(
-            found,
+            window,
             generation=catalog.generation,
             location=self._location,
             proven_ms=status.proven_ms,
             unproven=[(first, last, reason.value) for first, last, reason in status.unproven],
             lag_ms=max(0, lag_ms) if is_continuous else 0,
-            source_lag_ms=found.latest_ms - synced_ms,
-            refusal=status.refusal[:_MAX_ERROR] if catalog.snapshots else "",
-            request=self._request if found.snapshots else "",
-            other_archives=others.other_archives,
-            is_restored=others.is_restored,
-            predecessors=others.predecessors,
-            successors=others.successors,
-            standbys=others.standbys,
+            source_lag_ms=window.latest_ms - synced_ms,
+            refusal=status.refusal[:_MAX_ERROR_LENGTH] if catalog.snapshots else "",
+            request=self._request if window.snapshots else "",
+            other_archives=scan_report.other_archives,
+            is_restored=scan_report.is_restored,
+            predecessors=scan_report.predecessors,
+            successors=scan_report.successors,
+            standbys=scan_report.standbys,
             errors=errors,
         )
 
@@ -235,7 +241,7 @@ def _window(catalog: Catalog, is_continuous: bool) -> ArchiverReport:
         if is_continuous and gap[1] <= newest.last_time_ms
     ]
     if len(windows) > 1 and not (newest.segments or windows[-2].problem) and windows[-2].segments:
-        # The segment that leads to the newest snapshot is still to be uploaded, so this is no real gap.
+        # The segment that leads to the newest snapshot is still to be uploaded, so this is not a real gap.
         gaps = [gap for gap in gaps if gap[0] != windows[-2].last_time_ms]
     return ArchiverReport(
         snapshots=len(windows),

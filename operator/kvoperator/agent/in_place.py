@@ -25,11 +25,11 @@ from kvoperator.model.restore import Failure
 __all__ = ["beside_data", "prepare", "require_empty", "swap"]
 
 
-def _prepared(data_dir: Path) -> Path:
+def _prepared_dir(data_dir: Path) -> Path:
     return data_dir.with_name(f"{data_dir.name}.prepared")
 
 
-def _cluster_in(data_dir: Path) -> int | None:
+def _cluster_id_in(data_dir: Path) -> int | None:
     identity = read_identity(data_dir)
     return identity.cluster_id if identity else None
 
@@ -42,11 +42,11 @@ def beside_data(
     Later calls return the saved result. A node's restart repeats the command, perhaps after the operator has
     acted on the first result.
     """
-    path = _prepared(arguments.data_dir)
+    path = _prepared_dir(arguments.data_dir)
     token = arguments.initial_cluster_token
     record = path / "prepared.json"
-    if record.exists() and (known := json.loads(record.read_bytes()).get(token)):
-        return dict(known)
+    if record.exists() and (saved_result := json.loads(record.read_bytes()).get(token)):
+        return dict(saved_result)
     shutil.rmtree(path, ignore_errors=True)
     result = restore(replace(arguments, data_dir=path))
     write_file(record, json.dumps({token: result}).encode())
@@ -78,9 +78,9 @@ def prepare(store: Store, request: Request, arguments: RestoreArguments) -> dict
         with final_state(data_dir) as state:
             _require_writable(state)
             header = state.header
-            wanted = replace(point, allows_earlier_users=True)
+            restore_point = replace(point, allows_earlier_users=True)
             plan = plan_restore(
-                replace(request, point=wanted, present_revision=header.revision), archives.listing
+                replace(request, point=restore_point, present_revision=header.revision), archives.listing
             )
             result = restore_plan(plan, archives, staging, arguments)
             if keeps_users:
@@ -89,7 +89,7 @@ def prepare(store: Store, request: Request, arguments: RestoreArguments) -> dict
         archives.mark_replaced(cluster_id, str(result["clusterID"]), header.revision)
         return {**result, "savedArchive": saved, "savedRevision": header.revision}
 
-    return beside_data(arguments, lambda beside: create_directory(beside, restore))
+    return beside_data(arguments, lambda staged_arguments: create_directory(staged_arguments, restore))
 
 
 def _require_writable(state: FinalState) -> None:
@@ -108,10 +108,10 @@ def _require_writable(state: FinalState) -> None:
 
 def swap(data_dir: Path, cluster_id: int) -> dict[str, object]:
     """Make the prepared directory the data. This runs again whenever the pod's node restarts."""
-    prepared = _prepared(data_dir)
-    if _cluster_in(prepared) != cluster_id:
+    prepared = _prepared_dir(data_dir)
+    if _cluster_id_in(prepared) != cluster_id:
         # If the volume was lost after the swap, succeed, so that the member starts and reports the loss.
-        if _cluster_in(data_dir) not in (None, cluster_id):
+        if _cluster_id_in(data_dir) not in (None, cluster_id):
             raise AgentError(f"the restored data of cluster {cluster_id:x} is not on this volume")
         return {"skipped": "the data was swapped before"}
     if data_dir.exists():

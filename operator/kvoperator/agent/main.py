@@ -39,7 +39,7 @@ _Commands: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
 _QUIET_S = 35.0
 """An archive that doesn't grow for this long has no running cluster. Even the archiver of an idle cluster
 adds a file at least every 28 s."""
-_MAX_TEXT = 1000
+_MAX_ERROR_LENGTH = 1000
 """Maximum length of an error's text. The operator reads 1024 characters of a termination message."""
 
 
@@ -50,7 +50,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     snapshot.add_argument("--target", required=True, help="file:///path, or s3://, gs:// or az://bucket/key")
     snapshot.add_argument("--cluster-id", default="", help="ID that the cluster must have, in hexadecimal")
     snapshot.add_argument("--compress", action="store_true", help="compress the file with zstd")
-    snapshot.set_defaults(run=lambda args: _report(lambda: _snapshot(args)))
+    snapshot.set_defaults(run=lambda args: _run_and_report(lambda: _snapshot(args)))
 
     archive = commands.add_parser("archive", help="back a cluster up on a schedule, until stopped")
     archive.add_argument("--target", required=True, help="the archive's folder, in a form as for snapshot")
@@ -69,7 +69,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     )
     archive.add_argument("--host", help="address at which to serve the report; default: all")
     archive.add_argument("--port", type=int, default=ARCHIVER_PORT, help="port of the report")
-    archive.set_defaults(run=lambda args: _report(lambda: _archive(args)))
+    archive.set_defaults(run=lambda args: _run_and_report(lambda: _archive(args)))
 
     snapshot.add_argument("--endpoint", required=True, help="client URL of the cluster")
     archive.add_argument("--endpoint", required=True, help="client URLs of the cluster, separated by commas")
@@ -129,7 +129,7 @@ def _add_restore(commands: _Commands) -> argparse.ArgumentParser:
     )
     restore.add_argument("--in-place", metavar="POD", help="restore beside this pod's data, for swap")
     restore.add_argument("--cluster-id", default="0", help="with --in-place: the cluster to save first")
-    restore.set_defaults(run=lambda args: _report(lambda: _restore(args)))
+    restore.set_defaults(run=lambda args: _run_and_report(lambda: _restore(args)))
     return restore
 
 
@@ -137,7 +137,7 @@ def _add_volume_commands(commands: _Commands) -> None:
     swap = commands.add_parser("swap", help="replace a data directory with what restore --in-place has made")
     swap.add_argument("--data-dir", required=True, type=Path, help="directory to replace")
     swap.add_argument("--cluster-id", required=True, help="ID of the restored cluster, in hexadecimal")
-    swap.set_defaults(run=lambda args: _report(lambda: _swap(args)))
+    swap.set_defaults(run=lambda args: _run_and_report(lambda: _swap(args)))
 
     detach = commands.add_parser("detach", help="make a copied data directory that of a new cluster")
     detach.add_argument("--data-dir", required=True, type=Path, help="directory to change")
@@ -145,7 +145,7 @@ def _add_volume_commands(commands: _Commands) -> None:
     detach.add_argument("--name", required=True, help="this member; this and the flags below as for kvnode")
     detach.add_argument("--initial-cluster-token", required=True)
     detach.add_argument("--initial-advertise-peer-urls", required=True)
-    detach.set_defaults(run=lambda args: _report(lambda: _detach(args)))
+    detach.set_defaults(run=lambda args: _run_and_report(lambda: _detach(args)))
 
 
 def _add_store_flags(command: argparse.ArgumentParser) -> None:
@@ -294,9 +294,9 @@ def _restore(args: argparse.Namespace) -> dict[str, Any]:
     logging.basicConfig(format="%(message)s")
     for package in (__package__, "kvtools"):
         logging.getLogger(package).setLevel(logging.INFO)
-    chosen = Purpose.IN_PLACE if args.in_place else Purpose.NEW_CLUSTER
+    manual_purpose = Purpose.IN_PLACE if args.in_place else Purpose.NEW_CLUSTER
     options = _store_options(args)
-    request = _request(args, Purpose.AUTOMATIC if args.newest else chosen)
+    request = _request(args, Purpose.AUTOMATIC if args.newest else manual_purpose)
     arguments = RestoreArguments(
         data_dir=args.data_dir,
         name=args.name,
@@ -357,20 +357,20 @@ def _detach(args: argparse.Namespace) -> dict[str, Any]:
     return {"clusterID": f"{identity.cluster_id:x}"}
 
 
-def _report(run: Callable[[], dict[str, Any]]) -> int:
+def _run_and_report(run: Callable[[], dict[str, Any]]) -> int:
     """Run a command; report its result in the termination message and in the container's output."""
     # The first process of a container ignores SIGTERM by default. End at once, and delete what is unfinished.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     try:
         result, code = run(), 0
     except (AgentError, StoreError) as error:
-        result, code = {"error": str(error)[:_MAX_TEXT]}, 1
+        result, code = {"error": str(error)[:_MAX_ERROR_LENGTH]}, 1
         if isinstance(error, AgentError) and error.code:
             result["code"] = error.code
     except Exception as error:
         # Report the error even if it is a bug in the agent.
         problem = missing_extra(error) or f"{type(error).__name__}: {error}"
-        result, code = {"error": problem[:_MAX_TEXT]}, 1
+        result, code = {"error": problem[:_MAX_ERROR_LENGTH]}, 1
     text = json.dumps(result, sort_keys=True)
     print(text, file=sys.stderr if code else sys.stdout, flush=True)
     log = Path(os.environ.get("KVOPERATOR_TERMINATION_LOG", "/dev/termination-log"))

@@ -44,9 +44,9 @@ class Place:
         if isinstance(self._store, Folder):
             # An earlier agent may still be writing, although its pod was deleted. Deleting its temporary file
             # makes it fail.
-            for former in glob.glob(f"{glob.escape(str(self))}*.part"):
+            for part_file in glob.glob(f"{glob.escape(str(self))}*.part"):
                 with suppress(OSError):
-                    Path(former).unlink()
+                    Path(part_file).unlink()
         size = self._store.put(self._name, hashed(), size_hint=size_hint)
         self._store.put(self._name + _CHECKSUM_SUFFIX, f"{digest.hexdigest()}  {self._name}\n".encode())
         return size, digest.hexdigest()
@@ -64,8 +64,8 @@ class Place:
     def checksum(self) -> str | None:
         """The checksum beside the file, if the agent can see one. A snapshot also has checksums inside."""
         with suppress(MissingError, DeniedError):
-            found = re.match(rb"\s*([0-9a-fA-F]{64})\b", self._store.read(self._name + _CHECKSUM_SUFFIX))
-            return found[1].decode().lower() if found else None
+            match = re.match(rb"\s*([0-9a-fA-F]{64})\b", self._store.read(self._name + _CHECKSUM_SUFFIX))
+            return match[1].decode().lower() if match else None
         return None
 
 
@@ -77,7 +77,7 @@ def place_of(location: str, options: StoreOptions | None = None) -> Place:
     Raises:
         AgentError: the location has none of these forms.
     """
-    found = re.fullmatch(r"(file:///|(?:s3|gs|az)://[^/]+/)(.*/)?([^/]+)", location, re.I | re.DOTALL)
-    if found is None:
+    match = re.fullmatch(r"(file:///|(?:s3|gs|az)://[^/]+/)(.*/)?([^/]+)", location, re.I | re.DOTALL)
+    if match is None:
         raise AgentError(f"location {location!r} is neither file:///path nor s3://, gs:// or az://bucket/key")
-    return Place(open_store(found[1] + (found[2] or ""), options), found[3])
+    return Place(open_store(match[1] + (match[2] or ""), options), match[3])

@@ -87,9 +87,9 @@ class _CheckedSnapshot:
         return "the snapshot"
 
     def pieces(self) -> Iterator[bytes]:
-        return unpack(self._stored(), self._key, name=str(self._place))
+        return unpack(self._verified_pieces(), self._key, name=str(self._place))
 
-    def _stored(self) -> Iterator[bytes]:
+    def _verified_pieces(self) -> Iterator[bytes]:
         digest = hashlib.sha256()
         for piece in self._place.pieces():
             digest.update(piece)
@@ -115,12 +115,12 @@ def restore_snapshot(
     from kvtools import offline
 
     def restore(staging: Path) -> dict[str, object]:
-        found = place
+        actual_place = place
         if former is not None and not place.exists() and former.exists():
             check_former_place(place, former, arguments.sha256)
-            found = former
-        expected = arguments.sha256 or found.checksum()
-        snapshot = _CheckedSnapshot(found, expected and expected.lower(), arguments.key)
+            actual_place = former
+        expected = arguments.sha256 or actual_place.checksum()
+        snapshot = _CheckedSnapshot(actual_place, expected and expected.lower(), arguments.key)
         restored = offline.restore_snapshot(snapshot, staging, **arguments.restore_options())
         return {
             "revision": restored.revision,
@@ -179,8 +179,8 @@ def restore_newest(
                 raise AgentError(f"this cluster had data, but {error}") from None
             archives.require_true_listing()
             return {"skipped": f"{error}, so the cluster begins empty", BEGINS_EMPTY: True}
-        former = plan.history.catalog.cluster_id or 0
-        cluster_ids = {former, *archives.listing.predecessors(former)}
+        former_cluster_id = plan.history.catalog.cluster_id or 0
+        cluster_ids = {former_cluster_id, *archives.listing.predecessors(former_cluster_id)}
         standbys.require_none(cluster_ids)
         result = restore_plan(plan, archives, staging, arguments)
         # Check again: during a long restore, the old cluster may come back, or a standby may be promoted.

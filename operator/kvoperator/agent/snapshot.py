@@ -86,8 +86,8 @@ async def take_snapshot(
             raise AgentError(f"the members didn't send a snapshot: {error}") from error
         except SnapshotError as error:
             raise AgentError(f"the members' snapshot is damaged: {error}") from error
-        if cluster_id not in (None, found := headers[0].cluster_id):
-            raise AgentError(f"{endpoint} belongs to cluster {found:x}, not to cluster {cluster_id:x}")
+        if cluster_id not in (None, actual_id := headers[0].cluster_id):
+            raise AgentError(f"{endpoint} belongs to cluster {actual_id:x}, not to cluster {cluster_id:x}")
 
     headers: list[SnapshotHeader] = []
     size, sha256 = await _write(checked(), place, key, compress)
@@ -101,24 +101,24 @@ async def _write(
 ) -> tuple[int, str]:
     """Hand the chunks to a thread that writes them. If cancelled, wait until the thread has cleaned up."""
     loop = asyncio.get_running_loop()
-    room = asyncio.Semaphore(_MAX_QUEUED_CHUNKS)
-    waiting: queue.SimpleQueue[SnapshotChunk | Exception | None] = queue.SimpleQueue()
+    free_slots = asyncio.Semaphore(_MAX_QUEUED_CHUNKS)
+    chunk_queue: queue.SimpleQueue[SnapshotChunk | Exception | None] = queue.SimpleQueue()
 
     async def receive() -> None:
         try:
             async with aclosing(chunks):
                 async for chunk in chunks:
-                    waiting.put(chunk)
-                    await room.acquire()
-            waiting.put(None)
+                    chunk_queue.put(chunk)
+                    await free_slots.acquire()
+            chunk_queue.put(None)
         except Exception as error:
-            waiting.put(error)
+            chunk_queue.put(error)
 
     def received() -> Iterator[SnapshotChunk]:
-        while (chunk := waiting.get()) is not None:
+        while (chunk := chunk_queue.get()) is not None:
             if isinstance(chunk, Exception):
                 raise chunk
-            loop.call_soon_threadsafe(room.release)
+            loop.call_soon_threadsafe(free_slots.release)
             yield chunk
 
     def write() -> tuple[int, str]:
@@ -133,5 +133,5 @@ async def _write(
         return await asyncio.shield(writer)
     finally:
         receiver.cancel()
-        waiting.put(AgentError("the agent was stopped"))
+        chunk_queue.put(AgentError("the agent was stopped"))
         await asyncio.gather(receiver, writer, return_exceptions=True)

@@ -1,4 +1,9 @@
-"""Searches the backup target for abandoned archives, and for clusters that have replaced this one."""
+"""Searches the backup target for abandoned archives, and for clusters that have replaced this one.
+
+After a restore or a rollback, another archive may hold writes that this cluster lacks, or another cluster may
+take writes in its place. So the archiver periodically lists the folders beside its own, and compares their
+histories (a cluster's sequence of revisions) with its own history.
+"""
 
 import asyncio
 import time
@@ -71,11 +76,11 @@ class Survey:
                 backoff.reset()
                 due_s = 0.0
             if time.monotonic() >= due_s:
-                begun_s = time.time()
+                scan_started_s = time.time()
                 await retry(
                     status, "listing of other archives", partial(self._scan, generation), _MIN_PAUSE_S
                 )
-                stored_s += time.time() - begun_s  # the scan's duration is not a pause in the uploads
+                stored_s += time.time() - scan_started_s  # the scan's duration is not a pause in the uploads
                 due_s = time.monotonic() + backoff.take_s()
             await asyncio.sleep(_POLL_S)
 
@@ -103,28 +108,36 @@ class Survey:
 
     def _compare_archives(self, lineage: Lineage, generation: int) -> ArchiverReport:
         archives = Archives(open_store(self._parent, self._options))
-        own = self._cluster_id
+        own_id = self._cluster_id
         listing = archives.listing
         self._mark_parent(archives, lineage)
         unreplaced = listing.unreplaced(self._ignored, self._folder)
-        others = [history for history in unreplaced if history.catalog.cluster_id != own]
-        siblings = [history for history in listing.of_cluster(own) if history.has_data]
-        present = next((history for history in siblings if history.catalog.generation == generation), None)
+        other_histories = [history for history in unreplaced if history.catalog.cluster_id != own_id]
+        own_histories = [history for history in listing.of_cluster(own_id) if history.has_data]
+        current_history = next(
+            (history for history in own_histories if history.catalog.generation == generation), None
+        )
         abandoned = [
             history
-            for history in siblings
-            if present is not None and history is not present and not history.is_named(self._ignored)
-            if history is siblings[0]
-            or conflict(listing, present, history)
+            for history in own_histories
+            if current_history is not None
+            and history is not current_history
+            and not history.is_named(self._ignored)
+            if history is own_histories[0]
+            or conflict(listing, current_history, history)
             or _has_diverged(history, lineage)
         ]
         return ArchiverReport(
             generation=generation,
-            other_archives={history.name: str(history) for history in (abandoned + others)[:_MAX_REPORTED]},
+            other_archives={
+                history.name: str(history) for history in (abandoned + other_histories)[:_MAX_REPORTED]
+            },
             is_restored=lineage.parent_id != 0 or bool(abandoned),
-            predecessors=sorted(listing.predecessors(own)),
+            predecessors=sorted(listing.predecessors(own_id)),
             successors=[
-                other.name for other in others if own in listing.predecessors(other.catalog.cluster_id)
+                other.name
+                for other in other_histories
+                if own_id in listing.predecessors(other.catalog.cluster_id)
             ],
         )
 

@@ -1,6 +1,6 @@
 """Records in a backup target which standbys have taken over, because their KVClusters may be lost too.
 
-A standby doesn't know its source's folder. So its archiver writes a mark, the empty file
+A standby doesn't know its source's folder. So its archiver writes a marker, the empty file
 ``_takeovers/SOURCEID/NAMESPACE/NAME`` beside the namespaces' folders.
 """
 
@@ -37,14 +37,15 @@ _IDLE_S: Final = 60.0
 
 class TakeoverMarks:
     def __init__(self, location: str, options: StoreOptions) -> None:
-        """Marks are neither written nor read unless ``location`` ends with a cluster's NAMESPACE/NAME."""
+        """Markers are neither written nor read unless ``location`` ends with a cluster's NAMESPACE/NAME."""
         found = re.fullmatch(r"(\w+://.+)/([^/]+/[^/]+)/?", location)
-        root, self._own = found.groups() if found else ("", "")
+        root, self._own_name = found.groups() if found else ("", "")
         self._open = partial(open_store, root, options)
 
     def add(self, source_id: int) -> None:
-        name = f"{_FOLDER}/{source_id:x}/{self._own}"
-        if self._own and not (store := self._open()).exists(name):  # a locked bucket may refuse overwrites
+        name = f"{_FOLDER}/{source_id:x}/{self._own_name}"
+        # A locked bucket may refuse overwrites.
+        if self._own_name and not (store := self._open()).exists(name):
             store.put(name, b"")
 
     def standbys_of(self, cluster_ids: Collection[int]) -> list[str]:
@@ -53,10 +54,14 @@ class TakeoverMarks:
         A standby with this cluster's own name is left out: its archive is in the cluster's folder.
         """
         try:
-            marks = [_MARK.fullmatch(file.name) for file in self._open().scan(_FOLDER)] if self._own else []
+            marks = (
+                [_MARK.fullmatch(file.name) for file in self._open().scan(_FOLDER)] if self._own_name else []
+            )
         except DeniedError:  # the credentials are only for the cluster's own folder
             return []
-        return sorted({mark[2] for mark in marks if mark and int(mark[1], 16) in cluster_ids} - {self._own})
+        return sorted(
+            {mark[2] for mark in marks if mark and int(mark[1], 16) in cluster_ids} - {self._own_name}
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,20 +74,20 @@ class Standbys:
     """Digests of the cluster IDs that promoted standbys have replaced, as far as the operator sees them."""
 
     def require_none(self, cluster_ids: Collection[int]) -> None:
-        found = [name for name in self.marks.standbys_of(cluster_ids) if name not in self.ignored] or [
+        standbys = [name for name in self.marks.standbys_of(cluster_ids) if name not in self.ignored] or [
             f"with status.follow.sourceClusterID {cluster_id:x}"
             for cluster_id in sorted(cluster_ids)
             if source_digest(cluster_id) in self.source_digests
         ]
-        if found:
+        if standbys:
             raise AgentError(
-                f"the standby {', '.join(found)} has taken over, so both would take writes. To restore "
+                f"the standby {', '.join(standbys)} has taken over, so both would take writes. To restore "
                 f"anyway, add its NAMESPACE/NAME to this KVCluster's annotation {ANNOTATION_IGNORED_STANDBYS}"
             )
 
 
 async def record_takeover(client: Client, marks: TakeoverMarks) -> None:
-    """Write the mark once this cluster, a standby, is promoted. Runs until cancelled."""
+    """Write the marker once this cluster, a standby, is promoted. Runs until cancelled."""
     while True:
         pause_s = _POLL_S
         with suppress(KvClientError):  # the other jobs report a cluster that doesn't answer

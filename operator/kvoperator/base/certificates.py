@@ -31,7 +31,7 @@ CLIENT: Final = ExtendedKeyUsageOID.CLIENT_AUTH
 
 _BACKDATED_S: Final = 300
 """A certificate is valid from this long before it is issued, because the nodes' clocks may be behind."""
-_DELIVERY_S: Final = 180
+_SECRET_SYNC_S: Final = 180
 """The kubelet may take two minutes to update a mounted Secret."""
 _CACHE_SIZE: Final = 2048
 """Every pass over a cluster asks about the same certificates, at most five."""
@@ -59,13 +59,13 @@ class CertificateInfo:
     @property
     def renewal_s(self) -> float:
         """When renewal is due: after two thirds of the lifetime, or earlier if that is only minutes."""
-        return self.expires_s - max(self.lifetime_s / 3, min(_DELIVERY_S, self.lifetime_s * 2 / 3))
+        return self.expires_s - max(self.lifetime_s / 3, min(_SECRET_SYNC_S, self.lifetime_s * 2 / 3))
 
 
 def make_authority(common_name: str, *, now_s: float, lifetime_s: float) -> KeyPair:
     """Make an authority. Its subject is unique, so that a bundle never has two of the same name."""
     key = ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name([_unit(key.public_key()), *_subject(common_name[:64])])
+    subject = x509.Name([_organizational_unit(key.public_key()), *_subject(common_name[:64])])
     builder = _builder(subject, key, now_s, now_s + lifetime_s, is_authority=True).issuer_name(subject)
     return _pair(builder.sign(key, hashes.SHA256()), key)
 
@@ -80,10 +80,12 @@ def is_foreign_authority(certificate: bytes) -> bool:
         return True
     except (ValueError, x509.InvalidVersion):
         return False
-    return not isinstance(key, ec.EllipticCurvePublicKey) or _unit(key) not in list(parsed.subject)
+    return not isinstance(key, ec.EllipticCurvePublicKey) or _organizational_unit(key) not in list(
+        parsed.subject
+    )
 
 
-def _unit(key: ec.EllipticCurvePublicKey) -> "x509.NameAttribute[str]":
+def _organizational_unit(key: ec.EllipticCurvePublicKey) -> "x509.NameAttribute[str]":
     """An OU derived from the key. It makes a CA's subject unique, and shows that the operator made it."""
     digest = x509.SubjectKeyIdentifier.from_public_key(key).digest
     return x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, digest.hex()[:16])
@@ -115,7 +117,9 @@ def issue(
         )
     )
     if names:
-        builder = builder.add_extension(x509.SubjectAlternativeName(map(_name, names)), critical=False)
+        builder = builder.add_extension(
+            x509.SubjectAlternativeName(map(_general_name, names)), critical=False
+        )
     return _pair(builder.sign(signer, hashes.SHA256()), key)
 
 
@@ -127,14 +131,14 @@ def facts_of(pair: KeyPair) -> CertificateInfo | None:
     except ValueError:
         return None
     common_names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-    lists = (
+    san_extensions = (
         extension.value
         for extension in certificate.extensions
         if isinstance(extension.value, x509.SubjectAlternativeName)
     )
     return CertificateInfo(
         common_name=str(common_names[-1].value) if common_names else "",
-        names=frozenset(str(name.value) for names in lists for name in names),
+        names=frozenset(str(name.value) for names in san_extensions for name in names),
         issued_s=certificate.not_valid_before_utc.timestamp() + _BACKDATED_S,
         expires_s=certificate.not_valid_after_utc.timestamp(),
     )
@@ -168,13 +172,13 @@ def _load(pair: KeyPair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
 
 
 def _subject(common_name: str) -> x509.Name:
-    """The subject of a certificate. One without a common name can't be used to log in as a user."""
+    """The subject of a certificate. Without a common name, a certificate can't log in as a user."""
     if not common_name:
         return x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "kvcluster")])
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
 
 
-def _name(text: str) -> x509.GeneralName:
+def _general_name(text: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(text))
     except ValueError:

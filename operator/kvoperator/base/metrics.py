@@ -52,13 +52,13 @@ class Metrics:
         )
         self._voters = Gauge("kvoperator_cluster_voters", "Voting members.", labels, registry=self.registry)
         self._learners = Gauge("kvoperator_cluster_learners", "Learners.", labels, registry=self.registry)
-        self._wanted = Gauge(
+        self._wanted_replicas = Gauge(
             "kvoperator_cluster_wanted_replicas",
             "Members that the spec asks for.",
             labels,
             registry=self.registry,
         )
-        self._ready = Gauge(
+        self._ready_replicas = Gauge(
             "kvoperator_cluster_ready_replicas", "Pods that are ready.", labels, registry=self.registry
         )
         self._condition = Gauge(
@@ -73,8 +73,8 @@ class Metrics:
             [*labels, "level"],
             registry=self.registry,
         )
-        self._shown_conditions: dict[tuple[str, str], dict[str, str]] = {}
-        self._shown_expiries: dict[tuple[str, str], Mapping[str, float]] = {}
+        self._exported_conditions: dict[tuple[str, str], dict[str, str]] = {}
+        self._exported_expiries: dict[tuple[str, str], Mapping[str, float]] = {}
         self._operation = Gauge(
             "kvoperator_cluster_operation_started_seconds",
             "When the current change began, in seconds since the epoch; 0 if there is none.",
@@ -87,7 +87,7 @@ class Metrics:
             labels,
             registry=self.registry,
         )
-        self._checked = Gauge(
+        self._check_time = Gauge(
             "kvoperator_cluster_checked_seconds",
             "When the operator last checked the cluster, in seconds since the epoch.",
             labels,
@@ -102,9 +102,9 @@ class Metrics:
         self.backups = BackupMetrics(self.registry)
 
     def show_expiries(self, namespace: str, name: str, expiries_s: Mapping[str, float]) -> None:
-        if self._shown_expiries.get((namespace, name)) == expiries_s:
+        if self._exported_expiries.get((namespace, name)) == expiries_s:
             return  # `remove_by_labels` is slow: it scans the series of all clusters
-        self._shown_expiries[namespace, name] = dict(expiries_s)
+        self._exported_expiries[namespace, name] = dict(expiries_s)
         self._expiry.remove_by_labels({"namespace": namespace, "name": name})
         for secret, expiry_s in expiries_s.items():
             self._expiry.labels(namespace, name, secret).set(expiry_s)
@@ -114,8 +114,8 @@ class Metrics:
         for gauge, value in (
             (self._voters, status.voters),
             (self._learners, status.learners),
-            (self._wanted, wanted),
-            (self._ready, status.ready_replicas),
+            (self._wanted_replicas, wanted),
+            (self._ready_replicas, status.ready_replicas),
         ):
             # Remove the series while the value is unknown.
             if value is None:
@@ -124,37 +124,37 @@ class Metrics:
                 gauge.labels(namespace, name).set(value)
         self._zones.labels(namespace, name).set(status.voter_zones or 0)
         if status.checked_s is not None:
-            self._checked.labels(namespace, name).set(status.checked_s)
+            self._check_time.labels(namespace, name).set(status.checked_s)
         operation = status.operation
         self._operation.labels(namespace, name).set(operation.started_s if operation is not None else 0)
         severity = overall_severity(status.conditions)
         for possible in Severity:
             self._severity.labels(namespace, name, possible.value).set(possible is severity)
-        self._show_conditions(
+        self._export_conditions(
             namespace, name, {condition.type: condition.status for condition in status.conditions}
         )
 
-    def _show_conditions(self, namespace: str, name: str, statuses: dict[str, str]) -> None:
-        exported = self._shown_conditions.get((namespace, name), {})
+    def _export_conditions(self, namespace: str, name: str, statuses: dict[str, str]) -> None:
+        exported = self._exported_conditions.get((namespace, name), {})
         for kind in exported.keys() - statuses.keys():
             self._condition.remove_by_labels({"namespace": namespace, "name": name, "condition": kind})
-        self._shown_conditions[namespace, name] = statuses
+        self._exported_conditions[namespace, name] = statuses
         for kind, status in sorted(statuses.items() - exported.items()):
             for possible in ConditionStatus:
                 self._condition.labels(namespace, name, kind, possible.value).set(status == possible.value)
 
     def forget(self, namespace: str, name: str) -> None:
         """Remove the series of a deleted cluster."""
-        self._shown_conditions.pop((namespace, name), None)
-        self._shown_expiries.pop((namespace, name), None)
+        self._exported_conditions.pop((namespace, name), None)
+        self._exported_expiries.pop((namespace, name), None)
         self.backups.show(namespace, name, {})
         for gauge in (
             self._voters,
             self._learners,
-            self._wanted,
-            self._ready,
+            self._wanted_replicas,
+            self._ready_replicas,
             self._zones,
-            self._checked,
+            self._check_time,
             self._operation,
             self._condition,
             self._severity,

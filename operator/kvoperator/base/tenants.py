@@ -31,12 +31,12 @@ def _unless_forbidden() -> Iterator[None]:
 
 
 async def grant_of(kube: KubeReader, grants: Sequence[Grant], namespace: str) -> Grant | None:
-    named = find_grant(grants, namespace, None)
-    if named is None and any(grant.namespace is None for grant in grants):
+    grant_by_name = find_grant(grants, namespace, None)
+    if grant_by_name is None and any(grant.namespace is None for grant in grants):
         with _unless_forbidden():
             if live := await kube.get(NAMESPACES, "", namespace):
                 return find_grant(grants, namespace, live["metadata"].get("labels") or {})
-    return named
+    return grant_by_name
 
 
 async def grants_of(kube: KubeReader, grants: Sequence[Grant], namespaces: Iterable[str]) -> dict[str, Grant]:
@@ -45,10 +45,10 @@ async def grants_of(kube: KubeReader, grants: Sequence[Grant], namespaces: Itera
 
 
 def namespaces_asking(cache: Cache, grants: Sequence[Grant], home: str) -> set[str]:
-    """The other namespaces that the grants name, or whose KVUsers ask for a cluster in ``home``."""
+    """Other namespaces that a grant names, or whose KVUsers refer to a cluster in namespace ``home``."""
     users = cache.everywhere(USERS) if grants else ()
-    asking = {user["metadata"]["namespace"] for user in users if cluster_namespace(user) == home}
-    return asking.union(grant.namespace for grant in grants if grant.namespace) - {home}
+    requesting = {user["metadata"]["namespace"] for user in users if cluster_namespace(user) == home}
+    return requesting.union(grant.namespace for grant in grants if grant.namespace) - {home}
 
 
 async def users_of(cache: Cache, kube: KubeReader, home: str, tenants: Iterable[str]) -> list[Manifest]:
@@ -58,5 +58,5 @@ async def users_of(cache: Cache, kube: KubeReader, home: str, tenants: Iterable[
         if kube is not cache or not cache.is_refused(USERS, namespace):
             with _unless_forbidden():
                 users += await kube.list(USERS, namespace)
-    live = (user for user in users if "deletionTimestamp" not in user["metadata"])
-    return [user for user in live if cluster_namespace(user) == home]
+    undeleted_users = (user for user in users if "deletionTimestamp" not in user["metadata"])
+    return [user for user in undeleted_users if cluster_namespace(user) == home]

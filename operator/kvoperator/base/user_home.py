@@ -14,7 +14,7 @@ __all__ = ["home_of", "visible_cluster"]
 async def visible_cluster(
     kube: KubeReader, user: Manifest, name: str
 ) -> tuple[Manifest | None, Grant | None]:
-    """The cluster, and its grant for the KVUser's namespace if that is another one (a tenant).
+    """The cluster, and its entry in `spec.grants` if the KVUser is in another namespace (a tenant).
 
     To a tenant without a grant, the cluster doesn't exist.
     """
@@ -29,18 +29,18 @@ async def visible_cluster(
     return cluster if grant else None, grant
 
 
-async def home_of(kube: KubeReader, user: Manifest, named: str) -> str:
+async def home_of(kube: KubeReader, user: Manifest, spec_cluster: str) -> str:
     """The name of the cluster that has the account.
 
-    That is normally ``named``, the cluster in the KVUser's spec. After an edit of the spec, the account stays
-    in the former cluster until ``named`` can have users.
+    That is normally ``spec_cluster``, which the KVUser's spec names. After an edit of the spec, the account
+    stays in the former cluster until ``spec_cluster`` can have users.
     """
-    former: str = (user.get("status") or {}).get("cluster", named)
-    if former == named or (await visible_cluster(kube, user, former))[0] is None:
-        return named
-    cluster, _ = await visible_cluster(kube, user, named)
+    former_cluster: str = (user.get("status") or {}).get("cluster", spec_cluster)
+    if former_cluster == spec_cluster or (await visible_cluster(kube, user, former_cluster))[0] is None:
+        return spec_cluster
+    cluster, _ = await visible_cluster(kube, user, spec_cluster)
     if cluster is None or "deletionTimestamp" in cluster["metadata"]:
-        return former
-    status = parse_previous_status(named, cluster.get("status") or {})
+        return former_cluster
+    status = parse_previous_status(spec_cluster, cluster.get("status") or {})
     is_new = status.cluster_id is None or (cluster["spec"].get("follow") and "follow" not in status.sections)
-    return former if is_new or is_following(None, status) else named
+    return former_cluster if is_new or is_following(None, status) else spec_cluster

@@ -31,8 +31,8 @@ async def ask_archiver(address: str, port: int = ARCHIVER_PORT) -> ArchiverRepor
             aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=_TIMEOUT_S)) as session,
             session.get(url, allow_redirects=False, raise_for_status=True) as response,
         ):
-            given = json.loads(await response.read())
+            fields = json.loads(await response.read())
         # A pod of another version may have more or fewer fields.
-        return ArchiverReport(**{key: given[key] for key in asdict(ArchiverReport()) if key in given})
+        return ArchiverReport(**{key: fields[key] for key in asdict(ArchiverReport()) if key in fields})
     except (aiohttp.ClientError, TimeoutError, ValueError, TypeError) as error:
         raise OperatorError(str(error) or f"no answer within {_TIMEOUT_S:.0f} s") from error

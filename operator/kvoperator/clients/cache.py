@@ -1,8 +1,8 @@
 """Copies of the objects that reconcile passes read, kept up to date by watches.
 
-So an idle cluster costs the API server only the watches. A copy may be a moment old, but never older than
+An idle cluster costs the API server only the watches. A copy may be a moment old, but never older than
 what this operator has written itself. Before an action that could do harm, the operator asks the API server
-instead.
+instead. A feed holds the copies of one type, like an informer in client-go.
 """
 
 import asyncio
@@ -50,7 +50,7 @@ _WATCHED: Final[Mapping[ResourceType, Labels]] = {
     USERS: {},
     # All claims, even without the operator's labels: a pod uses the one with the right name.
     CLAIMS: {},
-    # All policies: those of other programs decide whether a cluster may have its own NetworkPolicy.
+    # All policies: other programs' policies decide whether a cluster may have its own NetworkPolicy.
     NETWORK_POLICIES: {},
     LIMIT_RANGES: {},
     **dict.fromkeys(
@@ -85,7 +85,7 @@ class Cache:
 
         The cache doesn't watch the types in ``handled``: the caller lists them and supplies their events.
         ``on_change`` is called with each object that somebody else created, changed or deleted. For the
-        types in ``handled``, the operator's own writes count too, except those of a status.
+        types in ``handled``, the operator's own writes count too, except status updates.
         """
         self.feeds = {
             (resource, namespace): WatchedFeed(kube, resource, namespace, on_change, labels)
@@ -98,12 +98,12 @@ class Cache:
             for resource in handled
             for namespace in namespaces or (None,)
         }
-        self._all: dict[tuple[ResourceType, str | None], Feed] = {**self.feeds, **self.handled}
+        self._all_feeds: dict[tuple[ResourceType, str | None], Feed] = {**self.feeds, **self.handled}
         self.was_interrupted = asyncio.Event()
         """Set whenever a watch had to begin with a list, as after a restart of the API server."""
         self._kube = kube
         self._clock = clock
-        self._answers: dict[tuple[ResourceType, str, str], tuple[float, list[Manifest]]] = {}
+        self._responses: dict[tuple[ResourceType, str, str], tuple[float, list[Manifest]]] = {}
         """Answers to requests for objects that are not watched, and when they arrived."""
         self._absent_s: dict[tuple[ResourceType, str, str], float] = {}
         """When the API server last said that no object has this name, oldest first."""
@@ -116,18 +116,20 @@ class Cache:
 
     def everywhere(self, resource: ResourceType) -> Sequence[Manifest]:
         """The known objects of this type in all namespaces."""
-        return [obj for (kind, _), feed in self._all.items() if kind is resource for obj in feed.known()]
+        return [
+            obj for (kind, _), feed in self._all_feeds.items() if kind is resource for obj in feed.known()
+        ]
 
     def watches(self, namespace: str) -> bool:
-        return (CLUSTERS, None) in self._all or (CLUSTERS, namespace) in self._all
+        return (CLUSTERS, None) in self._all_feeds or (CLUSTERS, namespace) in self._all_feeds
 
     def is_refused(self, resource: ResourceType, namespace: str) -> bool:
         """Whether the operator has lost its rights in this one namespace, so that its copies are outdated."""
-        return (resource, namespace) in self._all and self._all[resource, namespace].is_refused
+        return (resource, namespace) in self._all_feeds and self._all_feeds[resource, namespace].is_refused
 
     def report_all(self, resource: ResourceType) -> None:
         """Report each object of this type as changed."""
-        for (kind, _), feed in self._all.items():
+        for (kind, _), feed in self._all_feeds.items():
             if kind is resource:
                 feed.report_all()
 
@@ -136,23 +138,25 @@ class Cache:
 
         A deleted namespace has no Role for the operator any more. The others must not wait for it.
         """
-        for feed in self._all.values():
+        for feed in self._all_feeds.values():
             await feed.was_answered.wait()
         # An API server that has just started refuses everything until it has read all Roles.
         while not any(self._is_filled(namespace) for _, namespace in self.feeds):
             await asyncio.sleep(_PAUSE_S)
 
     def _is_filled(self, namespace: str | None) -> bool:
-        return all(feed.was_listed.is_set() for (_, other), feed in self._all.items() if other == namespace)
+        return all(
+            feed.was_listed.is_set() for (_, other), feed in self._all_feeds.items() if other == namespace
+        )
 
     def _feed(self, resource: ResourceType, namespace: str) -> Feed:
-        return self._all.get((resource, None)) or self._all[resource, namespace]
+        return self._all_feeds.get((resource, None)) or self._all_feeds[resource, namespace]
 
     # -- KubeApi ---------------------------------------------------------------
 
     async def get(self, resource: ResourceType, namespace: str, name: str) -> Manifest | None:
         if resource in (SECRETS, NAMESPACES):
-            return next(iter(await self._recent(resource, namespace, name)), None)
+            return next(iter(await self._read_unwatched(resource, namespace, name)), None)
         feed = self._feed(resource, namespace)
         key = (resource, namespace, name)
         now_s = self._clock()
@@ -169,13 +173,13 @@ class Cache:
             self._absent_s.pop(key, None)
         return cached
 
-    async def _recent(self, resource: ResourceType, namespace: str, name: str = "") -> list[Manifest]:
+    async def _read_unwatched(self, resource: ResourceType, namespace: str, name: str = "") -> list[Manifest]:
         """The object with this name, or all objects if no name is given. The answer may come from an earlier
         request."""
         now_s = self._clock()
         key = (resource, namespace, name)
-        if key in self._answers:
-            read_s, objects = self._answers[key]
+        if key in self._responses:
+            read_s, objects = self._responses[key]
             # An object that did not exist may exist now, so ask again.
             if now_s - read_s < _MAX_AGE_S[resource] and (objects or not name):
                 return objects
@@ -185,24 +189,24 @@ class Cache:
         else:
             objects = await self._kube.list(resource, namespace)
         # Also forget old answers that nobody asks for again, such as the Secrets of deleted clusters.
-        self._answers = {
-            known: answer
-            for known, answer in self._answers.items()
-            if now_s - answer[0] < _MAX_AGE_S[known[0]]
+        self._responses = {
+            cached_key: answer
+            for cached_key, answer in self._responses.items()
+            if now_s - answer[0] < _MAX_AGE_S[cached_key[0]]
         }
-        self._answers[key] = now_s, objects
+        self._responses[key] = now_s, objects
         return objects
 
     def forget_secrets(self, namespace: str) -> None:
         """Drop the namespace's cached Secrets, as after a write or after a member has rejected a login."""
-        for key in [key for key in self._answers if key[:2] == (SECRETS, namespace)]:
-            del self._answers[key]
+        for key in [key for key in self._responses if key[:2] == (SECRETS, namespace)]:
+            del self._responses[key]
 
     async def list(
         self, resource: ResourceType, namespace: str, *, labels: Labels | None = None, stem: str = ""
     ) -> list[Manifest]:
         if resource is EVENTS:
-            return await self._recent(resource, namespace)
+            return await self._read_unwatched(resource, namespace)
         return await self._feed(resource, namespace).list(namespace, labels or {}, stem)
 
     async def apply(self, manifest: Manifest, *, resource_version: str | None = None) -> Manifest:

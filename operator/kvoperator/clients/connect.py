@@ -37,9 +37,9 @@ class MemberConnector:
         self._kube = kube
         self._logins = MemberLogins(clock)
         self._directory: Path | None = None
-        self._written: dict[tuple[str, str], tuple[str, Path]] = {}
-        self._used: set[tuple[str, str]] = set()
-        self._swept_s = clock()
+        self._folders_by_secret: dict[tuple[str, str], tuple[str, Path]] = {}
+        self._used_secrets: set[tuple[str, str]] = set()
+        self._last_cleanup_s = clock()
 
     async def __call__(self, namespace: str, spec: ClusterSpec) -> MemberApi:
         """Return a client for the members of a cluster in ``namespace``.
@@ -49,10 +49,10 @@ class MemberConnector:
             KubeError: a Secret could not be read.
         """
         self._delete_unused()
-        side = transport_of(spec).client
+        client_tls = transport_of(spec).client
         directory = None
-        if spec.has_tls and side.operator_secret is not None:
-            directory = await self._files(namespace, side.operator_secret, side.authorities)
+        if spec.has_tls and client_tls.operator_secret is not None:
+            directory = await self._files(namespace, client_tls.operator_secret, client_tls.authorities)
         if spec.auth_secret is None:
             return MemberClient(directory, logins=self._logins)
         content = await self._content(namespace, spec.auth_secret, ("username", "password"))
@@ -79,12 +79,12 @@ class MemberConnector:
         if more_authorities:
             content["ca.crt"] += f"\n{more_authorities}".encode()
         digest = hashlib.sha256(b"\0".join(content[file] for file in _FILES)).hexdigest()
-        self._used.add((namespace, name))
-        known = self._written.get((namespace, name))
-        if known is not None and known[0] == digest:
-            return known[1]
+        self._used_secrets.add((namespace, name))
+        cached = self._folders_by_secret.get((namespace, name))
+        if cached is not None and cached[0] == digest:
+            return cached[1]
         if self._directory is None:
-            # mkdtemp makes the folder private. It lies in the pod's own /tmp and disappears with the pod.
+            # mkdtemp makes the folder private. It is in the pod's own /tmp and disappears with the pod.
             self._directory = Path(tempfile.mkdtemp(prefix="kvoperator-tls-"))
         folder = self._directory / f"{namespace}_{name}_{digest[:12]}"
         folder.mkdir(mode=0o700, exist_ok=True)
@@ -97,17 +97,17 @@ class MemberConnector:
             raise MemberError(
                 f"Secret {name} has no valid certificates, or its tls.key doesn't fit its tls.crt: {error}"
             ) from error
-        if known is not None:
-            shutil.rmtree(known[1], ignore_errors=True)
-        self._written[namespace, name] = (digest, folder)
+        if cached is not None:
+            shutil.rmtree(cached[1], ignore_errors=True)
+        self._folders_by_secret[namespace, name] = (digest, folder)
         return folder
 
     def _delete_unused(self) -> None:
-        if self._clock() - self._swept_s > _UNUSED_S:
-            for key in self._written.keys() - self._used:
-                shutil.rmtree(self._written.pop(key)[1], ignore_errors=True)
-            self._used = set()
-            self._swept_s = self._clock()
+        if self._clock() - self._last_cleanup_s > _UNUSED_S:
+            for key in self._folders_by_secret.keys() - self._used_secrets:
+                shutil.rmtree(self._folders_by_secret.pop(key)[1], ignore_errors=True)
+            self._used_secrets = set()
+            self._last_cleanup_s = self._clock()
 
     def close(self) -> None:
         if self._directory is not None:

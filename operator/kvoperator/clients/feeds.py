@@ -1,6 +1,9 @@
 """Cached copies of one type of Kubernetes objects, like an informer in client-go.
 
 A `WatchedFeed` runs its own watch. A `HandledFeed` gets its events from kopf.
+
+A watch lags the operator's own writes. So a feed also stores the responses to those writes, and keeps
+whichever copy has the higher resourceVersion. After a deletion or a failed write, it reads the object again.
 """
 
 import asyncio
@@ -55,7 +58,7 @@ class _Stale:
 
 
 class _Objects(dict[Key, Manifest]):
-    """Objects by key, with an index that finds those of one StatefulSet."""
+    """Objects by key, with an index that finds the pods or claims of one StatefulSet."""
 
     def __init__(self, objects: Mapping[Key, Manifest]) -> None:
         super().__init__(objects)
@@ -102,7 +105,7 @@ class Feed:
         self.was_answered = asyncio.Event()
         """The API server has listed the objects, or refused to."""
         self.labels = labels or {}
-        self._refusal = ""
+        self._list_error = ""
         """Why the API server refused to list the objects."""
         self._kube = kube
         self._resource = resource
@@ -113,12 +116,12 @@ class Feed:
         """All events up to this version have arrived."""
         self._stale: dict[Key, _Stale] = {}
         """Objects that a failed request or a deletion may have changed. The next read asks the API server."""
-        self._deleted: deque[str] = deque(maxlen=_REMEMBERED_DELETIONS)
+        self._deleted_uids: deque[str] = deque(maxlen=_REMEMBERED_DELETIONS)
         """The uids of objects that are gone. The watch may still report earlier changes of them."""
 
     @property
     def is_refused(self) -> bool:
-        return bool(self._refusal)
+        return bool(self._list_error)
 
     async def get(self, key: Key) -> Manifest | None:
         await self._refresh([key])
@@ -146,7 +149,10 @@ class Feed:
         key = key_of(obj)
         version = _version(obj)
         # If the watch has passed this version, it has reported this state, and perhaps the object's deletion.
-        if version > max(self._version, _version(self._objects.get(key))) and _uid(obj) not in self._deleted:
+        if (
+            version > max(self._version, _version(self._objects.get(key)))
+            and _uid(obj) not in self._deleted_uids
+        ):
             if has_labels(obj, self.labels):
                 self._objects[key] = _trim(obj)
             else:
@@ -158,48 +164,52 @@ class Feed:
 
     async def _refresh(self, keys: Iterable[Key]) -> None:
         if not self.was_listed.is_set():
-            if self._refusal:
-                raise KubeRefusedError(self._refusal, code=403)
+            if self._list_error:
+                raise KubeRefusedError(self._list_error, code=403)
             raise KubeUnavailableError(f"{self._resource.plural} were not listed yet", code=0)
         for key in keys:
             stale = self._stale.get(key)
             if stale is None:
                 continue  # another pass may have read the object in the meantime
-            former = {stale.deleted_uid, _uid(self._objects.get(key))}
+            gone_uids = {stale.deleted_uid, _uid(self._objects.get(key))}
             live = await self._kube.get(self._resource, *key)
             if live is not None:
                 self.learn(live)
-            former -= {"", _uid(live)}
-            self._deleted.extend(former)
-            if _uid(self._objects.get(key)) in former:
+            gone_uids -= {"", _uid(live)}
+            self._deleted_uids.extend(gone_uids)
+            if _uid(self._objects.get(key)) in gone_uids:
                 self._objects.remove(key)
             if self._stale.get(key) is stale:
                 del self._stale[key]
 
     async def relist(self) -> None:
         """Replace the copies, and report the differences. Raises KubeError."""
-        known = set(self._deleted)
-        earlier = dict(self._objects)
+        deleted_before_list = set(self._deleted_uids)
+        objects_before_list = dict(self._objects)
         try:
             items, version = await self._kube.list_all(self._resource, self._namespace, self.labels, _trim)
         except (KubeRefusedError, KubeNotFoundError) as error:
-            self._refusal = str(error)
+            self._list_error = str(error)
             self.is_complete = False
             self.was_answered.set()
             raise
         # These objects were gone before the list was made, so neither it nor later events show them.
-        self._deleted = deque((uid for uid in self._deleted if uid not in known), _REMEMBERED_DELETIONS)
-        listed = {key_of(obj): obj for obj in items if _uid(obj) not in self._deleted}
+        self._deleted_uids = deque(
+            (uid for uid in self._deleted_uids if uid not in deleted_before_list), _REMEMBERED_DELETIONS
+        )
+        listed = {key_of(obj): obj for obj in items if _uid(obj) not in self._deleted_uids}
         before = self._objects
         # Keep what the operator wrote after the list was made. An earlier copy has a higher version than the
         # list only if Kubernetes was restored from a backup, and is then wrong.
         listed |= {
-            key: obj for key, obj in before.items() if _version(obj) > version and obj is not earlier.get(key)
+            key: obj
+            for key, obj in before.items()
+            if _version(obj) > version and obj is not objects_before_list.get(key)
         }
         self._objects = _Objects(listed)
         self._version = version
         self.is_complete = True
-        self._refusal = ""
+        self._list_error = ""
         self.was_listed.set()
         self.was_answered.set()
         for key in before.keys() | listed.keys():
@@ -214,7 +224,7 @@ class Feed:
             if version >= _version(before):
                 self._objects.remove(key)
                 self._notify(before, None)
-        elif version > _version(before) and uid not in self._deleted:
+        elif version > _version(before) and uid not in self._deleted_uids:
             self._objects[key] = _trim(obj)
             self._notify(before, self._objects[key])
 
@@ -266,19 +276,19 @@ class WatchedFeed(Feed):
 class HandledFeed(Feed):
     """A feed whose events come from a kopf handler. Only events for the same uid arrive in order."""
 
-    _handled = 0
+    _handled_version = 0
     """The highest version that the handler has seen."""
-    _awaited = 0
+    _listed_version = 0
     """The highest version of an object in the last list."""
     _was_rewound = False
 
     @property
     def has_missed_events(self) -> bool:
         """Whether kopf's watch lags the last list, or is stuck at a version from before a restore."""
-        return self._was_rewound or self._handled < self._awaited
+        return self._was_rewound or self._handled_version < self._listed_version
 
     def begin_watch(self) -> None:
-        self._handled, self._was_rewound = 0, False
+        self._handled_version, self._was_rewound = 0, False
 
     def learn(self, obj: Manifest) -> None:
         """Store the object and call ``on_change``, unless only its status has changed.
@@ -292,17 +302,17 @@ class HandledFeed(Feed):
         self._notify(*(state and {**state, "status": {}} for state in (before, after)))
 
     def handle(self, obj: Manifest, *, is_deleted: bool) -> None:
-        self._handled = max(self._handled, _version(obj))
+        self._handled_version = max(self._handled_version, _version(obj))
         if _version(obj) > self._version:
             if is_deleted:
-                self._deleted.append(_uid(obj))
+                self._deleted_uids.append(_uid(obj))
             self._update(obj, is_deleted=is_deleted)
 
     async def relist(self) -> None:
-        known = max(self._handled, self._version)
+        known_version = max(self._handled_version, self._version)
         await super().relist()
-        self._was_rewound |= self._version < known
-        self._awaited = max(map(_version, self._objects.values()), default=0)
+        self._was_rewound |= self._version < known_version
+        self._listed_version = max(map(_version, self._objects.values()), default=0)
 
 
 def key_of(obj: Manifest) -> Key:

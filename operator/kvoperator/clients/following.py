@@ -17,7 +17,7 @@ from kvoperator.model.follow import FollowReport, Stage
 
 __all__ = ["FollowingApi", "following_of"]
 
-_OPERATOR: Final = 0x6B766F70
+_OPERATOR_ID_PREFIX: Final = 0x6B766F70
 """ASCII "kvop": the upper 32 bits of the ID of each switch that the operator requests. The operator withdraws
 only such switches."""
 _TIMEOUT_S: Final = 8.0
@@ -80,7 +80,7 @@ class _Following:
             is_auth_enabled=status.is_auth_enabled,
             has_follower=status.has_follower,
             problem=status.problem,
-            is_own_switch=state.switch_id >> 32 == _OPERATOR,
+            is_own_switch=state.switch_id >> 32 == _OPERATOR_ID_PREFIX,
             switch_id=state.switch_id,
             refusal=state.refusal,
             switched_revision=state.switched_revision,
@@ -89,7 +89,7 @@ class _Following:
         )
 
     async def ask_switch(self, *, skips_hash: bool) -> None:
-        switch_id = _OPERATOR << 32 | secrets.randbits(32)
+        switch_id = _OPERATOR_ID_PREFIX << 32 | secrets.randbits(32)
         request = FollowRequest(step=FollowRequest.ASK_SWITCH, switch_id=switch_id, skips_hash=skips_hash)
         await control.step(self._client, request)
 

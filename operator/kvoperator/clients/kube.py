@@ -219,9 +219,9 @@ class KubeClient:
     """`WatchableApi` over the `kubernetes` package."""
 
     def __init__(self, configuration: Configuration) -> None:
-        self._client = _connected(configuration, _CONNECTIONS)
+        self._client = _new_api_client(configuration, _CONNECTIONS)
         # Each watch holds a connection, so this pool has no limit (0).
-        self._watching_client = _connected(configuration, 0)
+        self._watching_client = _new_api_client(configuration, 0)
 
     async def close(self) -> None:
         await self._client.close()
@@ -263,7 +263,7 @@ class KubeClient:
     ) -> AsyncIterator[Manifest]:
         path = resource.path(namespace)
         duration_s = random.randint(*_WATCH_S)
-        begun_s = time.monotonic()
+        started_s = time.monotonic()
         params = {
             "watch": "true",
             "allowWatchBookmarks": "true",
@@ -288,7 +288,7 @@ class KubeClient:
             response.close()
         # An API server ends its watches early when it stops, and the next one may have a restored store.
         # With 410, the caller lists again. The margin is for the server's own timer, which ends a bit early.
-        if time.monotonic() - begun_s < 0.9 * duration_s:
+        if time.monotonic() - started_s < 0.9 * duration_s:
             raise KubeUnavailableError(f"WATCH {path}: ended early", code=410)
 
     async def apply(self, manifest: Manifest, *, resource_version: str | None = None) -> Manifest:
@@ -412,7 +412,7 @@ class KubeClient:
         raise _error(method, path, response.status, text)
 
 
-def _connected(configuration: Configuration, connections: int) -> ApiClient:
+def _new_api_client(configuration: Configuration, connections: int) -> ApiClient:
     configuration.connection_pool_maxsize = connections
     client = ApiClient(configuration)
     client.user_agent = FIELD_MANAGER

@@ -100,8 +100,8 @@ def _status(answer: rpc_pb2.StatusResponse) -> MemberStatus:
 
 
 def _is_access_refused(error: KvClientError) -> bool:
-    is_unknown = isinstance(error, AuthenticationFailedError | PermissionDeniedError)
-    return is_unknown or error.text == "etcdserver: user name is empty"
+    is_denied = isinstance(error, AuthenticationFailedError | PermissionDeniedError)
+    return is_denied or error.text == "etcdserver: user name is empty"
 
 
 def _membership(answer: rpc_pb2.MemberListResponse) -> Membership:
@@ -210,11 +210,15 @@ class MemberClient:
         # Use one client for all members, to log in only once.
         async with self._client(list(endpoints.values()), _READ_TIMEOUT_S) as client:
             answers = await asyncio.gather(*(self._ask(client, endpoint) for endpoint in endpoints.values()))
-        silent = [ordinal for ordinal, answer in zip(endpoints, answers, strict=True) if answer == _Answer()]
-        resolved = await asyncio.gather(*(_resolves(endpoints[ordinal]) for ordinal in silent))
+        unresponsive = [
+            ordinal for ordinal, answer in zip(endpoints, answers, strict=True) if answer == _Answer()
+        ]
+        resolved = await asyncio.gather(*(_resolves(endpoints[ordinal]) for ordinal in unresponsive))
         return MemberReport(
             unresolved=frozenset(
-                ordinal for ordinal, has_address in zip(silent, resolved, strict=True) if not has_address
+                ordinal
+                for ordinal, has_address in zip(unresponsive, resolved, strict=True)
+                if not has_address
             ),
             membership=next((answer.membership for answer in answers if answer.membership is not None), None),
             statuses={
@@ -230,18 +234,18 @@ class MemberClient:
 
         A starting member already listens, but lets gRPC connections wait until it can serve clients.
         """
-        asking = asyncio.create_task(self._ask_over_grpc(client, endpoint))
+        grpc_task = asyncio.create_task(self._ask_over_grpc(client, endpoint))
         try:
-            await asyncio.wait((asking,), timeout=_HTTP_FALLBACK_S)
-            if not asking.done():
+            await asyncio.wait((grpc_task,), timeout=_HTTP_FALLBACK_S)
+            if not grpc_task.done():
                 code, status = await self._status_over_http(endpoint)
                 if code == HTTPStatus.SERVICE_UNAVAILABLE or (
                     status is not None and status.leader_id is None
                 ):
                     return _Answer(status=status)
-            return await asking
+            return await grpc_task
         finally:
-            asking.cancel()
+            grpc_task.cancel()
 
     async def _ask_over_grpc(self, client: Client, endpoint: str) -> _Answer:
         status = None

@@ -37,19 +37,23 @@ class MemberLogins:
             tuple[frozenset[str], Credentials], tuple[float, asyncio.Task[str | KvClientError]]
         ] = {}
         """The logins whose result nobody has seen yet, and when they began."""
-        self._swept_s = clock()
+        self._last_cleanup_s = clock()
 
     def client(
         self, make: _MakeClient, endpoints: Sequence[str], user: Credentials, timeout_s: float
     ) -> Client:
         """A client that tries the known token first."""
         self._forget_unused()
-        untried = [
+        cached_tokens = [
             self._tokens[endpoint, user][1] for endpoint in endpoints if (endpoint, user) in self._tokens
         ][:1]
 
         async def authenticate(_: rpc_pb2.AuthenticateRequest) -> rpc_pb2.AuthenticateResponse:
-            token = untried.pop() if untried else await self._new_token(make, endpoints, user, timeout_s)
+            token = (
+                cached_tokens.pop()
+                if cached_tokens
+                else await self._new_token(make, endpoints, user, timeout_s)
+            )
             self._tokens |= {(endpoint, user): (self._clock(), token) for endpoint in endpoints}
             return rpc_pb2.AuthenticateResponse(token=token)
 
@@ -73,8 +77,8 @@ class MemberLogins:
         return result
 
     def _forget_unused(self) -> None:
-        if (since_s := self._clock() - _UNUSED_S) > self._swept_s:
-            self._swept_s = self._clock()
+        if (since_s := self._clock() - _UNUSED_S) > self._last_cleanup_s:
+            self._last_cleanup_s = self._clock()
             self._tokens = {key: entry for key, entry in self._tokens.items() if entry[0] > since_s}
             self._logins = {key: entry for key, entry in self._logins.items() if entry[0] > since_s}
 
@@ -89,7 +93,7 @@ async def _log_in(make: _MakeClient, user: Credentials) -> str | KvClientError:
 
 
 def _has_transient_failure(login: asyncio.Task[str | KvClientError]) -> bool:
-    """Whether the login has failed for another cause than the password, such as a missing leader."""
+    """Whether the login has failed for a reason other than the password, such as a missing leader."""
     if not login.done():
         return False
     return bool(login.exception()) or not isinstance(login.result(), str | AuthenticationFailedError)

@@ -29,8 +29,8 @@ __all__ = ["claim_from", "mounts_claim", "pod_from", "workload_from"]
 # If a pod still exists this long after its grace period, its kubelet is gone.
 _OVERDUE_S: Final = 30.0
 _RESIZE_ERRORS: Final = ("ControllerResizeError", "NodeResizeError")
-"""Other conditions of a claim have messages too, but they are no faults."""
-_SOURCES: Final = ("volumeName", "dataSource", "dataSourceRef", "selector")
+"""Other conditions of a claim have messages too, but they are not errors."""
+_VOLUME_SOURCE_FIELDS: Final = ("volumeName", "dataSource", "dataSourceRef", "selector")
 _OWN_INIT_CONTAINERS: Final = (
     restore.RESTORE_CONTAINER,
     restore.HOLD_CONTAINER,
@@ -79,7 +79,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         last_exit=state.main.last_exit,
         transport=transport_in(pod),
         quota=annotations.get(names.ANNOTATION_QUOTA),
-        awaited_role=_variable(pod["spec"], AWAITED_ROLE_VARIABLE),
+        awaited_role=_env_value(pod["spec"], AWAITED_ROLE_VARIABLE),
         spec_hash=annotations.get(names.ANNOTATION_SPEC_HASH),
         restarted_at=annotations.get(names.ANNOTATION_KUBECTL_RESTART),
         # An admission policy may add a volume of this name to every pod, but is unlikely to give it a claim.
@@ -88,8 +88,8 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
             volume.get("name") == names.BACKUP_VOLUME and "persistentVolumeClaim" in volume
             for volume in pod["spec"].get("volumes") or ()
         ),
-        forced_member=_forced_in(pod["spec"]),
-        detached_member=_detached_in(pod["spec"]),
+        forced_member=_forced_member_in(pod["spec"]),
+        detached_member=_detached_member_in(pod["spec"]),
         is_copied=_is_copied(annotations, metadata.get("namespace")),
         is_tunnelled=annotations.get("ambient.istio.io/redirection") == "enabled",
         has_added_init_containers=any(
@@ -158,7 +158,7 @@ def claim_from(cluster: str, claim: Mapping[str, Any]) -> ObservedClaim | None:
         condition for condition in status.get("conditions") or () if condition.get("type") in _RESIZE_ERRORS
     )
     warnings = [str(condition.get("message") or "") for condition in conditions]
-    growth = (status.get("allocatedResourceStatuses") or {}).get("storage", "")
+    resize_status = (status.get("allocatedResourceStatuses") or {}).get("storage", "")
     return ObservedClaim(
         name=metadata["name"],
         uid=metadata["uid"],
@@ -168,11 +168,12 @@ def claim_from(cluster: str, claim: Mapping[str, Any]) -> ObservedClaim | None:
         phase=status.get("phase") or "Pending",
         is_terminating="deletionTimestamp" in metadata,
         storage_class=spec.get("storageClassName"),
-        is_unprovisioned=status.get("phase", "Pending") == "Pending" and not any(map(spec.get, _SOURCES)),
+        is_unprovisioned=status.get("phase", "Pending") == "Pending"
+        and not any(map(spec.get, _VOLUME_SOURCE_FIELDS)),
         requested_bytes=int(parse_quantity(requests.get("storage", "0"))),
         capacity_bytes=int(parse_quantity(capacity.get("storage", "0"))),
         # Before Kubernetes 1.31, these states ended in "Failed".
-        is_growth_infeasible=growth.endswith(("ResizeInfeasible", "ResizeFailed")),
+        is_growth_infeasible=resize_status.endswith(("ResizeInfeasible", "ResizeFailed")),
         warning=next(filter(None, warnings), ""),
         member_id=MemberId(member_id) if member_id is not None else None,
         cluster_id=ClusterId(cluster_id) if cluster_id is not None else None,
@@ -204,12 +205,12 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
             container["name"] in _OWN_INIT_CONTAINERS for container in pod_spec.get("initContainers") or ()
         ),
         restore_inputs=_restore_inputs(pod_spec),
-        awaited_role=_variable(pod_spec, AWAITED_ROLE_VARIABLE),
+        awaited_role=_env_value(pod_spec, AWAITED_ROLE_VARIABLE),
         spec_hash=template.get(names.ANNOTATION_SPEC_HASH),
         initial_state=template.get(names.ANNOTATION_INITIAL_STATE),
         forced_member=_forced_member(stateful_set),
         recovery_started_s=_recovery_started_s(pod_spec),
-        detached_member=_detached_in(pod_spec),
+        detached_member=_detached_member_in(pod_spec),
         is_copied=_is_copied(template, metadata.get("namespace")),
         transport=transport_in(spec.get("template", {})),
         restarted_at=template.get(names.ANNOTATION_KUBECTL_RESTART),
@@ -243,15 +244,15 @@ def _member_image(pod_spec: Mapping[str, Any]) -> str:
 
 
 def _forced_member(stateful_set: Mapping[str, Any]) -> str:
-    """The member of a current recovery, if both the annotation and the pod template name it.
+    """The member that a quorum recovery keeps, if both the annotation and the pod template name it.
 
     `kubectl rollout undo` can bring back an old template, and `kubectl apply` can leave an old annotation.
     """
     name: str = (stateful_set["metadata"].get("annotations") or {}).get(names.ANNOTATION_FORCED_MEMBER, "")
-    return name if name and name == _forced_in(stateful_set["spec"]["template"]["spec"]) else ""
+    return name if name and name == _forced_member_in(stateful_set["spec"]["template"]["spec"]) else ""
 
 
-def _variable(pod_spec: Mapping[str, Any], name: str) -> str:
+def _env_value(pod_spec: Mapping[str, Any], name: str) -> str:
     variables = (
         variable for container in pod_spec.get("containers", ()) for variable in container.get("env") or ()
     )
@@ -259,7 +260,7 @@ def _variable(pod_spec: Mapping[str, Any], name: str) -> str:
 
 
 def _recovery_started_s(pod_spec: Mapping[str, Any]) -> float | None:
-    text = _variable(pod_spec, names.RECOVERY_TIME_VARIABLE)
+    text = _env_value(pod_spec, names.RECOVERY_TIME_VARIABLE)
     return float(text) if text.isdecimal() else None
 
 
@@ -269,7 +270,7 @@ def _is_copied(pod_annotations: Mapping[str, str], namespace: str | None) -> boo
     return match is not None and match[1] != namespace
 
 
-def _detached_in(pod_spec: Mapping[str, Any]) -> str:
+def _detached_member_in(pod_spec: Mapping[str, Any]) -> str:
     detaching = (
         container
         for container in pod_spec.get("initContainers") or ()
@@ -279,7 +280,7 @@ def _detached_in(pod_spec: Mapping[str, Any]) -> str:
     return next((value for name, _, value in flags if name == "--member"), "")
 
 
-def _forced_in(pod_spec: Mapping[str, Any]) -> str:
+def _forced_member_in(pod_spec: Mapping[str, Any]) -> str:
     flags = (
         arg.partition("=")
         for container in pod_spec.get("containers", ())

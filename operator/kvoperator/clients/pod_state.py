@@ -1,4 +1,4 @@
-"""Reads the status of a pod: that of a member, an archiver, a follower or a snapshot's Job."""
+"""Reads the pod status of a member, an archiver, a follower or a snapshot's Job."""
 
 import json
 from collections.abc import Mapping
@@ -45,7 +45,7 @@ class ContainerState:
 
 
 class PodState:
-    """The state of a pod whose work is done by the container ``main``. It may not be listed first."""
+    """The state of a pod. ``main`` names the container that does its work, which needn't be the first."""
 
     def __init__(self, pod: Mapping[str, Any] | None, main: str) -> None:
         pod = pod or {}
@@ -144,16 +144,16 @@ def error_in(message: str) -> str:
 
 def _last_exit(container: Mapping[str, Any]) -> ContainerExit | None:
     """How the container last ended, even if it is running again."""
-    for place in ("state", "lastState"):
-        ended = (container.get(place) or {}).get("terminated")
-        if ended is not None:
+    for state_field in ("state", "lastState"):
+        terminated = (container.get(state_field) or {}).get("terminated")
+        if terminated is not None:
             # Without a message, the reason may be OOMKilled. Most reasons say nothing.
-            reason = "" if ended.get("reason") in ("Completed", "Error") else ended.get("reason")
+            reason = "" if terminated.get("reason") in ("Completed", "Error") else terminated.get("reason")
             return ContainerExit(
-                code=int(ended.get("exitCode", 0)),
-                finished_s=from_timestamp(ended.get("finishedAt")),
-                message=str(ended.get("message") or reason or "").strip()[:1024],
-                last_line=str(ended.get("message") or "").strip().rpartition("\n")[2],
+                code=int(terminated.get("exitCode", 0)),
+                finished_s=from_timestamp(terminated.get("finishedAt")),
+                message=str(terminated.get("message") or reason or "").strip()[:1024],
+                last_line=str(terminated.get("message") or "").strip().rpartition("\n")[2],
                 is_out_of_memory=reason == "OOMKilled",
             )
     return None

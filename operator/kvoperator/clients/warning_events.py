@@ -26,7 +26,7 @@ class WarningReader:
     def __init__(self, kube: KubeReader, clock: Callable[[], float]) -> None:
         self._kube = kube
         self._clock = clock
-        self._complete_s: float | None = None
+        self._last_complete_s: float | None = None
         """When a pass last found that no pod and no volume was missing."""
 
     async def add_to(self, observed: Observed, spec: ClusterSpec) -> Observed:
@@ -38,22 +38,23 @@ class WarningReader:
             or any(map(_is_pending_without_reason, observed.pods))
             or any(_is_unfinished(claim, spec) for claim in observed.claims)
         ):
-            self._complete_s = now_s
+            self._last_complete_s = now_s
             return observed
-        if self._complete_s is not None and now_s - self._complete_s < _GRACE_S:
+        if self._last_complete_s is not None and now_s - self._last_complete_s < _GRACE_S:
             return observed
         # Earlier warnings had other causes.
-        since_s = max(self._complete_s or 0.0, now_s - _MAX_AGE_S)
-        known: Mapping[str, str] = {}
+        since_s = max(self._last_complete_s or 0.0, now_s - _MAX_AGE_S)
+        warnings_by_uid: Mapping[str, str] = {}
         # Do without the warnings: an operator that is newer than its chart may lack the right to read Events.
         with contextlib.suppress(KubeError):
-            known = await latest_warnings(self._kube, observed.namespace, since_s)
+            warnings_by_uid = await latest_warnings(self._kube, observed.namespace, since_s)
         return replace(
             observed,
-            workload=replace(workload, warning=known.get(workload.uid, "")),
-            pods=tuple(_with_warning(pod, known.get(pod.uid, "")[:256]) for pod in observed.pods),
+            workload=replace(workload, warning=warnings_by_uid.get(workload.uid, "")),
+            pods=tuple(_with_warning(pod, warnings_by_uid.get(pod.uid, "")[:256]) for pod in observed.pods),
             claims=tuple(
-                replace(claim, warning=known.get(claim.uid, _own_warning(claim))) for claim in observed.claims
+                replace(claim, warning=warnings_by_uid.get(claim.uid, _own_warning(claim)))
+                for claim in observed.claims
             ),
         )
 

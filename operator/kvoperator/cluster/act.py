@@ -111,6 +111,7 @@ async def act(action: KubeAction, target: Observed, kube: KubeApi) -> Sequence[E
                 return [Event(reason="VolumeAdopted", message=message)]
             return []
         case DeletePod():
+            # None is the pod's own grace period. 1 is the shortest that doesn't force the deletion.
             grace_s = 0 if action.is_forced else None if action.has_clients else 1
             await kube.delete(PODS, namespace, action.name, uid=action.uid, grace_s=grace_s)
             return [Event(reason="PodDeleted", message=f"deleted pod {action.name}: {action.why}")]
@@ -138,7 +139,7 @@ async def act(action: KubeAction, target: Observed, kube: KubeApi) -> Sequence[E
             await kube.create(SNAPSHOTS, namespace, snapshot)
             return [Event(reason="SnapshotRequested", message=f"created KVSnapshot {action.name}")]
         case ConsumeAnnotation():
-            await _consume(action, target, kube)
+            await _remove_annotation(action, target, kube)
             if action.refusal:
                 request = {action.name: action.value or ""}
                 return [
@@ -207,7 +208,7 @@ async def _change_membership(action: MembershipChange, context: Context, tools: 
             )
 
 
-async def _consume(action: ConsumeAnnotation, target: Observed, kube: KubeApi) -> None:
+async def _remove_annotation(action: ConsumeAnnotation, target: Observed, kube: KubeApi) -> None:
     """Remove the annotation, unless the user has changed it in the meantime."""
     live = await kube.get(CLUSTERS, target.namespace, target.name)
     if live is None or live["metadata"]["uid"] != target.uid:

@@ -33,7 +33,7 @@ RETRY_CONFLICT_S: Final = 0.2
 RETRY_UNAVAILABLE_S: Final = 2.0
 _RETRY_NOT_READY_S: Final = 0.5
 _RETRY_REFUSED_S: Final = 10.0
-_RETRY_GROWTH_S: Final = 30.0
+_RETRY_RESIZE_S: Final = 30.0
 
 _Act = Callable[[Any, Context, Tools], Awaitable[Sequence[Event]]]
 
@@ -63,9 +63,9 @@ class Executor:
         """Make the change. Return the seconds until the lane can go on."""
         tools = self.tools
         memory = self.memory
-        where = {"cluster": key_of(self.cluster)}
+        log_fields = {"cluster": key_of(self.cluster)}
         await tools.guard.confirm(is_harmless=change.is_brief and not change.needs_recheck)
-        logger.info("acting", extra={**where, "action": change.description})
+        logger.info("acting", extra={**log_fields, "action": change.description})
         try:
             events = await act(change.action, context, tools)
         except MemberNotReadyError:
@@ -73,17 +73,19 @@ class Executor:
             return _RETRY_NOT_READY_S
         except (KubeConflictError, KubeNotFoundError) as error:
             self._count(change, "conflict")
-            logger.info("skipped an action: the object has changed", extra={**where, "error": str(error)})
+            logger.info(
+                "skipped an action: the object has changed", extra={**log_fields, "error": str(error)}
+            )
             return RETRY_CONFLICT_S
         except (MemberError, KubeError) as error:
             if isinstance(error, KubeError) and is_refusal(error):
                 self._count(change, "refused")
-                logger.error("the API server refused an action", extra={**where, "error": str(error)})
+                logger.error("the API server refused an action", extra={**log_fields, "error": str(error)})
                 return self._note_refusal(change, error, context)
             self._count(change, "failed")
             logger.warning(
                 "an action failed; will retry",
-                extra={**where, "action": change.description, "error": str(error)},
+                extra={**log_fields, "action": change.description, "error": str(error)},
             )
             if isinstance(error, MemberRefusedError):
                 await self.warn_once("MembersRefused", f"{change.description}: {error}")
@@ -117,11 +119,11 @@ class Executor:
         now_s = self.tools.clock()
         if isinstance(action, ResizeClaim) and isinstance(error, KubeRefusedError):
             memory.refused_growth[action.uid] = (context.spec.storage_size, str(error), now_s)
-            memory.attempts[self.lane].back_off(change, now_s + _RETRY_GROWTH_S)
+            memory.attempts[self.lane].back_off(change, now_s + _RETRY_RESIZE_S)
             return RETRY_CONFLICT_S
         memory.refusals[self.lane] = Refusal(change, str(error))
-        is_lasting = change.is_optional or isinstance(error, KubeRefusedError)
-        retry_s = _RETRY_REFUSED_S if is_lasting else RETRY_UNAVAILABLE_S
+        is_persistent = change.is_optional or isinstance(error, KubeRefusedError)
+        retry_s = _RETRY_REFUSED_S if is_persistent else RETRY_UNAVAILABLE_S
         if self.lane == SERIAL and not change.is_optional:
             return retry_s  # the later steps depend on this one
         memory.attempts[self.lane].back_off(change, now_s + retry_s)

@@ -63,17 +63,17 @@ async def observe_objects(
     metadata = cluster["metadata"]
     name, namespace, uid = metadata["name"], metadata["namespace"], metadata["uid"]
     labels = names.selector_labels(name)
-    live, pods, claims = await asyncio.gather(
+    children, pods, claims = await asyncio.gather(
         _children(kube, namespace, name),
         kube.list(PODS, namespace, labels=labels, stem=stem_of(names.pod_name(name, 0))),
         kube.list(CLAIMS, namespace, labels=labels, stem=stem_of(names.claim_name(name, 0))),
     )
-    stateful_set = live.get(ChildKind.STATEFUL_SET)
-    account_name = own_account_name(cluster, live.get(ChildKind.SERVICE_ACCOUNT), stateful_set)
+    stateful_set = children.get(ChildKind.STATEFUL_SET)
+    account_name = own_account_name(cluster, children.get(ChildKind.SERVICE_ACCOUNT), stateful_set)
     if account_name != name:
-        live.pop(ChildKind.SERVICE_ACCOUNT, None)
+        children.pop(ChildKind.SERVICE_ACCOUNT, None)
         if (account := await kube.get(SERVICE_ACCOUNTS, namespace, account_name)) is not None:
-            live[ChildKind.SERVICE_ACCOUNT] = account
+            children[ChildKind.SERVICE_ACCOUNT] = account
     workload = workload_from(stateful_set, uid) if stateful_set is not None else None
     # Don't look for a million pods because somebody has scaled the StatefulSet by mistake.
     replicas = min(workload.replicas, _MAX_PODS) if workload is not None else 0
@@ -83,12 +83,14 @@ async def observe_objects(
     found_claims = [parsed for claim in claims if (parsed := claim_from(name, claim))]
     status = parse_previous_status(name, cluster.get("status") or {})
     # Pods of members, and pods that keep a deleted volume claim from disappearing.
-    expected = {*range(replicas), *(claim.ordinal for claim in found_claims if claim.is_terminating)}
-    goal = ConditionType.HIBERNATED if (cluster.get("spec") or {}).get("hibernated") else ConditionType.READY
-    if not status.holds(goal):
+    expected_ordinals = {*range(replicas), *(claim.ordinal for claim in found_claims if claim.is_terminating)}
+    target_condition = (
+        ConditionType.HIBERNATED if (cluster.get("spec") or {}).get("hibernated") else ConditionType.READY
+    )
+    if not status.holds(target_condition):
         # A StatefulSet that is scaled down stops only the pods that have its labels.
-        expected.update(claim.ordinal for claim in found_claims if claim.ordinal < names.MAX_MEMBERS)
-    expected_pods = (names.pod_name(name, n) for n in sorted(expected))
+        expected_ordinals.update(claim.ordinal for claim in found_claims if claim.ordinal < names.MAX_MEMBERS)
+    expected_pods = (names.pod_name(name, n) for n in sorted(expected_ordinals))
     # Member pods that lost their labels block the names of the pods that should replace them.
     for pod in await _unlabelled(kube, PODS, namespace, pods, expected_pods):
         ordinal = names.ordinal_of(name, pod["metadata"]["name"])
@@ -108,7 +110,7 @@ async def observe_objects(
         has_new_defaults=has_new_defaults(cluster, stateful_set, [*pods, *claims]),
         status=status,
         default_images=replace(default_images, node=node_image),
-        children=live,
+        children=children,
         account_name=account_name,
         workload=workload,
         pod_labels=tuple(pod["metadata"].get("labels") or {} for pod in pods),
@@ -150,9 +152,9 @@ async def observe(
     observed = replace(observed, tls=await observe_tls(kube, spec, observed))
     spec = replace(spec, transport=next_transport(spec, observed, now_s))
     report = await _ask_members(connect, spec, observed)
-    pods = [*observed.pod_labels, *member_labels(observed.name, spec.replicas, spec.pod.labels)]
+    pod_labels = [*observed.pod_labels, *member_labels(observed.name, spec.replicas, spec.pod.labels)]
     if spec.readers:
-        pods.append({**spec.pod.labels, **reader_labels(observed.name)})
+        pod_labels.append({**spec.pod.labels, **reader_labels(observed.name)})
     return replace(
         observed,
         membership=report.membership,
@@ -160,7 +162,9 @@ async def observe(
         member_problem=report.problem,
         lacks_secret=report.lacks_secret,
         unresolved=report.unresolved,
-        policies=policies_for(observed.name, pods, await kube.list(NETWORK_POLICIES, observed.namespace)),
+        policies=policies_for(
+            observed.name, pod_labels, await kube.list(NETWORK_POLICIES, observed.namespace)
+        ),
         limited_resources=await limited_resources(kube, observed.namespace),
         snapshot_source=await _snapshot_source(kube, spec, observed),
         shares_authority=spec.tls is not None and await _shares_authority(kube, observed.namespace, spec.tls),
@@ -205,16 +209,20 @@ async def _snapshot_source(kube: KubeReader, spec: ClusterSpec, observed: Observ
     """The KVSnapshot from which the cluster starts; None once the cluster has been bootstrapped."""
     if spec.restore is None or spec.restore.snapshot_name is None or observed.status.cluster_id is not None:
         return None
-    wanted = spec.restore.snapshot_name
-    snapshot = await kube.get(SNAPSHOTS, observed.namespace, wanted)
+    snapshot_name = spec.restore.snapshot_name
+    snapshot = await kube.get(SNAPSHOTS, observed.namespace, snapshot_name)
     if snapshot is None:
-        return SnapshotSource(is_ready=False, is_missing=True, reason=f"KVSnapshot {wanted} does not exist")
+        return SnapshotSource(
+            is_ready=False, is_missing=True, reason=f"KVSnapshot {snapshot_name} does not exist"
+        )
     status: Mapping[str, Any] = snapshot.get("status") or {}
     phase, artifact = status.get("phase", "Pending"), status.get("artifact") or {}
     if phase == "Failed":
-        return SnapshotSource(is_ready=False, is_missing=True, reason=f"KVSnapshot {wanted} has failed")
+        return SnapshotSource(
+            is_ready=False, is_missing=True, reason=f"KVSnapshot {snapshot_name} has failed"
+        )
     if phase != "Succeeded" or not artifact.get("uri"):
-        return SnapshotSource(is_ready=False, reason=f"waiting for KVSnapshot {wanted}: {phase}")
+        return SnapshotSource(is_ready=False, reason=f"waiting for KVSnapshot {snapshot_name}: {phase}")
     return SnapshotSource(
         is_ready=True,
         uri=artifact["uri"],

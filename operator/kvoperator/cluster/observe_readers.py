@@ -23,9 +23,11 @@ from kvoperator.model.status import from_timestamp
 __all__ = ["observe_readers"]
 
 
-async def observe_readers(kube: KubeReader, observed: Observed, wanted: int, now_s: float) -> ObservedReaders:
+async def observe_readers(
+    kube: KubeReader, observed: Observed, wanted_replicas: int, now_s: float
+) -> ObservedReaders:
     name, namespace = observed.name, observed.namespace
-    is_expected = wanted > 0 or "readers" in observed.status.sections
+    is_expected = wanted_replicas > 0 or "readers" in observed.status.sections
     # If the status was lost, the headless Service still tells: it selects readers until the last is gone.
     service: Any = observed.children.get(ChildKind.HEADLESS_SERVICE)
     if not is_expected and service and service["spec"].get("selector") == names.selector_labels(name):
@@ -39,7 +41,9 @@ async def observe_readers(kube: KubeReader, observed: Observed, wanted: int, now
     by_name = {obj["metadata"]["name"]: obj for obj in listed}
     unlabelled = set()
     foreign_pod = ""
-    for ordinal in range(min(max(wanted, workload["spec"]["replicas"] if workload else 0), MAX_READERS)):
+    for ordinal in range(
+        min(max(wanted_replicas, workload["spec"]["replicas"] if workload else 0), MAX_READERS)
+    ):
         pod_name = reader_name(name, ordinal)
         # A StatefulSet orphans a pod that has lost its labels, and can't create another of that name.
         pod = None if pod_name in by_name else await kube.get(PODS, namespace, pod_name)

@@ -19,7 +19,7 @@ __all__ = ["authorities_in", "observe_tls"]
 
 async def observe_tls(kube: KubeReader, spec: ClusterSpec, observed: Observed) -> ObservedTls:
     transports = [wanted_transport(spec, observed.name), *present_transports(observed)]
-    used = {
+    secret_names = {
         name
         for transport in transports
         for name in (transport.client.secret, transport.client.operator_secret, transport.peer.secret)
@@ -28,7 +28,7 @@ async def observe_tls(kube: KubeReader, spec: ClusterSpec, observed: Observed) -
     missing = set()
     managed = set()
     labels = names.common_labels(observed.name, "certificate")
-    for name in sorted(filter(None, used)):
+    for name in sorted(filter(None, secret_names)):
         try:
             secret = await kube.get(SECRETS, observed.namespace, name)
         except KubeRefusedError:

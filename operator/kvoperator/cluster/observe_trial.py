@@ -35,9 +35,9 @@ async def with_trial(kube: KubeReader, observed: Observed) -> Observed:
     volumes = {volume["name"]: volume for volume in job["spec"]["template"]["spec"]["volumes"]}
     claim = volumes[TRIAL]["ephemeral"]["volumeClaimTemplate"]["spec"]
     # A sidecar may keep the Job from succeeding.
-    ended = PodState(pod, TRIAL).main.last_exit
-    has_passed = bool((job.get("status") or {}).get("succeeded") or (ended and ended.code == 0))
-    cause, obstacle = (None, "") if has_passed else await _obstacle(kube, namespace, job, pod)
+    last_exit = PodState(pod, TRIAL).main.last_exit
+    has_passed = bool((job.get("status") or {}).get("succeeded") or (last_exit and last_exit.code == 0))
+    cause, obstacle = (None, "") if has_passed else await _why_not_passed(kube, namespace, job, pod)
     trial = ObservedTrial(
         name=metadata["name"],
         uid=metadata["uid"],
@@ -52,7 +52,7 @@ async def with_trial(kube: KubeReader, observed: Observed) -> Observed:
     return replace(observed, trial=trial)
 
 
-async def _obstacle(
+async def _why_not_passed(
     kube: KubeReader, namespace: str, job: Manifest, pod: Manifest | None
 ) -> tuple[Reason | None, str]:
     warnings: Mapping[str, str] = {}

@@ -99,10 +99,10 @@ def _wrong_authority(use: CertificateUse, presented: Chain) -> Finding:
 
 
 def _check_key(secret: str, files: Files, certificate: x509.Certificate) -> Iterator[Finding]:
-    fits = has_key_of(files.get("tls.key", b""), certificate)
-    if fits is None:
+    key_matches = has_key_of(files.get("tls.key", b""), certificate)
+    if key_matches is None:
         yield _invalid(secret, "private key without a password", "tls.key")
-    elif not fits:
+    elif not key_matches:
         message = f"tls.key in Secret {secret} doesn't belong to the first certificate in tls.crt"
         yield Finding(Reason.KEY_MISMATCH, message)
 
@@ -114,8 +114,8 @@ def _check_purpose(use: CertificateUse, certificate: x509.Certificate) -> tuple[
 
 def _check_names(use: CertificateUse, certificate: x509.Certificate) -> Iterator[Finding]:
     described = describe(certificate.public_bytes(Encoding.PEM))
-    has = ", ".join(names_of(described)[:5]) or "no DNS name"
-    text = f"the certificate in Secret {use.secret} is valid for {has}, but not for "
+    valid_names = ", ".join(names_of(described)[:5]) or "no DNS name"
+    text = f"the certificate in Secret {use.secret} is valid for {valid_names}, but not for "
     missing = [host for host in use.hosts if not serves(described, host)]
     if use.peer_name and not is_for(described, use.peer_name):
         missing.append(use.peer_name)
@@ -143,13 +143,13 @@ def _check_times(secret: str, chain: Chain, now_s: float) -> Iterator[Finding]:
         if certificate is not chain[0]:
             what = f"the authority {certificate.subject.rfc4514_string()} of {what}"
             expired, expiring = Reason.AUTHORITY_EXPIRED, Reason.AUTHORITY_EXPIRING
-        first_s = start_s(certificate)
-        last_s = end_s(certificate)
-        if now_s > last_s:
-            yield Finding(expired, f"{what} expired at {to_timestamp(last_s)}")
-        elif now_s < first_s - _SKEW_S:
+        not_before_s = start_s(certificate)
+        not_after_s = end_s(certificate)
+        if now_s > not_after_s:
+            yield Finding(expired, f"{what} expired at {to_timestamp(not_after_s)}")
+        elif now_s < not_before_s - _SKEW_S:
             yield Finding(
-                Reason.CERTIFICATE_NOT_YET_VALID, f"{what} is not valid before {to_timestamp(first_s)}"
+                Reason.CERTIFICATE_NOT_YET_VALID, f"{what} is not valid before {to_timestamp(not_before_s)}"
             )
-        elif last_s - now_s < min(_WARNING_S, (last_s - first_s) * _WARNING_SHARE):
-            yield Finding(expiring, f"{what} expires at {to_timestamp(last_s)}")
+        elif not_after_s - now_s < min(_WARNING_S, (not_after_s - not_before_s) * _WARNING_SHARE):
+            yield Finding(expiring, f"{what} expires at {to_timestamp(not_after_s)}")

@@ -28,8 +28,10 @@ async def inspect_certificates(
     uses = _uses(spec, observed)
     # During a change of TLS, restarted members still present the former certificate for a step or two.
     step = next_transport(replace(spec, has_new_defaults=observed.has_new_defaults), observed, now_s)
-    if (presented := step.peer.secret) is not None and all(use.secret != presented for use in uses):
-        uses.append(CertificateUse(secret=presented, trusted_by=presented, usages=()))
+    if (presented_secret := step.peer.secret) is not None and all(
+        use.secret != presented_secret for use in uses
+    ):
+        uses.append(CertificateUse(secret=presented_secret, trusted_by=presented_secret, usages=()))
     if not uses:
         return None
     is_managed = spec.tls is None or spec.tls.managed is not None
@@ -51,15 +53,15 @@ def _uses(spec: ClusterSpec, observed: Observed) -> list[CertificateUse]:
         return []
     domain = f"{names.headless_name(cluster)}.{namespace}.svc"
     hosts = tuple(f"{names.pod_name(cluster, ordinal)}.{domain}" for ordinal in range(spec.replicas))
-    of_peers = tls.peer_secret if tls else peer_secret(cluster)
-    peers = CertificateUse(
-        secret=of_peers, trusted_by=of_peers, usages=("serverAuth", "clientAuth"), hosts=hosts
+    peer_secret_name = tls.peer_secret if tls else peer_secret(cluster)
+    peer_use = CertificateUse(
+        secret=peer_secret_name, trusted_by=peer_secret_name, usages=("serverAuth", "clientAuth"), hosts=hosts
     )
     if tls is None:
-        return [peers]
+        return [peer_use]
     service = f"{cluster}.{namespace}.svc"
     uses = [
-        replace(peers, peer_name=tls.peer_host_name),
+        replace(peer_use, peer_name=tls.peer_host_name),
         CertificateUse(
             secret=tls.client_secret,
             trusted_by=tls.operator_secret,

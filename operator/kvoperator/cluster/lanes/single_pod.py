@@ -34,18 +34,18 @@ class Delete:
     is_forced: bool = False
 
 
-def is_own(obj: Manifest, cluster_uid: str, wanted: Mapping[str, str]) -> bool:
+def is_own(obj: Manifest, cluster_uid: str, own_labels: Mapping[str, str]) -> bool:
     """Whether the cluster owns the object.
 
-    The ``wanted`` labels count too, because a restore from a backup drops ownerReferences.
+    ``own_labels`` count too, because a restore from a backup drops ownerReferences.
     """
     spec = obj.get("spec") or {}
     selector = spec.get("selector") or spec.get("podSelector") or {}
     labels = obj["metadata"].get("labels") or {}
     return (
         is_owned_by(obj, cluster_uid)
-        or wanted.items() <= labels.items()
-        or selector == {"matchLabels": wanted}
+        or own_labels.items() <= labels.items()
+        or selector == {"matchLabels": own_labels}
     )
 
 
@@ -82,14 +82,14 @@ def replacement(pod: Manifest, workload: Manifest, *, is_own_pod: bool) -> Chang
     """The deletion of a pod that doesn't match its StatefulSet."""
     metadata = pod["metadata"]
     template = workload["spec"]["template"]["metadata"]
-    has, wanted = (
+    pod_hash, template_hash = (
         (source.get("annotations") or {}).get(names.ANNOTATION_SPEC_HASH) for source in (metadata, template)
     )
     if is_own_pod:
-        why = "its settings have changed" if has != wanted else ""
+        why = "its settings have changed" if pod_hash != template_hash else ""
     else:
         # A StatefulSet orphans a pod that has lost its labels, and can't create another of that name.
-        why = "it has lost its labels" if has and not metadata.get("ownerReferences") else ""
+        why = "it has lost its labels" if pod_hash and not metadata.get("ownerReferences") else ""
     name = metadata["name"]
     return change(Delete("Pod", name, metadata["uid"]), name, f"replacing pod {name}: {why}") if why else None
 

@@ -1,6 +1,6 @@
 """The changes that a lane (one area of work on a cluster) proposes, and the backoff for repeating them.
 
-A change can stay without effect. The API server may store a user's affinity or toleration in a different
+A change may have no effect. The API server may store a user's affinity or toleration in a different
 form, which then looks like drift, and an admission policy may remove or refuse labels. Repeating such a
 change would keep its lane from all other work, so planners skip it for a while.
 """
@@ -81,13 +81,13 @@ class Proposal(Generic[_A_co]):
 class Attempts:
     """What one lane has tried. Planners only read it."""
 
-    _tried: dict[str, tuple[object, float]] = field(default_factory=dict)
+    _last_actions: dict[str, tuple[object, float]] = field(default_factory=dict)
     """The last action on each subject, and when it may be repeated."""
     _cooldown_until_s: dict[str, float] = field(default_factory=dict)
 
     def is_backing_off(self, change: Change[Any], now_s: float) -> bool:
-        tried, until_s = self._tried.get(change.subject, (None, 0.0))
-        if tried == change.action:
+        last_action, until_s = self._last_actions.get(change.subject, (None, 0.0))
+        if last_action == change.action:
             return now_s < until_s
         return change.is_optional and now_s < self._cooldown_until_s.get(change.subject, -inf)
 
@@ -97,7 +97,7 @@ class Attempts:
         self._cooldown_until_s[change.subject] = now_s + change.cooldown_s if change.cooldown_s else -inf
 
     def back_off(self, change: Change[Any], until_s: float) -> None:
-        self._tried[change.subject] = (change.action, until_s)
+        self._last_actions[change.subject] = (change.action, until_s)
 
 
 def change_of(action: _Action, observed: Observed, message: str = "") -> Change[_Action]:
@@ -113,12 +113,14 @@ def change_of(action: _Action, observed: Observed, message: str = "") -> Change[
         return replace(change, subject=f"size of {action.name}")
     if not isinstance(action, BriefAction):
         return change
-    change = replace(change, is_brief=True, is_optional=_works_without(action, observed))
+    change = replace(change, is_brief=True, is_optional=_is_optional(action, observed))
     if isinstance(action, PatchPod | PatchClaim):
         # Several rules annotate the same claim. With one subject, the lane would remember only the last of
         # them.
-        marks = sorted(action.annotations) if isinstance(action, PatchClaim) else []
-        return replace(change, subject=" ".join([action.name, *marks]), repeat_after_s=PATCH_RETRY_S)
+        annotation_names = sorted(action.annotations) if isinstance(action, PatchClaim) else []
+        return replace(
+            change, subject=" ".join([action.name, *annotation_names]), repeat_after_s=PATCH_RETRY_S
+        )
     # An update names the object's version, so the same update can never have another effect.
     repeat_after_s = 0.0 if action.resource_version is None else inf
     return replace(
@@ -126,7 +128,7 @@ def change_of(action: _Action, observed: Observed, message: str = "") -> Change[
     )
 
 
-def _works_without(action: BriefAction, observed: Observed) -> bool:
+def _is_optional(action: BriefAction, observed: Observed) -> bool:
     """Whether the cluster can do without the change until the API server allows it."""
     is_creation = isinstance(action, ApplyChild) and action.resource_version is None
     if ChildKind.CLIENT_SERVICE not in observed.children or is_creation:

@@ -1,4 +1,8 @@
-"""The input and the result of a planner rule."""
+"""The input and the result of a planner rule.
+
+In each reconcile pass, the planner calls its rules in order with a `Context`. The first rule that returns a
+`Decision` determines the next step.
+"""
 
 from dataclasses import dataclass, replace
 from enum import Enum, StrEnum

@@ -22,20 +22,20 @@ def plan_deletion(spec: ClusterSpec | None, observed: Observed) -> KubeAction | 
     claims. Kubernetes keeps a deleted claim until its pod is gone; there is no need to wait for that here.
     """
     workload = observed.workload
-    own = {claim.ordinal: claim for claim in own_claims(observed)}
+    claims_by_ordinal = {claim.ordinal: claim for claim in own_claims(observed)}
     if workload is not None and not workload.is_owned:
         # After `kubectl delete --cascade=orphan`, the members keep running, so they need their volumes.
         return None
     has_workload = workload is not None and not workload.is_terminating
     # Without a StatefulSet, the pods may have no owner. Kubernetes doesn't delete them then.
     # Pods on other volumes belong to a former cluster, and may still serve.
-    if not has_workload and (pod := _running_pod(observed, own)):
+    if not has_workload and (pod := _running_pod(observed, claims_by_ordinal)):
         return DeletePod(name=pod.name, uid=pod.uid, why="the cluster is deleted")
     if spec is None or spec.when_deleted is Retention.RETAIN:
         return None
     if workload is not None and has_workload:
         return DeleteObject(kind="StatefulSet", name=observed.name, uid=workload.uid)
-    for claim in own.values():
+    for claim in claims_by_ordinal.values():
         if not claim.is_terminating:
             return deletion_of(claim, "the cluster is deleted")
     return None

@@ -81,9 +81,12 @@ async def _find_logins(context: Context, tools: Tools, secrets: plan.RootSecrets
         if has_answered and secrets.wanted_password == secrets.applied_password and not secrets.next_password:
             # This pass has logged in already, and each login costs a member a bcrypt hash.
             return plan.Logins(is_enabled=True, password=secrets.applied_password)
-        known = [secrets.applied_password, secrets.next_password, secrets.wanted_password]
-        known += [*await _snapshot_passwords(context, tools), await _source_root_password(context, tools)]
-        for password in dict.fromkeys(known):
+        candidate_passwords = [secrets.applied_password, secrets.next_password, secrets.wanted_password]
+        candidate_passwords += [
+            *await _snapshot_passwords(context, tools),
+            await _source_root_password(context, tools),
+        ]
+        for password in dict.fromkeys(candidate_passwords):
             if password and await accounts.accepts(ROOT, password):
                 return plan.Logins(is_enabled=True, password=password)
     return plan.Logins(is_enabled=True, has_root_certificate=await _has_root_certificate(context, tools))
@@ -131,21 +134,25 @@ async def _act(action: plan.AuthAction, context: Context, tools: Tools) -> Seque
         await write_secret(tools, action.secret or plan.root_secret(context, new_password(), None))
         return []
     secrets, logins = action.secrets, action.logins
-    wanted, applied = secrets.wanted_password, secrets.applied
-    if logins.password != wanted:
-        if wanted != secrets.applied_password:
+    wanted_password, applied_secret = secrets.wanted_password, secrets.applied
+    if logins.password != wanted_password:
+        if wanted_password != secrets.applied_password:
             # If the operator dies during the change, it must know both passwords.
-            present = logins.password or secrets.applied_password
-            applied = await write_secret(tools, plan.login_secret(context, present, applied, wanted))
+            current_password = logins.password or secrets.applied_password
+            applied_secret = await write_secret(
+                tools, plan.login_secret(context, current_password, applied_secret, wanted_password)
+            )
         async with await _accounts(context, tools, logins.password) as accounts:
             roles = await accounts.roles_of(ROOT)
-            await accounts.change((auth.AddUser if roles is None else auth.SetPassword)(ROOT, wanted))
+            await accounts.change(
+                (auth.AddUser if roles is None else auth.SetPassword)(ROOT, wanted_password)
+            )
             if not logins.is_enabled:
                 if ROOT not in (roles or ()):
                     await accounts.change(auth.GrantRole(ROOT, ROOT))
                 await accounts.change(auth.EnableAuth())
-    if (recorded := plan.login_secret(context, wanted, applied)) != applied:
-        await write_secret(tools, recorded)
+    if (updated_secret := plan.login_secret(context, wanted_password, applied_secret)) != applied_secret:
+        await write_secret(tools, updated_secret)
     name = context.spec.root_secret
     if action.is_drift:
         message = f"root had another password than Secret {name}; the operator has reset it"

@@ -27,13 +27,13 @@ __all__ = [
     "root_secret",
 ]
 
-_INSTANCE: Final = "app.kubernetes.io/instance"
+_INSTANCE_LABEL: Final = "app.kubernetes.io/instance"
 """Argo CD 2 prunes an object without an owner if this label has the name of an Application."""
 
 
 @dataclass(frozen=True, slots=True)
 class RootSecrets:
-    """The Secret with the password that root should have, and the one with the password that it has."""
+    """``wanted`` is the Secret with root's desired password, and ``applied`` has its current password."""
 
     wanted: Manifest | None
     applied: Manifest | None
@@ -89,7 +89,7 @@ def root_secret(context: Context, password: str, live: Manifest | None) -> Manif
     metadata = _metadata(context, context.spec.root_secret or "", is_owned=is_owned)
     content = {**content_of(live), "username": ROOT.encode(), "password": password.encode()}
     secret = secret_with(content, metadata, live, context.spec.common_metadata)
-    del secret["metadata"]["labels"][_INSTANCE]
+    del secret["metadata"]["labels"][_INSTANCE_LABEL]
     return secret
 
 
@@ -112,7 +112,7 @@ def _metadata(context: Context, name: str, *, is_owned: bool) -> Manifest:
 
 
 def _is_own(context: Context, secret: Manifest) -> bool:
-    labels = {_INSTANCE: context.observed.name, **(secret["metadata"].get("labels") or {})}
+    labels = {_INSTANCE_LABEL: context.observed.name, **(secret["metadata"].get("labels") or {})}
     return names.common_labels(context.observed.name, "root").items() <= labels.items()
 
 
@@ -122,43 +122,54 @@ def plan_secrets(context: Context, secrets: RootSecrets) -> Proposal[AuthAction]
     login_name = login_secret_name(context.observed.name)
     if secrets.applied is not None and not _is_own(context, secrets.applied):
         message = f"the operator needs the name of Secret {login_name}, which it has not created"
-        return _problem(context, Reason.NAME_TAKEN, message)
+        return _report_problem(context, Reason.NAME_TAKEN, message)
     if secrets.wanted is None:
         known = secrets.applied_password
         action = WriteSecret(root_secret(context, known, None) if known else None)
-        return _step(context, action, f"creating Secret {name}")
+        return _propose_change(context, action, f"creating Secret {name}")
     if user := (secrets.wanted["metadata"].get("labels") or {}).get(LABEL_USER):
         message = f"Secret {name} belongs to KVUser {user}, which may not choose the password of root"
-        return _problem(context, Reason.NAME_TAKEN, message)
+        return _report_problem(context, Reason.NAME_TAKEN, message)
     content = content_of(secrets.wanted)
     if content.get("username", ROOT.encode()) != ROOT.encode():
-        return _problem(context, Reason.ROOT_SECRET_INVALID, f"the username in Secret {name} must be root")
+        return _report_problem(
+            context, Reason.ROOT_SECRET_INVALID, f"the username in Secret {name} must be root"
+        )
     if problem := password_problem(content.get("password", b"")):
-        return _problem(context, Reason.ROOT_SECRET_INVALID, f"the password in Secret {name} {problem}")
+        return _report_problem(
+            context, Reason.ROOT_SECRET_INVALID, f"the password in Secret {name} {problem}"
+        )
     password = secrets.applied_password or secrets.wanted_password
     pairs = [(login_secret(context, password, secrets.applied, secrets.next_password), secrets.applied)]
     if _is_own(context, secrets.wanted):
         pairs.append((root_secret(context, secrets.wanted_password, secrets.wanted), secrets.wanted))
     for secret, live in pairs:
         if live is None or _compared_fields(context, secret) != _compared_fields(context, live):
-            return _step(context, WriteSecret(secret), f"writing Secret {secret['metadata']['name']}")
+            return _propose_change(
+                context, WriteSecret(secret), f"writing Secret {secret['metadata']['name']}"
+            )
     return None
 
 
 def _compared_fields(context: Context, secret: Manifest) -> object:
     owners = [owner["uid"] for owner in secret["metadata"].get("ownerReferences") or ()]
-    lacking = context.spec.common_metadata.patch_for(secret["metadata"])
-    return secret.get("data"), lacking, owners, not owners and _INSTANCE in secret["metadata"]["labels"]
+    missing_metadata = context.spec.common_metadata.patch_for(secret["metadata"])
+    return (
+        secret.get("data"),
+        missing_metadata,
+        owners,
+        not owners and _INSTANCE_LABEL in secret["metadata"]["labels"],
+    )
 
 
 def plan_members(context: Context, secrets: RootSecrets, logins: Logins | None) -> Proposal[AuthAction]:
     """What the members need. ``logins`` is None if they don't answer."""
     name = context.spec.root_secret
     if logins is None:
-        return Proposal(conditions=(_unchanged(context, "waiting for the members"),))
+        return Proposal(conditions=(_previous_or_pending(context, "waiting for the members"),))
     if not logins.is_enabled:
         message = "turning authentication on"
-        return _step(
+        return _propose_change(
             context,
             SetUpRoot(secrets, logins, is_drift=False),
             message,
@@ -169,15 +180,17 @@ def plan_members(context: Context, secrets: RootSecrets, logins: Logins | None) 
         if logins.has_root_certificate:
             drifted = _condition(context, False, Reason.PASSWORD_DRIFTED, message)
             action = SetUpRoot(secrets, logins, is_drift=True)
-            return _step(context, action, "resetting the password of root", drifted)
+            return _propose_change(context, action, "resetting the password of root", drifted)
         message += (
             ". Somebody has changed it in the cluster, or the data comes from another cluster. Put the "
             "password that root has now into this Secret"
         )
-        return _problem(context, Reason.PASSWORD_DRIFTED, message)
+        return _report_problem(context, Reason.PASSWORD_DRIFTED, message)
     is_in_sync = logins.password == secrets.wanted_password == secrets.applied_password
     if not is_in_sync or secrets.next_password:
-        return _step(context, SetUpRoot(secrets, logins, is_drift=False), "changing the password of root")
+        return _propose_change(
+            context, SetUpRoot(secrets, logins, is_drift=False), "changing the password of root"
+        )
     message = f"authentication is on; the password of root is in Secret {name}"
     return Proposal(conditions=(_condition(context, True, Reason.ENABLED, message),))
 
@@ -195,39 +208,39 @@ def plan_following(
             "the members have the users of the source, and refuse each password that the operator has. Put "
             "that of the source's root into the Secret that spec.follow.auth.secretName names"
         )
-        return _problem(context, Reason.PASSWORD_DRIFTED, message)
+        return _report_problem(context, Reason.PASSWORD_DRIFTED, message)
     if password and password != secrets.applied_password:
         # Unless the user has chosen another password, root keeps this one after the promotion.
         wanted = secrets.wanted
         secret = login_secret(context, password, secrets.applied)
         if wanted and _is_own(context, wanted) and secrets.wanted_password == secrets.applied_password:
             secret = root_secret(context, password, wanted)
-        return _step(context, WriteSecret(secret), f"writing Secret {secret['metadata']['name']}")
+        return _propose_change(context, WriteSecret(secret), f"writing Secret {secret['metadata']['name']}")
     if logins.is_enabled:
         message = "authentication is on, with the users of the source"
         return Proposal(conditions=(_condition(context, True, Reason.ENABLED, message),))
     if awaits_fill(context.spec.follow, context.observed.status):
-        return _problem(context, Reason.PENDING, "waiting for the users of the source")
+        return _report_problem(context, Reason.PENDING, "waiting for the users of the source")
     message = "the source has no authentication, so it is turned on after the promotion"
-    return _problem(context, Reason.NOT_PROMOTED, message)
+    return _report_problem(context, Reason.NOT_PROMOTED, message)
 
 
 def _condition(context: Context, status: ConditionStatus | bool, reason: Reason, message: str) -> Condition:
     return context.condition(ConditionType.AUTHENTICATION_READY, status, reason, message)
 
 
-def _unchanged(context: Context, message: str) -> Condition:
+def _previous_or_pending(context: Context, message: str) -> Condition:
     before = context.observed.status.condition(ConditionType.AUTHENTICATION_READY)
     if before is not None and before.reason in (Reason.ENABLED, Reason.PASSWORD_DRIFTED):
         return before
     return _condition(context, False, Reason.PENDING, message)
 
 
-def _problem(context: Context, reason: Reason, message: str) -> Proposal[AuthAction]:
+def _report_problem(context: Context, reason: Reason, message: str) -> Proposal[AuthAction]:
     return Proposal(conditions=(_condition(context, False, reason, message),))
 
 
-def _step(
+def _propose_change(
     context: Context, action: AuthAction, description: str, condition: Condition | None = None
 ) -> Proposal[AuthAction]:
     # No need to plan again from live objects: the Secrets were read from the API server, and each write is
@@ -235,4 +248,4 @@ def _step(
     change = Change(
         action=action, subject=type(action).__name__, description=description, needs_recheck=False
     )
-    return Proposal(changes=(change,), conditions=(condition or _unchanged(context, description),))
+    return Proposal(changes=(change,), conditions=(condition or _previous_or_pending(context, description),))

@@ -43,33 +43,37 @@ _POLL_INTERVAL_S: Final = 2.0
 
 async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     observed, backup = context.observed, context.spec.backup
-    old = observed.status.condition(ConditionType.BACKUP_READY)
-    if backup is None and old is None and not await _has_archiver(context, tools):
+    old_condition = observed.status.condition(ConditionType.BACKUP_READY)
+    if backup is None and old_condition is None and not await _has_archiver(context, tools):
         return Proposal(conditions=rival_conditions(context, None), sections={"backup": None})
-    if old is not None and old.status == ConditionStatus.FALSE:
-        tools.cache.forget_secrets(observed.namespace)  # the user may be correcting one
+    if old_condition is not None and old_condition.status == ConditionStatus.FALSE:
+        tools.cache.forget_secrets(observed.namespace)  # the user may be correcting a Secret
     live = await _observe(context, tools)
-    wanted = tuple(changes(context, live))
-    rivals = rival_conditions(context, live.report)
+    planned_changes = tuple(changes(context, live))
+    writer_conditions = rival_conditions(context, live.report)
     if backup is None:
         tools.metrics.backups.show(observed.namespace, observed.name, {})
         # The condition reminds the next pass to look for the archiver's objects.
-        kept = context.condition(
+        stopping_condition = context.condition(
             ConditionType.BACKUP_READY, ConditionStatus.UNKNOWN, Reason.PENDING, "stopping"
         )
         return Proposal(
-            changes=wanted, conditions=(kept, *rivals) if wanted else rivals, sections={"backup": None}
+            changes=planned_changes,
+            conditions=(stopping_condition, *writer_conditions) if planned_changes else writer_conditions,
+            sections={"backup": None},
         )
     summary = report(context, backup, live)
     tools.metrics.backups.show(observed.namespace, observed.name, summary.metrics)
-    is_asked = ANNOTATION_BACKUP_NOW in ((live.pod or {}).get("metadata", {}).get("annotations") or {})
+    is_snapshot_requested = ANNOTATION_BACKUP_NOW in (
+        (live.pod or {}).get("metadata", {}).get("annotations") or {}
+    )
     status = summary.condition.status
-    is_busy = status == ConditionStatus.UNKNOWN or (status == ConditionStatus.TRUE and is_asked)
+    is_busy = status == ConditionStatus.UNKNOWN or (status == ConditionStatus.TRUE and is_snapshot_requested)
     return Proposal(
-        changes=wanted,
-        conditions=(summary.condition, *rivals, *archive_conditions(context, live.report)),
+        changes=planned_changes,
+        conditions=(summary.condition, *writer_conditions, *archive_conditions(context, live.report)),
         sections={"backup": summary.status or None},
-        requeue_after_s=_POLL_INTERVAL_S if is_busy or wanted else inf,
+        requeue_after_s=_POLL_INTERVAL_S if is_busy or planned_changes else inf,
     )
 
 
@@ -97,11 +101,11 @@ async def _observe(context: Context, tools: Tools) -> ObservedArchiver:
     live = replace(live, secrets_hash=await _secrets_hash(archiver, tools))
     if workload is None or not is_own(context, workload):
         return live
-    is_wanted = workload["spec"]["replicas"] > 0
+    should_run = workload["spec"]["replicas"] > 0
     # Only `get` finds a pod that has lost its labels, but it asks the API server if there is none.
     listed = await cache.list(PODS, namespace, stem=name)
     pod = next((candidate for candidate in listed if candidate["metadata"]["name"] == f"{name}-0"), None)
-    if pod is None and is_wanted:
+    if pod is None and should_run:
         pod = await cache.get(PODS, namespace, f"{name}-0")
     address = ((pod or {}).get("status") or {}).get("podIP")
     state = PodState(pod, ARCHIVER_CONTAINER)
@@ -113,7 +117,7 @@ async def _observe(context: Context, tools: Tools) -> ObservedArchiver:
             return replace(live, report=await tools.ask_archiver(address))
         except OperatorError as error:
             return replace(live, problem=str(error))
-    if is_wanted:
+    if should_run:
         return replace(live, problem=await latest_warning(pod or workload, context, tools))
     return live
 

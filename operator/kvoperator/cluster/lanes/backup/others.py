@@ -1,7 +1,7 @@
 """Warns about other clusters, as the backup target and the standbys reveal them.
 
-ArchiveContinued is False if another archive has data that this cluster may lack. SoleWriter is False if there
-is a rival: a promoted standby or a restored cluster that takes writes in this one's place.
+ArchiveContinued is False if another archive has data that this cluster may lack. SoleWriter is False if a
+promoted standby or a restored cluster takes writes in this cluster's place.
 """
 
 from collections.abc import Iterable
@@ -22,22 +22,24 @@ def archive_conditions(context: Context, report: ArchiverReport | None) -> tuple
     """The condition ArchiveContinued. It stays False until an archiver clears it, or a restore begins."""
     observed = context.observed
     if report is None or not report.location:
-        before = () if observed.active_restore else observed.status.conditions
-        return tuple(condition for condition in before if condition.type == ConditionType.ARCHIVE_CONTINUED)
+        old_conditions = () if observed.active_restore else observed.status.conditions
+        return tuple(
+            condition for condition in old_conditions if condition.type == ConditionType.ARCHIVE_CONTINUED
+        )
     if not (others := report.other_archives):
         return ()
     restore = f"kubectl kv restore {observed.name} --in-place --archive {next(iter(others))}"
-    verdict = advise(
+    diagnosis = advise(
         Reason.NEWER_ARCHIVE if report.is_restored else Reason.PREDECESSOR_ARCHIVE,
         "the backup target has data of another history of this name, which the cluster may lack: "
         + "; ".join(others.values()),
         Remedy("To continue with that data", f"{restore} -n {observed.namespace}", Outcome.RESTORES_BACKUP),
-        _ignoring(context, "To do without it", others),
+        _remedy_to_ignore(context, "To do without it", others),
     )
-    return (context.condition(ConditionType.ARCHIVE_CONTINUED, False, *verdict),)
+    return (context.condition(ConditionType.ARCHIVE_CONTINUED, False, *diagnosis),)
 
 
-def _ignoring(context: Context, purpose: str, archives: Iterable[str]) -> Remedy:
+def _remedy_to_ignore(context: Context, purpose: str, archives: Iterable[str]) -> Remedy:
     ignored = context.spec.backup.ignored_archives if context.spec.backup else ()
     return by_patch(context.observed, purpose, {"backup": {"ignoredArchives": [*ignored, *archives]}})
 
@@ -50,30 +52,32 @@ def rival_conditions(context: Context, report: ArchiverReport | None) -> tuple[C
     if context.mode is Mode.HIBERNATED or observed.is_fenced or has_alarm:  # it takes no writes
         return ()
     report = report or ArchiverReport()
-    before = tuple(condition for condition in observed.status.conditions if condition.type == kind)
-    if rival := _rival(context, report):
+    old_conditions = tuple(condition for condition in observed.status.conditions if condition.type == kind)
+    if diagnosis := _diagnose_other_writer(context, report):
         if not observed.statuses:  # only the members know whether their writes are blocked
-            return before
-        return (context.condition(kind, False, *rival),)
+            return old_conditions
+        return (context.condition(kind, False, *diagnosis),)
     is_unknown = context.spec.backup is not None and not report.location
-    return before if is_unknown else ()
+    return old_conditions if is_unknown else ()
 
 
-def _rival(context: Context, report: ArchiverReport) -> Verdict | None:
+def _diagnose_other_writer(context: Context, report: ArchiverReport) -> Verdict | None:
     observed = context.observed
-    own = {observed.status.cluster_id, *report.predecessors}
+    own_cluster_ids = {observed.status.cluster_id, *report.predecessors}
     ignored = ignored_standbys(observed.annotations)
-    seen = (takeover.standby for takeover in observed.takeovers if takeover.source_id in own)
+    observed_standbys = (
+        takeover.standby for takeover in observed.takeovers if takeover.source_id in own_cluster_ids
+    )
     purpose = "If you keep this one, end the warning"
-    if standbys := sorted({*seen, *report.standbys}.difference(ignored)):
-        rival = f"the standby {', '.join(standbys)} has taken over"
+    if standbys := sorted({*observed_standbys, *report.standbys}.difference(ignored)):
+        other_writer = f"the standby {', '.join(standbys)} has taken over"
         remedy = by_annotating(
             observed, purpose, ANNOTATION_IGNORED_STANDBYS, ",".join([*ignored, *standbys])
         )
     elif report.successors:
-        rival = f"{', '.join(report.successors)} was restored in this one's place"
-        remedy = _ignoring(context, purpose, report.successors)
+        other_writer = f"{', '.join(report.successors)} was restored in this one's place"
+        remedy = _remedy_to_ignore(context, purpose, report.successors)
     else:
         return None
-    problem = f"writes may go to two clusters. Keep one, and hibernate or delete the other: {rival}"
+    problem = f"writes may go to two clusters. Keep one, and hibernate or delete the other: {other_writer}"
     return advise(Reason.SUPERSEDED, problem, remedy)

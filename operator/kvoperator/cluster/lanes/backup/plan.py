@@ -59,7 +59,7 @@ class ObservedArchiver:
     secrets_hash: str = ""
     report: ArchiverReport | None = None
     problem: str = ""
-    """Why a running archiver didn't answer, or the warning of Kubernetes about one that doesn't run."""
+    """Why a running archiver didn't answer, or Kubernetes' warning about an archiver that doesn't run."""
 
 
 def archiver_of(context: Context) -> Archiver | None:
@@ -109,10 +109,10 @@ def status_location(archiver: Archiver, location: str = "") -> str:
 
 def previous_status(context: Context, archiver: Archiver | None) -> Mapping[str, Any]:
     """`status.backup`, unless it describes another target."""
-    before = context.observed.status.sections.get("backup") or {}
-    if archiver is None or str(before.get("location")).startswith(status_location(archiver)):
-        return before
-    return {key: value for key, value in before.items() if key == "lastRequest"}
+    old_status = context.observed.status.sections.get("backup") or {}
+    if archiver is None or str(old_status.get("location")).startswith(status_location(archiver)):
+        return old_status
+    return {key: value for key, value in old_status.items() if key == "lastRequest"}
 
 
 def changes(context: Context, live: ObservedArchiver) -> Iterator[Change[Action]]:
@@ -130,37 +130,39 @@ def changes(context: Context, live: ObservedArchiver) -> Iterator[Change[Action]
             yield from correction(archiver.network_policy(context.observed.operator_namespace), live.policy)
         elif live.policy is not None:
             yield from deletion(live.policy, "spec.networkPolicy.enabled is false")
-    before = previous_status(context, archiver)
+    old_status = previous_status(context, archiver)
     wanted = archiver.stateful_set(
         replicas=0 if is_suspended(context) else 1,
         secrets_hash=live.secrets_hash,
-        last_proof=before.get("lastProofTime", ""),
+        last_proof=old_status.get("lastProofTime", ""),
     )
     yield from correction(wanted, live.workload)
     if live.pod is None or live.workload is None:
         return
     is_silent = live.is_node_lost and live.report is None
-    evicting = single_pod.eviction(live.pod, context.now_s, is_silent=is_silent)
-    if evicting and is_own(context, live.pod):
-        yield evicting
+    eviction = single_pod.eviction(live.pod, context.now_s, is_silent=is_silent)
+    if eviction and is_own(context, live.pod):
+        yield eviction
     elif "deletionTimestamp" not in live.pod["metadata"]:
-        yield from _pod_changes(context, live.pod, live.workload, before.get("lastRequest", ""))
+        yield from _pod_changes(context, live.pod, live.workload, old_status.get("lastRequest", ""))
     # Only Istio's sidecars need the Service, and a ResourceQuota may have no room for it.
     if "sidecar.istio.io/status" in (live.pod["metadata"].get("annotations") or {}):
         yield from correction(archiver.service(), live.service)
 
 
-def _pod_changes(context: Context, pod: Manifest, workload: Manifest, done: str) -> Iterator[Change[Action]]:
+def _pod_changes(
+    context: Context, pod: Manifest, workload: Manifest, completed_request: str
+) -> Iterator[Change[Action]]:
     metadata = pod["metadata"]
     name = metadata["name"]
     uid = metadata["uid"]
     annotations = metadata.get("annotations") or {}
-    if replacing := single_pod.replacement(pod, workload, is_own_pod=is_own(context, pod)):
-        yield replacing
+    if replacement := single_pod.replacement(pod, workload, is_own_pod=is_own(context, pod)):
+        yield replacement
     elif is_own(context, pod):
         # Remove a request that is done, or the container would repeat it after a restart.
         request = context.observed.annotations.get(ANNOTATION_BACKUP_NOW, "").strip()
-        wanted = request if request not in ("", done) else None
-        if annotations.get(ANNOTATION_BACKUP_NOW) != wanted:
-            verb = "asking for a snapshot at" if wanted else "removing the last request from"
-            yield change(PassRequest(name, uid, wanted), f"{name}/request", f"{verb} pod {name}")
+        pending_request = request if request not in ("", completed_request) else None
+        if annotations.get(ANNOTATION_BACKUP_NOW) != pending_request:
+            verb = "asking for a snapshot at" if pending_request else "removing the last request from"
+            yield change(PassRequest(name, uid, pending_request), f"{name}/request", f"{verb} pod {name}")

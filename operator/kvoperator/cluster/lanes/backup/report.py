@@ -1,6 +1,7 @@
 """Computes `status.backup`, the condition BackupReady and the metrics of backups.
 
-The input is the state of the archiver's pod, and the report that it serves. A proof is a trial restore.
+The input is the state of the archiver's pod, and the report that it serves. A proof is a test restore. The
+time at risk is the age of the latest state that can be restored.
 """
 
 from collections.abc import Mapping
@@ -56,7 +57,7 @@ _STATUS: Final[Mapping[str, ConditionStatus]] = {
     Reason.SUSPENDED: ConditionStatus.TRUE,
     Reason.PENDING: ConditionStatus.UNKNOWN,
 }
-_Verdict = tuple[Reason, str] | Verdict
+_Diagnosis = tuple[Reason, str] | Verdict
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,40 +71,46 @@ def report(context: Context, backup: BackupSpec, live: ObservedArchiver) -> Back
     """Summarize the backups. If only volatile fields have changed, keep the old status for a while."""
     archiver = archiver_of(context)
     now_s = context.now_s
-    before = status = previous_status(context, archiver)
+    old_status = status = previous_status(context, archiver)
     if archiver is not None and live.report is not None and live.report.location:
-        status = _status_of(archiver, live.report, before, now_s)
-    elif "lagSeconds" in before and "latestTime" in before and not is_suspended(context):
-        status = {**before, "lagSeconds": _estimated_lag_s(before, now_s)}
+        status = _status_of(archiver, live.report, old_status, now_s)
+    elif "lagSeconds" in old_status and "latestTime" in old_status and not is_suspended(context):
+        status = {**old_status, "lagSeconds": _estimated_lag_s(old_status, now_s)}
     has_report = live.report is not None and bool(live.report.location)
     status = {key: value for key, value in status.items() if key != "atRiskSeconds"}
     at_risk_s = _at_risk_s(backup, live, status, now_s)
     if at_risk_s is not None and not _is_in_namespace(context, backup):
         status["atRiskSeconds"] = bound_s(at_risk_s)
-    old = context.observed.status.condition(ConditionType.BACKUP_READY)
-    verdict = Verdict(*_judge(context, backup, live, status, old))
-    reason = verdict.reason
+    old_condition = context.observed.status.condition(ConditionType.BACKUP_READY)
+    diagnosis = Verdict(*_diagnose(context, backup, live, status, old_condition))
+    reason = diagnosis.reason
     # An archive that lags gets no new revisions either, but its lag keeps growing.
-    is_idle = status.get("latestRevision") == before.get("latestRevision") and reason != Reason.BACKUP_LAGGING
-    is_due = now_s - from_timestamp(before.get("checkTime")) >= (CONFIRM_S if is_idle else _REFRESH_S)
-    changed = {key for key in {*status, *before} - {"checkTime"} if status.get(key) != before.get(key)}
-    is_due = is_due or status.get("atRiskSeconds", 0) > before.get("atRiskSeconds", 0)
+    is_idle = (
+        status.get("latestRevision") == old_status.get("latestRevision") and reason != Reason.BACKUP_LAGGING
+    )
+    is_due = now_s - from_timestamp(old_status.get("checkTime")) >= (CONFIRM_S if is_idle else _REFRESH_S)
+    changed = {
+        key for key in {*status, *old_status} - {"checkTime"} if status.get(key) != old_status.get(key)
+    }
+    is_due = is_due or status.get("atRiskSeconds", 0) > old_status.get("atRiskSeconds", 0)
     is_due |= context.mode is Mode.HIBERNATED  # the members stop once their last writes are archived
     relevant = changed if is_due or not has_report else changed - _VOLATILE_FIELDS
-    has_changed = bool(relevant) or status.keys() != before.keys()
+    has_changed = bool(relevant) or status.keys() != old_status.keys()
     condition = context.condition(
-        ConditionType.BACKUP_READY, _STATUS.get(reason, ConditionStatus.FALSE), *verdict
+        ConditionType.BACKUP_READY, _STATUS.get(reason, ConditionStatus.FALSE), *diagnosis
     )
-    is_kept = not has_changed and old is not None and old.reason == reason
-    if is_kept and old is not None and reason == Reason.BACKUP_FAILING:
-        condition = replace(condition, message=old.message)  # errors have request IDs and durations
-    return BackupSummary(before if is_kept else status, condition, _metrics(context, backup, live, status))
+    keeps_old_status = not has_changed and old_condition is not None and old_condition.reason == reason
+    if keeps_old_status and old_condition is not None and reason == Reason.BACKUP_FAILING:
+        condition = replace(condition, message=old_condition.message)  # errors have request IDs and durations
+    return BackupSummary(
+        old_status if keeps_old_status else status, condition, _metrics(context, backup, live, status)
+    )
 
 
-def _estimated_lag_s(before: Mapping[str, Any], now_s: float) -> int:
+def _estimated_lag_s(old_status: Mapping[str, Any], now_s: float) -> int:
     """The age of the archive's last known end. It grows in steps, so the status is written less often."""
-    age_s = now_s - from_timestamp(before["latestTime"])
-    reported_s = before["lagSeconds"]
+    age_s = now_s - from_timestamp(old_status["latestTime"])
+    reported_s = old_status["lagSeconds"]
     return int(age_s if age_s >= reported_s + min(reported_s, _REFRESH_S) else reported_s)
 
 
@@ -121,12 +128,12 @@ def _at_risk_s(
 
 def _is_in_namespace(context: Context, backup: BackupSpec) -> bool:
     """Whether the backups may be lost with the cluster. The operator can't read a volume's reclaim policy."""
-    is_vouched_for = context.observed.annotations.get(ANNOTATION_BACKUP_OUTLIVES) == "true"
-    return isinstance(backup.target, VolumeFile) and not is_vouched_for
+    is_declared_durable = context.observed.annotations.get(ANNOTATION_BACKUP_OUTLIVES) == "true"
+    return isinstance(backup.target, VolumeFile) and not is_declared_durable
 
 
 def _status_of(
-    archiver: Archiver, archive: ArchiverReport, before: Mapping[str, Any], now_s: float
+    archiver: Archiver, archive: ArchiverReport, old_status: Mapping[str, Any], now_s: float
 ) -> dict[str, Any]:
     location = status_location(archiver, archive.location)
     backup = archiver.backup
@@ -138,7 +145,8 @@ def _status_of(
     }
     if archive.generation > 1:
         status["generation"] = archive.generation
-    if predecessors := len(archive.predecessors) or before.get("predecessors"):  # a failed listing shows none
+    # A failed listing shows none.
+    if predecessors := len(archive.predecessors) or old_status.get("predecessors"):
         status["predecessors"] = predecessors
     if archive.snapshots:
         status |= {
@@ -160,20 +168,27 @@ def _status_of(
     if archive.unproven:
         fields = ("firstRevision", "lastRevision", "reason")
         status["unproven"] = [
-            dict(zip(fields, run, strict=True)) for run in archive.unproven[-_MAX_LISTED_GAPS:]
+            dict(zip(fields, revision_range, strict=True))
+            for revision_range in archive.unproven[-_MAX_LISTED_GAPS:]
         ]
-    if request := archive.request or before.get("lastRequest"):
+    if request := archive.request or old_status.get("lastRequest"):
         status["lastRequest"] = request
-    # A restarted archiver knows less about proofs than the status.
-    same = (
-        before
-        if (before.get("location"), before.get("generation", 1)) == (location, archive.generation)
+    # A restarted archiver has forgotten earlier proofs that the status still records.
+    same_archive_status = (
+        old_status
+        if (old_status.get("location"), old_status.get("generation", 1)) == (location, archive.generation)
         else {}
     )
-    last_proof = max(same.get("lastProofTime", ""), _time(archive.proven_ms) if archive.proven_ms else "")
+    last_proof = max(
+        same_archive_status.get("lastProofTime", ""), _time(archive.proven_ms) if archive.proven_ms else ""
+    )
     if last_proof:
         status["lastProofTime"] = last_proof
-    former_error = same.get("proofError") if last_proof == same.get("lastProofTime", "") else None
+    former_error = (
+        same_archive_status.get("proofError")
+        if last_proof == same_archive_status.get("lastProofTime", "")
+        else None
+    )
     if backup.proves and (error := archive.errors.get(PROOF_JOB, former_error)):
         status["proofError"] = shortened(error, MAX_MESSAGE_LENGTH)
     return status
@@ -183,21 +198,21 @@ def _time(time_ms: int) -> str:
     return to_timestamp(time_ms // 1000)
 
 
-def _judge(
+def _diagnose(
     context: Context,
     backup: BackupSpec,
     live: ObservedArchiver,
     status: Mapping[str, Any],
-    old: Condition | None,
-) -> _Verdict:
+    old_condition: Condition | None,
+) -> _Diagnosis:
     proof_error = status.get("proofError") if backup.proves else None
     failed_proof = (Reason.PROOF_FAILED, f"the proof has failed: {proof_error}") if proof_error else None
     if is_suspended(context) or (context.mode is Mode.HIBERNATED and not context.observed.statuses):
         return failed_proof or (Reason.SUSPENDED, "backups go on when the members run again")
     if archiver_of(context) is None:
         return Reason.PENDING, "backups begin when the cluster serves clients"
-    if fault := _fault(context, live):
-        return Reason.BACKUP_POD_FAILED, fault
+    if failure := _pod_failure(context, live):
+        return Reason.BACKUP_POD_FAILED, failure
     archive = live.report
     if archive is not None and (
         errors := {job: error for job, error in archive.errors.items() if job != PROOF_JOB}
@@ -206,7 +221,7 @@ def _judge(
             f"{job} failed: {error}" for job, error in sorted(errors.items())
         )
     if archive is None or not archive.location:
-        return _without_report(context, live, old)
+        return _diagnose_without_report(context, live, old_condition)
     if archive.refusal:
         return Reason.BACKUP_FAILING, f"{archive.refusal}. Taking a new snapshot"
     if backup.is_continuous and archive.lag_ms > 1000 * _MAX_LAG_S:
@@ -218,12 +233,12 @@ def _judge(
         return failed_proof
     if not archive.snapshots:
         return Reason.PENDING, "taking the first snapshot"
-    return _healthy_verdict(context, backup, archive, status["location"])
+    return _diagnose_healthy(context, backup, archive, status["location"])
 
 
-def _healthy_verdict(
+def _diagnose_healthy(
     context: Context, backup: BackupSpec, archive: ArchiverReport, location: str
-) -> _Verdict:
+) -> _Diagnosis:
     if _is_in_namespace(context, backup):
         return advise(
             Reason.BACKUP_IN_NAMESPACE if backup.has_auto_restore else Reason.BACKED_UP,
@@ -235,12 +250,14 @@ def _healthy_verdict(
                 "true",
             ),
         )
-    runs = ", ".join(f"{first} to {last}" for first, last, _ in archive.unproven[-_MAX_LISTED_GAPS:])
-    unproven = runs and f"; revisions {runs} are unproven, see status.backup.unproven"
+    revision_ranges = ", ".join(
+        f"{first} to {last}" for first, last, _ in archive.unproven[-_MAX_LISTED_GAPS:]
+    )
+    unproven = revision_ranges and f"; revisions {revision_ranges} are unproven, see status.backup.unproven"
     return Reason.BACKED_UP, f"backups are in {location}{unproven}"
 
 
-def _fault(context: Context, live: ObservedArchiver) -> str:
+def _pod_failure(context: Context, live: ObservedArchiver) -> str:
     """What is wrong with the archiver's objects, if waiting won't help."""
     name = archiver_name(context.observed.name)
     if live.workload is not None and not is_own(context, live.workload):
@@ -250,27 +267,29 @@ def _fault(context: Context, live: ObservedArchiver) -> str:
         return f"the node of {name}-0 doesn't report"
     if pod.main.cannot_start:
         return f"{name}-0: {pod.main.waiting_text}"
-    if ended := pod.crash(context.now_s - _CRASH_WINDOW_S):
-        advice = ". Raise spec.backup.resources" if ended.is_out_of_memory else ""
-        return f"{name}-0 exited with {ended.code}: {error_in(ended.message)}".strip(": ") + advice
+    if crash := pod.crash(context.now_s - _CRASH_WINDOW_S):
+        advice = ". Raise spec.backup.resources" if crash.is_out_of_memory else ""
+        return f"{name}-0 exited with {crash.code}: {error_in(crash.message)}".strip(": ") + advice
     return ""
 
 
-def _waited_s(context: Context, live: ObservedArchiver, old: Condition | None) -> float:
+def _waited_s(context: Context, live: ObservedArchiver, old_condition: Condition | None) -> float:
     """For how many seconds the operator has been waiting for the archiver's report."""
     created = [obj["metadata"].get("creationTimestamp") for obj in (live.workload, live.pod) if obj]
     times_s = [from_timestamp(timestamp) for timestamp in created]
     times_s.append(PodState(live.pod, ARCHIVER_CONTAINER).main.started_s)
     # The condition has been Unknown since bootstrap began, but the archiver is created only afterwards.
-    if old is None or old.status == ConditionStatus.TRUE or live.workload is None:
+    if old_condition is None or old_condition.status == ConditionStatus.TRUE or live.workload is None:
         times_s.append(context.now_s)
-    elif old.status == ConditionStatus.UNKNOWN:
-        times_s.append(from_timestamp(old.last_transition))
+    elif old_condition.status == ConditionStatus.UNKNOWN:
+        times_s.append(from_timestamp(old_condition.last_transition))
     return context.now_s - max(times_s)
 
 
-def _without_report(context: Context, live: ObservedArchiver, old: Condition | None) -> _Verdict:
-    """The verdict while the archiver has no complete report.
+def _diagnose_without_report(
+    context: Context, live: ObservedArchiver, old_condition: Condition | None
+) -> _Diagnosis:
+    """The reason and message while the archiver has no complete report.
 
     A starting pod gets some time. An earlier failure stays until the archiver itself clears it.
     """
@@ -279,9 +298,15 @@ def _without_report(context: Context, live: ObservedArchiver, old: Condition | N
     pod = PodState(live.pod, ARCHIVER_CONTAINER)
     obstacle = pod.why_unscheduled or live.problem
     is_waiting = live.pod is not None and not (pod.main.is_running or pod.is_terminating)
-    if _waited_s(context, live, old) < (context.start_timeout_s(obstacle) if is_waiting else START_S):
-        if old is not None and old.status == ConditionStatus.FALSE and old.reason in set(Reason):
-            return Reason(old.reason), old.message
+    if _waited_s(context, live, old_condition) < (
+        context.start_timeout_s(obstacle) if is_waiting else START_S
+    ):
+        if (
+            old_condition is not None
+            and old_condition.status == ConditionStatus.FALSE
+            and old_condition.reason in set(Reason)
+        ):
+            return Reason(old_condition.reason), old_condition.message
         return Reason.PENDING, f"waiting for pod {name}" + (
             f": {obstacle}" if is_waiting and obstacle else ""
         )

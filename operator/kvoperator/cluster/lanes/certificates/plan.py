@@ -108,7 +108,7 @@ def groups_of(context: Context) -> list[CertificateGroup]:
     managed = spec.tls.managed if spec.tls is not None else None
     if managed is not None and managed.issuer is not None:
         managed = None
-    used = {
+    used_secrets = {
         side.secret
         for transport in present_transports(observed)
         for side in (transport.client, transport.peer)
@@ -128,23 +128,23 @@ def groups_of(context: Context) -> list[CertificateGroup]:
         settings=settings,
         is_wanted=managed is not None,
     )
-    return [group for group in (peers, clients) if group.is_wanted or group.leaves[0].secret in used]
+    return [group for group in (peers, clients) if group.is_wanted or group.leaves[0].secret in used_secrets]
 
 
 def plan_certificates(context: Context, stored: Mapping[str, SecretState]) -> Proposal[Write]:
     writes: list[Write] = []
-    taken: list[str] = []
+    conflicting_secrets: list[str] = []
     is_replacing, problem = False, ""
     for group in groups_of(context):
         secrets = (group.secret, *(leaf.secret for leaf in group.leaves))
         foreign = [name for name in secrets if name in stored and not stored[name].is_ours]
         authority = stored.get(group.secret)
         if foreign or (authority is None and not group.is_wanted):
-            taken += foreign if group.is_wanted else []
+            conflicting_secrets += foreign if group.is_wanted else []
             continue
         if authority is not None and authority.is_user_supplied:
             writes += (write for write in _writes(context, group, stored) if write.leaf is not None)
-            problem = problem or _problem_of_supplied(context, group, authority)
+            problem = problem or _user_authority_problem(context, group, authority)
             continue
         writes += _writes(context, group, stored)
         if authority is not None and authority.is_replaced_early:
@@ -159,10 +159,10 @@ def plan_certificates(context: Context, stored: Mapping[str, SecretState]) -> Pr
         )
         for write in writes
     )
-    if taken:
+    if conflicting_secrets:
         reason = Reason.SECRET_NAME_TAKEN
         message = (
-            f"the operator needs the name of Secret {taken[0]}, which it did not make. "
+            f"the operator needs the name of Secret {conflicting_secrets[0]}, which it did not make. "
             "Rename the cluster or that Secret"
         )
     elif problem:
@@ -180,7 +180,7 @@ def plan_certificates(context: Context, stored: Mapping[str, SecretState]) -> Pr
     return Proposal(changes=changes, conditions=(condition,))
 
 
-def _problem_of_supplied(context: Context, group: CertificateGroup, authority: SecretState) -> str:
+def _user_authority_problem(context: Context, group: CertificateGroup, authority: SecretState) -> str:
     if authority.facts is None:
         why = "it can sign only with a matching elliptic-curve key"
     elif context.now_s >= authority.facts.expires_s:
@@ -215,10 +215,12 @@ def _writes(context: Context, group: CertificateGroup, stored: Mapping[str, Secr
     )
     has_work = False
     for leaf in group.leaves:
-        issued = stored.get(leaf.secret)
-        if next_step := _leaf_step(context, group, leaf, issued, authority, is_trusted=is_trusted):
+        leaf_secret = stored.get(leaf.secret)
+        if next_step := _leaf_step(context, group, leaf, leaf_secret, authority, is_trusted=is_trusted):
             has_work = True
-            yield Write(step=next_step, group=group, leaf=leaf, version=issued.version if issued else None)
+            yield Write(
+                step=next_step, group=group, leaf=leaf, version=leaf_secret.version if leaf_secret else None
+            )
     if not has_work and (
         next_step := _authority_step(context, group, authority, leaves, is_trusted=is_trusted)
     ):
@@ -238,31 +240,31 @@ def _leaf_step(
     context: Context,
     group: CertificateGroup,
     leaf: Leaf,
-    issued: SecretState | None,
+    leaf_secret: SecretState | None,
     authority: SecretState,
     *,
     is_trusted: bool,
 ) -> Step | None:
     """What a certificate's Secret needs. ``is_trusted``: everybody has loaded the current CA bundle."""
     assert authority.facts is not None
-    if issued is None or issued.facts is None or issued.is_untrusted:
+    if leaf_secret is None or leaf_secret.facts is None or leaf_secret.is_untrusted:
         return Step.ISSUE
-    facts = issued.facts
+    certificate = leaf_secret.facts
     now_s = context.now_s
-    if issued.has_current_issuer:
+    if leaf_secret.has_current_issuer:
         is_due = (
-            (facts.common_name, facts.names) != (leaf.common_name, frozenset(leaf.names))
-            or facts.lifetime_s > group.settings.lifetime_s + 1
+            (certificate.common_name, certificate.names) != (leaf.common_name, frozenset(leaf.names))
+            or certificate.lifetime_s > group.settings.lifetime_s + 1
             # No certificate outlives its authority, so renewal gains nothing if both already expire together.
-            or (now_s >= facts.renewal_s and facts.expires_s < authority.facts.expires_s)
+            or (now_s >= certificate.renewal_s and certificate.expires_s < authority.facts.expires_s)
         )
     else:
-        is_due = is_trusted or now_s >= facts.expires_s - _KUBELET_SYNC_S
+        is_due = is_trusted or now_s >= certificate.expires_s - _KUBELET_SYNC_S
     if is_due:
         return Step.ISSUE
-    if issued.bundle != authority.bundle:
+    if leaf_secret.bundle != authority.bundle:
         return Step.TRUST
-    return None if issued.is_owned and issued.is_labelled else Step.ADOPT
+    return None if leaf_secret.is_owned and leaf_secret.is_labelled else Step.ADOPT
 
 
 def _authority_step(
@@ -274,16 +276,16 @@ def _authority_step(
     is_trusted: bool,
 ) -> Step | None:
     """The next step in the rotation of a CA, if one is due."""
-    facts = authority.facts
+    certificate = authority.facts
     now_s = context.now_s
-    assert facts is not None
+    assert certificate is not None
     if not (authority.is_owned and authority.is_labelled):
         return Step.ADOPT
     if group.settings.authority_generation > authority.generation:
         return Step.PREPARE
     if authority.has_next:
-        is_due = is_trusted and (authority.is_replaced_early or now_s >= facts.renewal_s)
-        return Step.PROMOTE if is_due or now_s >= facts.expires_s - 1.5 * _KUBELET_SYNC_S else None
+        is_due = is_trusted and (authority.is_replaced_early or now_s >= certificate.renewal_s)
+        return Step.PROMOTE if is_due or now_s >= certificate.expires_s - 1.5 * _KUBELET_SYNC_S else None
     if former := authority.former_expiries_s:
         is_unused = all(
             leaf.has_current_issuer and _has_propagated(context, leaf.bundle_since_s) for leaf in leaves
@@ -292,4 +294,4 @@ def _authority_step(
             return Step.RETIRE
     # Make the next CA at half of the lifetime. It issues from two thirds on, so clients with a copy of ca.crt
     # have a sixth of the lifetime to fetch it.
-    return Step.PREPARE if now_s >= facts.issued_s + facts.lifetime_s / 2 else None
+    return Step.PREPARE if now_s >= certificate.issued_s + certificate.lifetime_s / 2 else None

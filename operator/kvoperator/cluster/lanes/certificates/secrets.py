@@ -41,8 +41,8 @@ def _expiries_s(bundle: bytes) -> Mapping[bytes, float]:
 
 def _bundle(authority: Manifest | None) -> bytes:
     """The authorities to trust. The issuing one is among them, even if somebody has edited ca.crt."""
-    bundle, own = _data(authority, "ca.crt"), _data(authority, "tls.crt")
-    return bundle if own in bundle else own + b"".join(_expiries_s(bundle))
+    bundle, issuing_authority = _data(authority, "ca.crt"), _data(authority, "tls.crt")
+    return bundle if issuing_authority in bundle else issuing_authority + b"".join(_expiries_s(bundle))
 
 
 def state_of(secret: Manifest, authority: Manifest | None, context: Context) -> SecretState:
@@ -73,7 +73,9 @@ def state_of(secret: Manifest, authority: Manifest | None, context: Context) -> 
         has_next=bool(next_pair.key) and certificates.facts_of(next_pair) is not None,
         is_replaced_early=annotations.get(names.ANNOTATION_REPLACED_EARLY) == "true",
         former_expiries_s=tuple(
-            at_s for pem, at_s in trusted.items() if pem not in (pair.certificate, next_pair.certificate)
+            expiry_s
+            for pem, expiry_s in trusted.items()
+            if pem not in (pair.certificate, next_pair.certificate)
         ),
     )
 
@@ -125,17 +127,23 @@ def _change_authority(
         group.secret, now_s=now_s, lifetime_s=group.settings.authority_lifetime_s
     )
     # If the authority was lost, the members' Secrets tell which CAs they still trust.
-    known = _expiries_s(b"\n".join(_data(secret, "ca.crt") for secret in secrets.values()))
-    kept = b"".join(pem for pem, at_s in known.items() if at_s > now_s)
+    trusted_expiries_s = _expiries_s(b"\n".join(_data(secret, "ca.crt") for secret in secrets.values()))
+    unexpired_authorities = b"".join(pem for pem, expiry_s in trusted_expiries_s.items() if expiry_s > now_s)
     stem = "tls" if write.step is Step.CREATE else "next"
-    wanted = group.settings.authority_generation
-    before = ((old or {}).get("metadata", {}).get("annotations") or {}).get(
+    wanted_generation = group.settings.authority_generation
+    generation_text = ((old or {}).get("metadata", {}).get("annotations") or {}).get(
         names.ANNOTATION_AUTHORITY_GENERATION, ""
     )
-    generation = int(before) if before.isdecimal() else 0
-    is_replaced_early = bool(kept) and (write.step is Step.CREATE or wanted > generation)
-    data = {f"{stem}.crt": pair.certificate, f"{stem}.key": pair.key, "ca.crt": kept + pair.certificate}
+    generation = int(generation_text) if generation_text.isdecimal() else 0
+    is_replaced_early = bool(unexpired_authorities) and (
+        write.step is Step.CREATE or wanted_generation > generation
+    )
+    data = {
+        f"{stem}.crt": pair.certificate,
+        f"{stem}.key": pair.key,
+        "ca.crt": unexpired_authorities + pair.certificate,
+    }
     return data, {
-        names.ANNOTATION_AUTHORITY_GENERATION: str(max(wanted, generation)),
+        names.ANNOTATION_AUTHORITY_GENERATION: str(max(wanted_generation, generation)),
         names.ANNOTATION_REPLACED_EARLY: str(is_replaced_early).lower(),
     }

@@ -31,7 +31,7 @@ def plan_children(context: Context) -> Proposal[ChildAction]:
     observed = context.observed
     # Keep clients out until the accounts of deleted KVUsers are removed; see `facts.access`.
     must_close = awaits_users(context.observed)
-    for kind, manifest in _wanted(context):
+    for kind, manifest in _wanted_children(context):
         wanted = with_common(manifest, context.spec.common_metadata)
         if (action := correction(kind, wanted, observed)) is not None:
             change = change_of(action, observed, f"applying {kind}: {action.why}")
@@ -41,11 +41,11 @@ def plan_children(context: Context) -> Proposal[ChildAction]:
     return Proposal(changes=tuple(changes), waits_for="the check of users" if must_close else "")
 
 
-def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
+def _wanted_children(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
     observed = context.observed
     name, namespace, uid = observed.name, observed.namespace, observed.uid
     selects_readers = has_readers(context.spec, observed)
-    spec = _keeping_protocol(context.spec, observed)
+    spec = _with_existing_protocol(context.spec, observed)
     yield ChildKind.SERVICE_ACCOUNT, service_account(name, namespace, uid, observed.account_name)
     yield (
         ChildKind.HEADLESS_SERVICE,
@@ -61,7 +61,7 @@ def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
         yield ChildKind.DISRUPTION_BUDGET, budget
     if (policy := wanted_policy(context.spec, observed)) is not None:
         yield ChildKind.NETWORK_POLICY, policy
-    if _is_founded_for_good(observed) and not _waits_for_authentication(context):
+    if _is_bootstrap_finished(observed) and not _waits_for_authentication(context):
         yield (
             ChildKind.CLIENT_SERVICE,
             client_service(
@@ -76,7 +76,7 @@ def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
         )
 
 
-def _keeping_protocol(spec: ClusterSpec, observed: Observed) -> ClusterSpec:
+def _with_existing_protocol(spec: ClusterSpec, observed: Observed) -> ClusterSpec:
     """Keep an existing Service's appProtocol. With the default, a mesh would drop its rules for HTTP."""
     live = observed.children.get(ChildKind.CLIENT_SERVICE) or observed.children.get(
         ChildKind.HEADLESS_SERVICE
@@ -96,7 +96,7 @@ def _waits_for_authentication(context: Context) -> bool:
     return is_new and (awaits_users(observed) or (context.spec.root_secret is not None and not is_on))
 
 
-def _is_founded_for_good(observed: Observed) -> bool:
+def _is_bootstrap_finished(observed: Observed) -> bool:
     """Whether no present or future pod can bootstrap a second cluster that clients could write to."""
     return (
         observed.status.cluster_id is not None

@@ -50,11 +50,14 @@ _POLL_INTERVAL_S: Final[dict[str, float]] = {
 
 
 async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
-    old = context.observed.status.condition(ConditionType.FOLLOWING)
-    if context.spec.follow is None and old is None and not await _has_lost_status(context, tools):
+    old_condition = context.observed.status.condition(ConditionType.FOLLOWING)
+    if context.spec.follow is None and old_condition is None and not await _has_lost_status(context, tools):
         return Proposal()
-    if old is not None and old.reason in (Reason.FOLLOWER_FAILED, Reason.FOLLOW_INTERRUPTED):
-        tools.cache.forget_secrets(context.observed.namespace)  # the user may be correcting one
+    if old_condition is not None and old_condition.reason in (
+        Reason.FOLLOWER_FAILED,
+        Reason.FOLLOW_INTERRUPTED,
+    ):
+        tools.cache.forget_secrets(context.observed.namespace)  # the user may be correcting a Secret
     live = await _observe(context, tools)
     summary = summarize(context, live)
     return Proposal(
@@ -71,8 +74,10 @@ async def _has_lost_status(context: Context, tools: Tools) -> bool:
     """Whether the members follow or were promoted, but the status that said so is lost."""
     # Version 0.2.0 didn't annotate a standby's claims. So any adopted claim, which is older than its
     # StatefulSet, may be a standby's too.
-    began_s = context.observed.workload.created_s if context.observed.workload else 0
-    may_follow = any(claim.has_followed or claim.created_s < began_s for claim in context.own_claims)
+    workload_created_s = context.observed.workload.created_s if context.observed.workload else 0
+    may_follow = any(
+        claim.has_followed or claim.created_s < workload_created_s for claim in context.own_claims
+    )
     if plan.previous_status(context) or not may_follow:
         return False
     report = await _ask_members(context, tools)
@@ -97,7 +102,7 @@ async def _observe(context: Context, tools: Tools) -> plan.ObservedFollower:
     return live if follow is None else await _with_secrets(live, follow, context, tools)
 
 
-async def _following(context: Context, tools: Tools) -> AbstractAsyncContextManager[FollowingApi]:
+async def _connect_to_standby(context: Context, tools: Tools) -> AbstractAsyncContextManager[FollowingApi]:
     """Connect to the leader if possible. A member that has just restarted may lack the follower's stream."""
     observed, view = context.observed, context.view
     voters = [ordinal for ordinal, status in observed.statuses.items() if status.is_linearizable]
@@ -114,7 +119,7 @@ async def _following(context: Context, tools: Tools) -> AbstractAsyncContextMana
 async def _ask_members(context: Context, tools: Tools) -> FollowReport | None:
     if context.mode is not Mode.HIBERNATED:
         with suppress(MemberError):
-            async with await _following(context, tools) as following:
+            async with await _connect_to_standby(context, tools) as following:
                 return await following.report()
     return None
 
@@ -175,7 +180,7 @@ async def _act(action: plan.Action, context: Context, tools: Tools) -> Sequence[
     if isinstance(action, Apply | Delete):
         await carry_out(action, context, tools)
         return []
-    async with await _following(context, tools) as following:
+    async with await _connect_to_standby(context, tools) as following:
         if isinstance(action, plan.AskSwitch):
             await following.ask_switch(skips_hash=action.skips_hash)
         elif isinstance(action, plan.WithdrawSwitch):

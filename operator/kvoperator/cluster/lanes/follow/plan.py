@@ -86,9 +86,9 @@ def is_promoted(context: Context, report: FollowReport | None) -> bool:
 
 
 def is_too_early(follow: FollowSpec, live: ObservedFollower) -> bool:
-    """Whether a new cluster was made from the manifest of one that has taken over already.
+    """Whether a new cluster was made from the manifest of a standby that was already promoted.
 
-    It would copy a source that is out of date, or block the writes of one that is in use again.
+    It would copy a source that is out of date, or block the writes of a source that is in use again.
     """
     is_new = live.report is not None and live.report.stage is Stage.NONE and live.workload is None
     return is_new and follow.promote is not None
@@ -99,11 +99,11 @@ def is_refused(context: Context, report: FollowReport) -> bool:
 
     Each attempt reads all data on both sides and may pause writes, so the operator never retries by itself.
     """
-    before = previous_status(context)
+    old_status = previous_status(context)
     generation = context.observed.generation
     if report.switch_id or not report.refusal:
         return False
-    return before.get("switchGeneration") == generation
+    return old_status.get("switchGeneration") == generation
 
 
 def is_force_refused(context: Context, report: FollowReport) -> bool:
@@ -164,7 +164,7 @@ def _switch_changes(context: Context, follow: FollowSpec, report: FollowReport) 
         action, description = WithdrawSwitch(report.switch_id), "withdrawing the request to switch"
     elif (
         follow.promote is None
-        or report.staged_steps
+        or report.staged_steps  # the standby is being filled again
         or report.switch_id
         or is_refused(context, report)
         or report.problem
@@ -206,10 +206,10 @@ def _follower_changes(
     is_own_pod = is_own(context, pod)
     has_follower = report is not None and report.has_follower
     is_silent = live.is_node_lost and not has_follower
-    if is_own_pod and (evicting := single_pod.eviction(pod, context.now_s, is_silent=is_silent)):
-        yield evicting
+    if is_own_pod and (eviction := single_pod.eviction(pod, context.now_s, is_silent=is_silent)):
+        yield eviction
     elif "deletionTimestamp" not in pod["metadata"]:
         # The source may refuse writes until the follower has finished a switch.
-        is_busy = report is not None and has_follower and report.switch_id != 0 and not report.problem
-        if not is_busy and (change := single_pod.replacement(pod, live.workload, is_own_pod=is_own_pod)):
+        is_switching = report is not None and has_follower and report.switch_id != 0 and not report.problem
+        if not is_switching and (change := single_pod.replacement(pod, live.workload, is_own_pod=is_own_pod)):
             yield change

@@ -1,6 +1,8 @@
 """Computes `status.follow` and the condition Following of a standby.
 
-The input is the members' report, and the state of the follower: the pod that copies the source's data.
+The input is the members' report, and the state of the follower: the pod that copies the source's data. The
+fill is the initial copy of a snapshot. A switch blocks (fences) the source's writes, and then promotes the
+standby.
 """
 
 from collections.abc import Mapping
@@ -67,14 +69,14 @@ class FollowSummary:
     condition: Condition | None = None
 
 
-class _Verdict(NamedTuple):
+class _Diagnosis(NamedTuple):
     phase: Phase
     reason: Reason
     message: str
     remedies: tuple[Remedy, ...] = ()
 
-    def advising(self, remedy: Remedy) -> "_Verdict":
-        return _Verdict(
+    def with_remedy(self, remedy: Remedy) -> "_Diagnosis":
+        return _Diagnosis(
             self.phase, self.reason, f"{self.message.rstrip('.')}. {remedy}", (*self.remedies, remedy)
         )
 
@@ -82,103 +84,104 @@ class _Verdict(NamedTuple):
 def summarize(context: Context, live: ObservedFollower) -> FollowSummary:
     follow = context.spec.follow
     report = live.report
-    before = previous_status(context)
-    old = context.observed.status.condition(ConditionType.FOLLOWING)
+    old_status = previous_status(context)
+    old_condition = context.observed.status.condition(ConditionType.FOLLOWING)
     if follow is None and report is not None and report.stage in (Stage.NONE, Stage.UNSUPPORTED):
         return FollowSummary()
     status: dict[str, Any]
     if report is None:
-        verdict = _without_report(context, old)
-        status = {**before}
-        if verdict.phase is Phase.STOPPED and "lagSeconds" in before:
-            status |= _lag_since(_synced_before(context), context)
-        elif "lagSeconds" in before:  # this also makes checkTime the time of the first failed call
-            status["syncTime"] = to_timestamp(_synced_before(context))
-    elif _is_earlier_move(context, live, report, old):
+        diagnosis = _diagnose_without_report(context, old_condition)
+        status = {**old_status}
+        if diagnosis.phase is Phase.STOPPED and "lagSeconds" in old_status:
+            status |= _lag_since(_previous_sync_s(context), context)
+        elif "lagSeconds" in old_status:  # this also makes checkTime the time of the first failed call
+            status["syncTime"] = to_timestamp(_previous_sync_s(context))
+    elif _has_promoted_volumes(context, live, report, old_condition):
         message = (
             f"the volumes are from an earlier move, which ended at revision {report.switched_revision}. "
             "Nothing is copied. To move again, use new volumes"
         )
-        verdict = _cannot_follow(context, Reason.NOT_EMPTY, message)
+        diagnosis = _cannot_follow(context, Reason.NOT_EMPTY, message)
         status = {}
     else:
-        verdict = _judge(context, live, report)
+        diagnosis = _diagnose(context, live, report)
         status = _progress_fields(context, report)
-    status |= {"phase": verdict.phase.value, "message": shortened(verdict.message, MAX_MESSAGE_LENGTH)}
-    is_same_reason = old is None or old.reason == verdict.reason
-    if is_same_reason and not _is_due(before, status, context.now_s):
-        status = dict(before)
+    status |= {"phase": diagnosis.phase.value, "message": shortened(diagnosis.message, MAX_MESSAGE_LENGTH)}
+    is_same_reason = old_condition is None or old_condition.reason == diagnosis.reason
+    if is_same_reason and not _is_update_due(old_status, status, context.now_s):
+        status = dict(old_status)
     else:
         status["checkTime"] = to_timestamp(context.now_s)
-    if follow is None and verdict.phase is Phase.PROMOTED and live.workload is None:
+    if follow is None and diagnosis.phase is Phase.PROMOTED and live.workload is None:
         return FollowSummary(status)  # without the condition, later passes skip this work
     kind = ConditionType.FOLLOWING
-    is_healthy = verdict.reason is Reason.FOLLOWING
-    # The message may be that of an earlier pass.
-    remedies = tuple(remedy for remedy in verdict.remedies if remedy.command in status["message"])
+    is_healthy = diagnosis.reason is Reason.FOLLOWING
+    # The message may come from an earlier pass.
+    remedies = tuple(remedy for remedy in diagnosis.remedies if remedy.command in status["message"])
     return FollowSummary(
-        status, context.condition(kind, is_healthy, verdict.reason, status["message"], remedies)
+        status, context.condition(kind, is_healthy, diagnosis.reason, status["message"], remedies)
     )
 
 
-def _is_earlier_move(
-    context: Context, live: ObservedFollower, report: FollowReport, old: Condition | None
+def _has_promoted_volumes(
+    context: Context, live: ObservedFollower, report: FollowReport, old_condition: Condition | None
 ) -> bool:
     """Whether a new KVCluster has adopted the volumes of a standby that was already promoted."""
     follow = context.spec.follow
     if follow is None or report.stage is not Stage.SWITCHED:
         return False
     is_new = follow.promote is None and live.workload is None and "revision" not in previous_status(context)
-    return is_new or (old is not None and old.reason == Reason.NOT_EMPTY)
+    return is_new or (old_condition is not None and old_condition.reason == Reason.NOT_EMPTY)
 
 
-def _is_due(before: Mapping[str, Any], status: Mapping[str, Any], now_s: float) -> bool:
+def _is_update_due(old_status: Mapping[str, Any], status: Mapping[str, Any], now_s: float) -> bool:
     """Whether the status has changed enough to be written again."""
-    age_s = abs(now_s - from_timestamp(before.get("checkTime")))
-    has_lag_doubled = status.get("lagSeconds", 0) > max(2 * before.get("lagSeconds", 0), _NO_LAG_S)
+    age_s = abs(now_s - from_timestamp(old_status.get("checkTime")))
+    has_lag_doubled = status.get("lagSeconds", 0) > max(2 * old_status.get("lagSeconds", 0), _NO_LAG_S)
     return has_lag_doubled or any(
-        before.get(key) != status.get(key) and (key not in before or age_s >= _REFRESH_S.get(key, 0.0))
-        for key in {*before, *status} - {"checkTime"}
+        old_status.get(key) != status.get(key)
+        and (key not in old_status or age_s >= _REFRESH_S.get(key, 0.0))
+        for key in {*old_status, *status} - {"checkTime"}
     )
 
 
 def _progress_fields(context: Context, report: FollowReport) -> dict[str, Any]:
     follow = context.spec.follow
-    before = previous_status(context)
+    old_status = previous_status(context)
     if report.stage in (Stage.NONE, Stage.UNSUPPORTED):
         return {}
     # Members forget the source's revision when they restart.
-    seen = max(report.source_revision, before.get("sourceRevision", 0))
+    source_revision = max(report.source_revision, old_status.get("sourceRevision", 0))
     if report.stage is Stage.SWITCHED:
         revision = report.switched_revision
-        known = {
+        optional_fields = {
             "syncTime": _last_sync_time(context, report),
             "sourceClusterID": report.source_id and f"{report.source_id:x}",
         }
-        revisions = {"revision": revision, "sourceRevision": max(seen, revision)}
-        return revisions | {name: value for name, value in known.items() if value}
-    figures: dict[str, Any] = {"revision": report.revision, "sourceRevision": seen}
+        revisions = {"revision": revision, "sourceRevision": max(source_revision, revision)}
+        return revisions | {name: value for name, value in optional_fields.items() if value}
+    progress: dict[str, Any] = {"revision": report.revision, "sourceRevision": source_revision}
     if report.stage is Stage.FOLLOWING:
-        figures |= {**_lag(context, report), "sourceClusterID": f"{report.source_id:x}"}
+        progress |= {**_lag(context, report), "sourceClusterID": f"{report.source_id:x}"}
     if follow is not None and follow.promote is Promotion.SWITCH:
         # A request to switch clears the last refusal. So the next refusal belongs to this generation of the
         # spec.
-        generation = before.get("switchGeneration") if report.refusal else context.observed.generation
-        figures |= {"switchGeneration": generation} if generation else {}
+        generation = old_status.get("switchGeneration") if report.refusal else context.observed.generation
+        progress |= {"switchGeneration": generation} if generation else {}
     elif is_force_refused(context, report):
-        figures["switchGeneration"] = context.observed.generation
-    return figures
+        progress["switchGeneration"] = context.observed.generation
+    return progress
 
 
 def _lag(context: Context, report: FollowReport) -> dict[str, Any]:
     synced_s = context.now_s - report.lag_s
-    before_s = _synced_before(context)
+    previous_s = _previous_sync_s(context)
     if not report.is_lag_known:  # the member has restarted, so the true lag may be longer
-        return _lag_since(min(synced_s, before_s), context)
+        return _lag_since(min(synced_s, previous_s), context)
     if report.lag_s < _NO_LAG_S and not report.problem:
         return {"lagSeconds": 0 if report.revision >= report.source_revision else round(report.lag_s)}
     # `synced_s` jitters with the call's latency. Keep the previous value if it is close.
-    return _lag_since(before_s if abs(synced_s - before_s) < _NO_LAG_S / 2 else synced_s, context)
+    return _lag_since(previous_s if abs(synced_s - previous_s) < _NO_LAG_S / 2 else synced_s, context)
 
 
 def _lag_since(synced_s: float, context: Context) -> dict[str, Any]:
@@ -186,52 +189,58 @@ def _lag_since(synced_s: float, context: Context) -> dict[str, Any]:
     return {**fields, "lagSeconds": lag_at(fields, context.now_s)}
 
 
-def _synced_before(context: Context) -> float:
+def _previous_sync_s(context: Context) -> float:
     """The last time at which the status proves that the cluster was up to date."""
-    before = previous_status(context)
-    checked_s = from_timestamp(before.get("checkTime")) or context.now_s
-    return from_timestamp(before.get("syncTime")) or checked_s - int(before.get("lagSeconds", 0))
+    old_status = previous_status(context)
+    checked_s = from_timestamp(old_status.get("checkTime")) or context.now_s
+    return from_timestamp(old_status.get("syncTime")) or checked_s - int(old_status.get("lagSeconds", 0))
 
 
 def _last_sync_time(context: Context, report: FollowReport) -> str:
     """When a promoted cluster last had all of its source's data, if that is known."""
-    before = previous_status(context)
+    old_status = previous_status(context)
     if report.synced_ms:
         return to_timestamp(report.synced_ms / 1000)
-    return to_timestamp(_synced_before(context)) if before.keys() & {"syncTime", "lagSeconds"} else ""
+    return to_timestamp(_previous_sync_s(context)) if old_status.keys() & {"syncTime", "lagSeconds"} else ""
 
 
-def _without_report(context: Context, old: Condition | None) -> _Verdict:
-    before = previous_status(context)
+def _diagnose_without_report(context: Context, old_condition: Condition | None) -> _Diagnosis:
+    old_status = previous_status(context)
     follow = context.spec.follow
-    if before.get("phase") == Phase.PROMOTED:
-        return _Verdict(Phase.PROMOTED, Reason.PROMOTED, before.get("message", ""))
-    if old is not None and old.reason == Reason.NOT_EMPTY:
-        return _Verdict(Phase.STOPPED, Reason.NOT_EMPTY, old.message)
+    if old_status.get("phase") == Phase.PROMOTED:
+        return _Diagnosis(Phase.PROMOTED, Reason.PROMOTED, old_status.get("message", ""))
+    if old_condition is not None and old_condition.reason == Reason.NOT_EMPTY:
+        return _Diagnosis(Phase.STOPPED, Reason.NOT_EMPTY, old_condition.message)
     if context.mode is Mode.HIBERNATED:
-        return _Verdict(Phase.STOPPED, Reason.HIBERNATED, "following goes on when the members run again")
-    if "revision" not in before:
-        return _Verdict(Phase.FILLING, Reason.PENDING, "waiting for the members")
-    waiting = _Verdict(Phase.STOPPED, Reason.PENDING, "waiting for the members")
-    if context.view.membership is None or old is None or old.reason not in set(Reason) - {Reason.NOT_CHECKED}:
+        return _Diagnosis(Phase.STOPPED, Reason.HIBERNATED, "following goes on when the members run again")
+    if "revision" not in old_status:
+        return _Diagnosis(Phase.FILLING, Reason.PENDING, "waiting for the members")
+    waiting = _Diagnosis(Phase.STOPPED, Reason.PENDING, "waiting for the members")
+    if (
+        context.view.membership is None
+        or old_condition is None
+        or old_condition.reason not in set(Reason) - {Reason.NOT_CHECKED}
+    ):
         return waiting
-    if "syncTime" in before and context.now_s - from_timestamp(before.get("checkTime")) > MAX_LAG_S:
+    if "syncTime" in old_status and context.now_s - from_timestamp(old_status.get("checkTime")) > MAX_LAG_S:
         return waiting
     # One call has failed, as it does during an election.
-    last = _Verdict(Phase(before.get("phase", Phase.STOPPED)), Reason(old.reason), old.message)
-    is_asked = follow is not None and follow.promote is not None and last.reason is Reason.FOLLOWING
-    return waiting._replace(phase=Phase.SWITCHING) if is_asked else last
+    last = _Diagnosis(
+        Phase(old_status.get("phase", Phase.STOPPED)), Reason(old_condition.reason), old_condition.message
+    )
+    wants_promotion = follow is not None and follow.promote is not None and last.reason is Reason.FOLLOWING
+    return waiting._replace(phase=Phase.SWITCHING) if wants_promotion else last
 
 
-def _judge(context: Context, live: ObservedFollower, report: FollowReport) -> _Verdict:
+def _diagnose(context: Context, live: ObservedFollower, report: FollowReport) -> _Diagnosis:
     follow = context.spec.follow
     if report.stage is Stage.SWITCHED:
-        return _Verdict(
+        return _Diagnosis(
             Phase.PROMOTED, Reason.PROMOTED, _promotion_message(report, _last_sync_time(context, report))
         )
     if follow is None:
         message = "spec.follow was removed, but the cluster is not promoted. Add it again, and set promote"
-        return _Verdict(Phase.STOPPED, Reason.FOLLOW_REMOVED, message)
+        return _Diagnosis(Phase.STOPPED, Reason.FOLLOW_REMOVED, message)
     if report.stage is Stage.UNSUPPORTED:
         message = "members before version 0.2.0 can't follow. To follow, raise spec.version"
         return _cannot_follow(context, Reason.FOLLOW_UNSUPPORTED, message)
@@ -245,44 +254,46 @@ def _judge(context: Context, live: ObservedFollower, report: FollowReport) -> _V
         )
         purpose = "Otherwise remove promote until the cluster follows"
         remedy = by_patch(context.observed, purpose, {"follow": {"promote": None}})
-        return _Verdict(Phase.STOPPED, Reason.PROMOTE_TOO_EARLY, message).advising(remedy)
+        return _Diagnosis(Phase.STOPPED, Reason.PROMOTE_TOO_EARLY, message).with_remedy(remedy)
     is_filled = report.has_whole_copy
     if is_filled and follow.promote is Promotion.FORCE:
-        return _forcing(context, report)
+        return _diagnose_forced_switch(context, report)
     if interruption := _interruption(context, live, report):
         if report.fence_id:
             stopped = "the source may be stopped, so nobody takes writes until the follower goes on"
-            interruption = _Verdict(
+            interruption = _Diagnosis(
                 Phase.STOPPED, Reason.SWITCH_INTERRUPTED, f"{stopped}: {interruption.message}"
             )
-        is_asked = is_filled and follow.promote is not None and interruption.reason is not Reason.PENDING
+        wants_promotion = (
+            is_filled and follow.promote is not None and interruption.reason is not Reason.PENDING
+        )
         # A rival is another standby that has blocked the source's writes in order to take over.
-        may_force = is_asked and not report.has_rival
-        return interruption.advising(_force(context)) if may_force else interruption
-    return _healthy(context, follow, report)
+        may_force = wants_promotion and not report.has_rival
+        return interruption.with_remedy(_force_remedy(context)) if may_force else interruption
+    return _diagnose_healthy(context, follow, report)
 
 
-def _cannot_follow(context: Context, reason: Reason, problem: str) -> _Verdict:
+def _cannot_follow(context: Context, reason: Reason, problem: str) -> _Diagnosis:
     remedy = by_patch(
         context.observed, "To go on with the present data, remove spec.follow", {"follow": None}
     )
-    return _Verdict(Phase.STOPPED, reason, problem).advising(remedy)
+    return _Diagnosis(Phase.STOPPED, reason, problem).with_remedy(remedy)
 
 
-def _force(context: Context) -> Remedy:
+def _force_remedy(context: Context) -> Remedy:
     purpose = "If the source is gone for good, set spec.follow.promote to Force"
     return by_patch(context.observed, purpose, {"follow": {"promote": "Force"}}, Outcome.MAY_LOSE_WRITES)
 
 
-def _forcing(context: Context, report: FollowReport) -> _Verdict:
+def _diagnose_forced_switch(context: Context, report: FollowReport) -> _Diagnosis:
     if not is_force_refused(context, report):
-        return _Verdict(Phase.SWITCHING, Reason.SWITCHING, "promoting the cluster by force")
+        return _Diagnosis(Phase.SWITCHING, Reason.SWITCHING, "promoting the cluster by force")
     message = (
         "the promotion was refused: another cluster has stopped the source to take over, so both would take "
         "writes. Remove spec.follow.promote, or any change of the spec tries again. If that cluster is gone "
         "for good, lift the source's fence or shut the source down first"
     )
-    return _Verdict(Phase.STOPPED, Reason.SWITCH_REFUSED, message)
+    return _Diagnosis(Phase.STOPPED, Reason.SWITCH_REFUSED, message)
 
 
 def _promotion_message(report: FollowReport, sync_time: str) -> str:
@@ -302,55 +313,57 @@ def _promotion_message(report: FollowReport, sync_time: str) -> str:
     )
 
 
-def _healthy(context: Context, follow: FollowSpec, report: FollowReport) -> _Verdict:
+def _diagnose_healthy(context: Context, follow: FollowSpec, report: FollowReport) -> _Diagnosis:
     source = ", ".join(follow.endpoints)
     if report.stage is not Stage.FOLLOWING:
         later = ". The promotion must wait until the data is complete" if follow.promote else ""
-        return _Verdict(Phase.FILLING, Reason.FILLING, f"copying a snapshot of {source}{later}")
+        return _Diagnosis(Phase.FILLING, Reason.FILLING, f"copying a snapshot of {source}{later}")
     if follow.promote is not None and is_refused(context, report):
         message = (
             f"the switch was refused: {report.refusal}. The cluster goes on following. To try again, remove "
             "spec.follow.promote and set it again"
         )
-        return _Verdict(Phase.FOLLOWING, Reason.SWITCH_REFUSED, message)
+        return _Diagnosis(Phase.FOLLOWING, Reason.SWITCH_REFUSED, message)
     if report.lag_s > MAX_LAG_S and not report.switch_id:
         message = f"the cluster is more than {MAX_LAG_S:.0f} s behind {source}"
-        lagging = _Verdict(Phase.FOLLOWING, Reason.FOLLOW_LAGGING, message)
-        return lagging.advising(_force(context)) if follow.promote else lagging
+        lagging = _Diagnosis(Phase.FOLLOWING, Reason.FOLLOW_LAGGING, message)
+        return lagging.with_remedy(_force_remedy(context)) if follow.promote else lagging
     if follow.promote is not None or report.switch_id:
-        return _Verdict(Phase.SWITCHING, Reason.SWITCHING, "comparing both sides, and stopping the source")
+        return _Diagnosis(Phase.SWITCHING, Reason.SWITCHING, "comparing both sides, and stopping the source")
     writes = "go to the source" if follow.passes_on and not report.is_auth_enabled else "need the promotion"
     # `spares_probes`: the source's writes can be blocked without an alarm, which fails its health probes.
     probes = "" if report.spares_probes else _PROBE_WARNING
-    return _Verdict(Phase.FOLLOWING, Reason.FOLLOWING, f"following {source}; writes {writes}{probes}")
+    return _Diagnosis(Phase.FOLLOWING, Reason.FOLLOWING, f"following {source}; writes {writes}{probes}")
 
 
-def _interruption(context: Context, live: ObservedFollower, report: FollowReport) -> _Verdict | None:
+def _interruption(context: Context, live: ObservedFollower, report: FollowReport) -> _Diagnosis | None:
     """Why no changes arrive."""
-    failed = _Verdict(Phase.STOPPED, Reason.FOLLOWER_FAILED, "")
+    failed = _Diagnosis(Phase.STOPPED, Reason.FOLLOWER_FAILED, "")
     if live.secret_problem:
         return failed._replace(message=live.secret_problem)
     # The follower has found that the source's history doesn't continue the standby's data.
     if report.has_verdict:
-        return _Verdict(Phase.STOPPED, Reason.OTHER_HISTORY, report.problem)
+        return _Diagnosis(Phase.STOPPED, Reason.OTHER_HISTORY, report.problem)
     if report.has_follower and not report.problem:
         return None
-    fault = _fault(context, live)
-    if find_reason(ReasonCode.OTHER_SOURCE, report.problem + fault) is not None:
-        return _other_source(context, report)
-    return failed._replace(message=fault) if fault else _without_follower(context, live, report)
+    failure = _pod_failure(context, live)
+    if find_reason(ReasonCode.OTHER_SOURCE, report.problem + failure) is not None:
+        return _diagnose_other_source(context, report)
+    return failed._replace(message=failure) if failure else _diagnose_without_follower(context, live, report)
 
 
-def _other_source(context: Context, report: FollowReport) -> _Verdict:
+def _diagnose_other_source(context: Context, report: FollowReport) -> _Diagnosis:
     problem = (
         f"the source is no longer cluster {report.source_id:x}: it was restored, or spec.follow.endpoints is "
         "wrong. This copy is kept, but can't follow it, not even with replaceCopyAt"
     )
-    again = by_recreating(context.observed, "If the source has the data that you want", Outcome.COPIES_SOURCE)
-    return _Verdict(Phase.STOPPED, Reason.OTHER_HISTORY, problem).advising(again)
+    recreate = by_recreating(
+        context.observed, "If the source has the data that you want", Outcome.COPIES_SOURCE
+    )
+    return _Diagnosis(Phase.STOPPED, Reason.OTHER_HISTORY, problem).with_remedy(recreate)
 
 
-def _without_follower(context: Context, live: ObservedFollower, report: FollowReport) -> _Verdict:
+def _diagnose_without_follower(context: Context, live: ObservedFollower, report: FollowReport) -> _Diagnosis:
     name = f"{follower_name(context.observed.name)}-0"
     namespace = context.observed.namespace
     pod = PodState(live.pod, FOLLOWER_CONTAINER)
@@ -365,15 +378,15 @@ def _without_follower(context: Context, live: ObservedFollower, report: FollowRe
     )
     if is_starting or live.workload is None:
         phase = Phase.STOPPED if report.stage is Stage.FOLLOWING else Phase.FILLING
-        return _Verdict(phase, Reason.PENDING, f"waiting for pod {name}" + (obstacle and f": {obstacle}"))
+        return _Diagnosis(phase, Reason.PENDING, f"waiting for pod {name}" + (obstacle and f": {obstacle}"))
     if not is_running:
         why = obstacle or f"see kubectl describe pod {name} -n {namespace}"
-        return _Verdict(Phase.STOPPED, Reason.FOLLOWER_FAILED, f"{name} doesn't start: {why}")
-    silent = f"{name} doesn't reach the members; see kubectl logs {name} -n {namespace}"
-    return _Verdict(Phase.STOPPED, Reason.FOLLOW_INTERRUPTED, report.problem or silent)
+        return _Diagnosis(Phase.STOPPED, Reason.FOLLOWER_FAILED, f"{name} doesn't start: {why}")
+    unreachable = f"{name} doesn't reach the members; see kubectl logs {name} -n {namespace}"
+    return _Diagnosis(Phase.STOPPED, Reason.FOLLOW_INTERRUPTED, report.problem or unreachable)
 
 
-def _fault(context: Context, live: ObservedFollower) -> str:
+def _pod_failure(context: Context, live: ObservedFollower) -> str:
     """What is wrong with the follower's objects, if waiting won't help."""
     name = follower_name(context.observed.name)
     if live.workload is not None and not is_own(context, live.workload):
@@ -381,8 +394,8 @@ def _fault(context: Context, live: ObservedFollower) -> str:
     pod = PodState(live.pod, FOLLOWER_CONTAINER)
     if pod.main.cannot_start:
         return f"{name}-0: {pod.main.waiting_text}"
-    if (ended := pod.crash(context.now_s - _CRASH_WINDOW_S)) is None:
+    if (crash := pod.crash(context.now_s - _CRASH_WINDOW_S)) is None:
         return ""
-    if ended.is_out_of_memory:
+    if crash.is_out_of_memory:
         return f"{name}-0 ran out of memory. Raise spec.follow.resources"
-    return f"{name}-0 exited with {ended.code}: {ended.last_line.removeprefix('Error: ')}".strip(": ")
+    return f"{name}-0 exited with {crash.code}: {crash.last_line.removeprefix('Error: ')}".strip(": ")

@@ -1,6 +1,8 @@
 """Reads and writes a cluster's cert-manager Certificates. The module `plan` decides on the changes.
 
 A cluster that never had an issuer causes no request.
+
+Consent is the administrator's permission for a namespace to use an issuer.
 """
 
 from collections.abc import Sequence
@@ -35,17 +37,17 @@ _REQUESTS: Final = ResourceType(API_VERSION, "certificaterequests", "Certificate
 
 async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     observed, tls = context.observed, context.spec.tls
-    wanted: Sequence[str] = ()
+    wanted_names: Sequence[str] = ()
     problem = ""
     if tls is not None and tls.managed is not None and tls.managed.issuer is not None:
-        wanted = (tls.peer_secret, tls.client_secret, tls.operator_secret)
+        wanted_names = (tls.peer_secret, tls.client_secret, tls.operator_secret)
         problem = tools.consent.issuer_problem(observed.namespace, tls.managed.issuer)
-    if not wanted and all(
+    if not wanted_names and all(
         condition.type != ConditionType.ISSUER_READY for condition in observed.status.conditions
     ):
         return Proposal()
     try:
-        existing = await _read(tools.kube, observed.namespace, observed.name, wanted)
+        existing = await _read(tools.kube, observed.namespace, observed.name, wanted_names)
     except KubeRefusedError as error:
         existing = IssuerObjects(refusal=str(error))
     except KubeError as error:
@@ -57,21 +59,23 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     return with_consent_warning(context, plan_issuer(context, existing, has_consent=not problem), problem)
 
 
-async def _read(kube: KubeReader, namespace: str, cluster: str, wanted: Sequence[str]) -> IssuerObjects:
+async def _read(kube: KubeReader, namespace: str, cluster: str, wanted_names: Sequence[str]) -> IssuerObjects:
     labels = names.common_labels(cluster, "certificate")
     listed = await kube.list(CERTIFICATES, namespace, labels=labels)
-    own = {obj["metadata"]["name"]: obj for obj in listed}
+    own_certificates = {obj["metadata"]["name"]: obj for obj in listed}
     certificates = {}
     secrets = {}
-    for name in wanted:
-        if certificate := own.get(name) or await kube.get(CERTIFICATES, namespace, name):
+    for name in wanted_names:
+        if certificate := own_certificates.get(name) or await kube.get(CERTIFICATES, namespace, name):
             certificates[name] = certificate
         elif secret := await kube.get(SECRETS, namespace, name):
             secrets[name] = secret
     are_ready = all(map(is_ready, certificates.values()))
     requests = [] if are_ready else await kube.list(_REQUESTS, namespace, labels=labels)
     former = {
-        name: obj for name, obj in own.items() if name not in wanted and is_managed_secret(name, cluster)
+        name: obj
+        for name, obj in own_certificates.items()
+        if name not in wanted_names and is_managed_secret(name, cluster)
     }
     return IssuerObjects(certificates=certificates, secrets=secrets, requests=requests, former=former)
 

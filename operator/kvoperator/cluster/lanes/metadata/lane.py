@@ -28,8 +28,11 @@ async def _propose(context: Context, kube: KubeReader) -> Proposal[Relabel]:
         (follower_name(name), follower.selector_labels(name), spec.follow),
     ):
         if template is not None:
-            own = {"labels": template.labels, "annotations": template.annotations}
-            objects += ((pod, own) for pod in await kube.list(PODS, namespace, labels=selector, stem=stem))
+            template_metadata = {"labels": template.labels, "annotations": template.annotations}
+            objects += (
+                (pod, template_metadata)
+                for pod in await kube.list(PODS, namespace, labels=selector, stem=stem)
+            )
     labels = {**names.selector_labels(name), names.LABEL_CLUSTER_UID: context.observed.uid}
     claims = await kube.list(CLAIMS, namespace, labels=labels, stem=stem_of(names.claim_name(name, 0)))
     return plan_metadata(spec.common_metadata, [*objects, *((claim, {}) for claim in claims)])

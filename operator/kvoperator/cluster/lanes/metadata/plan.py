@@ -1,6 +1,6 @@
 """Plans patches that add `spec.commonMetadata` to existing pods and claims.
 
-Templates affect only new ones.
+A StatefulSet's templates affect only new pods and claims.
 """
 
 from collections.abc import Iterable, Mapping
@@ -27,9 +27,9 @@ def plan_metadata(
 ) -> Proposal[Relabel]:
     """``objects`` pairs each object with the metadata of its `podTemplate`, which overrides ``common``."""
     changes = []
-    for obj, own in objects:
+    for obj, template_metadata in objects:
         metadata = obj["metadata"]
-        if "deletionTimestamp" not in metadata and (patch := common.patch_for(metadata, own)):
+        if "deletionTimestamp" not in metadata and (patch := common.patch_for(metadata, template_metadata)):
             subject = f"{obj['kind']} {metadata['name']}"
             changes.append(
                 Change(

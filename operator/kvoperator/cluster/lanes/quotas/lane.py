@@ -35,29 +35,29 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.ChangeQuotas
     if not healthy_endpoints(context) or awaits_fill(spec.follow, observed.status):
         tools.known_quotas.pop(key, None)  # the members may come back with other data
         return Proposal()
-    asking = namespaces_asking(tools.cache, spec.grants, observed.namespace)
-    grants = await grants_of(tools.cache, spec.grants, asking)
+    requesting = namespaces_asking(tools.cache, spec.grants, observed.namespace)
+    grants = await grants_of(tools.cache, spec.grants, requesting)
     users = await _users(tools.cache, *key, grants)
     check = tools.known_quotas.setdefault(key, QuotaCheck())
     is_standby = is_following(spec.follow, observed.status)
-    basis = spec.quotas, grants, users, observed.status.cluster_id, is_standby
-    is_used = spec.quotas or users or is_standby or "quotas" in observed.status.sections
-    if check.basis != basis or abs(context.now_s - check.time_s) >= (
-        _POLL_INTERVAL_S if is_used else _IDLE_POLL_INTERVAL_S
+    inputs = spec.quotas, grants, users, observed.status.cluster_id, is_standby
+    uses_quotas = spec.quotas or users or is_standby or "quotas" in observed.status.sections
+    if check.basis != inputs or abs(context.now_s - check.time_s) >= (
+        _POLL_INTERVAL_S if uses_quotas else _IDLE_POLL_INTERVAL_S
     ):
         try:
             async with await cluster_accounts(context, tools) as accounts:
                 check.stored = await accounts.quotas()
         except MemberError as error:
             return plan.plan_unchecked(context, users, str(error))
-        check.basis = basis
+        check.basis = inputs
         check.time_s = context.now_s
         check.may_change = True
     # A grant's rule stays while the grant does, so a tenant can't lift it by deleting its KVUsers.
-    limited = {rule.tenant for rule in check.stored.rules.values()} - {"", observed.namespace}
-    lasting = await grants_of(tools.cache, spec.grants, asking | limited)
-    granted = [grant.quota for grant in lasting.values() if grant.quota]
-    proposal = plan.plan_quotas(context, granted, users, check)
+    limited_tenants = {rule.tenant for rule in check.stored.rules.values()} - {"", observed.namespace}
+    current_grants = await grants_of(tools.cache, spec.grants, requesting | limited_tenants)
+    grant_rules = [grant.quota for grant in current_grants.values() if grant.quota]
+    proposal = plan.plan_quotas(context, grant_rules, users, check)
     if check.may_change and not proposal.changes:
         check.failure = ""
     return proposal
@@ -68,8 +68,8 @@ async def _users(cache: Cache, namespace: str, cluster: str, grants: Mapping[str
     for user in await users_of(cache, cache, namespace, grants):
         grant = grants.get(user["metadata"]["namespace"])
         if (user.get("spec") or {}).get("quotas") or (grant and grant.quota):
-            named = user["spec"]["clusterRef"]["name"]
-            if cluster in (named, await home_of(cache, user, named)):
+            spec_cluster = user["spec"]["clusterRef"]["name"]
+            if cluster in (spec_cluster, await home_of(cache, user, spec_cluster)):
                 users.append(read_user_quotas(user, grant.prefix if grant else ""))
     return sorted(users, key=lambda quotas: quotas.name)
 

@@ -1,6 +1,7 @@
 """Compares the members' quota rules with those of the KVCluster and its KVUsers.
 
-Each rule names its owner, so the comparison also holds for data that was restored or copied.
+Each rule names its owner, so the comparison also holds for data that was restored or copied. A tenant is
+another namespace. Its grant in `spec.grants` gives it a prefix, and may set a quota for it.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -20,7 +21,7 @@ _RULES_PER_PASS: Final = 50
 """Each rule costs a write, and other work on the cluster waits meanwhile."""
 _MAX_LISTED_RULES: Final = 3
 
-_Verdict = tuple[Reason, str]
+_Diagnosis = tuple[Reason, str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,41 +35,47 @@ def plan_quotas(
     context: Context, granted: Sequence[QuotaRule], users: Sequence[UserQuotas], check: QuotaCheck
 ) -> Proposal[ChangeQuotas]:
     stored = check.stored.rules
-    own = (*context.spec.quotas, *granted)
-    wanted = EffectiveQuotas(stored, own, users)
+    cluster_rules = (*context.spec.quotas, *granted)
+    effective = EffectiveQuotas(stored, cluster_rules, users)
     # Add specific rules before wildcards, and delete them after wildcards (`depth` counts the `*`). So a
     # prefix with its own rule never falls under a wildcard, even briefly.
-    new = sorted(
-        set(wanted.rules.values()) - set(stored.values()), key=lambda rule: (rule.depth, rule.prefix)
+    rules_to_set = sorted(
+        set(effective.rules.values()) - set(stored.values()), key=lambda rule: (rule.depth, rule.prefix)
     )
-    old = sorted(
-        (rule for rule in stored.values() if rule.prefix not in wanted.rules), key=lambda rule: -rule.depth
+    rules_to_delete = sorted(
+        (rule for rule in stored.values() if rule.prefix not in effective.rules), key=lambda rule: -rule.depth
     )
     if is_following(context.spec.follow, context.observed.status):
         message = (
-            f"the promotion removes the quotas for {_names(old)}. Add them to this cluster or its KVUsers"
+            f"the promotion removes the quotas for {_names(rules_to_delete)}. "
+            "Add them to this cluster or its KVUsers"
         )
-        return _status_proposal(context, (Reason.QUOTA_NOT_IN_SPEC, message) if old else None)
-    if not (own or users or old):
+        return _status_proposal(context, (Reason.QUOTA_NOT_IN_SPEC, message) if rules_to_delete else None)
+    if not (cluster_rules or users or rules_to_delete):
         return _status_proposal(context, None)
 
-    def verdict(owner: str, granted_prefix: str = "") -> _Verdict:
+    def diagnose(owner: str, granted_prefix: str = "") -> _Diagnosis:
         # The KVCluster also reports on the rules of grants and of deleted KVUsers.
-        due = [rule for rule in new if owner == (CLUSTER_OWNER if rule.tenant else rule.owner)]
-        due += (rule for rule in new if rule.tenant and rule.prefix == granted_prefix)
-        due += (rule for rule in old if owner in (rule.owner, CLUSTER_OWNER))
-        return _verdict(owner, granted_prefix, due, wanted, check)
+        pending_rules = [
+            rule for rule in rules_to_set if owner == (CLUSTER_OWNER if rule.tenant else rule.owner)
+        ]
+        pending_rules += (rule for rule in rules_to_set if rule.tenant and rule.prefix == granted_prefix)
+        pending_rules += (rule for rule in rules_to_delete if owner in (rule.owner, CLUSTER_OWNER))
+        return _diagnose(owner, granted_prefix, pending_rules, effective, check)
 
     proposal = _status_proposal(
-        context, verdict(CLUSTER_OWNER), [(user, verdict(user.owner, user.granted)) for user in users]
+        context, diagnose(CLUSTER_OWNER), [(user, diagnose(user.owner, user.granted)) for user in users]
     )
-    if not (new or old) or not check.may_change:
+    if not (rules_to_set or rules_to_delete) or not check.may_change:
         return proposal
-    steps = (*((rule.prefix, rule) for rule in new), *((rule.prefix, None) for rule in old))
+    steps = (
+        *((rule.prefix, rule) for rule in rules_to_set),
+        *((rule.prefix, None) for rule in rules_to_delete),
+    )
     change = Change(
         action=ChangeQuotas(stored, steps[:_RULES_PER_PASS]),
         subject="quotas",
-        description=f"changing the quotas for {_names([*new, *old])}",
+        description=f"changing the quotas for {_names([*rules_to_set, *rules_to_delete])}",
         needs_recheck=False,  # the lane itself lists the rules again
         # After a change of its own spec, the cluster becomes Ready only once the rules are set.
         is_routine=bool(check.failure) or context.observed.was_ready,
@@ -86,16 +93,20 @@ def plan_unchecked(context: Context, users: Sequence[UserQuotas], error: str) ->
     return Proposal(conditions=proposal.conditions)
 
 
-def _verdict(
-    owner: str, granted_prefix: str, due: Sequence[QuotaRule], wanted: EffectiveQuotas, check: QuotaCheck
-) -> _Verdict:
-    if due and check.failure:
+def _diagnose(
+    owner: str,
+    granted_prefix: str,
+    pending_rules: Sequence[QuotaRule],
+    effective: EffectiveQuotas,
+    check: QuotaCheck,
+) -> _Diagnosis:
+    if pending_rules and check.failure:
         return Reason.QUOTA_NOT_SET, f"the operator can't change the quotas: {check.failure}"
-    if due:
-        return Reason.PENDING, f"changing the quotas for {_names(due)}"
-    if owner in wanted.problems:
-        return Reason.QUOTA_NOT_SET, wanted.problems[owner]
-    rules = (wanted.rules[prefix] for prefix in sorted(check.stored.full) if prefix in wanted.rules)
+    if pending_rules:
+        return Reason.PENDING, f"changing the quotas for {_names(pending_rules)}"
+    if owner in effective.problems:
+        return Reason.QUOTA_NOT_SET, effective.problems[owner]
+    rules = (effective.rules[prefix] for prefix in sorted(check.stored.full) if prefix in effective.rules)
     if full := [
         rule for rule in rules if rule.owner == owner or (rule.tenant and rule.prefix == granted_prefix)
     ]:
@@ -110,11 +121,17 @@ def _verdict(
 
 
 def _status_proposal(
-    context: Context, own: _Verdict | None, users: Iterable[tuple[UserQuotas, _Verdict]] = ()
+    context: Context,
+    cluster_diagnosis: _Diagnosis | None,
+    users: Iterable[tuple[UserQuotas, _Diagnosis]] = (),
 ) -> Proposal[ChangeQuotas]:
-    if own is None:
+    if cluster_diagnosis is None:
         return Proposal(sections={"quotas": None})
-    status = ConditionStatus.UNKNOWN if own[0] is Reason.PENDING else own[0] is Reason.QUOTAS_SET
+    status = (
+        ConditionStatus.UNKNOWN
+        if cluster_diagnosis[0] is Reason.PENDING
+        else cluster_diagnosis[0] is Reason.QUOTAS_SET
+    )
     entries = [
         {
             "name": user.name,
@@ -125,7 +142,7 @@ def _status_proposal(
         }
         for user, (why, text) in users
     ]
-    condition = context.condition(ConditionType.QUOTAS_READY, status, *own)
+    condition = context.condition(ConditionType.QUOTAS_READY, status, *cluster_diagnosis)
     return Proposal(conditions=(condition,), sections={"quotas": {"users": entries}})
 
 

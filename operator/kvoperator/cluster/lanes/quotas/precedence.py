@@ -28,27 +28,29 @@ class EffectiveQuotas:
     """All ``rules`` that the cluster should have, by prefix, and the first of each owner's ``problems``."""
 
     def __init__(
-        self, stored: Mapping[str, QuotaRule], own: Sequence[QuotaRule], users: Sequence[UserQuotas]
+        self, stored: Mapping[str, QuotaRule], cluster_rules: Sequence[QuotaRule], users: Sequence[UserQuotas]
     ) -> None:
         self.rules = {prefix: rule for prefix, rule in stored.items() if not rule.is_managed}
         self.problems: dict[str, str] = {}
-        for rule in sorted(own, key=lambda rule: rule.report_only):
-            holder = self.rules.get(rule.prefix)
+        for rule in sorted(cluster_rules, key=lambda rule: rule.report_only):
+            existing_rule = self.rules.get(rule.prefix)
             # Several namespaces may be granted the same prefix, with the same limits.
-            if not (holder and holder.tenant and replace(holder, owner=rule.owner) == rule):
+            if not (
+                existing_rule and existing_rule.tenant and replace(existing_rule, owner=rule.owner) == rule
+            ):
                 self._add(rule)
         self._inherit_limits()
-        asked = [rule for user in users for rule in self._permitted(user, stored)]
-        asked = [rule for rule in asked if not self._lower_grant(rule)]
-        held = {(rule.prefix, rule.owner) for rule in stored.values()}
+        user_rules = [rule for user in users for rule in self._permitted(user, stored)]
+        user_rules = [rule for rule in user_rules if not self._merge_into_grant(rule)]
+        stored_owners = {(rule.prefix, rule.owner) for rule in stored.values()}
         # If two KVUsers ask for the same prefix, the one that already owns its rule keeps it.
-        asked.sort(key=lambda rule: ((rule.prefix, rule.owner) not in held, rule.owner))
-        added = [rule for rule in asked if self._has_room(rule) and self._add(rule)]
+        user_rules.sort(key=lambda rule: ((rule.prefix, rule.owner) not in stored_owners, rule.owner))
+        added = [rule for rule in user_rules if self._has_room(rule) and self._add(rule)]
         parents = [rule for rule in self.rules.values() if rule.depth and not rule.report_only]
         for rule in added:
             for parent in parents:
                 if parent.owner != rule.owner and rule.replaces(parent):
-                    self._keep_within(rule, parent)
+                    self._clamp_to_parent(rule, parent)
 
     def _inherit_limits(self) -> None:
         """Fill in the limits that a grant's rule leaves unset from the wildcard rules that it replaces."""
@@ -58,17 +60,17 @@ class EffectiveQuotas:
             limits: dict[str, Any] = {name: getattr(rule, name) or _lowest(name, parents) for name in _LIMITS}
             self.rules[rule.prefix] = replace(rule, **limits)
 
-    def _lower_grant(self, asked: QuotaRule) -> bool:
+    def _merge_into_grant(self, user_rule: QuotaRule) -> bool:
         """Merge a KVUser's rule into a grant's rule for the same prefix. Return whether it was merged."""
-        granted = self.rules.get(asked.prefix)
-        if granted is None or not granted.tenant or asked.report_only:
+        grant_rule = self.rules.get(user_rule.prefix)
+        if grant_rule is None or not grant_rule.tenant or user_rule.report_only:
             return False
-        limits: dict[str, Any] = {name: _lowest(name, (granted, asked)) for name in _LIMITS}
-        self.rules[asked.prefix] = replace(granted, **limits)
+        limits: dict[str, Any] = {name: _lowest(name, (grant_rule, user_rule)) for name in _LIMITS}
+        self.rules[user_rule.prefix] = replace(grant_rule, **limits)
         for name, limit in limits.items():
-            if limit < getattr(asked, name):
+            if limit < getattr(user_rule, name):
                 self._add_problem(
-                    asked, f"is lowered to {limit}, the limit of the grant or of another KVUser"
+                    user_rule, f"is lowered to {limit}, the limit of the grant or of another KVUser"
                 )
         return True
 
@@ -88,28 +90,32 @@ class EffectiveQuotas:
         return len(self.rules) < _MAX_RULES
 
     def _add(self, rule: QuotaRule) -> bool:
-        holder = self.rules.setdefault(rule.prefix, rule)
-        if holder is not rule and holder.is_managed:
-            self._add_problem(rule, f"is not set: {holder.owner} has a rule for the same prefix")
-        elif holder is not rule:
+        existing_rule = self.rules.setdefault(rule.prefix, rule)
+        if existing_rule is not rule and existing_rule.is_managed:
+            self._add_problem(rule, f"is not set: {existing_rule.owner} has a rule for the same prefix")
+        elif existing_rule is not rule:
             self._add_problem(
                 rule, "is not set: a rule was set by hand. Remove that with kubectl kv quota delete"
             )
-        return holder is rule
+        return existing_rule is rule
 
-    def _keep_within(self, asked: QuotaRule, parent: QuotaRule) -> None:
-        """A child's rule replaces its parent's, so it must carry the parent's limits."""
-        if asked.report_only:
-            self.rules.pop(asked.prefix, None)
-            self._add_problem(asked, f'is not set: with reportOnly, it would lift the rule "{parent.prefix}"')
+    def _clamp_to_parent(self, user_rule: QuotaRule, parent: QuotaRule) -> None:
+        """A child's rule replaces its parent's rule, so it must carry the parent's limits."""
+        if user_rule.report_only:
+            self.rules.pop(user_rule.prefix, None)
+            self._add_problem(
+                user_rule, f'is not set: with reportOnly, it would lift the rule "{parent.prefix}"'
+            )
             return
         for name in _LIMITS:
-            rule = self.rules[asked.prefix]
+            rule = self.rules[user_rule.prefix]
             bound = getattr(parent, name)
             if bound and not 0 < getattr(rule, name) <= bound:
                 self.rules[rule.prefix] = replace(rule, **{name: bound})
-            if 0 < bound < getattr(asked, name):
-                self._add_problem(asked, f'is lowered to {bound}, the limit of the rule "{parent.prefix}"')
+            if 0 < bound < getattr(user_rule, name):
+                self._add_problem(
+                    user_rule, f'is lowered to {bound}, the limit of the rule "{parent.prefix}"'
+                )
 
     def _add_problem(self, rule: QuotaRule, problem: str) -> None:
         self.problems.setdefault(

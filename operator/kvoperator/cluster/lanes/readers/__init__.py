@@ -1,1 +1,1 @@
-"""The lane of `spec.readers`: members that never vote, in a StatefulSet of their own."""
+"""The lane of `spec.readers`: members that never vote, in a separate StatefulSet."""

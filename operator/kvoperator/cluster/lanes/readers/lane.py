@@ -76,12 +76,17 @@ async def _certificate_problem(context: Context, tools: Tools) -> str:
 
 async def _warnings(readers: Readers, tools: Tools) -> dict[int, str]:
     """What Kubernetes says about the readers that have no pod, or whose pods don't start, by ordinal."""
-    subjects = {n: uids for n in range(readers.replicas) if (uids := await _subjects(readers, n, tools))}
-    known = await recent_warnings(readers.context, tools) if subjects else {}
-    return {n: next((known[uid] for uid in uids if uid in known), "") for n, uids in subjects.items()}
+    uids_by_ordinal = {
+        n: uids for n in range(readers.replicas) if (uids := await _involved_uids(readers, n, tools))
+    }
+    warnings_by_uid = await recent_warnings(readers.context, tools) if uids_by_ordinal else {}
+    return {
+        n: next((warnings_by_uid[uid] for uid in uids if uid in warnings_by_uid), "")
+        for n, uids in uids_by_ordinal.items()
+    }
 
 
-async def _subjects(readers: Readers, ordinal: int, tools: Tools) -> list[str]:
+async def _involved_uids(readers: Readers, ordinal: int, tools: Tools) -> list[str]:
     """The uids of the objects whose Events may explain why a reader doesn't start, the likeliest first."""
     context = readers.context
     pod = readers.pods.get(ordinal)
@@ -91,7 +96,7 @@ async def _subjects(readers: Readers, ordinal: int, tools: Tools) -> list[str]:
         return []
     if pod.waiting_reason not in (None, "Unschedulable"):
         return [] if pod.message else [pod.uid]
-    # The scheduler says only that the volume is missing, or nothing while it waits for it.
+    # The scheduler says only that the volume is missing, or nothing while it waits for the volume.
     claim = await tools.cache.get(CLAIMS, context.observed.namespace, f"{pod.name}-data")
     if claim is None:
         return [pod.uid]
@@ -119,8 +124,8 @@ async def _add(action: AddReader, context: Context, tools: Tools) -> Sequence[Ev
         events = [Event(reason="ReaderAdded", message=f"added {action.pod_name} ({member_id:x}) as a reader")]
     except (MemberRefusedError, MemberTooOldError) as error:
         refusal = refusal_text(error, action, context)
-    before = observed.readers.refusals.get(action.pod_name, "")
-    annotations = {ANNOTATION_REFUSAL: refusal or None} if refusal != before else {}
+    old_refusal = observed.readers.refusals.get(action.pod_name, "")
+    annotations = {ANNOTATION_REFUSAL: refusal or None} if refusal != old_refusal else {}
     (pod,) = (reader for reader in observed.readers.pods.values() if reader.name == action.pod_name)
     # If the pod had to wait to be added, its deadline for catching up counts from now.
     if not refusal and context.now_s - pod.created_s >= START_S:

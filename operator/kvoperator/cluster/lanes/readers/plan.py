@@ -1,6 +1,6 @@
 """Plans the changes to the readers: members that never vote, and so can all change without risk to quorum.
 
-A reader's volume is deleted with its pod, so each pod gets a member of its own. The operator adds that member
+A reader's volume is deleted with its pod, so each pod gets a separate member. The operator adds that member
 only after the pod's container has started. Therefore a member whose pod has never run belongs to an earlier
 pod.
 """
@@ -37,7 +37,7 @@ _ADD_RETRY_S: Final = 5.0
 _MIN_POD_AGE_S: Final = 10.0
 """A pod whose data is unusable is replaced only at this age, in case each new pod fails in the same way."""
 _JOIN_TIMEOUT_S: Final = 900.0
-"""A new member waits at most 10 minutes to be added. One that runs for longer has another member's data."""
+"""A new member waits at most 10 minutes to be added. A pod that runs longer has another member's data."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,9 +79,9 @@ class Readers:
         self._hash = short_hash([pods_hash, self._size, spec.volume_quota_bytes])
         must_stop = "readers" in MODES[context.mode].stops
         self.blocker = self._find_blocker(certificate_problem, is_own=is_own, must_stop=must_stop)
-        present = self.workload["spec"]["replicas"] if self.workload is not None else 0
-        allowed = min(spec.readers, present) if self.blocker else spec.readers
-        self.replicas: int = 0 if must_stop else allowed
+        current_replicas = self.workload["spec"]["replicas"] if self.workload is not None else 0
+        allowed_replicas = min(spec.readers, current_replicas) if self.blocker else spec.readers
+        self.replicas: int = 0 if must_stop else allowed_replicas
 
     def _find_blocker(self, certificate_problem: str, *, is_own: bool, must_stop: bool) -> Blocker | None:
         context, name = self.context, self.context.observed.name
@@ -141,7 +141,7 @@ class Readers:
                 action = PatchPod(name=pod.name, uid=pod.uid, labels={names.LABEL_ROLE: ROLE}, annotations={})
                 yield change_of(action, context.observed)
         if context.view.membership is not None:
-            yield from self._new_urls()
+            yield from self._peer_url_updates()
             yield from self._additions()
 
     def _manifest(self) -> Manifest:
@@ -178,7 +178,7 @@ class Readers:
     def _member(self, ordinal: int) -> MemberView | None:
         return next((member for n, member in self.members if n == ordinal), None)
 
-    def _why_stray(self, pod: ObservedPod) -> str:
+    def _why_deleted(self, pod: ObservedPod) -> str:
         """Why the pod must go although its StatefulSet doesn't delete it."""
         if pod.is_terminating:
             # No kubelet will confirm the deletion. If the pod still runs, the members refuse it.
@@ -190,7 +190,7 @@ class Readers:
 
     def _why_replaced(self, pod: ObservedPod) -> str:
         if pod.is_terminating or not pod.is_selected or pod.ordinal >= self.replicas:
-            return self._why_stray(pod)
+            return self._why_deleted(pod)
         now_s = self.context.now_s
         member = self._member(pod.ordinal)
         if pod.phase in ("Failed", "Succeeded"):
@@ -207,10 +207,10 @@ class Readers:
         has_template = self._template_annotation(names.ANNOTATION_SPEC_HASH) == self._hash
         if not has_template or not self.is_outdated(pod):
             return ""
-        is_due = self._may_restart(pod) if pod.is_ready else not self._may_return(pod)
+        is_due = self._may_restart(pod) if pod.is_ready else not self._may_catch_up(pod)
         return "its settings have changed" if is_due else ""
 
-    def _may_return(self, pod: ObservedPod) -> bool:
+    def _may_catch_up(self, pod: ObservedPod) -> bool:
         """Whether an unready reader gets time to catch up.
 
         All readers lag during an election, and a new pod would have to copy all data again.
@@ -239,7 +239,7 @@ class Readers:
             since_s = from_timestamp(ready.last_transition) if ready and ready.status == "False" else now_s
         elif pod.is_terminating:
             return not pod.is_node_lost
-        elif self._may_return(pod):
+        elif self._may_catch_up(pod):
             return True
         else:
             since_s = max(pod.created_s, self.context.observed.readers.added_s.get(pod.name, 0))
@@ -249,7 +249,7 @@ class Readers:
         host = reader_host(self.context.observed.name, self.context.observed.namespace, ordinal)
         return f"{'https' if has_tls else 'http'}://{host}:{names.PEER_PORT}"
 
-    def _new_urls(self) -> Iterator[Change[Action]]:
+    def _peer_url_updates(self) -> Iterator[Change[Action]]:
         """Update the readers' peer URLs after a change of TLS, and undo manual edits of them."""
         has_tls = transport_of(self.context.spec, self.context.observed.name).has_peer_tls
         for ordinal, pod in self.pods.items():

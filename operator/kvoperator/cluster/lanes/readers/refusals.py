@@ -50,9 +50,9 @@ def refusal_text(error: MemberRefusedError | MemberTooOldError, action: AddReade
         )
 
     # Keep the present text while it is right. Otherwise each attempt could change the pod and the status.
-    before = observed.readers.refusals.get(action.pod_name, "")
-    is_right = before in (ending_at(end_s - _TOLERANCE_S), ending_at(end_s + _TOLERANCE_S))
-    return before if is_right else ending_at(end_s)
+    old_text = observed.readers.refusals.get(action.pod_name, "")
+    is_still_accurate = old_text in (ending_at(end_s - _TOLERANCE_S), ending_at(end_s + _TOLERANCE_S))
+    return old_text if is_still_accurate else ending_at(end_s)
 
 
 def read_refusal(text: str) -> tuple[Reason, str]:

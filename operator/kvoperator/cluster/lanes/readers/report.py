@@ -23,7 +23,7 @@ def readers_status(readers: Readers, warnings: Mapping[int, str]) -> Mapping[str
         name = reader_name(context.observed.name, ordinal)
         is_ready = readers.is_serving(ordinal)
         details = {"id": hex_id(ids[ordinal])} if ordinal in ids else {}
-        details |= {} if is_ready else {"message": _state(readers, ordinal, warnings)[1]}
+        details |= {} if is_ready else {"message": _why_not_serving(readers, ordinal, warnings)[1]}
         members.append({"name": name, "ready": is_ready, **details})
     ready = sum(map(readers.is_serving, readers.pods))
     counts = {
@@ -67,13 +67,13 @@ def _problems(readers: Readers, warnings: Mapping[int, str]) -> Iterator[tuple[R
     for ordinal in sorted({*readers.pods, *range(readers.replicas)}):
         name = reader_name(context.observed.name, ordinal)
         if ordinal >= readers.replicas or not readers.is_serving(ordinal):
-            reason, message = _state(readers, ordinal, warnings)
+            reason, message = _why_not_serving(readers, ordinal, warnings)
             yield reason, f"{name}: {message}"
         elif readers.is_outdated(readers.pods[ordinal]):
             yield Reason.READERS_CHANGING, f"{name}: waiting for its restart"
 
 
-def _state(readers: Readers, ordinal: int, warnings: Mapping[int, str]) -> tuple[Reason, str]:
+def _why_not_serving(readers: Readers, ordinal: int, warnings: Mapping[int, str]) -> tuple[Reason, str]:
     """Why a reader doesn't serve."""
     context = readers.context
     pod = readers.pods.get(ordinal)

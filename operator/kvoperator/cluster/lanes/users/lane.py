@@ -1,6 +1,7 @@
 """Reads a cluster's roles and KVUsers, and removes, restricts or admits accounts as `plan` asks.
 
-A tenant is another namespace that `spec.grants` gives a prefix.
+A tenant is another namespace that `spec.grants` gives a prefix. An account is the etcd user and role that the
+operator makes for a KVUser.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -59,10 +60,10 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
     proposal = plan.plan_users(context, roles, kvusers, grants)
     if proposal.changes:  # a tenant stays in the status as long as it has its access
         return proposal
-    own = [kvuser for kvuser in kvusers if kvuser.cluster == observed.name]
+    own_kvusers = [kvuser for kvuser in kvusers if kvuser.cluster == observed.name]
     return replace(
         proposal,
-        sections={"tenants": tenants_section(grants, own, set(filter(cache.watches, grants)))},
+        sections={"tenants": tenants_section(grants, own_kvusers, set(filter(cache.watches, grants)))},
         requeue_after_s=min(proposal.requeue_after_s, _TENANTS_POLL_S if spec.grants else inf),
     )
 
@@ -80,19 +81,22 @@ async def _kvusers(
         is_new = "clusterID" not in (user.get("status") or {})
         if not (is_new and skips_new):
             with suppress(SpecError):  # an invalid user name is immutable, so it never had an account
-                named = identity_of(user)
-                identities |= {named, replace(named, cluster=await home_of(kube, user, named.cluster))}
+                identity = identity_of(user)
+                identities |= {
+                    identity,
+                    replace(identity, cluster=await home_of(kube, user, identity.cluster)),
+                }
     return identities
 
 
 async def _roles(context: Context, tools: Tools) -> plan.Roles:
     """The cluster's roles. They are listed again only if its auth revision has changed."""
     key = context.observed.namespace, context.observed.name
-    if known := tools.known_roles.get(key):
+    if cached := tools.known_roles.get(key):
         with suppress(MemberError):
             async with await cluster_accounts(context, tools, logs_in=False) as accounts:
-                if await accounts.status() == known[0]:
-                    return known[1]
+                if await accounts.status() == cached[0]:
+                    return cached[1]
     async with await cluster_accounts(context, tools) as accounts:
         status = await accounts.status()
         roles: dict[str, auth.Permissions] = {role: {} for role in await accounts.roles()}
@@ -123,19 +127,21 @@ async def _act(action: plan.Action, context: Context, tools: Tools) -> Sequence[
 async def _confine(
     roles: plan.Roles, grants: Mapping[str, Grant], context: Context, tools: Tools
 ) -> Sequence[Event]:
-    exceeding = plan.beyond_grants(context, roles, grants)
-    if not exceeding:
+    exceeding_accounts = plan.beyond_grants(context, roles, grants)
+    if not exceeding_accounts:
         raise KubeConflictError("the tenants' permissions have just changed", code=409)
-    kept = {account.role: grants[account.tenant].confine(roles[account.role]) for account in exceeding}
+    allowed_permissions = {
+        account.role: grants[account.tenant].confine(roles[account.role]) for account in exceeding_accounts
+    }
     # Grant before revoking, so that access to the remaining keys is never interrupted. Ignore errors here:
     # after a standby has taken over, the cluster is fenced and accepts only revocations.
     with suppress(MemberError):
         async with await cluster_accounts(context, tools) as accounts:
-            for role, permissions in kept.items():
+            for role, permissions in allowed_permissions.items():
                 for keys, access in sorted(permissions.items() - roles[role].items()):
                     await accounts.change(auth.GrantPermission(role, keys, access))
     async with await cluster_accounts(context, tools) as accounts:
-        for role, permissions in kept.items():
+        for role, permissions in allowed_permissions.items():
             for keys in sorted(roles[role].keys() - permissions.keys()):
                 await accounts.change(auth.RevokePermission(role, keys))
     return ()

@@ -1,4 +1,4 @@
-"""Compares the accounts that the operator has made with the KVUsers that exist.
+"""Compares the accounts (etcd users and roles) that the operator has made with the KVUsers that exist.
 
 Only the accounts themselves record what the operator has made, so the comparison also holds for data that was
 hibernated, restored or copied from another cluster.
@@ -41,7 +41,7 @@ __all__ = [
 
 _ALL_MATCH: Final = "each user that the operator has made has its KVUser"
 _RETRY_S: Final = 2.0
-_OPEN_S: Final = 0.1
+_OPEN_SERVICE_DELAY_S: Final = 0.1
 """Requeue this soon after the comparison, because the next pass opens the client Service."""
 _MOVE_GRACE_S: Final = 300
 """After a standby has taken over, clients use the old cluster until their pods see the new Secret."""
@@ -72,7 +72,7 @@ class ConfineRoles:
 
 Action = RemoveAccounts | ConfineRoles | AdmitUsers
 Roles = Mapping[str, auth.Permissions]
-"""All roles of a cluster. Only those of tenants have their permissions here."""
+"""All roles of a cluster. Only the tenants' roles have their permissions here."""
 
 
 def accounts_among(context: Context, roles: Iterable[str]) -> tuple[Identity, ...]:
@@ -124,19 +124,20 @@ def plan_users(
     if exceeding := beyond_grants(context, roles, grants):
         return _confine(context, exceeding)
     moved = {replace(kvuser, cluster=observed.name) for kvuser in kvusers}.intersection(orphans)
-    left_s = _time_to_move_s(context)
-    if due := tuple(orphan for orphan in orphans if orphan not in moved or left_s <= 0):
-        return _remove(context, due, has_moved=not moved.isdisjoint(due))
+    grace_left_s = _move_grace_left_s(context)
+    if removable := tuple(orphan for orphan in orphans if orphan not in moved or grace_left_s <= 0):
+        return _remove(context, removable, has_moved=not moved.isdisjoint(removable))
     if orphans:
         message = f"these users have moved, and keep their access for {_MOVE_GRACE_S} s: {_names(orphans)}"
         return Proposal(
-            conditions=_conditions(context, Reason.USERS_WITHOUT_KVUSER, message), requeue_after_s=left_s
+            conditions=_conditions(context, Reason.USERS_WITHOUT_KVUSER, message),
+            requeue_after_s=grace_left_s,
         )
     has_users = context.spec.auth_secret or any(kvuser.cluster == observed.name for kvuser in kvusers)
     return Proposal(
         changes=_admit(context, roles, accounts) if has_users else (),
         conditions=_conditions(context, Reason.USERS_MATCH, _ALL_MATCH) if accounts else (),
-        requeue_after_s=_OPEN_S if awaits_users(observed) else inf,
+        requeue_after_s=_OPEN_SERVICE_DELAY_S if awaits_users(observed) else inf,
     )
 
 
@@ -147,8 +148,10 @@ def _admit(
     missing = sorted(awaited.difference(roles))
     if not missing or context.observed.is_fenced:  # a fenced cluster accepts no new role
         return ()
-    former = sorted(role for role in roles if role.startswith(AWAITED_ROLE_PREFIX) and role not in awaited)
-    action = AdmitUsers(accounts, (*map(auth.DeleteRole, former), *map(auth.AddRole, missing)))
+    obsolete_roles = sorted(
+        role for role in roles if role.startswith(AWAITED_ROLE_PREFIX) and role not in awaited
+    )
+    action = AdmitUsers(accounts, (*map(auth.DeleteRole, obsolete_roles), *map(auth.AddRole, missing)))
     return (
         Change(
             action=action,
@@ -159,7 +162,7 @@ def _admit(
     )
 
 
-def _time_to_move_s(context: Context) -> float:
+def _move_grace_left_s(context: Context) -> float:
     """How much longer the users whose KVUsers now name another cluster may log in here.
 
     They get this grace period only on a fenced cluster, where they can't write.
@@ -199,8 +202,8 @@ def plan_removal(role: str, users: Mapping[str, frozenset[str] | None]) -> list[
     user that has only other roles was made by a person, and stays. The role is deleted last, because it shows
     that the users are the operator's.
     """
-    own = (name for name, roles in users.items() if roles is not None and (role in roles or not roles))
-    return [*map(auth.DeleteUser, own), auth.DeleteRole(role)]
+    own_users = (name for name, roles in users.items() if roles is not None and (role in roles or not roles))
+    return [*map(auth.DeleteUser, own_users), auth.DeleteRole(role)]
 
 
 def _remove(context: Context, orphans: tuple[Identity, ...], *, has_moved: bool) -> Proposal[Action]:
@@ -215,7 +218,7 @@ def _remove(context: Context, orphans: tuple[Identity, ...], *, has_moved: bool)
         is_routine=before.holds(ConditionType.READY),
     )
     message = f"these users have no KVUser or no grant, and are not removed yet: {_names(orphans)}"
-    return _withdraw(context, change, Reason.USERS_WITHOUT_KVUSER, message)
+    return _propose_revocation(context, change, Reason.USERS_WITHOUT_KVUSER, message)
 
 
 def _confine(context: Context, accounts: tuple[Identity, ...]) -> Proposal[Action]:
@@ -227,10 +230,12 @@ def _confine(context: Context, accounts: tuple[Identity, ...]) -> Proposal[Actio
         is_routine=context.observed.status.holds(ConditionType.READY),
     )
     message = f"these users still have more than their grants: {_names(accounts)}"
-    return _withdraw(context, change, Reason.USERS_NOT_CHECKED, message)
+    return _propose_revocation(context, change, Reason.USERS_NOT_CHECKED, message)
 
 
-def _withdraw(context: Context, change: Change[Action], reason: Reason, message: str) -> Proposal[Action]:
+def _propose_revocation(
+    context: Context, change: Change[Action], reason: Reason, message: str
+) -> Proposal[Action]:
     has_matched = context.observed.status.holds(ConditionType.USERS_MATCH)
     # Withdrawing access is ordinary, so warn only if the next pass still finds it. Without a login in the
     # spec, the condition must stay: it tells `plan_without_members` that there are accounts.

@@ -1,8 +1,8 @@
-"""Keeps clients out after a full stop, until the accounts of KVUsers deleted meanwhile are removed.
+"""Keeps clients out after all members were stopped, until the accounts of deleted KVUsers are removed.
 
 `lanes.users` sets the condition UsersMatch, and `lanes.children` closes the client Service accordingly.
 
-Clients can also connect to pods directly. So after each full stop, the pod template names a new auth role,
+Clients can also connect to pods directly. So after each such stop, the pod template names a new auth role,
 the awaited role. Members refuse the KVUsers' accounts until `lanes.users` has created that role. The role
 then stays, so a member that merely restarts doesn't wait.
 """
@@ -47,12 +47,12 @@ def role_to_await(spec: ClusterSpec, observed: Observed) -> str:
         return ""
     # Each stop needs a new role name. Hibernation changes the generation, and between any other two stops the
     # condition Available has changed.
-    since = [
+    transition_times = [
         condition.last_transition
         for condition in status.conditions
         if condition.type == ConditionType.AVAILABLE
     ]
-    return AWAITED_ROLE_PREFIX + short_hash([observed.uid, observed.generation, since])
+    return AWAITED_ROLE_PREFIX + short_hash([observed.uid, observed.generation, transition_times])
 
 
 def awaited_roles(observed: Observed) -> set[str]:

@@ -75,13 +75,16 @@ def pod_of_deleted_claim(observed: Observed, view: ClusterView) -> ObservedPod |
 
     The volume may hold the last copy of the data, so only the user may stop the pod.
     """
-    placed = (pod for pod in observed.pods if pod.node)
-    return next((pod for pod in placed if holds_deleted_volume(observed, view, pod)), None)
+    scheduled_pods = (pod for pod in observed.pods if pod.node)
+    return next((pod for pod in scheduled_pods if holds_deleted_volume(observed, view, pod)), None)
 
 
 def has_reported_no_data(pod: ObservedPod | None, since_s: float) -> bool:
     """Whether the member has exited since that time because it found an empty volume."""
-    ended = pod.last_exit if pod is not None else None
-    if ended is None or ended.finished_s < since_s:
+    last_exit = pod.last_exit if pod is not None else None
+    if last_exit is None or last_exit.finished_s < since_s:
         return False
-    return ended.code == ExitCode.DATA_LOST or find_reason(ReasonCode.NOT_ADDED, ended.last_line) is not None
+    return (
+        last_exit.code == ExitCode.DATA_LOST
+        or find_reason(ReasonCode.NOT_ADDED, last_exit.last_line) is not None
+    )

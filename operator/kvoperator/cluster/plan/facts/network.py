@@ -43,7 +43,7 @@ def has_readers(spec: ClusterSpec, observed: Observed) -> bool:
 
 
 def is_name_taken(observed: Observed) -> bool:
-    """Whether one of the user's policies for the members has the name of the operator's."""
+    """Whether one of the user's policies for the members has the same name as the operator's policy."""
     return any(policy.name == names.headless_name(observed.name) for policy in observed.policies)
 
 
@@ -57,7 +57,8 @@ def _keeps_open_policy(spec: ClusterSpec, observed: Observed) -> bool:
 def network_annotations(spec: ClusterSpec, observed: Observed) -> dict[str, str]:
     """The annotations that the KVCluster must get no later than its identity annotation.
 
-    An identity without them means that the cluster has the allow-all policy from version 0.1.0.
+    The identity annotation records the namespace and cluster ID. Having it without these annotations means
+    that the cluster has the allow-all policy from version 0.1.0.
     """
     return {} if _keeps_open_policy(spec, observed) else {ANNOTATION_RESPECT_POLICIES: "true"}
 
@@ -80,12 +81,12 @@ def wanted_policy(spec: ClusterSpec, observed: Observed) -> Manifest | None:
 
 
 def peer_port_problem(spec: ClusterSpec, observed: Observed) -> str:
-    """Why the network lets others than members connect to the peer port; empty if it doesn't."""
+    """Why the network lets non-members connect to the peer port; empty if it doesn't."""
     if any(pod.is_tunnelled for pod in observed.pods):
         return "Istio's ambient mode tunnels past NetworkPolicies for ports. Set spec.tls"
-    opening = _names(policy for policy in observed.policies if policy.opens_peer_port)
-    if opening:
-        return f"port {names.PEER_PORT} is opened to others than members by {opening}"
+    opening_policies = _names(policy for policy in observed.policies if policy.opens_peer_port)
+    if opening_policies:
+        return f"port {names.PEER_PORT} is opened to others than members by {opening_policies}"
     if wanted_policy(spec, observed) or any(p.limits_ingress and p.selects_all for p in observed.policies):
         return ""
     return f"set spec.networkPolicy.{'allowedClients' if spec.closes_peer_port else 'enabled'}"
@@ -99,10 +100,12 @@ def network_hint(spec: ClusterSpec, observed: Observed) -> str:
             f". The operator can't resolve the DNS names of {pods}. Check the DNS service, and that the "
             "operator may reach it: kubectl get pods -l k8s-app=kube-dns -n kube-system"
         )
-    limiting = _names(observed.policies)
-    if not limiting or _keeps_open_policy(spec, observed):
+    limiting_policies = _names(observed.policies)
+    if not limiting_policies or _keeps_open_policy(spec, observed):
         return ""
-    return f". {limiting} may block connections: see the condition {ConditionType.POLICIES_RESPECTED}"
+    return (
+        f". {limiting_policies} may block connections: see the condition {ConditionType.POLICIES_RESPECTED}"
+    )
 
 
 def network_remedies(spec: ClusterSpec, observed: Observed) -> tuple[Remedy, ...]:
@@ -118,21 +121,25 @@ def network_remedies(spec: ClusterSpec, observed: Observed) -> tuple[Remedy, ...
 def policies_respected(spec: ClusterSpec, observed: Observed) -> Condition:
     """Whether the cluster's policy allows only what the user or the namespace's policies allow."""
     is_open = _keeps_open_policy(spec, observed)
-    limiting = _names(policy for policy in observed.policies if policy.limits_ingress)
+    limiting_policies = _names(policy for policy in observed.policies if policy.limits_ingress)
     ready = observed.status.condition(ConditionType.READY)
-    needs_help = ready is None or not ready.is_good
+    is_unready = ready is None or not ready.is_good
     if is_open:
-        reason, message = Reason.OPEN_TO_ALL, _how_to_close(observed, limiting)
+        reason, message = Reason.OPEN_TO_ALL, _how_to_close(observed, limiting_policies)
     elif spec.allow_list is not None:
         reason = Reason.ALLOW_LIST
         message = "the cluster's policy lets in the members, the operator, snapshot Jobs and the listed pods"
-    elif limiting:
+    elif limiting_policies:
         reason = Reason.NAMESPACE_POLICIES
-        message = _what_to_allow(observed, limiting) if needs_help else f"clients need a rule in {limiting}"
+        message = (
+            _what_to_allow(observed, limiting_policies)
+            if is_unready
+            else f"clients need a rule in {limiting_policies}"
+        )
     else:
         reason, message = Reason.NO_POLICIES, "no other policy limits who connects, so any client can"
     if (
-        needs_help
+        is_unready
         and not is_open
         and (egress := _names(policy for policy in observed.policies if policy.limits_egress))
     ):
@@ -144,20 +151,21 @@ def policies_respected(spec: ClusterSpec, observed: Observed) -> Condition:
     return condition(kind, not is_open, reason, message, generation=observed.generation)
 
 
-def _how_to_close(observed: Observed, limiting: str) -> str:
+def _how_to_close(observed: Observed, limiting_policies: str) -> str:
     patch: Manifest = {"networkPolicy": {"allowedClients": [{"podSelector": {}}]}}
-    listing = by_patch(observed, "List the clients, for example all pods of the namespace", patch)
+    list_clients = by_patch(observed, "List the clients, for example all pods of the namespace", patch)
     purpose = "Or let the namespace's policies decide, once they allow the members and the operator"
     return (
         f"NetworkPolicy {names.headless_name(observed.name)} lets anyone connect to the members, even if "
-        f"{limiting or 'another policy'} denies it. {listing}. Prometheus then needs an entry in "
-        f"allowedScrapers. {by_annotating(observed, purpose, ANNOTATION_RESPECT_POLICIES, 'true')}"
+        f"{limiting_policies or 'another policy'} denies it. {list_clients}. Prometheus then needs an "
+        f"entry in allowedScrapers. "
+        f"{by_annotating(observed, purpose, ANNOTATION_RESPECT_POLICIES, 'true')}"
     )
 
 
-def _what_to_allow(observed: Observed, limiting: str) -> str:
+def _what_to_allow(observed: Observed, limiting_policies: str) -> str:
     return (
-        f"connections are limited by {limiting}, and the operator allows nothing more. Set "
+        f"connections are limited by {limiting_policies}, and the operator allows nothing more. Set "
         f"spec.networkPolicy.allowedClients, or allow in your own policy: port {names.PEER_PORT} between the "
         f"pods {names.LABEL_CLUSTER}={observed.name}, and port {names.CLIENT_PORT} from clients, from the "
         f"pods app.kubernetes.io/name={names.SNAPSHOT_APP}, and from the pods "

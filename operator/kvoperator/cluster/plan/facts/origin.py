@@ -61,18 +61,18 @@ def _is_unmarked_copy(observed: Observed) -> bool:
     # Without volumes, a copied manifest makes a new, empty cluster.
     if not observed.claims or own_claims(observed):
         return False
-    chosen = observed.annotations.get(names.ANNOTATION_DETACH_FROM)
+    chosen_member = observed.annotations.get(names.ANNOTATION_DETACH_FROM)
     was_copy = observed.annotations.get(names.ANNOTATION_HOME) == ELSEWHERE
     return (was_copy or original_id is not None) or any(
         claim.cluster_name not in (None, observed.name)
-        or names.pod_name(observed.name, claim.ordinal) == chosen
+        or names.pod_name(observed.name, claim.ordinal) == chosen_member
         for claim in observed.claims
     )
 
 
 def _refuses_copy(pod: ObservedPod) -> bool:
     """Whether the member has found the addresses of another cluster in its data."""
-    ended = None if pod.is_running else pod.last_exit
-    if ended is None or ended.code != ExitCode.FOREIGN_DATA:
+    last_exit = None if pod.is_running else pod.last_exit
+    if last_exit is None or last_exit.code != ExitCode.FOREIGN_DATA:
         return False
-    return find_reason(ReasonCode.COPIED_DATA, ended.last_line or ended.message) is not None
+    return find_reason(ReasonCode.COPIED_DATA, last_exit.last_line or last_exit.message) is not None

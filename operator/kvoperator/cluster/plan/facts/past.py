@@ -19,13 +19,15 @@ def initial_state(observed: Observed) -> str:
     It may bootstrap only if nothing shows that the cluster existed before. If the status was lost, the
     volumes can still show that.
     """
-    was_founded = (
+    was_bootstrapped = (
         observed.status.cluster_id is not None
         or _has_template_said_existing(observed)
         or bool(with_content(Content.DATA, presumed_claims(observed), observed))
-        or any(_may_have_lost_marks(claim, observed) for claim in own_claims(observed) if claim.ordinal > 0)
+        or any(
+            _may_have_lost_annotations(claim, observed) for claim in own_claims(observed) if claim.ordinal > 0
+        )
     )
-    return STATE_EXISTING if was_founded else STATE_NEW
+    return STATE_EXISTING if was_bootstrapped else STATE_NEW
 
 
 def _has_template_said_existing(observed: Observed) -> bool:
@@ -35,11 +37,11 @@ def _has_template_said_existing(observed: Observed) -> bool:
     """
     if (workload := observed.workload) is None:
         return False
-    of_pods = (pod.initial_state for pod in observed.pods if pod.created_s > workload.created_s)
-    return STATE_EXISTING in (workload.initial_state, *of_pods)
+    pod_states = (pod.initial_state for pod in observed.pods if pod.created_s > workload.created_s)
+    return STATE_EXISTING in (workload.initial_state, *pod_states)
 
 
-def _may_have_lost_marks(claim: ObservedClaim, observed: Observed) -> bool:
+def _may_have_lost_annotations(claim: ObservedClaim, observed: Observed) -> bool:
     """Whether the claim may hold data although no annotation says so.
 
     A claim that was created for the current bootstrap is known to be blank.
@@ -47,8 +49,8 @@ def _may_have_lost_marks(claim: ObservedClaim, observed: Observed) -> bool:
     workload = observed.workload
     if classify(claim, observed).content is Content.NOTHING:
         return False
-    is_of_founding = former_id(observed) is None and claim.created_s >= observed.created_s
-    return not is_of_founding and (workload is None or claim.created_s < workload.created_s)
+    is_from_bootstrap = former_id(observed) is None and claim.created_s >= observed.created_s
+    return not is_from_bootstrap and (workload is None or claim.created_s < workload.created_s)
 
 
 def starts_together(spec: ClusterSpec, images: Images) -> bool:
@@ -63,8 +65,8 @@ def initial_replicas(observed: Observed, view: ClusterView) -> int:
         return max(view.by_ordinal, default=0) + 1
     if initial_state(observed) == STATE_NEW:
         return 1
-    claimed = (claim.ordinal for claim in own_claims(observed))
-    return max([0, *observed.status.member_ids, *claimed]) + 1
+    claim_ordinals = (claim.ordinal for claim in own_claims(observed))
+    return max([0, *observed.status.member_ids, *claim_ordinals]) + 1
 
 
 def former_id(observed: Observed) -> str | None:

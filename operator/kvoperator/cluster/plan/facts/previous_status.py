@@ -29,7 +29,7 @@ def corrected_status(spec: ClusterSpec, observed: Observed, now_s: float) -> Pre
         if not _has_recovery_finished(observed, operation.started_s):
             return status
         operation = None  # an old status must not repeat its recovery
-    return replace(status, operation=_marked_recovery(spec, observed, now_s) or operation)
+    return replace(status, operation=_unfinished_recovery(spec, observed, now_s) or operation)
 
 
 def _restored_id(observed: Observed) -> int | None:
@@ -38,8 +38,8 @@ def _restored_id(observed: Observed) -> int | None:
     if progress is None or observed.status.cluster_id not in (None, parse_id(progress.former_id)):
         return None
     new_id = parse_id(progress.new_id)
-    answers = observed.membership is not None and observed.membership.cluster_id == new_id
-    return new_id if answers or not progress.is_active else None
+    has_answered = observed.membership is not None and observed.membership.cluster_id == new_id
+    return new_id if has_answered or not progress.is_active else None
 
 
 def _has_recovery_finished(observed: Observed, started_s: float) -> bool:
@@ -47,21 +47,21 @@ def _has_recovery_finished(observed: Observed, started_s: float) -> bool:
     return any(claim.member_id is not None and claim.created_s > started_s for claim in observed.claims)
 
 
-def _marked_recovery(spec: ClusterSpec, observed: Observed, now_s: float) -> Operation | None:
-    """The unfinished recovery that the StatefulSet shows or, if that was deleted, the volumes.
+def _unfinished_recovery(spec: ClusterSpec, observed: Observed, now_s: float) -> Operation | None:
+    """The unfinished quorum recovery recorded on the StatefulSet, or else on the claims.
 
     If the operator forgot it, the members that the recovery has abandoned would start, and could form a
     second cluster.
     """
     workload = observed.workload
-    chosen = ""
+    chosen_member = ""
     if workload and workload.is_owned:
         has_finished = _has_recovery_finished(observed, workload.recovery_started_s or now_s)
-        chosen = "" if has_finished else workload.forced_member
-    marks = {claim.forced_member for claim in own_claims(observed)} - {""}
-    if not chosen and len(marks) == 1:
-        chosen = marks.pop()
-    if (ordinal := ordinal_of(observed.name, chosen)) is None:
+        chosen_member = "" if has_finished else workload.forced_member
+    forced_members = {claim.forced_member for claim in own_claims(observed)} - {""}
+    if not chosen_member and len(forced_members) == 1:
+        chosen_member = forced_members.pop()
+    if (ordinal := ordinal_of(observed.name, chosen_member)) is None:
         return None
     return Operation(
         type=OperationType.RECOVER,

@@ -67,8 +67,8 @@ def has_spare_failed(spec: ClusterSpec, observed: Observed, view: ClusterView, n
     if workload is None or view.membership is None:
         return False
     if spec.replicas in view.voter_ordinals:
-        waiting = (other for other in observed.pods if other.lacks_room)
-        return any(now_s - other.created_s >= _NODE_WAIT_S for other in waiting)
+        unschedulable_pods = (other for other in observed.pods if other.lacks_room)
+        return any(now_s - other.created_s >= _NODE_WAIT_S for other in unschedulable_pods)
     if pod is not None:
         # Don't wait for room: the pod would take the node of the next member that is evicted.
         member = view.by_ordinal.get(spec.replicas)
@@ -95,17 +95,21 @@ def place_of_spare(spec: ClusterSpec, observed: Observed, view: ClusterView) -> 
     """
     spare = observed.pod(spec.replicas) if spec.replicas in view.by_ordinal else None
     started = {ordinal for ordinal, member in view.by_ordinal.items() if member.has_started}
-    staying = [pod for pod in observed.pods if pod.ordinal < spec.replicas and pod.ordinal in started]
-    if spare is None or not spare.node or not 0 < len(staying) < spec.replicas:
+    remaining_pods = [pod for pod in observed.pods if pod.ordinal < spec.replicas and pod.ordinal in started]
+    if spare is None or not spare.node or not 0 < len(remaining_pods) < spec.replicas:
         return None
-    return _if_emptiest(spare, staying)
+    return _if_emptiest(spare, remaining_pods)
 
 
-def _if_emptiest(spare: ObservedPod, staying: Sequence[ObservedPod]) -> dict[str, str] | None:
-    """The spare's zone or node, if it has fewer of the ``staying`` pods than any other."""
-    zones = {pod.zone for pod in (*staying, spare)}
+def _if_emptiest(spare: ObservedPod, remaining_pods: Sequence[ObservedPod]) -> dict[str, str] | None:
+    """The spare's zone or node, if it has fewer of the ``remaining_pods`` than any other."""
+    zones = {pod.zone for pod in (*remaining_pods, spare)}
     has_zones = len(zones) > 1 and "" not in zones
     unit, place = ("zone", spare.zone) if has_zones else ("node", spare.node)
-    others = Counter(pod.zone if has_zones else pod.node for pod in staying)
-    beside = others.pop(place, 0)
-    return {unit: place} if all(beside < count for count in others.values()) and others else None
+    pod_counts = Counter(pod.zone if has_zones else pod.node for pod in remaining_pods)
+    pods_beside_spare = pod_counts.pop(place, 0)
+    return (
+        {unit: place}
+        if all(pods_beside_spare < count for count in pod_counts.values()) and pod_counts
+        else None
+    )

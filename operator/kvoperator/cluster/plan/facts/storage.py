@@ -33,7 +33,7 @@ _VOLUME_PARTS: Final = 3
 Raft log and LevelDB's compactions."""
 _MAX_QUOTA_BYTES: Final = 8 * 2**30
 """More data takes long to copy, and its keys take much memory."""
-_ROOM_FACTOR: Final = 5
+_SHRINK_HEADROOM_FACTOR: Final = 5
 """Volumes shrink only if the new size is this many times the size of the data. The default quota is a third
 of the volume, and members start to compact history at 70 % of the quota: 3 / 0.7, rounded up, is 5."""
 _LOG_BYTES: Final = 64 * 2**20
@@ -69,8 +69,8 @@ class StorageGoal:
         """Whether new volumes of this StatefulSet would have the right class and size."""
         # An admission policy may change the class in each new StatefulSet, so check the class only in the
         # StatefulSet from before the edit.
-        is_former = self.record.edit is not None and workload.uid == self.record.edit.workload_uid
-        has_class = not is_former or workload.storage_class == self.record.storage_class
+        predates_edit = self.record.edit is not None and workload.uid == self.record.edit.workload_uid
+        has_class = not predates_edit or workload.storage_class == self.record.storage_class
         return has_class and _bytes(workload.claim_size or "0") == _bytes(self.size)
 
 
@@ -102,13 +102,15 @@ def _changes(
     spec: ClusterSpec, observed: Observed, edit: StorageEdit, new_bytes: int, quota_bytes: int
 ) -> Iterator[tuple[int, VolumeChange]]:
     # The volume size that the quota needs. Rounding up to whole MiB undoes the quota's rounding down.
-    for_quota = min(-(-quota_bytes * _VOLUME_PARTS // 2**20) * 2**20, new_bytes)
+    bytes_for_quota = min(-(-quota_bytes * _VOLUME_PARTS // 2**20) * 2**20, new_bytes)
     for claim in own_claims(observed):
         holds_quota = claim.capacity_bytes // _VOLUME_PARTS >= quota_bytes
-        sizes = Sizes(max(spec.storage_bytes, 0 if holds_quota else for_quota), new_bytes)
+        sizes = Sizes(max(spec.storage_bytes, 0 if holds_quota else bytes_for_quota), new_bytes)
         # Don't replace a volume that the current StatefulSet has made: its replacement would be the same.
-        is_later = observed.workload is not None and claim.created_s > observed.workload.created_s
-        yield claim.ordinal, volume_change(claim, StorageEdit() if is_later else edit, sizes)
+        is_from_current_template = (
+            observed.workload is not None and claim.created_s > observed.workload.created_s
+        )
+        yield claim.ordinal, volume_change(claim, StorageEdit() if is_from_current_template else edit, sizes)
 
 
 def _with_method(
@@ -122,12 +124,12 @@ def _with_method(
     """Choose how to replace volumes: with a spare member, or else in place after a trial Job has passed."""
     method = edit.method
     trial = observed.trial
-    passed = (trial.storage_class, trial.size_bytes) if trial and trial.has_passed else None
+    tested_storage = (trial.storage_class, trial.size_bytes) if trial and trial.has_passed else None
     if spec.replicas == 1:
         method = Method.SPARE  # nobody else has the data
     elif method is Method.SPARE and has_spare_failed(spec, observed, view, now_s):
         method = Method.TRIAL
-    elif method is Method.TRIAL and passed == (spec.storage_class, _bytes(goal.size)):
+    elif method is Method.TRIAL and tested_storage == (spec.storage_class, _bytes(goal.size)):
         method = Method.IN_PLACE
     has_spare = (
         method is Method.SPARE
@@ -151,16 +153,16 @@ def _new_size(
         for claim in own_claims(observed)
         if claim.capacity_bytes and (claim.ordinal < spec.replicas or observed.pod(claim.ordinal))
     ]
-    largest = max(spec.storage_bytes, _largest_request(spec, observed, claims))
+    largest_bytes = max(spec.storage_bytes, _largest_request(spec, observed, claims))
     former_bytes = edit.former_bytes or 0
     # If a volume is larger than the spec has asked for, somebody else has grown it.
-    if spec.storage_bytes >= former_bytes or largest > former_bytes:
-        return largest, False
-    if _has_room(spec, observed, view, claims):
+    if spec.storage_bytes >= former_bytes or largest_bytes > former_bytes:
+        return largest_bytes, False
+    if _data_fits(spec, observed, view, claims):
         return spec.storage_bytes, False
     if min((claim.capacity_bytes for claim in claims), default=0) >= former_bytes:
-        largest = former_bytes  # the quota is based on this size, even if no claim has requested it
-    return largest, largest > spec.storage_bytes
+        largest_bytes = former_bytes  # the quota is based on this size, even if no claim has requested it
+    return largest_bytes, largest_bytes > spec.storage_bytes
 
 
 def _largest_request(spec: ClusterSpec, observed: Observed, claims: Sequence[ObservedClaim]) -> int:
@@ -168,13 +170,13 @@ def _largest_request(spec: ClusterSpec, observed: Observed, claims: Sequence[Obs
 
     The spare's claim counts only if there is no other, because version 0.5.0 may have made it too large.
     """
-    if of_members := [claim.granted_bytes for claim in claims if claim.ordinal < spec.replicas]:
-        return max(of_members)
-    of_spare = max((claim.granted_bytes for claim in claims), default=0)
-    return min(of_spare, _bytes(observed.workload.claim_size or "0")) if observed.workload else of_spare
+    if member_sizes := [claim.granted_bytes for claim in claims if claim.ordinal < spec.replicas]:
+        return max(member_sizes)
+    spare_bytes = max((claim.granted_bytes for claim in claims), default=0)
+    return min(spare_bytes, _bytes(observed.workload.claim_size or "0")) if observed.workload else spare_bytes
 
 
-def _has_room(
+def _data_fits(
     spec: ClusterSpec, observed: Observed, view: ClusterView, claims: Sequence[ObservedClaim]
 ) -> bool:
     """Whether the data fits the spec's size.
@@ -186,7 +188,7 @@ def _has_room(
     has_begun = any(
         claim.ordinal in started and claim.requested_bytes == spec.storage_bytes for claim in claims
     )
-    factor = _VOLUME_PARTS if has_begun else _ROOM_FACTOR
+    factor = _VOLUME_PARTS if has_begun else _SHRINK_HEADROOM_FACTOR
     return bool(sizes) and max(sizes) * factor + _LOG_BYTES <= spec.storage_bytes
 
 
@@ -197,12 +199,12 @@ def _quota_bytes(spec: ClusterSpec, observed: Observed, new_bytes: int) -> int |
     # Ignore former members' volumes, even if they block scaling up: no member writes to them.
     running = [pod.ordinal + 1 for pod in observed.pods]
     count = max([observed.workload.replicas if observed.workload else 0, *running]) or spec.replicas
-    usable = (
+    usable_sizes = (
         min(claim.capacity_bytes or claim.requested_bytes, max(claim.requested_bytes, spec.storage_bytes))
         for claim in observed.claims
         if claim.ordinal < min(count, spec.replicas)
     )
-    supported_quota = min(filter(None, usable), default=spec.storage_bytes) // _VOLUME_PARTS
+    supported_quota = min(filter(None, usable_sizes), default=spec.storage_bytes) // _VOLUME_PARTS
     # Skip pending pods: no volume is known to be large enough for their quota.
     quotas = (pod.quota or "" for pod in observed.pods if pod.phase != "Pending")
     current_quota = max((int(quota) for quota in quotas if quota.isdecimal()), default=0)

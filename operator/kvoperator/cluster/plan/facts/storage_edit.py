@@ -28,14 +28,14 @@ def storage_record(spec: ClusterSpec, observed: Observed) -> StorageRecord:
     section = observed.status.sections.get("storage")
     if section is None:
         return StorageRecord(size=spec.storage_size, storage_class=spec.storage_class)
-    seen = StorageRecord.from_json(section)
-    if (seen.size_bytes, seen.storage_class) == (spec.storage_bytes, spec.storage_class):
-        return replace(seen, size=spec.storage_size)
+    previous = StorageRecord.from_json(section)
+    if (previous.size_bytes, previous.storage_class) == (spec.storage_bytes, spec.storage_class):
+        return replace(previous, size=spec.storage_size)
     claims = used_claims(spec, observed)
-    former_bytes, outgrown_bytes = _edited_size(spec, seen, claims)
+    former_bytes, outgrown_bytes = _edited_size(spec, previous, claims)
     edit = StorageEdit(
         former_bytes=former_bytes,
-        storage_class=_edited_class(spec, seen, claims),
+        storage_class=_edited_class(spec, previous, claims),
         workload_uid=observed.workload.uid if observed.workload else "",
     )
     return StorageRecord(
@@ -44,30 +44,32 @@ def storage_record(spec: ClusterSpec, observed: Observed) -> StorageRecord:
 
 
 def _edited_size(
-    spec: ClusterSpec, seen: StorageRecord, claims: Sequence[ObservedClaim]
+    spec: ClusterSpec, previous: StorageRecord, claims: Sequence[ObservedClaim]
 ) -> tuple[int | None, tuple[int, ...]]:
     """Return the largest size before the edit, and the outgrown sizes.
 
     A former size of the spec is outgrown if a volume was already larger. Going back to such a size shrinks
     nothing, so the first result is then None.
     """
-    unfinished = seen.edit.former_bytes if seen.edit else None
-    if seen.size_bytes == spec.storage_bytes:
-        return unfinished, seen.outgrown_bytes
-    former_bytes = max(seen.size_bytes, unfinished or 0)
-    largest = max((claim.granted_bytes for claim in claims), default=0)
-    outgrown = [size for size in seen.outgrown_bytes if size < largest and size != seen.size_bytes]
-    if largest > former_bytes:
-        outgrown.append(seen.size_bytes)
-    is_revert = spec.storage_bytes in outgrown and spec.storage_bytes < seen.size_bytes
+    pending_former_bytes = previous.edit.former_bytes if previous.edit else None
+    if previous.size_bytes == spec.storage_bytes:
+        return pending_former_bytes, previous.outgrown_bytes
+    former_bytes = max(previous.size_bytes, pending_former_bytes or 0)
+    largest_bytes = max((claim.granted_bytes for claim in claims), default=0)
+    outgrown = [
+        size for size in previous.outgrown_bytes if size < largest_bytes and size != previous.size_bytes
+    ]
+    if largest_bytes > former_bytes:
+        outgrown.append(previous.size_bytes)
+    is_revert = spec.storage_bytes in outgrown and spec.storage_bytes < previous.size_bytes
     return None if is_revert else former_bytes, tuple(outgrown[-_MAX_OUTGROWN_SIZES:])
 
 
-def _edited_class(spec: ClusterSpec, seen: StorageRecord, claims: Sequence[ObservedClaim]) -> str | None:
-    unfinished = seen.edit.storage_class if seen.edit else None
-    if seen.storage_class == spec.storage_class:
-        return unfinished
-    if spec.storage_class is not None or unfinished is None or not claims:
+def _edited_class(spec: ClusterSpec, previous: StorageRecord, claims: Sequence[ObservedClaim]) -> str | None:
+    pending_class = previous.edit.storage_class if previous.edit else None
+    if previous.storage_class == spec.storage_class:
+        return pending_class
+    if spec.storage_class is not None or pending_class is None or not claims:
         return spec.storage_class
     # Removing storageClassName during a change of class reverts to the class of the oldest volume.
     oldest = min(claims, key=lambda claim: (claim.is_terminating, claim.created_s))

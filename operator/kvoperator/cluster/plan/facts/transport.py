@@ -57,22 +57,24 @@ def next_transport(spec: ClusterSpec, observed: Observed, now_s: float) -> Trans
     present = present_transports(observed)
     if not present or _has_never_run(observed):
         return wanted
-    clients = _relevant(present, wanted, lambda transport: transport.client)
-    peers = _relevant(present, wanted, lambda transport: transport.peer)
-    have_moved = {url.startswith("https") for url in _peer_urls(observed)} == {wanted.has_peer_tls}
-    client = _step(wanted.client, clients, observed.tls, keeps_both=False)
-    peer = _step(wanted.peer, peers, observed.tls, keeps_both=peers[-1].serves_both and not have_moved)
+    clients = _port_settings(present, wanted, lambda transport: transport.client)
+    peers = _port_settings(present, wanted, lambda transport: transport.peer)
+    are_urls_updated = {url.startswith("https") for url in _peer_urls(observed)} == {wanted.has_peer_tls}
+    client = _next_port_tls(wanted.client, clients, observed.tls, keeps_both=False)
+    peer = _next_port_tls(
+        wanted.peer, peers, observed.tls, keeps_both=peers[-1].serves_both and not are_urls_updated
+    )
     if peer.authorities and wanted.peer.serves_tls:
         peer = replace(peer, host_name=_shared_host_name(wanted.peer, peers, observed))
     pending = "changing TLS: waiting for the members"
     overlap_s = spec.tls.overlap_s if spec.tls is not None else DEFAULT_OVERLAP_S
-    if _is_overlapping(clients, client) and not _has_lasted(observed, now_s - overlap_s):
+    if _is_overlapping(clients, client) and not _pods_exist_since(observed, now_s - overlap_s):
         client, peer = clients[-1], peers[-1]
         pending = f"changing TLS: serving clients the old and the new way for {overlap_s} s"
     # A pod can't start without its Secrets.
-    needed = {wanted.client.secret, wanted.client.operator_secret, wanted.peer.secret}
-    needed -= {name for side in (*clients, *peers) for name in (side.secret, side.operator_secret)}
-    if missing := sorted(observed.tls.missing.intersection(needed)):
+    needed_secrets = {wanted.client.secret, wanted.client.operator_secret, wanted.peer.secret}
+    needed_secrets -= {name for port in (*clients, *peers) for name in (port.secret, port.operator_secret)}
+    if missing := sorted(observed.tls.missing.intersection(needed_secrets)):
         client, peer = clients[-1], peers[-1]
         pending = f"changing TLS: waiting for Secret {missing[0]} with tls.crt, tls.key and ca.crt"
     if _needs_upgrade(spec, observed, client, peer):
@@ -105,61 +107,65 @@ def _has_never_run(observed: Observed) -> bool:
     return is_founding and observed.status.cluster_id is None and not has_run
 
 
-def _needs_upgrade(spec: ClusterSpec, observed: Observed, *sides: PortTls) -> bool:
-    if not any(side.serves_both for side in sides):
+def _needs_upgrade(spec: ClusterSpec, observed: Observed, *ports: PortTls) -> bool:
+    if not any(port.serves_both for port in ports):
         return False
     if is_version_0_1(node_image(spec.image, (observed.status.images or observed.default_images).node)):
-        bound = "left as it was until spec.version is 0.2.0 or later: older members can't serve both ways"
-        raise SpecError("spec.tls", None, bound)
+        requirement = (
+            "left as it was until spec.version is 0.2.0 or later: older members can't serve both ways"
+        )
+        raise SpecError("spec.tls", None, requirement)
     # Until an upgrade is done, pods may get the old image, whatever the spec says.
     upgrade, workload = observed.status.upgrade, observed.workload
     return is_version_0_1(upgrade.old_image if upgrade else workload.image if workload else "")
 
 
-def _relevant(
-    present: Sequence[Transport], wanted: Transport, port: Callable[[Transport], PortTls]
+def _port_settings(
+    present: Sequence[Transport], wanted: Transport, port_of: Callable[[Transport], PortTls]
 ) -> list[PortTls]:
     """One port's settings in all pods.
 
     If some pods serve only TLS and others only plaintext, leave out those that the spec doesn't want.
     """
-    sides = [port(transport) for transport in present]
-    has_tls = port(wanted).serves_tls
-    if any(not side.serves_both and side.serves_tls == has_tls for side in sides):
-        return [side for side in sides if side.serves_both or side.serves_tls == has_tls]
-    return sides
+    ports = [port_of(transport) for transport in present]
+    has_tls = port_of(wanted).serves_tls
+    if any(not port.serves_both and port.serves_tls == has_tls for port in ports):
+        return [port for port in ports if port.serves_both or port.serves_tls == has_tls]
+    return ports
 
 
-def _step(wanted: PortTls, present: Sequence[PortTls], tls: ObservedTls, *, keeps_both: bool) -> PortTls:
+def _next_port_tls(
+    wanted: PortTls, present: Sequence[PortTls], tls: ObservedTls, *, keeps_both: bool
+) -> PortTls:
     """The next settings of one port. With ``keeps_both``, it goes on serving with and without TLS."""
-    secured = [side for side in present if side.serves_tls]
+    tls_ports = [port for port in present if port.serves_tls]
     if not wanted.serves_tls:
-        if keeps_both or not all(side.serves_plain for side in present):
-            return replace(secured[-1], serves_plain=True)
+        if keeps_both or not all(port.serves_plain for port in present):
+            return replace(tls_ports[-1], serves_plain=True)
         return wanted
-    serves_plain = wanted.serves_plain or keeps_both or len(secured) < len(present)
-    return replace(_step_of_trust(wanted, secured, tls), serves_plain=serves_plain)
+    serves_plain = wanted.serves_plain or keeps_both or len(tls_ports) < len(present)
+    return replace(_next_trust_step(wanted, tls_ports, tls), serves_plain=serves_plain)
 
 
-def _step_of_trust(wanted: PortTls, secured: Sequence[PortTls], tls: ObservedTls) -> PortTls:
+def _next_trust_step(wanted: PortTls, tls_ports: Sequence[PortTls], tls: ObservedTls) -> PortTls:
     """The next step from CA A to CA B.
 
     Present A's certificate and trust both CAs, then present B's and trust both, then trust only B.
     """
 
-    def own(side: PortTls) -> frozenset[str]:
-        return _certificates(tls.authorities.get(side.secret or "", ""))
+    def own_cas(port: PortTls) -> frozenset[str]:
+        return _certificates(tls.authorities.get(port.secret or "", ""))
 
-    def trusted(side: PortTls) -> frozenset[str]:
-        return _certificates(side.authorities) or own(side)
+    def trusted_cas(port: PortTls) -> frozenset[str]:
+        return _certificates(port.authorities) or own_cas(port)
 
-    new = own(wanted)
-    others = [other for other in secured if new and own(other) and own(other) != new]
+    new_cas = own_cas(wanted)
+    others = [other for other in tls_ports if new_cas and own_cas(other) and own_cas(other) != new_cas]
     if not others:
         return wanted
-    both = "".join(sorted(new.union(*map(own, others))))
-    distrusting = [other for other in others if not new <= trusted(other)]
-    return replace(distrusting[-1] if distrusting else wanted, authorities=both)
+    combined_bundle = "".join(sorted(new_cas.union(*map(own_cas, others))))
+    distrusting = [other for other in others if not new_cas <= trusted_cas(other)]
+    return replace(distrusting[-1] if distrusting else wanted, authorities=combined_bundle)
 
 
 @lru_cache(maxsize=1024)
@@ -172,15 +178,15 @@ def _shared_host_name(wanted: PortTls, present: Sequence[PortTls], observed: Obs
 
     None turns the check off, because one of the certificates may have no such name.
     """
-    sides = [wanted, *(side for side in present if side.serves_tls and side.secret != wanted.secret)]
-    if not any(side.host_name for side in sides):
+    ports = [wanted, *(port for port in present if port.serves_tls and port.secret != wanted.secret)]
+    if not any(port.host_name for port in ports):
         return None
     host_names: set[str] = set()
-    for secured in sides:
-        if secured.secret in observed.tls.managed:
+    for tls_port in ports:
+        if tls_port.secret in observed.tls.managed:
             host_names.add(peer_host_name(observed.name))
-        elif secured.host_name:
-            host_names.update(secured.host_name.split(","))
+        elif tls_port.host_name:
+            host_names.update(tls_port.host_name.split(","))
         else:
             return None
     return ",".join(sorted(host_names))
@@ -189,22 +195,22 @@ def _shared_host_name(wanted: PortTls, present: Sequence[PortTls], observed: Obs
 def _is_overlapping(present: Sequence[PortTls], step: PortTls) -> bool:
     """Whether all pods serve clients in two ways, and the step would change that."""
     last = present[-1]
-    ends_one = (last.serves_both and not step.serves_both) or (last.authorities and last != step)
-    return bool(ends_one) and all(side == last for side in present)
+    ends_overlap = (last.serves_both and not step.serves_both) or (last.authorities and last != step)
+    return bool(ends_overlap) and all(port == last for port in present)
 
 
-def _has_lasted(observed: Observed, since_s: float) -> bool:
+def _pods_exist_since(observed: Observed, since_s: float) -> bool:
     """Whether all pods have existed since that time. If none can start, waiting would help no client."""
     pods = observed.pods
     replicas = observed.workload.replicas if observed.workload is not None else 0
     if pods and all(pod.waiting_reason == "CrashLoopBackOff" for pod in pods):
         return True
-    everyone = (*pods, *(pod for pod in observed.readers.running if pod.is_ready))
-    return len(pods) >= max(replicas, 1) and all(pod.created_s <= since_s for pod in everyone)
+    all_pods = (*pods, *(pod for pod in observed.readers.running if pod.is_ready))
+    return len(pods) >= max(replicas, 1) and all(pod.created_s <= since_s for pod in all_pods)
 
 
 def _uses_tls(wanted: PortTls, present: Sequence[PortTls]) -> bool:
     """Use the wanted scheme as soon as all pods serve it."""
     if wanted.serves_tls:
-        return all(side.serves_tls for side in present)
-    return not all(side.serves_plain for side in present)
+        return all(port.serves_tls for port in present)
+    return not all(port.serves_plain for port in present)

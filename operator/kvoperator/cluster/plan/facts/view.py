@@ -91,12 +91,14 @@ def view_of(observed: Observed) -> ClusterView:
         return ClusterView(
             membership=None, by_ordinal={}, foreign_members=(), health_by_id={}, leader_id=None, term=0
         )
-    by_ordinal, foreign_members = _locate(membership, observed)
+    by_ordinal, foreign_members = _match_to_pods(membership, observed)
     statuses = _own_statuses(by_ordinal, membership, observed.statuses)
     leader_id, term = _leader(membership, statuses)
-    applied = max((status.applied_index for status in statuses.values()), default=0)
+    max_applied_index = max((status.applied_index for status in statuses.values()), default=0)
     health_by_id = {
-        member.id: _health(member, statuses.get(member.id), observed.pod(ordinal), leader_id, term, applied)
+        member.id: _health(
+            member, statuses.get(member.id), observed.pod(ordinal), leader_id, term, max_applied_index
+        )
         for ordinal, member in by_ordinal.items()
     }
     return ClusterView(
@@ -109,7 +111,7 @@ def view_of(observed: Observed) -> ClusterView:
     )
 
 
-def _locate(
+def _match_to_pods(
     membership: Membership, observed: Observed
 ) -> tuple[dict[int, MemberView], tuple[MemberView, ...]]:
     """Match members to pods; also return the members without a pod.
@@ -117,26 +119,26 @@ def _locate(
     Match by the ID that a pod reports, then by the ID on its volume, then by the last status. Peer URLs are
     the last resort, because a URL can change and can be written in many ways.
     """
-    answers = {
+    from_statuses = {
         (ordinal, status.member_id)
         for ordinal, status in observed.statuses.items()
         if status.cluster_id == membership.cluster_id
     }
-    marks = {(claim.ordinal, claim.member_id) for claim in own_claims(observed)}
-    addresses = {
+    from_claims = {(claim.ordinal, claim.member_id) for claim in own_claims(observed)}
+    from_urls = {
         (names.ordinal_of_url(observed.name, observed.namespace, url), member.id)
         for member in membership.members
         for url in member.peer_urls
     }
-    left = {member.id: member for member in sorted(membership.members, key=lambda member: member.id)}
+    unmatched = {member.id: member for member in sorted(membership.members, key=lambda member: member.id)}
     by_ordinal: dict[int, MemberView] = {}
-    for hints in (answers, marks, set(observed.status.member_ids.items()), addresses):
-        for member in tuple(left.values()):
+    for hints in (from_statuses, from_claims, set(observed.status.member_ids.items()), from_urls):
+        for member in tuple(unmatched.values()):
             ordinals = [ordinal for ordinal, member_id in hints if member_id == member.id]
             # Two pods for one member contradict each other, so the next kind of evidence decides.
             if len(ordinals) == 1 and ordinals[0] is not None and ordinals[0] not in by_ordinal:
-                by_ordinal[ordinals[0]] = left.pop(member.id)
-    return by_ordinal, tuple(left.values())
+                by_ordinal[ordinals[0]] = unmatched.pop(member.id)
+    return by_ordinal, tuple(unmatched.values())
 
 
 def _own_statuses(
@@ -170,7 +172,7 @@ def _health(
     pod: ObservedPod | None,
     leader_id: MemberId | None,
     term: int,
-    applied: int,
+    max_applied_index: int,
 ) -> Health:
     if status is None:
         if pod is None or not pod.is_running:
@@ -179,6 +181,6 @@ def _health(
     if pod is not None and pod.is_terminating:
         return Health.UNKNOWN  # it answers during its preStop hook, but no quorum may count on it
     agrees = leader_id is not None and status.leader_id == leader_id and status.term == term
-    has_caught_up = applied - status.applied_index <= MAX_HEALTHY_LAG
+    has_caught_up = max_applied_index - status.applied_index <= MAX_HEALTHY_LAG
     serves = status.is_linearizable or member.is_learner
     return Health.HEALTHY if agrees and has_caught_up and serves else Health.UNKNOWN

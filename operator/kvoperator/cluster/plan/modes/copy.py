@@ -9,7 +9,7 @@ annotation, the operator
 3. marks its volume as detached, and stops all pods;
 4. removes the annotation, and takes over the volume. The cluster then grows to ``spec.replicas``.
 
-The annotation and the claims' marks record the progress, so these steps need nothing from the status.
+Annotations on the KVCluster and its claims record the progress, so these steps need nothing from the status.
 """
 
 from dataclasses import replace
@@ -36,7 +36,7 @@ __all__ = ["chosen_claim", "detach", "keep_copies_out"]
 
 _REASON: Final = Reason.DETACHING
 _STEPS: Final = SurvivorSteps(_REASON, "detaching a copy", forces_lost_pods=True)
-_REQUEST: Final = names.ANNOTATION_DETACH_FROM
+_DETACH_REQUEST: Final = names.ANNOTATION_DETACH_FROM
 _OTHER_REQUESTS: Final = (
     names.ANNOTATION_ADOPT_VOLUMES,
     names.ANNOTATION_RECOVER_FROM,
@@ -48,23 +48,27 @@ _INVALID_STATE: Final = "copy"
 
 def chosen_claim(observed: Observed) -> ObservedClaim | None:
     """The volume of the member that the user has named, if this is a copy."""
-    wanted = observed.annotations.get(_REQUEST)
-    named = (claim for claim in _usable(observed) if names.pod_name(observed.name, claim.ordinal) == wanted)
-    return next(named, None) if wanted and is_copy(observed) else None
+    member_name = observed.annotations.get(_DETACH_REQUEST)
+    named = (
+        claim
+        for claim in _usable_claims(observed)
+        if names.pod_name(observed.name, claim.ordinal) == member_name
+    )
+    return next(named, None) if member_name and is_copy(observed) else None
 
 
-def _usable(observed: Observed) -> list[ObservedClaim]:
+def _usable_claims(observed: Observed) -> list[ObservedClaim]:
     return [claim for claim in observed.claims if not claim.is_terminating]
 
 
-def _others(context: Context, kept: ObservedClaim) -> list[ObservedClaim]:
-    return [claim for claim in context.observed.claims if claim is not kept]
+def _other_claims(context: Context, kept_claim: ObservedClaim) -> list[ObservedClaim]:
+    return [claim for claim in context.observed.claims if claim is not kept_claim]
 
 
 def keep_copies_out(context: Context) -> Decision | None:
     """In a cluster that is not a copy, reject copied pods and claims, and requests to detach."""
     return (
-        _refuse(context, _REQUEST, "this cluster is not a copy")
+        _refuse(context, _DETACH_REQUEST, "this cluster is not a copy")
         or _delete_copied_pods(context)
         or _refuse_late_volumes(context)
     )
@@ -72,22 +76,24 @@ def keep_copies_out(context: Context) -> Decision | None:
 
 def detach(context: Context) -> Decision:
     observed = context.observed
-    marked = (claim for claim in _usable(observed) if context.volume(claim).home is Home.DETACHED)
+    marked = (claim for claim in _usable_claims(observed) if context.volume(claim).home is Home.DETACHED)
     # Up to 0.3.0, the mark was set before the other volumes were deleted.
-    detached = next((claim for claim in marked if not with_data(context, _others(context, claim))), None)
+    detached = next(
+        (claim for claim in marked if not with_data(context, _other_claims(context, claim))), None
+    )
     chosen = chosen_claim(observed) if detached is None else None
     name = "" if chosen is None else context.pod_name(chosen.ordinal)
     stopping = _delete_workload(context, name) or (None if detached else _stop_pods(context, name))
     if decision := _mark_or_stop(context, stopping):
         return decision
     for request in _OTHER_REQUESTS:
-        if decision := _refuse(context, request, f"this cluster is a copy; use {_REQUEST}"):
+        if decision := _refuse(context, request, f"this cluster is a copy; use {_DETACH_REQUEST}"):
             return decision
     if detached is not None:
         return _finish(context, detached)
     if chosen is not None:
         return _start(context, chosen)
-    return _refuse(context, _REQUEST, "no volume belongs to a pod of this name") or _ask_user(context)
+    return _refuse(context, _DETACH_REQUEST, "no volume belongs to a pod of this name") or _ask_user(context)
 
 
 def _mark_or_stop(context: Context, stopping: Decision | None) -> Decision | None:
@@ -97,11 +103,11 @@ def _mark_or_stop(context: Context, stopping: Decision | None) -> Decision | Non
     evidence of the copy, the claims are annotated first.
     """
     observed = context.observed
-    is_needed = is_known_only_by_pods(context.observed)
+    must_annotate_first = is_known_only_by_pods(context.observed)
     for claim in observed.claims:
         action = home_mark(claim, ELSEWHERE)
         is_deferred = (stopping and stopping.action) or context.is_backing_off(action)
-        if not context.volume(claim).is_copied and (is_needed or not is_deferred):
+        if not context.volume(claim).is_copied and (must_annotate_first or not is_deferred):
             return act(action, f"marking volume claim {claim.name}")
     return stopping
 
@@ -139,7 +145,7 @@ def _refuse_late_volumes(context: Context) -> Decision | None:
 def _ask_user(context: Context) -> Decision:
     problem = "this is a copy of a cluster in another namespace or with another name, so no member may start"
     claims = sorted(
-        _usable(context.observed),
+        _usable_claims(context.observed),
         key=lambda claim: (
             context.volume(claim).home is not Home.DETACHED,
             context.volume(claim).content is not Content.DATA,
@@ -155,7 +161,7 @@ def _ask_user(context: Context) -> Decision:
         "member that was healthy at the time of the backup. This deletes the other copied volumes"
     )
     return wait(
-        problem, by_request(context.observed, purpose, _REQUEST, claims[0].ordinal), reason=Reason.COPY
+        problem, by_request(context.observed, purpose, _DETACH_REQUEST, claims[0].ordinal), reason=Reason.COPY
     )
 
 
@@ -216,7 +222,7 @@ def _start(context: Context, claim: ObservedClaim) -> Decision:
             return wait_for_pods(context, [pod], _REASON)
     if decision := ownership.refuse_foreign_objects(context):
         return decision
-    # The member can't start without the Services and certificates, which the other lanes create.
+    # The member can't start without the Services and certificates, which other planners (lanes) create.
     return replace(apply_workload(context) or _continue_alone(context, claim), admits_lanes=True)
 
 
@@ -226,7 +232,7 @@ def _continue_alone(context: Context, claim: ObservedClaim) -> Decision:
     member = context.view.by_ordinal.get(claim.ordinal)
     if membership is None or member is None or member.peer_urls != (context.peer_url(claim.ordinal),):
         return _wait_for_member(context, claim.ordinal)
-    if decision := _STEPS.discard(context, claim.ordinal, with_data(context, _others(context, claim))):
+    if decision := _STEPS.discard(context, claim.ordinal, with_data(context, _other_claims(context, claim))):
         return decision
     annotations = {
         names.ANNOTATION_HOME: DETACHED,
@@ -254,27 +260,31 @@ def _wait_for_member(context: Context, ordinal: int) -> Decision:
         edit = f"kubectl edit pvc {names.claim_name(observed.name, ordinal)} -n {observed.namespace}"
         return wait(f"{message}. Make room for the data a second time: {edit}", reason=Reason.COPY)
     if pod.has_failed or pod.is_node_lost or pod.cause in (Reason.UNSCHEDULABLE, Reason.MOUNT_FAILED):
-        return wait(message, *other_choice(observed, _REQUEST, ordinal), reason=Reason.COPY)
+        return wait(message, *other_choice(observed, _DETACH_REQUEST, ordinal), reason=Reason.COPY)
     if context.spec.has_tls and pod.is_ready:
         message += f". Check that the certificates are for the names in namespace {observed.namespace}"
     return wait(message, reason=_REASON)
 
 
-def _finish(context: Context, kept: ObservedClaim) -> Decision:
+def _finish(context: Context, kept_claim: ObservedClaim) -> Decision:
     observed = context.observed
     if decision := _STEPS.run_only(context, 0) or _STEPS.discard(
-        context, kept.ordinal, _others(context, kept)
+        context, kept_claim.ordinal, _other_claims(context, kept_claim)
     ):
         return decision
-    if (value := observed.annotations.get(_REQUEST)) is not None:
-        if value == context.pod_name(kept.ordinal):
-            return act(ConsumeAnnotation(name=_REQUEST, value=value), "the copy is detached", reason=_REASON)
-        if decision := _refuse(context, _REQUEST, f"{context.pod_name(kept.ordinal)} is already detached"):
+    if (value := observed.annotations.get(_DETACH_REQUEST)) is not None:
+        if value == context.pod_name(kept_claim.ordinal):
+            return act(
+                ConsumeAnnotation(name=_DETACH_REQUEST, value=value), "the copy is detached", reason=_REASON
+            )
+        if decision := _refuse(
+            context, _DETACH_REQUEST, f"{context.pod_name(kept_claim.ordinal)} is already detached"
+        ):
             return decision
     action = PatchClaim(
-        name=kept.name,
-        uid=kept.uid,
+        name=kept_claim.name,
+        uid=kept_claim.uid,
         labels={**names.selector_labels(observed.name), names.LABEL_CLUSTER_UID: observed.uid},
         annotations={names.ANNOTATION_HOME: home_of(observed)},
     )
-    return act(action, f"taking over volume claim {kept.name}", reason=_REASON)
+    return act(action, f"taking over volume claim {kept_claim.name}", reason=_REASON)

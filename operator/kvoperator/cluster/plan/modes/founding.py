@@ -35,14 +35,18 @@ def last_known_members(context: Context) -> Mapping[int, int | None]:
     If the status was lost, the annotations on the claims name them.
     """
     status, answers = context.observed.status, context.observed.statuses
-    present = {n: answer.member_id for n, answer in answers.items() if answer.cluster_id == status.cluster_id}
-    known = {**status.member_ids, **present}
-    marked = {claim.ordinal: claim.member_id for claim in context.own_claims if claim.member_id is not None}
-    if status.member_ids or not marked:
-        return known
-    # Some volumes may be lost, so the marked ones alone don't tell how many members make a quorum.
-    count = max(context.spec.replicas, max(marked) + 1)
-    return {ordinal: marked.get(ordinal) for ordinal in range(count)}
+    answering_ids = {
+        n: answer.member_id for n, answer in answers.items() if answer.cluster_id == status.cluster_id
+    }
+    known_ids = {**status.member_ids, **answering_ids}
+    ids_on_claims = {
+        claim.ordinal: claim.member_id for claim in context.own_claims if claim.member_id is not None
+    }
+    if status.member_ids or not ids_on_claims:
+        return known_ids
+    # Some volumes may be lost, so the annotated claims alone don't tell how many members make a quorum.
+    count = max(context.spec.replicas, max(ids_on_claims) + 1)
+    return {ordinal: ids_on_claims.get(ordinal) for ordinal in range(count)}
 
 
 def record_cluster_id(context: Context) -> Decision | None:
@@ -59,8 +63,8 @@ def record_cluster_id(context: Context) -> Decision | None:
             cluster_id=membership.cluster_id,
             requeue_after_s=REQUEUE_ACTED_S,
         )
-    marked = {claim.cluster_id for claim in context.own_claims if claim.cluster_id is not None}
-    cluster_ids = marked or {status.cluster_id for status in context.observed.statuses.values()}
+    ids_on_claims = {claim.cluster_id for claim in context.own_claims if claim.cluster_id is not None}
+    cluster_ids = ids_on_claims or {status.cluster_id for status in context.observed.statuses.values()}
     if membership is None and len(cluster_ids) == 1:
         # The status was lost. Perhaps the quorum was lost too, and then the members can't list each other.
         return Decision(
@@ -124,14 +128,14 @@ def discard_unused_claims(context: Context) -> Decision | None:
     """
     observed = context.observed
     why = "it never got a volume, and is made again from the spec"
-    unused = with_content(Content.NOTHING, observed.claims, observed)
-    others = (context.volume(claim) for claim in observed.claims if claim not in unused)
+    unused_claims = with_content(Content.NOTHING, observed.claims, observed)
+    others = (context.volume(claim) for claim in observed.claims if claim not in unused_claims)
     if observed.workload or former_id(observed) or not all(volume.is_fresh for volume in others):
         return None
-    for claim in unused:
+    for claim in unused_claims:
         if (pod := observed.pod(claim.ordinal)) is not None and not pod.is_terminating:
             return act(DeletePod(name=pod.name, uid=pod.uid, why=why), f"replacing pod {pod.name}")
-    return delete_volumes(context, unused, why, Reason.BOOTSTRAPPING)
+    return delete_volumes(context, unused_claims, why, Reason.BOOTSTRAPPING)
 
 
 def follow_corrections(context: Context) -> Decision | None:

@@ -1,6 +1,6 @@
 """Hibernation: all pods stop, and the members and their volumes stay.
 
-An operation that was under way continues after waking. Waking needs no rule of its own: the operator always
+An operation that was under way continues after waking. Waking needs no separate rule: the operator always
 starts a pod for every member.
 """
 

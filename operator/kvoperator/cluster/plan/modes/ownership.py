@@ -28,26 +28,26 @@ def _former_cluster(claim: ObservedClaim) -> str | None:
     return hex_id(claim.cluster_id) if claim.cluster_id is not None else claim.cluster_uid
 
 
-def _is_of(claim: ObservedClaim, former: str) -> bool:
+def _belongs_to(claim: ObservedClaim, former_cluster: str) -> bool:
     """Whether the volume belongs to the former cluster that the user named.
 
     A claim that names no cluster counts as belonging to it. If it holds other data, its member refuses to
     start.
     """
-    if claim.cluster_id is None and (claim.cluster_uid is None or parse_id(former) is not None):
+    if claim.cluster_id is None and (claim.cluster_uid is None or parse_id(former_cluster) is not None):
         return True
-    return _former_cluster(claim) == former
+    return _former_cluster(claim) == former_cluster
 
 
 def adopt_volumes(context: Context) -> Decision | None:
     """Before a cluster is bootstrapped, adopt the volumes of the former cluster that the user named."""
     observed = context.observed
-    former = observed.annotations.get(names.ANNOTATION_ADOPT_VOLUMES)
-    if former is None:
+    former_cluster = observed.annotations.get(names.ANNOTATION_ADOPT_VOLUMES)
+    if former_cluster is None:
         return _adopt_restored_volumes(observed)
     is_new = observed.workload is None
     if is_new:
-        adopting = _adopt_next(observed, former)
+        adopting = _adopt_next(observed, former_cluster)
         if adopting is not None:
             return adopting
     refusal = ""
@@ -57,9 +57,9 @@ def adopt_volumes(context: Context) -> Decision | None:
         refusal = "there is no volume of that cluster"
     name = names.ANNOTATION_ADOPT_VOLUMES
     consume = ConsumeAnnotation(
-        name=name, value=former, refusal=refusal and f"{name}={former} is refused: {refusal}"
+        name=name, value=former_cluster, refusal=refusal and f"{name}={former_cluster} is refused: {refusal}"
     )
-    return act(consume, consume.refusal or f"took over the volumes of {former}")
+    return act(consume, consume.refusal or f"took over the volumes of {former_cluster}")
 
 
 def _adopt_restored_volumes(observed: Observed) -> Decision | None:
@@ -70,21 +70,21 @@ def _adopt_restored_volumes(observed: Observed) -> Decision | None:
         return None
     if observed.workload is None:
         return _adopt_next(observed, identity)
-    late = [
+    late_claims = [
         claim for claim in observed.claims if claim.cluster_uid and claim.cluster_id == parse_id(identity)
     ]
-    return _adopt_next(replace(observed, claims=tuple(late)), identity)
+    return _adopt_next(replace(observed, claims=tuple(late_claims)), identity)
 
 
-def _adopt_next(observed: Observed, former: str) -> Decision | None:
+def _adopt_next(observed: Observed, former_cluster: str) -> Decision | None:
     for claim in observed.claims:
-        if not classify(claim, observed).is_own and _is_of(claim, former):
+        if not classify(claim, observed).is_own and _belongs_to(claim, former_cluster):
             action = PatchClaim(
                 name=claim.name,
                 uid=claim.uid,
                 labels={**names.selector_labels(observed.name), names.LABEL_CLUSTER_UID: observed.uid},
                 annotations={},
-                adopted_from=former,
+                adopted_from=former_cluster,
             )
             return act(action, f"taking over volume claim {claim.name}")
     return None
@@ -116,8 +116,8 @@ def refuse_foreign_objects(context: Context) -> Decision | None:
     """Wait if an object with one of the cluster's names has another owner."""
     observed = context.observed
     for kind, live in sorted(observed.children.items()):
-        is_users = kind is ChildKind.NETWORK_POLICY and is_name_taken(observed)
-        if is_users and wanted_policy(context.spec, observed) is None:
+        is_user_policy = kind is ChildKind.NETWORK_POLICY and is_name_taken(observed)
+        if is_user_policy and wanted_policy(context.spec, observed) is None:
             continue
         if not is_owned_by(live, observed.uid) and not _has_lost_owner(live, observed.name):
             what = "Service" if kind.endswith("Service") else kind
@@ -155,18 +155,22 @@ def check_volumes(context: Context) -> Decision | None:
 
 def _foreign_volumes(context: Context, foreign: Sequence[ObservedClaim]) -> Decision:
     observed = context.observed
-    where = f"-n {context.observed.namespace}"
-    marked = sorted(foreign, key=lambda claim: claim.cluster_id is None)
-    former = next((cluster for claim in marked if (cluster := _former_cluster(claim))), "unknown")
-    left = [claim for claim in foreign if _is_of(claim, former)]
-    claims = " ".join(claim.name for claim in left)
+    namespace_flag = f"-n {context.observed.namespace}"
+    claims_with_id_first = sorted(foreign, key=lambda claim: claim.cluster_id is None)
+    former_cluster = next(
+        (cluster for claim in claims_with_id_first if (cluster := _former_cluster(claim))), "unknown"
+    )
+    leftover_claims = [claim for claim in foreign if _belongs_to(claim, former_cluster)]
+    claims = " ".join(claim.name for claim in leftover_claims)
     # An unbound claim may still get data, for example from a backup that is being restored.
-    is_unbound = all(claim.phase == "Pending" and claim.cluster_id is None for claim in left)
+    is_unbound = all(claim.phase == "Pending" and claim.cluster_id is None for claim in leftover_claims)
     what = f"volume claims that are not bound to a volume: {claims}" if is_unbound else f"data in {claims}"
     # Operators of version 0.1.0 didn't record a claim's home (its namespace and cluster), so these may be
     # copies.
-    may_be_copied = not is_unbound and all(context.volume(claim).home is Home.UNKNOWN for claim in left)
-    request = f"{names.ANNOTATION_DETACH_FROM}={names.pod_name(observed.name, left[0].ordinal)}"
+    may_be_copied = not is_unbound and all(
+        context.volume(claim).home is Home.UNKNOWN for claim in leftover_claims
+    )
+    request = f"{names.ANNOTATION_DETACH_FROM}={names.pod_name(observed.name, leftover_claims[0].ordinal)}"
     # The warning goes before the commands: people run the first one that they see, and a long message is cut
     # off.
     warning = (
@@ -175,12 +179,13 @@ def _foreign_volumes(context: Context, foreign: Sequence[ObservedClaim]) -> Deci
     )
     adopt = Remedy(
         "To continue with that cluster",
-        f"kubectl annotate kvcluster {observed.name} {names.ANNOTATION_ADOPT_VOLUMES}={former} {where}",
-        plugin_command=f"kubectl kv adopt {observed.name} {where}",
+        f"kubectl annotate kvcluster {observed.name} "
+        f"{names.ANNOTATION_ADOPT_VOLUMES}={former_cluster} {namespace_flag}",
+        plugin_command=f"kubectl kv adopt {observed.name} {namespace_flag}",
     )
     problem = f"an earlier cluster of this name has left {what}{warning if may_be_copied else ''}"
     decision = wait(problem, adopt, *_fresh_start_remedies(context, claims), reason=Reason.FOREIGN_VOLUME)
-    return replace(decision, advice=Advice(adoptVolumes=former, mayBeCopied=may_be_copied))
+    return replace(decision, advice=Advice(adoptVolumes=former_cluster, mayBeCopied=may_be_copied))
 
 
 def _fresh_start_remedies(context: Context, claims: str) -> Iterator[Remedy]:

@@ -1,6 +1,6 @@
 """Decides whether a cluster without a quorum may recover from one member, and which member to advise.
 
-A recovery gives up all other members, and marks their claims with the chosen member's name (`forced_member`).
+A recovery abandons all other members, and marks their claims with the chosen member's name (`forced_member`).
 """
 
 from kvoperator.cluster.plan.decision import START_S, Context, Decision, wait
@@ -29,11 +29,11 @@ def take_recover_request(context: Context) -> Decision | None:
     if request is None:
         return None
     ordinal = request.ordinal
-    begun = under_way(context, request)
-    if (problem := _why_not_now(context, ordinal, begun)) or ordinal is None:
+    recovery = under_way(context, request)
+    if (problem := _why_not_now(context, ordinal, recovery)) or ordinal is None:
         return refuse(context, request, problem)
-    youngest_s = max((max(pod.created_s, pod.started_s) for pod in context.observed.pods), default=0.0)
-    if begun is None and min(context.unavailable_s, context.now_s - youngest_s) < START_S:
+    last_pod_start_s = max((max(pod.created_s, pod.started_s) for pod in context.observed.pods), default=0.0)
+    if recovery is None and min(context.unavailable_s, context.now_s - last_pod_start_s) < START_S:
         # These pods may restore the quorum, and a recovery would lose what only they have stored.
         message = f"{request}: the pods first have {START_S:.0f} s to restore the quorum"
         return wait(message, reason=Reason.RECOVERING)
@@ -47,18 +47,21 @@ def take_recover_request(context: Context) -> Decision | None:
     return accept(context, request, ordinal, reason=Reason.RECOVERING)
 
 
-def _why_not_now(context: Context, ordinal: int | None, begun: Operation | None) -> str:
-    observed, known = context.observed, context.observed.status.member_ids
-    if begun is not None and not _can_choose_again(context, begun):
-        return f"a recovery from {context.pod_name(begun.ordinal)} is under way"
+def _why_not_now(context: Context, ordinal: int | None, recovery: Operation | None) -> str:
+    observed, known_members = context.observed, context.observed.status.member_ids
+    if recovery is not None and not _can_choose_again(context, recovery):
+        return f"a recovery from {context.pod_name(recovery.ordinal)} is under way"
     if context.view.membership is not None:
         return "the cluster still has a quorum"
-    begun_s = begun.started_s if begun else 0  # somebody may have removed an older claim's mark
-    given_up = {
-        claim.ordinal for claim in context.own_claims if claim.forced_member or claim.created_s < begun_s
+    # Somebody may have removed an older claim's mark.
+    recovery_started_s = recovery.started_s if recovery else 0
+    abandoned = {
+        claim.ordinal
+        for claim in context.own_claims
+        if claim.forced_member or claim.created_s < recovery_started_s
     }
-    if ordinal is None or ordinal not in {*known, *given_up}:
-        members = ", ".join(map(context.pod_name, known)) or "not known"
+    if ordinal is None or ordinal not in {*known_members, *abandoned}:
+        members = ", ".join(map(context.pod_name, known_members)) or "not known"
         return f"no member has this name; the members are {members}"
     if ready := _ready_quorum(context):
         return f"the quorum is not lost: Kubernetes reports {ready} as ready"
@@ -70,15 +73,15 @@ def _why_not_now(context: Context, ordinal: int | None, begun: Operation | None)
 
 def _risk_of_choice(context: Context, ordinal: int, *, was_given_up: bool) -> str:
     """Why another member that answers may be the better one to recover from; empty if there is none."""
-    applied = _applied(context)
+    applied = _applied_indexes(context)
     pod = context.observed.pod(ordinal)
-    ahead = [n for n, index in applied.items() if index > applied.get(ordinal, -1)]
-    if not ahead:
+    members_ahead = [n for n, index in applied.items() if index > applied.get(ordinal, -1)]
+    if not members_ahead:
         return ""
-    advice = [how_to_keep_volume(context, n) for n in ahead if _loses_volume(context, n)]
+    advice = [how_to_keep_volume(context, n) for n in members_ahead if _loses_volume(context, n)]
     if ordinal in applied:
         problem = "it could lose writes"
-        others = ", ".join(map(context.pod_name, ahead))
+        others = ", ".join(map(context.pod_name, members_ahead))
         advice.append(
             f"To recover from this member anyway, switch off the nodes of {others}, and ask again. Don't do "
             "that if this member runs on one of these nodes"
@@ -106,7 +109,7 @@ def _best_survivor(context: Context) -> int | None:
     # Pods that were just stopped or scaled down may be on their way back.
     if context.unavailable_s < START_S or _fixed_choice(context) is not None:
         return None
-    applied = _applied(context)
+    applied = _applied_indexes(context)
     return max(applied, key=lambda n: (applied[n], not _loses_volume(context, n)), default=None)
 
 
@@ -118,7 +121,7 @@ def recovery_advice(context: Context) -> Advice | None:
     best = _best_survivor(context)
     if best is None or _loses_volume(context, best) or _ready_quorum(context):
         return None
-    applied = {context.pod_name(n): index for n, index in _applied(context).items()}
+    applied = {context.pod_name(n): index for n, index in _applied_indexes(context).items()}
     return Advice(recoverFrom=context.pod_name(best), appliedEntries=applied)
 
 
@@ -131,7 +134,7 @@ def lost_quorum(context: Context, reason: Reason, problem: str) -> Verdict:
         return advise(reason, problem)
     if _loses_volume(context, best):
         problem += f". {how_to_keep_volume(context, best)}"
-    if len(_leaderless(context)) >= max(2, quorum_of(len(observed.status.member_ids))):
+    if len(_leaderless_ordinals(context)) >= max(2, quorum_of(len(observed.status.member_ids))):
         problem += (
             ". Enough members are running, but they can't elect a leader. Check that they reach each other "
             "on port 2380: NetworkPolicies, DNS, peer certificates"
@@ -147,14 +150,14 @@ def lost_quorum(context: Context, reason: Reason, problem: str) -> Verdict:
     return advise(reason, f"{problem}. {_applied_text(context)}", remedy)
 
 
-def _leaderless(context: Context) -> set[int]:
-    known, answers = context.observed.status.member_ids, context.observed.statuses
-    return {n for n, status in answers.items() if n in known and status.leader_id is None}
+def _leaderless_ordinals(context: Context) -> set[int]:
+    known_members, answers = context.observed.status.member_ids, context.observed.statuses
+    return {n for n, status in answers.items() if n in known_members and status.leader_id is None}
 
 
-def _applied(context: Context) -> dict[int, int]:
+def _applied_indexes(context: Context) -> dict[int, int]:
     """The applied index of each member that answers without a leader."""
-    return {n: context.observed.statuses[n].applied_index for n in sorted(_leaderless(context))}
+    return {n: context.observed.statuses[n].applied_index for n in sorted(_leaderless_ordinals(context))}
 
 
 def _loses_volume(context: Context, ordinal: int) -> bool:
@@ -164,7 +167,7 @@ def _loses_volume(context: Context, ordinal: int) -> bool:
 
 
 def _applied_text(context: Context) -> str:
-    applied = (f"{index} on {context.pod_name(n)}" for n, index in _applied(context).items())
+    applied = (f"{index} on {context.pod_name(n)}" for n, index in _applied_indexes(context).items())
     return f"Applied log entries: {', '.join(applied)}"
 
 
@@ -177,10 +180,12 @@ def how_to_keep_volume(context: Context, ordinal: int) -> str:
 
 def _ready_quorum(context: Context) -> str:
     """The names of the ready pods, if they form a quorum that perhaps only the operator can't reach."""
-    known = context.observed.status.member_ids
-    ready = [pod.name for pod in context.observed.pods if pod.ordinal in known and _is_ready(pod)]
+    known_members = context.observed.status.member_ids
+    ready = [pod.name for pod in context.observed.pods if pod.ordinal in known_members and _is_ready(pod)]
     return (
-        ", ".join(ready) if len(ready) >= quorum_of(len(known)) and not _needs_unknown_voters(context) else ""
+        ", ".join(ready)
+        if len(ready) >= quorum_of(len(known_members)) and not _needs_unknown_voters(context)
+        else ""
     )
 
 
@@ -190,29 +195,29 @@ def _needs_unknown_voters(context: Context) -> bool:
     A voter that somebody adds by hand counts for the quorum even if it never starts. A one-member cluster
     then loses its quorum at once, and a three-member cluster after one failure.
     """
-    known = context.observed.status.member_ids
-    leaderless = _leaderless(context)
-    ready = {pod.ordinal for pod in context.observed.pods if pod.ordinal in known and _is_ready(pod)}
+    known_members = context.observed.status.member_ids
+    leaderless = _leaderless_ordinals(context)
+    ready = {pod.ordinal for pod in context.observed.pods if pod.ordinal in known_members and _is_ready(pod)}
     # If three or more members are known and all answer, the network between them is at fault.
-    return bool(leaderless) and ready <= leaderless and len(leaderless) < max(len(known), 3)
+    return bool(leaderless) and ready <= leaderless and len(leaderless) < max(len(known_members), 3)
 
 
-def _can_choose_again(context: Context, begun: Operation) -> bool:
+def _can_choose_again(context: Context, recovery: Operation) -> bool:
     """Whether the chosen member can't serve, so that the user may start the recovery again."""
-    if begun.step is Step.RESTART_POD:
+    if recovery.step is Step.RESTART_POD:
         return len(context.observed.status.member_ids) == 1 and _needs_unknown_voters(context)
-    pod = context.observed.pod(begun.ordinal)
+    pod = context.observed.pod(recovery.ordinal)
     is_down = pod is None or pod.is_node_lost or not pod.is_running
-    if begun.step in (Step.START_POD, Step.DISCARD_VOLUME):
-        return is_down or _needs_unknown_voters(context) or has_lost_volume(context, begun)
+    if recovery.step in (Step.START_POD, Step.DISCARD_VOLUME):
+        return is_down or _needs_unknown_voters(context) or has_lost_volume(context, recovery)
     is_waiting = pod_of_deleted_claim(context.observed, context.view) is not None
-    return (is_down and is_waiting) or has_lost_volume(context, begun)
+    return (is_down and is_waiting) or has_lost_volume(context, recovery)
 
 
-def has_lost_volume(context: Context, begun: Operation) -> bool:
+def has_lost_volume(context: Context, recovery: Operation) -> bool:
     """Whether the chosen member's claim was deleted or recreated since the recovery began."""
-    claim = context.observed.claim(begun.ordinal)
-    return claim is None or claim.is_terminating or claim.created_s > begun.started_s
+    claim = context.observed.claim(recovery.ordinal)
+    return claim is None or claim.is_terminating or claim.created_s > recovery.started_s
 
 
 def _is_ready(pod: ObservedPod) -> bool:

@@ -51,7 +51,7 @@ def forced_member(observed: Observed) -> str:
     ):
         return ""
     if operation.step in (Step.REQUESTED, Step.STOP_POD):
-        # If the user chose again, keep the old flag. Without it, members that were given up could start.
+        # If the user chose again, keep the old flag. Without it, abandoned members could start.
         return observed.workload.forced_member if observed.workload else ""
     return pod_name(observed.name, operation.ordinal)
 
@@ -71,16 +71,16 @@ def delete_pods_of_other_steps(context: Context) -> Decision | None:
     Such pods remain if somebody scales the StatefulSet, removes labels, or runs `kubectl rollout undo`.
     """
     observed = context.observed
-    wanted = forced_member(context.observed)
-    if observed.workload is None or observed.workload.forced_member != wanted:
+    chosen_member = forced_member(context.observed)
+    if observed.workload is None or observed.workload.forced_member != chosen_member:
         return None
-    others = (claim for claim in context.own_claims if context.pod_name(claim.ordinal) != wanted)
-    if wanted and not all(claim.forced_member for claim in others):
-        return None  # nobody has given up these members, so they may still restore the quorum
+    others = (claim for claim in context.own_claims if context.pod_name(claim.ordinal) != chosen_member)
+    if chosen_member and not all(claim.forced_member for claim in others):
+        return None  # these members aren't abandoned yet, so they may still restore the quorum
     # The chosen member comes last, so that it doesn't continue alone while others run.
-    for pod in sorted(observed.pods, key=lambda pod: pod.name == wanted):
-        if pod.forced_member != wanted and _may_restart(context, pod):
-            why = "a recovery needs other flags" if wanted else "it still has the flags of a recovery"
+    for pod in sorted(observed.pods, key=lambda pod: pod.name == chosen_member):
+        if pod.forced_member != chosen_member and _may_restart(context, pod):
+            why = "a recovery needs other flags" if chosen_member else "it still has the flags of a recovery"
             action = DeletePod(name=pod.name, uid=pod.uid, why=why)
             return act(action, f"restarting {pod.name}", reason=_REASON)
     return None
@@ -105,17 +105,18 @@ def recover(context: Context) -> Decision:
         return wait("waiting for the StatefulSet", reason=_REASON)
     if operation.step is not Step.RESTART_POD:
         if _has_quorum_of_several(context.view.membership):
-            ending = _mark_former(context, "") or _end("a quorum answers, so no member is given up")
+            ending = _mark_abandoned_claims(context, "") or _step_done(
+                "a quorum answers, so no member is given up"
+            )
             return replace(ending, operation=None)
         if has_lost_volume(context, operation):
             return _keep_other_volumes(context, operation.ordinal)
-    # If the status has an unexpected step, begin with the first. A later step could start members that were
-    # given up.
+    # If the status has an unexpected step, begin with the first. A later step could start abandoned members.
     step = operation.step if operation.step in _PHASES else Step.STOP_POD
-    take_step, following, result = _PHASES[step]
-    if decision := take_step(context, _at(context, step)):
-        return replace(decision, operation=_at(context, step))
-    return replace(_end(result), operation=_at(context, following) if following else None)
+    take_step, next_step, result = _PHASES[step]
+    if decision := take_step(context, _operation_at(context, step)):
+        return replace(decision, operation=_operation_at(context, step))
+    return replace(_step_done(result), operation=_operation_at(context, next_step) if next_step else None)
 
 
 def _keep_other_volumes(context: Context, chosen: int) -> Decision:
@@ -128,12 +129,12 @@ def _keep_other_volumes(context: Context, chosen: int) -> Decision:
     return wait(f"the recovery has stopped. {problem}", *remedies, reason=Reason.VOLUMES_MISSING)
 
 
-def _at(context: Context, step: Step) -> Operation:
+def _operation_at(context: Context, step: Step) -> Operation:
     assert context.operation is not None
     return continue_operation(context, OperationType.RECOVER, context.operation.ordinal, step)
 
 
-def _end(message: str) -> Decision:
+def _step_done(message: str) -> Decision:
     return replace(wait(message, reason=_REASON), requeue_after_s=REQUEUE_ACTED_S)
 
 
@@ -144,7 +145,7 @@ def _stop_all(context: Context, operation: Operation) -> Decision | None:
         remedy = by_deleting(context.observed, purpose, f"pod {pod.name}{force}", Outcome.MAY_LOSE_WRITES)
         problem = f"the recovery waits. {how_to_keep_volume(context, pod.ordinal)}"
         return wait(problem, remedy, reason=Reason.TERMINATING)
-    return _STEPS.run_only(context, 0) or _mark_former(context, context.pod_name(operation.ordinal))
+    return _STEPS.run_only(context, 0) or _mark_abandoned_claims(context, context.pod_name(operation.ordinal))
 
 
 def _start(context: Context, ordinal: int) -> Decision | None:
@@ -153,7 +154,7 @@ def _start(context: Context, ordinal: int) -> Decision | None:
     return _STEPS.scale(context, max(context.observed.workload.replicas, ordinal + 1))
 
 
-def _mark_former(context: Context, chosen: str) -> Decision | None:
+def _mark_abandoned_claims(context: Context, chosen: str) -> Decision | None:
     """Write the chosen member's name on all other volumes. An empty name clears the marks."""
     for claim in presumed_claims(context.observed):
         mark = "" if context.pod_name(claim.ordinal) == chosen else chosen
@@ -171,8 +172,8 @@ def _continue_alone(context: Context, operation: Operation) -> Decision | None:
     observed = context.observed
     ordinal = operation.ordinal
     view = context.view
-    if started := _start(context, ordinal):
-        return started
+    if scaling := _start(context, ordinal):
+        return scaling
     if len(view.voter_ids) == 1 and ordinal in view.by_ordinal:
         return None
     problem = observed.obstacle(ordinal).rstrip(".")
@@ -195,8 +196,8 @@ def _free_node(context: Context, operation: Operation) -> Action | None:
         return None  # it hasn't helped
     why = f"it has no member, and may keep {chosen.name} from being scheduled"
     for pod in observed.pods:
-        is_placed = pod.waiting_reason != "Unschedulable" and not pod.is_terminating
-        if not is_placed or pod.ordinal in observed.statuses:
+        is_scheduled = pod.waiting_reason != "Unschedulable" and not pod.is_terminating
+        if not is_scheduled or pod.ordinal in observed.statuses:
             continue
         if context.now_s - pod.created_s < _SCHEDULER_BACKOFF_S:
             continue
@@ -223,17 +224,19 @@ def _eviction(context: Context, step: Step, pod: ObservedPod, why: str) -> Actio
     return deletion if claim.is_terminating else deletion_of(claim, why)
 
 
-def _discard_former(context: Context, operation: Operation) -> Decision | None:
+def _discard_abandoned_claims(context: Context, operation: Operation) -> Decision | None:
     others = [claim for claim in presumed_claims(context.observed) if claim.ordinal != operation.ordinal]
     others.sort(key=lambda claim: bool(claim.forced_member))  # delete the marked volumes last
-    if copies := with_data(context, others):
-        return _continue_alone(context, operation) or _STEPS.discard(context, operation.ordinal, copies)
+    if claims_with_data := with_data(context, others):
+        return _continue_alone(context, operation) or _STEPS.discard(
+            context, operation.ordinal, claims_with_data
+        )
     return _STEPS.run_only(context, 0) or _STEPS.discard(context, operation.ordinal, others)
 
 
 def _serve_again(context: Context, operation: Operation) -> Decision | None:
-    if started := _start(context, operation.ordinal):
-        return started
+    if scaling := _start(context, operation.ordinal):
+        return scaling
     member = context.view.by_ordinal.get(operation.ordinal)
     if member is not None and member.id in context.view.healthy_ids:
         return None
@@ -245,7 +248,7 @@ def _serve_again(context: Context, operation: Operation) -> Decision | None:
 _PHASES: Final[dict[Step, tuple[Callable[[Context, Operation], Decision | None], Step | None, str]]] = {
     Step.STOP_POD: (_stop_all, Step.START_POD, "no member runs"),
     Step.START_POD: (_continue_alone, Step.DISCARD_VOLUME, "the chosen member is the only one now"),
-    Step.DISCARD_VOLUME: (_discard_former, Step.RESTART_POD, "no other member can start"),
+    Step.DISCARD_VOLUME: (_discard_abandoned_claims, Step.RESTART_POD, "no other member can start"),
     Step.RESTART_POD: (_serve_again, None, "the chosen member serves"),
 }
 """For each step: its rule, the next step, and what holds when the rule has nothing left to do."""

@@ -53,16 +53,16 @@ def refusal(context: Context, text: str) -> str:
 
 def _why_not_now(context: Context, request: RestoreRequest) -> str:
     spec, observed, view = context.spec, context.observed, context.view
-    left_s = from_timestamp(request.expires) - context.now_s
-    everyone = set(range(spec.replicas))
+    expires_in_s = from_timestamp(request.expires) - context.now_s
+    all_ordinals = set(range(spec.replicas))
     serving = {
         n for n, member in view.by_ordinal.items() if member.id in view.healthy_ids and not member.is_learner
     }
-    stored = {claim.ordinal for claim in context.own_claims if not claim.is_terminating}
+    with_volume = {claim.ordinal for claim in context.own_claims if not claim.is_terminating}
     problems = {
         "it names another cluster ID": request.cluster_id != hex_id(observed.status.cluster_id or 0),
-        f"it has expired at {request.expires}": left_s < 0,
-        "it must expire within a day": left_s > _MAX_VALIDITY_S,
+        f"it has expired at {request.expires}": expires_in_s < 0,
+        "it must expire within a day": expires_in_s > _MAX_VALIDITY_S,
         "the cluster has no spec.backup": spec.backup is None,
         "the cluster follows another one: promote it first": is_following(spec.follow, observed.status),
         "the cluster has spec.follow": spec.follow is not None,
@@ -74,7 +74,7 @@ def _why_not_now(context: Context, request: RestoreRequest) -> str:
         "another change is under way": context.operation is not None
         or (context.upgrade is not None and not context.upgrade.has_failed),
         "all members must be healthy, so that their state can be saved. Replace or recover them first": (
-            not (serving == everyone <= stored and len(view.member_ids) == spec.replicas)
+            not (serving == all_ordinals <= with_volume and len(view.member_ids) == spec.replicas)
         ),
     }
     return next((problem for problem, holds in problems.items() if holds), "")
@@ -98,12 +98,16 @@ def _why_impossible(context: Context, request: RestoreRequest) -> str:
 
 def has_lost_volumes(context: Context) -> bool:
     """Whether `backup.autoRestore` applies to a cluster that was already bootstrapped."""
-    spec, observed, last = context.spec, context.observed, context.observed.last_restore
+    spec, observed, last_restore = context.spec, context.observed, context.observed.last_restore
     if spec.backup is None or not spec.backup.has_auto_restore:
         return False
     if is_following(spec.follow, observed.status):
         return False  # it would take writes while its source does too
-    if last is not None and last.phase is Phase.FAILED and last.result.get("code") == Failure.HAS_DATA:
+    if (
+        last_restore is not None
+        and last_restore.phase is Phase.FAILED
+        and last_restore.result.get("code") == Failure.HAS_DATA
+    ):
         return False
     return context.own_claims == observed.claims and _seems_empty(context, observed.claims)
 
@@ -115,23 +119,27 @@ def report_lost_volumes(context: Context) -> Decision | None:
     annotations looks new too.
     """
     spec, observed = context.spec, context.observed
-    used = [claim for claim in observed.claims if not _is_left_over(context, claim)]
-    has_first = observed.claim(0) in used or _has_exited(observed.pod(0), ExitCode.DATA_DAMAGED)
-    if not (has_first and _seems_empty(context, used)):
+    usable_claims = [claim for claim in observed.claims if not _is_unusable(context, claim)]
+    has_first = observed.claim(0) in usable_claims or _has_exited(observed.pod(0), ExitCode.DATA_DAMAGED)
+    if not (has_first and _seems_empty(context, usable_claims)):
         return None
-    is_proven = all(_is_empty(context, claim) for claim in used)
+    is_proven = all(_is_empty(context, claim) for claim in usable_claims)
     if is_following(spec.follow, observed.status):
-        return _advise_standby(context, is_proven=is_proven and len(used) == len(observed.claims))
-    return (_advise_label(context, used) or _advise_new_start(context, used)) if is_proven else None
+        return _advise_standby(context, is_proven=is_proven and len(usable_claims) == len(observed.claims))
+    return (
+        (_advise_label(context, usable_claims) or _advise_new_start(context, usable_claims))
+        if is_proven
+        else None
+    )
 
 
-def _advise_label(context: Context, used: Sequence[ObservedClaim]) -> Decision | None:
+def _advise_label(context: Context, usable_claims: Sequence[ObservedClaim]) -> Decision | None:
     observed = context.observed
-    marked = (claim.cluster_id for claim in context.own_claims)
-    ids = {observed.status.cluster_id, parse_id(former_id(observed)), *marked} - {None}
+    ids_on_claims = (claim.cluster_id for claim in context.own_claims)
+    ids = {observed.status.cluster_id, parse_id(former_id(observed)), *ids_on_claims} - {None}
     for claim in observed.claims:
         may_be_own = claim.cluster_id in ids if ids else claim.cluster_id is not None
-        if claim not in used and context.volume(claim).owner is Owner.UNKNOWN and may_be_own:
+        if claim not in usable_claims and context.volume(claim).owner is Owner.UNKNOWN and may_be_own:
             problem = f"{claim.name} may still have the data, but it has lost its label"
             label = f"kubectl label pvc {claim.name} {LABEL_CLUSTER_UID}={observed.uid}"
             remedy = Remedy("To start its member", f"{label} -n {observed.namespace}")
@@ -139,15 +147,17 @@ def _advise_label(context: Context, used: Sequence[ObservedClaim]) -> Decision |
     return None
 
 
-def _advise_new_start(context: Context, used: Sequence[ObservedClaim]) -> Decision:
+def _advise_new_start(context: Context, usable_claims: Sequence[ObservedClaim]) -> Decision:
     spec, observed = context.spec, context.observed
     problem = "the members' volumes are empty or unusable, so there is no member to recover from"
-    if others := ", ".join(claim.name for claim in observed.claims if claim not in used):
+    if others := ", ".join(claim.name for claim in observed.claims if claim not in usable_claims):
         problem += f". No member can start on {others}. The following deletes any data that is left there"
-    in_the_way = [claim for claim in observed.claims if claim not in used or claim not in context.own_claims]
+    blocking_claims = [
+        claim for claim in observed.claims if claim not in usable_claims or claim not in context.own_claims
+    ]
     # A cluster without an ID may never have served, so perhaps it has no backup.
-    if spec.backup and observed.status.cluster_id and (in_the_way or not spec.backup.has_auto_restore):
-        remedy = _by_restoring(context, in_the_way)
+    if spec.backup and observed.status.cluster_id and (blocking_claims or not spec.backup.has_auto_restore):
+        remedy = _by_restoring(context, blocking_claims)
     else:
         problem += ". If you have a snapshot, restore it into a new cluster"
         remedy = by_recreating(observed, *fresh_start(spec))
@@ -157,10 +167,10 @@ def _advise_new_start(context: Context, used: Sequence[ObservedClaim]) -> Decisi
 def _by_restoring(context: Context, others: Sequence[ObservedClaim]) -> Remedy:
     """The remedy that deletes the claims ``others`` and turns on `autoRestore`.
 
-    That begins only once all volumes are the cluster's own, and empty.
+    The automatic restore begins only once all volumes are the cluster's own, and empty.
     """
     spec, observed = context.spec, context.observed
-    unset = {name: None for name, used in (("bootstrap", spec.restore), ("follow", spec.follow)) if used}
+    unset = {name: None for name, is_set in (("bootstrap", spec.restore), ("follow", spec.follow)) if is_set}
     patch = {"backup": {"autoRestore": True}, **unset}
     remedy = by_patch(observed, "To restore the newest backup", patch, Outcome.RESTORES_BACKUP)
     if not others:
@@ -179,11 +189,13 @@ def _advise_standby(context: Context, *, is_proven: bool) -> Decision:
     )
     if not is_proven or follow is None or follow.promote is not None:
         return wait(problem, reason=Reason.VOLUMES_MISSING)
-    again = by_recreating(context.observed, "Or, to copy the source under this name", Outcome.COPIES_SOURCE)
-    return wait(problem, again, reason=Reason.VOLUMES_MISSING)
+    recreate = by_recreating(
+        context.observed, "Or, to copy the source under this name", Outcome.COPIES_SOURCE
+    )
+    return wait(problem, recreate, reason=Reason.VOLUMES_MISSING)
 
 
-def _is_left_over(context: Context, claim: ObservedClaim) -> bool:
+def _is_unusable(context: Context, claim: ObservedClaim) -> bool:
     """Whether the volume is damaged, is a removed member's, or never gets a pod for lack of its label."""
     pod = context.observed.pod(claim.ordinal)
     workload = context.observed.workload
