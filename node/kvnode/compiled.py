@@ -50,15 +50,15 @@ def use_compiled() -> None:
         text = (directory / "sources.json").read_bytes()
         import json  # imported late, because every client imports this module
 
-        listed = json.loads(text)
-        stamps = listed.get("stamps", {})
+        manifest = json.loads(text)
+        stamps = manifest.get("stamps", {})
         if not all(
-            _is_unchanged(name, digest, stamps.get(name)) for name, digest in listed["sources"].items()
+            _is_unchanged(name, digest, stamps.get(name)) for name, digest in manifest["sources"].items()
         ):
             return
     except OSError:
         return
-    sys.meta_path.insert(0, _Finder({name: directory / file for name, file in listed["files"].items()}))
+    sys.meta_path.insert(0, _Finder({name: directory / file for name, file in manifest["files"].items()}))
 
 
 def _is_unchanged(name: str, digest: str, stamp: list[int] | None) -> bool:

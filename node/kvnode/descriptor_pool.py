@@ -32,21 +32,21 @@ def choose_pool() -> DescriptorPool:
 
 
 def _divert_later_clients(default: DescriptorPool) -> None:
-    """Give another etcd client a pool of its own when the default pool refuses its files.
+    """Give another etcd client a separate pool when the default pool refuses its files.
 
     protobuf has no hook for this, so we wrap the method that generated code calls.  Calls that succeed stay
     as they are, and so do the errors of all other files.
     """
     add: Any = type(default).AddSerializedFile
-    spare = DescriptorPool()
-    diverted: set[str] = set()
+    separate_pool = DescriptorPool()
+    diverted_files: set[str] = set()
 
     def copy(name: str) -> None:
-        if not _has(spare.FindFileByName, name):
+        if not _has(separate_pool.FindFileByName, name):
             file = default.FindFileByName(name)
             for dependency in file.dependencies:
                 copy(dependency.name)
-            add(spare, file.serialized_pb)
+            add(separate_pool, file.serialized_pb)
 
     def add_or_divert(pool: DescriptorPool, serialized: bytes) -> Any:
         try:
@@ -57,12 +57,12 @@ def _divert_later_clients(default: DescriptorPool) -> None:
             from google.protobuf.descriptor_pb2 import FileDescriptorProto  # slow to import
 
             file = FileDescriptorProto.FromString(serialized)
-            if file.package not in _SHARED_PACKAGES and diverted.isdisjoint(file.dependency):
+            if file.package not in _SHARED_PACKAGES and diverted_files.isdisjoint(file.dependency):
                 raise
         for name in file.dependency:
             copy(name)
-        diverted.add(file.name)
-        return add(spare, serialized)
+        diverted_files.add(file.name)
+        return add(separate_pool, serialized)
 
     with suppress(TypeError):  # the classes of protobuf's former C++ implementation can't be changed
         type(default).AddSerializedFile = add_or_divert  # type: ignore[method-assign, assignment]

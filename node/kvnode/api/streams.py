@@ -1,4 +1,9 @@
-"""Ends long streams when the member loses its leader or stops."""
+"""Ends long-lived streams when the member loses its leader or stops.
+
+A watch on a partitioned or stopping member would wait forever.  So each stream's task is registered here, and
+is cancelled with an error that sends its client to another member.  The ``Gate`` has the checks that every
+call must pass.
+"""
 
 from __future__ import annotations
 
@@ -46,8 +51,9 @@ class Streams:
         #: The task of each open stream, and whether it must end when the leader is lost.
         self._open: dict[asyncio.Task[object], bool] = {}
         #: The streams that end by themselves.
-        self._finite: set[asyncio.Task[object]] = set()
-        self._reasons: dict[asyncio.Task[object], KvError] = {}
+        self._finite_streams: set[asyncio.Task[object]] = set()
+        #: The error that each cancelled stream sends to its client.
+        self._end_errors: dict[asyncio.Task[object], KvError] = {}
         self._turn = this_scheduler().turn
         self._timer: asyncio.TimerHandle | None = None
         self._is_leader_overdue = False
@@ -66,7 +72,7 @@ class Streams:
     ) -> Rpc:
         """Wrap a handler in the checks that all streams share, and let ``Streams`` end its calls.
 
-        A stream that ``is_finite`` ends by itself, like a streamed range (a *list*), so a stopping member
+        A stream that ``is_finite`` ends by itself, like a streamed range, so a stopping member
         lets it finish.  A stream that ``needs_data`` is refused until the member has loaded a snapshot that
         it is receiving, or the cluster has finished copying another cluster.
         """
@@ -80,24 +86,24 @@ class Streams:
             assert task is not None
             self._open[task] = call.metadata.get("hasleader") == "true"
             if is_finite:
-                self._finite.add(task)
+                self._finite_streams.add(task)
             try:
-                # Charge the stream's CPU time to its client.  Lists do that themselves, by key.
+                # Charge the stream's CPU time to its client.  Streamed ranges do that themselves, by key.
                 await (
                     handler(call)
                     if is_finite
                     else self._gate.charged(handler(call), self._gate.flow(call).client)
                 )
             except asyncio.CancelledError:
-                reason = self._reasons.pop(task, None)
+                reason = self._end_errors.pop(task, None)
                 if reason is None:
                     raise
                 task.uncancel()
                 raise reason from None
             finally:
                 del self._open[task]
-                self._finite.discard(task)
-                self._reasons.pop(task, None)
+                self._finite_streams.discard(task)
+                self._end_errors.pop(task, None)
 
         kind = "bidi_stream" if takes_stream(descriptor_of(path)) else "server_stream"
         return Rpc(StreamMethod(path, serve, kind), policy)
@@ -135,7 +141,7 @@ class Streams:
 
     def end_long_lived(self) -> None:
         """End the open streams that would last forever."""
-        self._end([task for task in self._open if task not in self._finite], StoppedError())
+        self._end([task for task in self._open if task not in self._finite_streams], StoppedError())
 
     def _check(self, call: Call, *, allowed_on_learner: bool = False, is_finite: bool = False) -> None:
         """Raise ``KvError`` if this member can't serve a new stream."""
@@ -170,7 +176,7 @@ class Streams:
             if turn.is_over():
                 turn.postpone(partial(self._end, tasks[position:], error))
                 return
-            if task in self._open and task not in self._reasons:
+            if task in self._open and task not in self._end_errors:
                 turn.charge(CANCEL_S)
-                self._reasons[task] = error
+                self._end_errors[task] = error
                 task.cancel()

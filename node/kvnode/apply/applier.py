@@ -1,11 +1,11 @@
 """Applies batches of committed entries to the state, and returns responses and events.
 
-The state depends only on the entries and the state before them, so all members reach the same one.  What
-concerns only this member (which responses to build, when to stop) never changes the state.  The records and
+The state depends only on the entries and the state before them, so all members reach the same one.  This
+member's local choices (which responses to build, when to stop) never change the state.  The records and
 the applied index go into one write batch: after a crash the log is replayed from exactly that index.
 
 Every command of an entry is either applied or refused, and all members decide alike.  Only two kinds of
-errors leave this module: those of the storage, which stop the member, and ``BrokenCommandError``.
+errors leave this module: storage errors, which stop the member, and ``BrokenCommandError``.
 
 Long work is a generator of *steps*, between which the event loop runs (``base.steps``).  FOLLOW commands
 replicate another cluster into this one (``following``).
@@ -165,9 +165,9 @@ class Applier:
         self.conf_state: ConfState = self.membership.conf_state
         #: The entry that is being applied, and the rest of its current command if that takes several steps.
         self._index: Index = applied.index
-        self._unfinished: Steps[ApplyResult | None] | None = None
+        self._unfinished_steps: Steps[ApplyResult | None] | None = None
         #: The call that a thread must make before that command's second step, if any.
-        self._first_work: Step = None
+        self._pending_thread_call: Step = None
         #: When the current step should end, and whether that time has passed.
         self._step_until_s = 0.0
         self._is_step_over = False
@@ -184,7 +184,7 @@ class Applier:
             cluster=self._cluster,
             following=self.following,
             history=self.history,
-            in_steps=self._in_steps,
+            in_steps=self._run_first_step,
         )
         self._history_commands = HistoryCommands(
             self.history, self.store, self.auth, self.following, self.membership.cluster_id
@@ -279,26 +279,26 @@ class Applier:
                 except _FATAL:
                     raise
                 except Exception as error:
-                    raise self._broken(0, len(entry.data), error) from error
+                    raise self._broken_command_error(0, len(entry.data), error) from error
                 results.extend(answers)
             elif entry.data:
                 batch.begin_entry(index, entry.data)
-                position = self._commands(entry.data, 0, results)
+                position = self._apply_commands(entry.data, 0, results)
                 while position < len(entry.data) or self._is_step_over:
-                    if self._unfinished is not None:
+                    if self._unfinished_steps is not None:
                         position = yield from self._finish_command(entry.data, position, results)
                     else:
                         yield from self._pause()
-                    position = self._commands(entry.data, position, results)
-                saving = self.quotas.save_if_due(batch) if self.quotas.is_on else None
-                if saving is not None:
-                    yield from saving
+                    position = self._apply_commands(entry.data, position, results)
+                save_steps = self.quotas.save_if_due(batch) if self.quotas.is_on else None
+                if save_steps is not None:
+                    yield from save_steps
             if index % CHECKPOINT_ENTRIES == 0:
                 # Record the rolling hash at fixed indexes, where members can compare it.
                 store.checkpoint(index)
         # The remaining tombstones of a large deletion must be written before the batch.
-        if ahead := store.write_ahead(is_last=True):
-            yield from self._pause(ahead)
+        if write_tombstones := store.write_ahead(is_last=True):
+            yield from self._pause(write_tombstones)
         changes = store.complete(index, term)
         if len(batch) > LARGE_BATCH or store.batch_bytes > LARGE_BATCH_BYTES:
             yield from self._pause(partial(self.engine.write, batch, sync=sync))
@@ -324,14 +324,14 @@ class Applier:
 
     def _finish_command(self, data: bytes, start: int, results: list[tuple[int, ApplyResult]]) -> Steps[int]:
         """Go on with the unfinished command at ``start``.  Return where the next one begins."""
-        steps, self._unfinished = self._unfinished, None
+        steps, self._unfinished_steps = self._unfinished_steps, None
         assert steps is not None
         operations = self.store.operations
         kind, request_id, length = COMMAND_HEADER.unpack_from(data, start)
         stop: int = start + COMMAND_HEADER.size + length
         begun_s = operations.clock()
         result: ApplyResult | None = None
-        work, self._first_work = self._first_work, None
+        work, self._pending_thread_call = self._pending_thread_call, None
         while True:
             yield from self._pause(work)
             try:
@@ -342,7 +342,7 @@ class Applier:
             except _FATAL:
                 raise
             except Exception as error:
-                raise self._broken(start, stop, error) from error
+                raise self._broken_command_error(start, stop, error) from error
             operations.stopwatch.count_step(request_id)
         operations.stopwatch.count_step(request_id)
         if result is not None and self.is_local(request_id):
@@ -359,21 +359,21 @@ class Applier:
         self._step_until_s = self.store.operations.clock() + STEP_S
         self._is_step_over = False
 
-    def _in_steps(self, steps: Steps[ApplyResult | None]) -> ApplyResult | None:
+    def _run_first_step(self, steps: Steps[ApplyResult | None]) -> ApplyResult | None:
         """Run a command's first step.  Most commands end there; ``_finish_command`` continues the others."""
         try:
-            self._first_work = next(steps)
+            self._pending_thread_call = next(steps)
         except StopIteration as done:
             result: ApplyResult | None = done.value
             return result
-        self._unfinished = steps
+        self._unfinished_steps = steps
         return None
 
-    def _commands(self, data: bytes, position: int, results: list[tuple[int, ApplyResult]]) -> int:
+    def _apply_commands(self, data: bytes, position: int, results: list[tuple[int, ApplyResult]]) -> int:
         """Apply an entry's commands from ``position`` on.
 
         Returns the offset at which to continue.  That is the end of the entry, unless the step's time is up
-        or the command at that offset is now ``_unfinished``.
+        or the command at that offset needs more steps.
         """
         # decode_commands inlined, as this loop runs for every write on every member.
         handlers = self._handlers
@@ -406,15 +406,15 @@ class Applier:
                 result = handler(data[start:position], wants_answer)
             except KvError as error:
                 if self.store.has_changes:  # too late to refuse the command
-                    raise self._broken(start - header_size, position, error) from error
+                    raise self._broken_command_error(start - header_size, position, error) from error
                 result = error.without_frames()
             except _FATAL:
                 raise
             except Exception as error:
-                raise self._broken(start - header_size, position, error) from error
+                raise self._broken_command_error(start - header_size, position, error) from error
             ended_s = clock()
             operations.stopwatch.count(request_id, wants_answer, length, ended_s - begun_s)
-            if self._unfinished is not None:
+            if self._unfinished_steps is not None:
                 return start - header_size
             if wants_answer and result is not None:
                 results.append((request_id, result))
@@ -429,17 +429,17 @@ class Applier:
             begun_s = ended_s
         return end
 
-    def _broken(self, start: int, stop: int, cause: Exception) -> BrokenCommandError:
+    def _broken_command_error(self, start: int, stop: int, cause: Exception) -> BrokenCommandError:
         fault = BrokenCommandError(self._index, start, stop)
         fault.__cause__ = cause  # code compiled by mypyc loses it in "raise from"
         return fault
 
     def _follow(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         self._has_follow_command = self.has_applied_follow = True
-        return self._in_steps(self._history_commands.follow(payload, self._batch))
+        return self._run_first_step(self._history_commands.follow(payload, self._batch))
 
     def _change_quotas(self, handler: QuotaHandler, payload: bytes, wants_answer: bool) -> ApplyResult | None:
-        return self._in_steps(handler(payload, self._batch))
+        return self._run_first_step(handler(payload, self._batch))
 
     def _replace_users(self, source: AuthStore) -> None:
         auth_revision = self.auth.revision
@@ -450,11 +450,11 @@ class Applier:
     def _gate(
         self, kind: int, handler: Callable[[bytes, bool], ApplyResult | None]
     ) -> Callable[[bytes, bool], ApplyResult | None]:
-        """Wrap a handler in ``_if_allowed`` if its command needs a feature level or changes users."""
+        """Wrap a handler in ``_run_if_allowed`` if its command needs a feature level or changes users."""
         is_gated = kind in COMMAND_LEVELS or kind in CHANGING_USERS
-        return partial(self._if_allowed, kind, handler) if is_gated else handler
+        return partial(self._run_if_allowed, kind, handler) if is_gated else handler
 
-    def _if_allowed(
+    def _run_if_allowed(
         self,
         kind: int,
         handler: Callable[[bytes, bool], ApplyResult | None],

@@ -84,7 +84,7 @@ class AuthCommands:
     """Adds auth to the applier's table of handlers.
 
     While auth is on, the table has guarded handlers: they treat a command without a user as anonymous, and
-    refuse it if it touches data.  While auth is off, it costs nothing.
+    refuse it if it touches data.  While auth is off, the table has the plain handlers, so auth costs nothing.
 
     Commands that only members propose (lease expiries, checkpoints) need no user.  Alarms and compactions
     come from clients too, so members propose their own as the caller ``MEMBER``.  A missing user would not
@@ -111,7 +111,7 @@ class AuthCommands:
         revision: Callable[[], int],
     ) -> None:
         self._auth = auth
-        self._position = position
+        self._entry_index = position
         self._revision = revision
         self._batch: WriteBatch | None = None
         self.events: list[AuthEvent] = []
@@ -142,11 +142,11 @@ class AuthCommands:
             self._checks[kind] = self._check_root
         ungated: dict[int, _Handler] = handlers | admin | {CommandKind.AUTHENTICATE: self._authenticate}
         #: The handlers without permission checks.
-        self._unguarded: Mapping[int, _Handler] = {
+        self._unchecked_handlers: Mapping[int, _Handler] = {
             kind: gate(kind, handler) for kind, handler in ungated.items()
         }
         self._handlers = handlers
-        handlers.update(self._unguarded)
+        handlers.update(self._unchecked_handlers)
         handlers[CommandKind.AS_USER] = self._as_user
         if auth.is_enabled:
             self._guard()
@@ -166,17 +166,18 @@ class AuthCommands:
         if source.is_enabled:
             self._guard()
         elif auth.is_enabled:
-            self._handlers.update(self._unguarded)
+            self._handlers.update(self._unchecked_handlers)
             self.events.append(AuthDisabled())
-        auth.replace(source, self._writes)
+        auth.replace(source, self._open_batch)
 
     # Permission checks.
 
     def _guard(self) -> None:
+        """Replace the handlers that need a permission with handlers that check it."""
         for kind in self._checks:
-            self._handlers[kind] = self._guarded(kind, self._unguarded[kind])
+            self._handlers[kind] = self._with_permission_check(kind, self._unchecked_handlers[kind])
 
-    def _guarded(self, kind: int, handler: _Handler) -> _Handler:
+    def _with_permission_check(self, kind: int, handler: _Handler) -> _Handler:
         def refuse_or_handle(payload: bytes, wants_answer: bool) -> _Result:
             self._checks[kind](ANONYMOUS, payload)
             return handler(payload, wants_answer)
@@ -189,7 +190,7 @@ class AuthCommands:
 
     def _as_user(self, payload: bytes, wants_answer: bool) -> _Result:
         caller, kind, inner = decode_as_user(payload)
-        handler = self._unguarded.get(kind)
+        handler = self._unchecked_handlers.get(kind)
         if handler is None:
             raise MalformedCommandError(f"a command of kind {kind} on behalf of a user")
         if self._auth.is_enabled and caller != MEMBER:
@@ -202,14 +203,14 @@ class AuthCommands:
 
     def _enable(self, payload: bytes, wants_answer: bool) -> _Result:
         parse(pb.AuthEnableRequest, payload)
-        self._auth.enable(self._writes)
+        self._auth.enable(self._open_batch)
         self._guard()
         return self._answer(pb.AuthEnableResponse(), wants_answer)
 
     def _disable(self, payload: bytes, wants_answer: bool) -> _Result:
         parse(pb.AuthDisableRequest, payload)
-        if self._auth.disable(self._writes):
-            self._handlers.update(self._unguarded)
+        if self._auth.disable(self._open_batch):
+            self._handlers.update(self._unchecked_handlers)
             self.events.append(AuthDisabled())
         return self._answer(pb.AuthDisableResponse(), wants_answer)
 
@@ -222,7 +223,7 @@ class AuthCommands:
             raise AuthFailedError
         # The entry's index makes the token unique.  It also tells other members which entry they must have
         # applied to know the token.
-        token = f"{token_prefix}.{self._position()}" if token_prefix else ""
+        token = f"{token_prefix}.{self._entry_index()}" if token_prefix else ""
         if token:
             self.events.append(TokenAssigned(name, token, user.password_id()))
         return self._answer(pb.AuthenticateResponse(token=token), wants_answer)
@@ -230,39 +231,41 @@ class AuthCommands:
     def _user_add(self, payload: bytes, wants_answer: bool) -> _Result:
         request = parse(pb.AuthUserAddRequest, payload)
         has_no_password = request.options.no_password
-        password_hash = b"" if has_no_password else _hash_of(request.hashedPassword)
+        password_hash = b"" if has_no_password else _decode_password_hash(request.hashedPassword)
         user = User(request.name, password_hash, has_no_password=has_no_password)
-        self._auth.add_user(user, self._writes)
+        self._auth.add_user(user, self._open_batch)
         return self._answer(pb.AuthUserAddResponse(), wants_answer)
 
     def _user_delete(self, payload: bytes, wants_answer: bool) -> _Result:
         name = parse(pb.AuthUserDeleteRequest, payload).name
-        self._auth.delete_user(name, self._writes)
+        self._auth.delete_user(name, self._open_batch)
         self.events.append(UserInvalidated(name, is_deleted=True))
         return self._answer(pb.AuthUserDeleteResponse(), wants_answer)
 
     def _user_change_password(self, payload: bytes, wants_answer: bool) -> _Result:
         request = parse(pb.AuthUserChangePasswordRequest, payload)
-        self._auth.change_password(request.name, _hash_of(request.hashedPassword), self._writes)
+        self._auth.change_password(
+            request.name, _decode_password_hash(request.hashedPassword), self._open_batch
+        )
         self.events.append(UserInvalidated(request.name))
         return self._answer(pb.AuthUserChangePasswordResponse(), wants_answer)
 
     def _user_grant_role(self, payload: bytes, wants_answer: bool) -> _Result:
         request = parse(pb.AuthUserGrantRoleRequest, payload)
-        self._auth.grant_role(request.user, request.role, self._writes)
+        self._auth.grant_role(request.user, request.role, self._open_batch)
         return self._answer(pb.AuthUserGrantRoleResponse(), wants_answer)
 
     def _user_revoke_role(self, payload: bytes, wants_answer: bool) -> _Result:
         request = parse(pb.AuthUserRevokeRoleRequest, payload)
-        self._auth.revoke_role(request.name, request.role, self._writes)
+        self._auth.revoke_role(request.name, request.role, self._open_batch)
         return self._answer(pb.AuthUserRevokeRoleResponse(), wants_answer)
 
     def _role_add(self, payload: bytes, wants_answer: bool) -> _Result:
-        self._auth.add_role(parse(pb.AuthRoleAddRequest, payload).name, self._writes)
+        self._auth.add_role(parse(pb.AuthRoleAddRequest, payload).name, self._open_batch)
         return self._answer(pb.AuthRoleAddResponse(), wants_answer)
 
     def _role_delete(self, payload: bytes, wants_answer: bool) -> _Result:
-        self._auth.delete_role(parse(pb.AuthRoleDeleteRequest, payload).role, self._writes)
+        self._auth.delete_role(parse(pb.AuthRoleDeleteRequest, payload).role, self._open_batch)
         return self._answer(pb.AuthRoleDeleteResponse(), wants_answer)
 
     def _role_grant_permission(self, payload: bytes, wants_answer: bool) -> _Result:
@@ -270,16 +273,16 @@ class AuthCommands:
         if not request.HasField("perm"):
             raise PermissionNotGivenError
         permission = Permission(request.perm.key, request.perm.range_end, request.perm.permType)
-        self._auth.grant_permission(request.name, permission, self._writes)
+        self._auth.grant_permission(request.name, permission, self._open_batch)
         return self._answer(pb.AuthRoleGrantPermissionResponse(), wants_answer)
 
     def _role_revoke_permission(self, payload: bytes, wants_answer: bool) -> _Result:
         request = parse(pb.AuthRoleRevokePermissionRequest, payload)
-        self._auth.revoke_permission(request.role, request.key, request.range_end, self._writes)
+        self._auth.revoke_permission(request.role, request.key, request.range_end, self._open_batch)
         return self._answer(pb.AuthRoleRevokePermissionResponse(), wants_answer)
 
     @property
-    def _writes(self) -> WriteBatch:
+    def _open_batch(self) -> WriteBatch:
         if self._batch is None:
             raise RuntimeError("a command outside of a batch")
         return self._batch
@@ -292,7 +295,7 @@ class AuthCommands:
         return response
 
 
-def _hash_of(text: str) -> bytes:
+def _decode_password_hash(text: str) -> bytes:
     """Return the password hash to store.  Requests carry it in base64, as in etcd."""
     try:
         password_hash = base64.b64decode(text, validate=True)

@@ -6,6 +6,8 @@ A restored cluster is a new cluster, which must accept writes and needs a histor
 with its own ID).  So the history in a backup is marked as ended.  These edits can't be left to the restore,
 because version 0.1.0 may do the restoring.  They would then take effect only after an upgrade, at a different
 time on each member.
+
+A *stamp* is a record with the leader's time.  The *seal* is the commit record of the last write batch.
 """
 
 from collections.abc import Callable, Iterator
@@ -54,6 +56,7 @@ class BackupView:
         for record in self._scan():
             key = record[0]
             if key >= REVISION_PREFIX:
+                # Ending the history has packed the stamps into meta records, which are among the edits.
                 if not is_stamp_key(key):
                     yield record
             elif key not in edits and not key.startswith((FOLLOW_KEY, USAGE_KEY)):

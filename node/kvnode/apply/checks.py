@@ -61,7 +61,7 @@ _TXN: Final = 0
 _OP: Final = 1
 #: For TxnRequest (``_TXN``) and RequestOp (``_OP``): maps the tag of each field that nests one of these two
 #: messages to the nested message's type.
-_NESTED: Final[tuple[dict[int, int], ...]] = ({0x12: _OP, 0x1A: _OP}, {0x22: _TXN})
+_NESTED_TYPES: Final[tuple[dict[int, int], ...]] = ({0x12: _OP, 0x1A: _OP}, {0x22: _TXN})
 
 
 def check_put(request: PutRequest) -> None:
@@ -108,7 +108,7 @@ def check_txn(request: TxnRequest, max_ops: int) -> None:
     for branch in (request.success, request.failure):
         # A single operation can't write a key twice, unless it is a transaction.
         if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):
-            _written(branch)
+            _write_set_of(branch)
 
 
 def check_txn_size(payload: bytes, max_ops: int) -> None:
@@ -122,33 +122,33 @@ def check_txn_size(payload: bytes, max_ops: int) -> None:
     """
     if len(payload) <= _LARGE_BYTES:
         return
-    # Each operation counts as two fields: one of its transaction and one of its own.
-    room = 2 * NESTED_FACTOR * max_ops
+    # Each operation counts as two fields: one in the TxnRequest, and one in its RequestOp.
+    remaining_count = 2 * NESTED_FACTOR * max_ops
     # The messages that contain the current position, the innermost last: where they end, and what they are.
-    ends, messages = [len(payload)], [_TXN]
+    ends, message_types = [len(payload)], [_TXN]
     position = 0
     try:
         while ends:
             if position >= ends[-1]:
                 ends.pop()
-                messages.pop()
+                message_types.pop()
                 continue
-            room -= 1
-            if room < 0:
+            remaining_count -= 1
+            if remaining_count < 0:
                 raise TooManyOpsError
             tag, position = _varint(payload, position)
             wire_type = tag & 7
-            if wire_type == 2:
+            if wire_type == 2:  # length-delimited
                 size, position = _varint(payload, position)
-                nested = _NESTED[messages[-1]].get(tag)
+                nested = _NESTED_TYPES[message_types[-1]].get(tag)
                 if nested is None:
                     position += size
                 else:
                     ends.append(position + size)
-                    messages.append(nested)
-            elif wire_type == 0:
+                    message_types.append(nested)
+            elif wire_type == 0:  # varint
                 _, position = _varint(payload, position)
-            elif wire_type in (1, 5):
+            elif wire_type in (1, 5):  # fixed 64 or 32 bits
                 position += 8 if wire_type == 1 else 4
             else:
                 # A protobuf group has no length prefix, so the fields after it could not be counted.
@@ -173,7 +173,7 @@ def is_read_only(request: TxnRequest) -> bool:
 
 
 def txn_cost(request: TxnRequest) -> int:
-    """Return how many bytes a transaction may add to the data: those of its larger branch."""
+    """Return how many bytes a transaction may add to the data, in its larger branch."""
     return max(_branch_cost(request.success), _branch_cost(request.failure))
 
 
@@ -189,12 +189,12 @@ def _branch_cost(ops: Sequence[RequestOp]) -> int:
     return cost
 
 
-def _check_parts(request: TxnRequest, max_ops: int, room: int) -> int:
-    """Check each comparison and operation.  ``room`` is how many are still allowed; return what is left."""
+def _check_parts(request: TxnRequest, max_ops: int, remaining_count: int) -> int:
+    """Check each comparison and operation.  Return how many more of them are allowed."""
     success, failure = request.success, request.failure
     ops = max(len(request.compare), len(success), len(failure))
-    room -= len(request.compare) + len(success) + len(failure)
-    if ops > max_ops or room < 0:
+    remaining_count -= len(request.compare) + len(success) + len(failure)
+    if ops > max_ops or remaining_count < 0:
         raise TooManyOpsError
     for compare in request.compare:
         if not compare.key:
@@ -209,13 +209,13 @@ def _check_parts(request: TxnRequest, max_ops: int, room: int) -> int:
             elif which == "request_delete_range":
                 check_delete_range(op.request_delete_range)
             elif which == "request_txn":
-                room = _check_parts(op.request_txn, max_ops - ops, room)
+                remaining_count = _check_parts(op.request_txn, max_ops - ops, remaining_count)
             else:
                 raise KeyNotFoundError
-    return room
+    return remaining_count
 
 
-class _Written:
+class _WriteSet:
     """The keys that one execution path may put, and the ranges that it may delete.
 
     The ranges are disjoint and sorted, so that looking up a key takes O(log n).
@@ -236,7 +236,7 @@ class _Written:
             start, stop = min(start, starts[first]), max(stop, stops[last - 1])
         starts[first:last], stops[first:last] = [start], [stop]
 
-    def add(self, other: "_Written") -> None:
+    def add(self, other: "_WriteSet") -> None:
         """Add what a nested branch writes."""
         self.puts |= other.puts
         for start, stop in zip(other._starts, other._stops, strict=True):
@@ -248,14 +248,14 @@ class _Written:
         return key in self.puts or (place > 0 and key < self._stops[place - 1])
 
 
-def _written(ops: Sequence[RequestOp]) -> _Written:
+def _write_set_of(ops: Sequence[RequestOp]) -> _WriteSet:
     """Collect the writes of a branch; raises DuplicateKeyError.
 
     Only one branch of a nested transaction runs, so both may write the same keys.  But neither may put a key
     that this level or an earlier nested transaction writes.  As in etcd, deletions may overlap each other,
     and a nested transaction may delete keys that an earlier nested one put.
     """
-    written = _Written()
+    written = _WriteSet()
     for op in ops:
         if op.HasField("request_delete_range"):
             request = op.request_delete_range
@@ -266,7 +266,7 @@ def _written(ops: Sequence[RequestOp]) -> _Written:
                 written.delete(request.key, stop)
     for op in ops:
         if op.HasField("request_txn"):
-            branches = (_written(op.request_txn.success), _written(op.request_txn.failure))
+            branches = (_write_set_of(op.request_txn.success), _write_set_of(op.request_txn.failure))
             for branch in branches:
                 if any(map(written.has, branch.puts)):
                     raise DuplicateKeyError

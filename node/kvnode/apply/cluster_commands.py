@@ -72,7 +72,7 @@ class ClusterCommands:
 
     def __init__(self, engine: Engine, store: Store, features: ClusterLevel) -> None:
         self._store = store
-        self._writes: WriteBatch = engine.batch()
+        self._batch: WriteBatch = engine.batch()
         self.features = features
         self.membership = Membership.open(engine)
         self.alarms = Alarms.open(engine)
@@ -101,7 +101,7 @@ class ClusterCommands:
 
     def begin(self, batch: WriteBatch) -> None:
         """Write into ``batch`` from now on."""
-        self._writes = batch
+        self._batch = batch
         self.membership_changed = self.alarms_changed = False
 
     def set_following_or_fenced(self, *, is_on: bool) -> None:
@@ -117,10 +117,10 @@ class ClusterCommands:
             pairs = self.alarms.raised(request.alarm)
         elif request.action == AlarmRequest.AlarmAction.ACTIVATE:
             if request.alarm != AlarmType.NONE:
-                self.alarms.activate(*pair, self._writes)
+                self.alarms.activate(*pair, self._batch)
                 pairs = [pair]
         elif request.action == AlarmRequest.AlarmAction.DEACTIVATE and self.alarms.deactivate(
-            *pair, self._writes
+            *pair, self._batch
         ):
             pairs = [pair]
         if pairs and request.action != AlarmRequest.AlarmAction.GET:
@@ -138,7 +138,7 @@ class ClusterCommands:
         refusal = self.membership.check_attributes(attributes)
         if refusal is not None:
             return refusal
-        self.membership.apply_attributes(attributes, self._writes)
+        self.membership.apply_attributes(attributes, self._batch)
         self.membership_changed = True
         return MemberUpdateResponse(members=self._members()) if wants_answer else None
 
@@ -147,15 +147,15 @@ class ClusterCommands:
         refusal = None if target is None else self.cluster_version.check_downgrade(target)
         if refusal is not None:
             return refusal
-        self.cluster_version.set_downgrade(target, self._writes)
+        self.cluster_version.set_downgrade(target, self._batch)
         return DowngradeResponse(version=str(self.cluster_version.version)) if wants_answer else None
 
     def _cluster_version(self, payload: bytes, wants_answer: bool) -> _Result | None:
-        self.cluster_version.set_version(decode_version(payload), self._writes)
+        self.cluster_version.set_version(decode_version(payload), self._batch)
         return DowngradeResponse(version=str(self.cluster_version.version)) if wants_answer else None
 
     def _feature_level(self, payload: bytes, wants_answer: bool) -> _Result | None:
-        self.features.apply(payload, self.membership.members.keys(), self._writes)
+        self.features.apply(payload, self.membership.members.keys(), self._batch)
         self.membership_changed = True  # the level decides who can be a member
         return ResponseHeader(revision=self._store.writer_revision) if wants_answer else None
 
@@ -179,7 +179,7 @@ class ClusterCommands:
         if described.is_reader and self.features.level < READER_LEVEL:
             refusal = LevelTooLowError()
         if refusal is None:
-            self.membership.apply(described, self._writes)
+            self.membership.apply(described, self._batch)
             self.membership_changed = True
             accepted.append(change)
             self._update_alarm_flags()

@@ -41,11 +41,11 @@ __all__ = ["Copying", "DivergedError"]
 _MAX_NUMBER: Final = 1 << 62
 #: Deletions that the source has compacted away get sub-revisions from here on, after all real ones.
 _SYNTHETIC_SUB: Final = (MAX_SUB + 1) // 2
-_KEPT: Final = struct.Struct(">QQ")
+_KEPT_REVISION: Final = struct.Struct(">QQ")
 
 
 class DivergedError(ApplyError):
-    """What comes from the source doesn't continue what this cluster has."""
+    """The source's changes don't continue this cluster's history."""
 
     code = StatusCode.DATA_LOSS
     prefix = "the source's history differs from this cluster's: "
@@ -75,17 +75,17 @@ class Copying:
         self._quotas = quotas
         self._features = features
         self._writer = KeyWriter(store, lessor, quotas.ledger)
-        self._work = 0
+        self._work_count = 0
 
     def _pause_if_due(self) -> Sequence[None]:
-        """Count one key or lease of work.  ``yield from`` the result, which ends the step when it is full."""
-        self._work += 1
-        return () if self._work % RECORDS_PER_STEP else (None,)
+        """Count one key or lease of work.  ``yield from`` the result, to let the event loop run at times."""
+        self._work_count += 1
+        return () if self._work_count % RECORDS_PER_STEP else (None,)
 
-    def _decoded(self, data: bytes) -> list[Change]:
-        with _malformed("changes"):
+    def _decode_changes(self, data: bytes) -> list[Change]:
+        with _refuse_if_malformed("changes"):
             changes = list(decode_changes([data]))
-        # Older members refuse the whole command if one change has an unknown kind, so this one must too.
+        # Older members refuse the whole command if one change has an unknown kind, so all members must.
         if self._features.level < HISTORY_LEVEL and any(change.kind is Kind.QUOTAS for change in changes):
             raise MalformedCommandError(f"quotas below feature level {HISTORY_LEVEL}")
         return changes
@@ -99,15 +99,15 @@ class Copying:
 
     def users(self, data: bytes) -> None:
         """Copy the users at the start of a fill, so that the copied keys are never unprotected."""
-        changes = self._decoded(data)
+        changes = self._decode_changes(data)
         if [change.kind for change in changes] != [Kind.USERS]:
             raise MalformedCommandError("other changes than users during a fill")
-        self._replace_users(_users(changes[0].data))
+        self._replace_users(_decode_users(changes[0].data))
 
     def fill(self, data: bytes) -> Steps[None]:
         """Add records.  Revisions may be missing between them, because the source has compacted them."""
         records = yield from self._checked_records(data)
-        yield from self._adopt(records)
+        yield from self._write_records(records)
         self._store.commit()
 
     def refill(self, data: bytes, kept: bytes, *, must_have_kept: bool) -> Steps[None]:
@@ -122,30 +122,30 @@ class Copying:
         store = self._store
         main = self._store.writer_revision + 1
         records = yield from self._checked_records(data)
-        if any(record.main != main for record in records) or len(kept) % _KEPT.size:
+        if any(record.main != main for record in records) or len(kept) % _KEPT_REVISION.size:
             raise MalformedCommandError("a refill with other revisions than the next")
         mains, subs = array("Q"), array("Q")
-        for kept_main, kept_sub in _KEPT.iter_unpack(kept):
+        for kept_main, kept_sub in _KEPT_REVISION.iter_unpack(kept):
             mains.append(kept_main)
             subs.append(kept_sub)
             yield from self._pause_if_due()
-        gone: list[bytes] = []
+        deleted_keys: list[bytes] = []
         start: bytes | None = b""
         while start is not None:
             versions, last = store.index.slice(start, None, RECORDS_PER_STEP)
             for key, packed in versions:
                 at = bisect_left(range(len(mains)), packed, key=lambda at: pack(mains[at], subs[at]))
                 if at == len(mains) or pack(mains[at], subs[at]) != packed:
-                    gone.append(key)
+                    deleted_keys.append(key)
             start = None if last is None else last + b"\0"
             yield None
-        if must_have_kept and len(store) - len(gone) != len(mains):
+        if must_have_kept and len(store) - len(deleted_keys) != len(mains):
             raise DivergedError("its snapshot has old versions of keys that were changed or deleted since")
-        if len(gone) >= _SYNTHETIC_SUB:
-            raise MalformedCommandError(f"a refill that deletes {len(gone)} keys")
-        yield from self._adopt(records)
+        if len(deleted_keys) >= _SYNTHETIC_SUB:
+            raise MalformedCommandError(f"a refill that deletes {len(deleted_keys)} keys")
+        yield from self._write_records(records)
         store.move_to(main, _SYNTHETIC_SUB)
-        for key in gone:
+        for key in deleted_keys:
             if 0 < store.index.latest(key) >> MAIN_SHIFT < main:
                 store.delete(key)
             yield from self._pause_if_due()
@@ -154,7 +154,7 @@ class Copying:
     def end_fill(self, revision: int, data: bytes, batch: WriteBatch) -> Steps[None]:
         """Advance to the snapshot's revision, and copy its leases, users and compact revision."""
         store = self._store
-        changes = self._decoded(data)
+        changes = self._decode_changes(data)
         if not store.writer_revision <= revision <= MAX_COPIED_REVISION:
             raise DivergedError(f"its snapshot has revision {revision}, not {store.writer_revision} or more")
         if revision > store.writer_revision:
@@ -181,7 +181,7 @@ class Copying:
     def _checked_records(self, data: bytes) -> Steps[list[_Record]]:
         records: list[_Record] = []
         last = (self._store.writer_revision, MAX_SUB)
-        with _malformed("records"):
+        with _refuse_if_malformed("records"):
             encoded = [(split_revision_key(key), value) for key, value in decode_records(data).items()]
         for (main, sub, is_deletion), value in encoded:
             pair = parse(KeyValue, value)
@@ -195,7 +195,7 @@ class Copying:
             yield from self._pause_if_due()
         return records
 
-    def _adopt(self, records: Sequence[_Record]) -> Steps[None]:
+    def _write_records(self, records: Sequence[_Record]) -> Steps[None]:
         """Write records, and leave the last revision open."""
         store, open_main = self._store, 0
         for main, sub, is_deletion, pair in records:
@@ -209,18 +209,18 @@ class Copying:
     # The stream of changes.
 
     def changes(self, data: bytes, batch: WriteBatch) -> Steps[None]:
-        for change in self._decoded(data):
+        for change in self._decode_changes(data):
             yield from self._apply_change(change, batch)
 
     def _apply_change(self, change: Change, batch: WriteBatch) -> Steps[None]:
         store = self._store
         match change.kind:
             case Kind.EVENTS:
-                yield from self._events(change, batch)
+                yield from self._apply_events(change, batch)
             case Kind.LEASES | Kind.ALL_LEASES:
-                yield from self._leases(change, batch)
+                yield from self._apply_leases(change, batch)
             case Kind.USERS:
-                self._replace_users(_users(change.data))
+                self._replace_users(_decode_users(change.data))
             case Kind.QUOTAS:
                 yield from self._quotas.replace(change.data, batch)
             case Kind.COMPACTION:
@@ -228,7 +228,7 @@ class Copying:
                 if store.writer_compact_revision < compact_revision <= store.writer_revision:
                     store.compact(compact_revision)
 
-    def _events(self, change: Change, batch: WriteBatch) -> Steps[None]:
+    def _apply_events(self, change: Change, batch: WriteBatch) -> Steps[None]:
         store = self._store
         main = self._store.writer_revision + 1
         events = parse(WatchResponse, change.data).events
@@ -241,12 +241,12 @@ class Copying:
             key = pair.key
             created, version = changed.get(key) or store.index.meta(key)[1:]
             if event.type == Event.DELETE:
-                fits = version > 0
+                is_consistent = version > 0
                 changed[key] = (0, 0)
             else:
                 changed[key] = (created or main, version + 1)
-                fits = bool(key) and changed[key] == (pair.create_revision, pair.version)
-            if not fits:
+                is_consistent = bool(key) and changed[key] == (pair.create_revision, pair.version)
+            if not is_consistent:
                 raise DivergedError(f"its revision {main} changes a version of a key that isn't here")
             yield from self._pause_if_due()
         for event in events:
@@ -261,9 +261,9 @@ class Copying:
             yield from self._pause_if_due()
         store.commit()
 
-    def _leases(self, change: Change, batch: WriteBatch) -> Steps[None]:
+    def _apply_leases(self, change: Change, batch: WriteBatch) -> Steps[None]:
         lessor = self._lessor
-        with _malformed("leases"):
+        with _refuse_if_malformed("leases"):
             ttls_s = decode_leases(change.data)
         if 0 in ttls_s or not all(0 <= ttl_s <= MAX_TTL_S for ttl_s in ttls_s.values()):
             raise MalformedCommandError("a lease with an impossible ID or TTL")
@@ -288,15 +288,15 @@ class Copying:
 
 
 @contextmanager
-def _malformed(what: str) -> Iterator[None]:
+def _refuse_if_malformed(what: str) -> Iterator[None]:
     try:
         yield
     except (ValueError, struct.error, DecodeError) as error:
         raise MalformedCommandError(f"{what} that can't be read") from error
 
 
-def _users(data: bytes) -> AuthStore:
-    with _malformed("users"):
+def _decode_users(data: bytes) -> AuthStore:
+    with _refuse_if_malformed("users"):
         records = decode_records(data)
         users = [User.decode(value) for key, value in records.items() if key.startswith(USER_PREFIX)]
         roles = [Role.decode(value) for key, value in records.items() if key.startswith(ROLE_PREFIX)]

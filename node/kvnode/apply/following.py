@@ -1,13 +1,13 @@
-"""The replicated state of a cluster that follows a source, and the steps of the FOLLOW command.
+"""Applies FOLLOW commands, which replicate another cluster, the *source*, into this one.
 
-The *source* is another cluster.  A *replicator* (``kvctl migrate``, called follower in the protocol) first
-*fills* this cluster from a snapshot of the source, and then sends its changes.  At the *switch*, a *fence*
-stops the source's writes, and this cluster takes over.
+An outside process, the *replicator* (``kvctl migrate``, called follower in the protocol), sends the commands.
+Each has one step; ``follow.proto`` describes them.  The replicator first *fills* this cluster from a snapshot
+of the source, and then sends the source's changes.  At the *switch*, a *fence* stops the source's writes, and
+this cluster takes over.
 
-``follow.proto`` describes the steps.  Only the replicator that attached last may change data, and only in its
-current attempt.  So neither a second replicator nor a delayed request applies anything twice.
-
-The cluster's revision is the replicator's position, so a step with changes writes nothing else.
+Neither a second replicator nor a delayed request may apply anything twice.  So a replicator attaches with a
+random *attempt* ID, and only steps with the latest ID may change data.  The cluster's revision is the
+replicator's position, so a step with changes writes nothing else.
 
 A *refill* catches up from a newer snapshot.  Its steps can be *staged*: stored first, and applied later
 (``staged_refill``).
@@ -98,6 +98,7 @@ class Following:
         self._auth = auth
         self._cluster = cluster
         self._copying = copying
+        #: Includes the changes of the open write batch.  The public ``state`` has only written batches.
         self._state = read_state(store.engine)
         self._parts = [part for _, part in store.engine.iterate(_PART_PREFIX, prefix_end(_PART_PREFIX))]
         self._staged = StagedRefill(store.engine, _STAGED_PREFIX, self._state)
@@ -106,7 +107,7 @@ class Following:
         self.is_on = self.is_filling = False
         #: Whether a batch has written snapshot records, which produce no watch events.  ``State`` resets it.
         self.has_filled = False
-        self._guard_writes()
+        self._update_write_block()
         self.end()
 
     def end(self) -> None:
@@ -185,10 +186,10 @@ class Following:
             result.header.revision = self._store.writer_revision
         if (after := self._state.SerializeToString()) != before:
             batch.put(FOLLOW_KEY, after)
-            self._guard_writes()
+            self._update_write_block()
         return result
 
-    def _guard_writes(self) -> None:
+    def _update_write_block(self) -> None:
         self._cluster.set_following_or_fenced(
             is_on=self._state.phase in _ACTIVE_PHASES or bool(self._state.fenced_by)
         )
@@ -223,14 +224,15 @@ class Following:
             yield from self._step_of_attempt(request, batch)
 
     def _step_of_attempt(self, request: FollowRequest, batch: WriteBatch) -> Steps[None]:
+        """Carry out a step that needs the current attempt ID.  Join a large request from its parts."""
         if request.attempt != self._state.attempt:
             raise _StaleStepError
         if request.step != FollowRequest.PART:
             yield from self._replicator_step(request, batch)
         elif request.is_last:
-            whole = b"".join((*self._parts, request.data))
+            joined_request = b"".join((*self._parts, request.data))
             self._drop_parts(batch)
-            yield from self._replicator_step(parse(FollowRequest, whole), batch)
+            yield from self._replicator_step(parse(FollowRequest, joined_request), batch)
         elif sum(map(len, self._parts)) + len(request.data) > _MAX_PARTS_BYTES:
             raise FollowRefusedError(f"one revision of the source has more than {_MAX_PARTS_BYTES} bytes")
         else:
@@ -254,6 +256,7 @@ class Following:
                 self._staged.clear(batch)
 
     def _unstage(self, attempt: int, batch: WriteBatch) -> Steps[None]:
+        """Apply the oldest staged step."""
         state = self._state
         if state.staged_steps:
             # Only the current replicator may begin to apply staged steps, because only it knows that all of
@@ -277,8 +280,8 @@ class Following:
             if request.step == FollowRequest.FILL:
                 yield from copying.fill(request.data)
             else:
-                is_whole = state.phase == FollowState.FOLLOWING
-                yield from copying.refill(request.data, request.kept, must_have_kept=is_whole)
+                was_complete = state.phase == FollowState.FOLLOWING
+                yield from copying.refill(request.data, request.kept, must_have_kept=was_complete)
             if state.switch_id:
                 state.switch_id = 0
                 state.refusal = "the cluster had to be filled again"
@@ -293,6 +296,7 @@ class Following:
         elif request.step == FollowRequest.CHANGES:
             copying.users(request.data)
         elif request.step == FollowRequest.PROMOTE:
+            # The same switch must have been requested, and have fenced the source.
             is_asked = state.switch_id == state.fence_id == request.switch_id != 0
             if not is_asked or request.revision != self._store.writer_revision:
                 raise _StaleStepError
@@ -302,10 +306,10 @@ class Following:
             raise MalformedCommandError(f"step {request.step} in phase {state.phase}")
 
     def _attach(self, request: FollowRequest, batch: WriteBatch) -> None:
-        state, wanted = self._state, request.attach
+        state, attach = self._state, request.attach
         if state.phase == FollowState.SWITCHED:
             return
-        if not (wanted.attempt and wanted.follower and wanted.source_id):
+        if not (attach.attempt and attach.follower and attach.source_id):
             raise MalformedCommandError("a follower without its IDs")
         if request.attempt != state.attempt:
             raise _StaleStepError
@@ -313,16 +317,16 @@ class Following:
             self.check_empty()
             state.phase = FollowState.FILLING
         if state.phase == FollowState.FILLING and self._store.writer_revision == FIRST_REVISION:
-            state.source_id = wanted.source_id  # nothing was copied yet
-        elif wanted.source_id != state.source_id:
+            state.source_id = attach.source_id  # nothing was copied yet
+        elif attach.source_id != state.source_id:
             raise FollowRefusedError(
-                f"this cluster follows cluster {state.source_id:x}, but the source is {wanted.source_id:x}:"
+                f"this cluster follows cluster {state.source_id:x}, but the source is {attach.source_id:x}:"
                 f" the endpoints are wrong, or the source was restored {ReasonCode.OTHER_SOURCE.tag()}"
             )
-        state.follower = wanted.follower
-        state.attempt = wanted.attempt
-        state.passes_on = wanted.passes_on
-        state.source = wanted.source[:_MAX_TEXT_CHARACTERS]
+        state.follower = attach.follower
+        state.attempt = attach.attempt
+        state.passes_on = attach.passes_on
+        state.source = attach.source[:_MAX_TEXT_CHARACTERS]
         state.problem = ""
         self._drop_parts(batch)
         if state.phase == FollowState.FOLLOWING:

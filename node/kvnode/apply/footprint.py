@@ -33,8 +33,8 @@ ACCOUNT_BYTES: Final = 250
 #: The memory of a lease on the leader, which any voter may become.  Without mypyc, it is up to 32 bytes more.
 LEASE_BYTES: Final = 315
 #: ``estimate_bytes`` samples one key in this many.
-_SAMPLE: Final = 64
-_ADDING_ACCESS: Final = frozenset(
+_SAMPLE_ONE_IN: Final = 64
+_AUTH_ADDITIONS: Final = frozenset(
     (
         CommandKind.USER_ADD,
         CommandKind.USER_GRANT_ROLE,
@@ -50,6 +50,7 @@ class Part(IntEnum):
     KEY = 0
     VERSION = 1
     LEASE = 2
+    #: A user, a role or a grant.
     ACCESS = 3
 
 
@@ -95,17 +96,19 @@ def estimate_bytes(engine: Engine) -> int:
     """Return about how much memory the keys and leases need, for a state that is too large to load."""
     revision = read_seal(engine).revision
     total_bytes = sum(LEASE_BYTES for _ in engine.iterate(LEASE_PREFIX, prefix_end(LEASE_PREFIX)))
-    sampled: dict[int, int] = {}
+    sampled_bytes: dict[int, int] = {}
     for db_key, record, _ in engine.outlines(REVISION_PREFIX, REVISIONS_END):
         if is_seal_key(db_key):
             continue
         total_bytes += version_bytes(revision)
         key = key_of_record(record)
-        if (name := zlib.crc32(key)) % _SAMPLE == 0:
+        if (name := zlib.crc32(key)) % _SAMPLE_ONE_IN == 0:
             size_bytes = KEY_BYTES + len(key)
-            size_bytes += HISTORY_BYTES + len(key) if name in sampled else 0
-            sampled[name] = size_bytes + (LEASED_KEY_BYTES + len(key) if parse_record(record).lease else 0)
-    return total_bytes + _SAMPLE * sum(sampled.values())
+            size_bytes += HISTORY_BYTES + len(key) if name in sampled_bytes else 0
+            sampled_bytes[name] = size_bytes + (
+                LEASED_KEY_BYTES + len(key) if parse_record(record).lease else 0
+            )
+    return total_bytes + _SAMPLE_ONE_IN * sum(sampled_bytes.values())
 
 
 def growth_of(applier: Applier, intent: Intent) -> list[Growth]:
@@ -113,7 +116,7 @@ def growth_of(applier: Applier, intent: Intent) -> list[Growth]:
     if intent.kind is CommandKind.LEASE_GRANT:
         grant = LeaseGrantRequest.FromString(intent.payload)
         return [Growth(Part.LEASE, b"%d" % grant.ID, LEASE_BYTES, grant.TTL)]
-    if intent.kind in _ADDING_ACCESS:
+    if intent.kind in _AUTH_ADDITIONS:
         return [Growth(Part.ACCESS, b"", RECORD_BYTES + len(intent.payload))]
     store, growth = applier.store, []
     index = store.index
@@ -121,8 +124,8 @@ def growth_of(applier: Applier, intent: Intent) -> list[Growth]:
     for key in intent.puts:
         key_bytes = LEASED_KEY_BYTES + len(key) if intent.has_lease and key not in store.leases else 0
         if index.next_change(key, 1):  # it is live, or deleted and not compacted yet
-            first_bytes = 0 if index.history_bytes_of(key, revision) else HISTORY_BYTES + len(key)
-            growth.append(Growth(Part.VERSION, key, version_bytes(revision) + first_bytes))
+            new_history_bytes = 0 if index.history_bytes_of(key, revision) else HISTORY_BYTES + len(key)
+            growth.append(Growth(Part.VERSION, key, version_bytes(revision) + new_history_bytes))
         else:
             key_bytes += KEY_BYTES + len(key)
         if key_bytes:

@@ -3,8 +3,9 @@
 A history is one timeline of revisions.  Backups and standbys compare these IDs, the *lineage*, to notice that
 a cluster was restored or rolled back, and now uses the same revisions for other changes.
 
-A history begins with a STAMP command, because only the leader can draw an ID on which all members agree.
-A restore, a recovery or a standby's switch only ends the history.  The next stamp begins its child.
+All members must agree on the random IDs.  So the leader chooses them, and proposes them with its time in a
+STAMP command, a *stamp*.  A history begins with its first stamp.
+A restore, a recovery or a standby's switch only ends the history.  The next stamp begins a child history.
 """
 
 from collections.abc import Mapping, MutableMapping
@@ -33,8 +34,8 @@ _KEY: Final = meta_key("history")
 def parse_stamp(payload: bytes) -> LeaderStamp:
     """Return the payload of a STAMP command.  Raises ``MalformedCommandError``."""
     stamp = parse(LeaderStamp, payload)
-    has_times = 0 < stamp.time_ms <= MAX_TIME_MS and 0 <= stamp.former_time_ms <= MAX_TIME_MS
-    if not (has_times and stamp.term_id and stamp.history_id):
+    has_valid_times = 0 < stamp.time_ms <= MAX_TIME_MS and 0 <= stamp.former_time_ms <= MAX_TIME_MS
+    if not (has_valid_times and stamp.term_id and stamp.history_id):
         raise MalformedCommandError("a stamp without its IDs, or with an impossible time")
     return stamp
 

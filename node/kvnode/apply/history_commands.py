@@ -37,7 +37,7 @@ class HistoryCommands:
             self._history.users_changed(self._store.writer_revision, self._auth.revision, batch)
 
     def follow(self, payload: bytes, batch: WriteBatch) -> Steps[Message | KvError | None]:
-        """Carry out a FOLLOW command.  Each phase of following has a history of its own."""
+        """Carry out a FOLLOW command.  Each phase of replication has a separate history."""
         following = self._following
         store = self._store
         history = self._history

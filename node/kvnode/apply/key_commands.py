@@ -2,6 +2,9 @@
 
 Each handler either carries out the whole command, or changes nothing and raises or returns a ``KvError``.  It
 builds a response only if ``wants_answer``.
+
+A long command is a generator of *steps*, between which the event loop runs.  ``Written`` is a response
+without protobuf objects, for the fast paths.
 """
 
 from collections.abc import Callable, Sequence
@@ -117,7 +120,7 @@ class KeyCommands:
 
     def _put(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         if self._cluster.refuses_writes or self._cluster.has_no_space:
-            return self._alarm_error()
+            return self._write_refusal()
         # The fast path, without protobuf parsing.  ``key`` is empty unless this is a plain put.
         key, value_at = read_put(payload)
         if len(key) > 0 and (not self._quotas.is_on or self._limits.has_room(key, 1, len(payload))):
@@ -127,7 +130,7 @@ class KeyCommands:
         request = parse(PutRequest, payload)
         check_put(request)
         refusal = self._writer.refusal(request)
-        if refusal is None and self._quotas.is_on and not self._has_room([request.key], payload):
+        if refusal is None and self._quotas.is_on and not self._is_far_below_quotas([request.key], payload):
             refusal = finish(self._limits.refusal([request]))
         if refusal is not None:
             return refusal
@@ -147,7 +150,7 @@ class KeyCommands:
 
     def _delete_range(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         if self._cluster.refuses_writes:
-            return self._alarm_error()
+            return self._write_refusal()
         request = parse(DeleteRangeRequest, payload)
         check_delete_range(request)
         return self._in_steps(self._delete_steps(request, wants_answer))
@@ -160,14 +163,14 @@ class KeyCommands:
 
     def _txn(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         if self._cluster.refuses_writes:
-            return self._alarm_error()
+            return self._write_refusal()
         # Two fast paths, for simple updates and deletions (see ``updates``).  Anything else is parsed.
         update = None if self._cluster.has_no_space else read_puts(payload, UNLIMITED_OPS)
         if (
             update is not None
             and update.holds(self._store.index)
             and (not update.lease or update.lease in self._lessor)
-            and self._has_room(update.keys, payload)
+            and self._is_far_below_quotas(update.keys, payload)
         ):
             return self._update(update, payload, wants_answer)
         deletion = read_deletion(payload) if update is None and not self._cluster.has_no_space else None
@@ -181,10 +184,10 @@ class KeyCommands:
         request = parse(TxnRequest, payload)
         check_txn(request, UNLIMITED_OPS)
         if self._cluster.has_no_space and txn_cost(request) > 0:
-            return self._alarm_error()
+            return self._write_refusal()
         return self._in_steps(self._txn_steps(request, wants_answer))
 
-    def _has_room(self, keys: list[bytes], payload: bytes) -> bool:
+    def _is_far_below_quotas(self, keys: list[bytes], payload: bytes) -> bool:
         """Whether putting these keys stays so far below all quotas that no exact check is needed."""
         return not self._quotas.is_on or all(
             self._limits.has_room(key, len(keys), len(payload)) for key in keys
@@ -217,29 +220,29 @@ class KeyCommands:
         if self._quotas.is_on and (exceeded := (yield from self._limits.refusal(branch.ops))):
             return exceeded
         operations = store.operations
-        before = operations.total
+        operations_before = operations.total
         if not wants_answer:
             yield from write_branch(branch, self._writer)
-            operations.txns += operations.total - before > 1
+            operations.txns += operations.total - operations_before > 1
             store.commit()
             return None
         ranges = LateRanges(store, max(self._response_room_bytes, MIN_RESPONSE_BYTES))
         yield from execute_branch(store, branch, ranges, self._writer, ranges.response)
         self._response_room_bytes -= ranges.held_bytes
-        operations.txns += operations.total - before + len(ranges.missing) > 1
+        operations.txns += operations.total - operations_before + len(ranges.missing) > 1
         ranges.commit()
         return ranges if ranges.missing else ranges.response
 
     def _compact(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         if self._cluster.refuses_writes:
-            return self._alarm_error()
+            return self._write_refusal()
         self._store.compact(parse(CompactionRequest, payload).revision)
         self._history.compacted(self._store.writer_compact_revision, self._batch)
         return CompactionResponse(header=self._header()) if wants_answer else None
 
     def _lease_grant(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         if self._cluster.refuses_writes or self._cluster.has_no_space:
-            return self._alarm_error()
+            return self._write_refusal()
         request = parse(LeaseGrantRequest, payload)
         lease = self._lessor.grant(request.ID, request.TTL, self._batch)
         operations = self._store.operations
@@ -251,7 +254,7 @@ class KeyCommands:
 
     def _lease_revoke(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         if self._cluster.refuses_writes:
-            return self._alarm_error()
+            return self._write_refusal()
         lease_id = parse(LeaseRevokeRequest, payload).ID
         if lease_id not in self._lessor:
             return LeaseNotFoundError()
@@ -259,7 +262,7 @@ class KeyCommands:
 
     def _lease_revoke_many(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         if self._cluster.refuses_writes:
-            return self._alarm_error()
+            return self._write_refusal()
         return self._in_steps(self._revoke_steps(decode_lease_ids(payload), wants_answer))
 
     def _revoke_steps(self, lease_ids: Sequence[int], wants_answer: bool) -> Steps[ApplyResult | None]:
@@ -284,7 +287,7 @@ class KeyCommands:
     def _header(self) -> ResponseHeader:
         return ResponseHeader(revision=self._store.writer_revision)
 
-    def _alarm_error(self) -> KvError:
+    def _write_refusal(self) -> KvError:
         """Return why writes are refused: an alarm, or replication (see ``following``)."""
         if self._cluster.is_corrupt:
             return CorruptClusterError()

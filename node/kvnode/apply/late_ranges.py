@@ -20,7 +20,7 @@ __all__ = ["LateRanges"]
 PARSED_BYTES: Final = 256 * 1024
 #: A range takes this many times its size in memory: once when it is read, and twice each when protobuf copies
 #: it into the response and serializes it, because protobuf doubles its buffers.
-_COPIES: Final = 5
+_MEMORY_FACTOR: Final = 5
 
 
 class LateRanges:
@@ -38,23 +38,23 @@ class LateRanges:
         self.missing: list[tuple[RangeRequest, RangeResponse, int]] = []
         #: How many more keys may be read while the transaction is applied.
         self._keys_left = range_read.STEP_KEYS
-        self._changes = 0
+        self._change_count = 0
         #: The size limit for all ranges, and whether they have hit it while the transaction was applied.
         self._limit_bytes = room_bytes
         self._is_full = False
         #: The size of the rest of the response, mostly ``prev_kv`` pairs.
-        self._previous_bytes = 0
+        self._other_bytes = 0
 
     @property
     def held_bytes(self) -> int:
         reading = self.reader.reading
-        reading_bytes = _COPIES * reading.held_bytes if reading else 0
-        return self._previous_bytes + self._limit_bytes - self.reader.room_bytes + reading_bytes
+        reading_bytes = _MEMORY_FACTOR * reading.held_bytes if reading else 0
+        return self._other_bytes + self._limit_bytes - self.reader.room_bytes + reading_bytes
 
     @property
     def written_revision(self) -> int:
         """The revision that the transaction has made, or 0 if it has changed nothing."""
-        return self.response.header.revision if self._changes else 0
+        return self.response.header.revision if self._change_count else 0
 
     def read_or_defer(self, request: RangeRequest, answer: RangeResponse) -> Steps[None]:
         """Read a range of the open transaction if it is short and fits.  Otherwise leave it to ``steps``."""
@@ -63,7 +63,7 @@ class LateRanges:
             room_bytes = reader.room_bytes
             parts = yield from reader.read(request)
             if reader.room_bytes >= 0:
-                yield from _fill(answer, parts)
+                yield from _merge_parts(answer, parts)
                 return
             reader.room_bytes = room_bytes
             self._is_full = True
@@ -85,10 +85,10 @@ class LateRanges:
 
     def commit(self) -> None:
         """Close the transaction."""
-        self._changes = self.view.store.open_changes
+        self._change_count = self.view.store.open_changes
         self.response.header.revision = self.view.store.commit()
         if self.missing:
-            self._previous_bytes = self.response.ByteSize() - self.held_bytes
+            self._other_bytes = self.response.ByteSize() - self.held_bytes
 
     def steps(self, limit_bytes: int = MAX_RESPONSE_BYTES) -> Steps[None]:
         """Read the deferred ranges.  Raises ``KvError`` above the limit, or if ``StoreView.check`` fails."""
@@ -97,13 +97,13 @@ class LateRanges:
         self._limit_bytes = limit_bytes
         for request, answer, changes in self.missing:
             view.revision = answer.header.revision
-            view.changes = changes if changes < self._changes else 0
-            yield from _fill(answer, (yield from self.reader.read(request, view)))
+            view.changes = changes if changes < self._change_count else 0
+            yield from _merge_parts(answer, (yield from self.reader.read(request, view)))
             if self.reader.room_bytes < 0:
-                raise ResponseTooLargeError if self._changes else RangesTooLargeError
+                raise ResponseTooLargeError if self._change_count else RangesTooLargeError
 
 
-def _fill(answer: RangeResponse, parts: list[bytes]) -> Steps[None]:
+def _merge_parts(answer: RangeResponse, parts: list[bytes]) -> Steps[None]:
     for part in parts:
         answer.MergeFromString(part)
         if len(part) > PARSED_BYTES:

@@ -37,7 +37,7 @@ __all__ = [
 ]
 
 #: The highest level that this program understands.  Version 0.1.0 has level 0.
-#: Level 1 adds the commands FEATURE_LEVEL and FOLLOW, and readers.
+#: Level 1 adds the commands FEATURE_LEVEL and FOLLOW, and readers (permanent learners).
 #: Level 2 adds the history's identity and times, fences with owners, and quotas for prefixes.
 FEATURE_LEVEL: Final = 2
 HISTORY_LEVEL: Final = 2

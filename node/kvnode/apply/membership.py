@@ -210,11 +210,10 @@ class Membership:
     def get(self, member_id: int) -> MemberRecord | None:
         return self.members.get(MemberId(member_id))
 
-    def _has_peer_url(self, peer_urls: Iterable[str], *, except_of: MemberId | None = None) -> bool:
-        wanted = set(peer_urls)
+    def _has_peer_url(self, peer_urls: Iterable[str], *, except_id: MemberId | None = None) -> bool:
+        urls = set(peer_urls)
         return any(
-            member.id != except_of and wanted.intersection(member.peer_urls)
-            for member in self.members.values()
+            member.id != except_id and urls.intersection(member.peer_urls) for member in self.members.values()
         )
 
     @property
@@ -282,7 +281,7 @@ class Membership:
         """Return why new attributes are refused, or None."""
         if attributes.member_id not in self.members:
             return MemberNotFoundError()
-        if self._has_peer_url(attributes.peer_urls or (), except_of=attributes.member_id):
+        if self._has_peer_url(attributes.peer_urls or (), except_id=attributes.member_id):
             return PeerUrlExistsError()
         return None
 

@@ -31,14 +31,15 @@ class Permissions:
         """Reading needs read permission on the whole range."""
         self._auth.check_read(caller, request.key, request.range_end)
 
-    def check_put(self, caller: Caller, request: PutRequest, checked: Container[int] = ()) -> None:
+    def check_put(self, caller: Caller, request: PutRequest, checked_leases: Container[int] = ()) -> None:
         """Putting needs write permission, and read permission too if the previous pair is requested.
 
-        Attaching the key to a lease needs the permissions for revoking the lease, unless it is ``checked``.
+        Attaching the key to a lease needs the permissions for revoking the lease, unless the lease is in
+        ``checked_leases``.
         """
         auth = self._auth
         auth.check_write(caller, request.key)
-        if request.lease and request.lease not in checked:
+        if request.lease and request.lease not in checked_leases:
             self.check_lease_write(caller, request.lease)
         if request.prev_kv:
             auth.check_read(caller, request.key)

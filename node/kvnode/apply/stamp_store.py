@@ -1,4 +1,6 @@
-"""Stores the leader's timestamps.  A stamp's *base* is the store's revision when it was applied.
+"""Stores the leader's timestamps (*stamps*), which tell when each revision was written.
+
+A stamp's *base* is the store's revision when the stamp was applied.
 
 A meta record for each stamp would make all tables of LevelDB overlap (see ``storage.seal``).  So a new stamp
 is stored among the revisions, and points to the base of the previous stamp.  This linked list, the *chain*,
@@ -36,7 +38,7 @@ BLOCK_STAMPS = 1024
 _SCANNED_CHANGES: Final = 100
 _ANCHOR_KEY: Final = meta_key("history/anchor")
 _BLOCK_PREFIX: Final = meta_key("history/block/")
-#: A base and a time.  In the chain, the base is that of the previous stamp.
+#: A base and a time.  In the chain, a record has the previous stamp's base.
 _RECORD: Final = struct.Struct(">qq")
 
 
@@ -62,7 +64,7 @@ class StampStore:
         self._view = view
         blocks = view.iterate(_BLOCK_PREFIX, prefix_end(_BLOCK_PREFIX), include_value=False)
         #: The first base of each block.
-        self._blocks = [int.from_bytes(key[len(_BLOCK_PREFIX) :], "big") for key, _ in blocks]
+        self._block_bases = [int.from_bytes(key[len(_BLOCK_PREFIX) :], "big") for key, _ in blocks]
         #: The anchor and the stamps after it.  Empty after ``close``.
         self.chain = self._read_chain()
 
@@ -87,16 +89,16 @@ class StampStore:
         """Delete the blocks that only compacted revisions need."""
         if len(self.chain) > 1 and self.chain[1].base < compact_revision:
             self._move_anchor(batch)  # the compaction would break the chain
-        count = max(bisect_left(self._blocks, compact_revision) - 1, 0)
-        for base in self._blocks[:count]:
+        count = max(bisect_left(self._block_bases, compact_revision) - 1, 0)
+        for base in self._block_bases[:count]:
             batch.delete(_block_key(base))
-        del self._blocks[:count]
+        del self._block_bases[:count]
 
     def since(self, revision: int) -> Iterator[StoredStamp]:
         """Yield the stamp of ``revision``, which must have one, and all later ones.  No batch may be open."""
         if not self.chain or revision <= self.chain[0].base:
-            for number in range(max(bisect_left(self._blocks, revision) - 1, 0), len(self._blocks)):
-                block = StampBlock.FromString(self._read(_block_key(self._blocks[number])))
+            for number in range(max(bisect_left(self._block_bases, revision) - 1, 0), len(self._block_bases)):
+                block = StampBlock.FromString(self._read(_block_key(self._block_bases[number])))
                 bases = list(accumulate(block.base_revisions))
                 times_ms = list(accumulate(block.times_ms))
                 first = max(bisect_left(bases, revision) - 1, 0)
@@ -113,22 +115,22 @@ class StampStore:
             bases, times_ms = zip(*stamps, strict=True)
             block = StampBlock(base_revisions=_differences(bases), times_ms=_differences(times_ms))
             batch.put(_block_key(bases[0]), block.SerializeToString())
-            self._blocks.append(bases[0])
+            self._block_bases.append(bases[0])
 
     def _read_chain(self) -> list[StoredStamp]:
         record = self._view.get(_ANCHOR_KEY)
         if record is None:
             return []
         anchor = StoredStamp(*_RECORD.unpack(record))
-        later: list[StoredStamp] = []
+        later_stamps: list[StoredStamp] = []
         base = self._last_base(anchor.base)
         while base != anchor.base:
             previous, time_ms = _RECORD.unpack(self._read(stamp_key(base)))
             if not anchor.base <= previous < base:
                 raise StorageCorruptError("state database", f"the stamp at revision {base} is out of order")
-            later.append(StoredStamp(base, time_ms))
+            later_stamps.append(StoredStamp(base, time_ms))
             base = previous
-        return [anchor, *reversed(later)]
+        return [anchor, *reversed(later_stamps)]
 
     def _last_base(self, anchor_base: int) -> int:
         """Scan backwards for the newest stamp's base.  At most one second of writes follows that stamp."""

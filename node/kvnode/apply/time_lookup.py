@@ -29,8 +29,8 @@ class TimeLookup:
         self._times = times
         self._revision = revision
         self._compact_revision = compact_revision
-        self._runs = [times.runs[number] for number in times.trusted]
-        self._overlaps = overlaps(times.runs, self._runs)
+        self._trusted_runs = [times.runs[number] for number in times.trusted]
+        self._overlaps = overlaps(times.runs, self._trusted_runs)
 
     def revision_at(self, time_ms: int) -> int | Hole:
         """Return the last revision before ``time_ms``, which must be a whole second, not in the future."""
@@ -43,38 +43,42 @@ class TimeLookup:
         return hole
 
     def _overlap_at(self, time_ms: int) -> tuple[int, int] | None:
-        after = bisect_left(self._overlaps, (time_ms + 1, 0))
-        return self._overlaps[after - 1] if after and time_ms <= self._overlaps[after - 1][1] else None
+        next_index = bisect_left(self._overlaps, (time_ms + 1, 0))
+        return (
+            self._overlaps[next_index - 1]
+            if next_index and time_ms <= self._overlaps[next_index - 1][1]
+            else None
+        )
 
     def _find(self, time_ms: int) -> int | Hole:
-        runs = self._runs
-        after = bisect_left(runs, time_ms, key=lambda run: run.first_ms)
-        if after and (time_ms <= runs[after - 1].last_ms or self._is_unbroken(after)):
-            revision = self._search(runs[after - 1], time_ms)
-        elif self._begins_empty(after) and time_ms == whole_second(runs[after].first_ms):
+        runs = self._trusted_runs
+        next_index = bisect_left(runs, time_ms, key=lambda run: run.first_ms)
+        if next_index and (time_ms <= runs[next_index - 1].last_ms or self._is_unchanged_before(next_index)):
+            revision = self._search(runs[next_index - 1], time_ms)
+        elif self._begins_empty(next_index) and time_ms == whole_second(runs[next_index].first_ms):
             revision = FIRST_REVISION
-        elif after < len(runs) and runs[after].base_revision < self._compact_revision:
-            return self._compacted()
+        elif next_index < len(runs) and runs[next_index].base_revision < self._compact_revision:
+            return self._compacted_hole()
         else:
-            return self._hole(after)
-        return revision if revision >= self._compact_revision else self._compacted()
+            return self._hole_before(next_index)
+        return revision if revision >= self._compact_revision else self._compacted_hole()
 
     def stamps(self, first: int, last: int) -> Iterator[Stamp]:
         """Yield the times of these revisions, without gaps."""
-        for run in self._runs:
+        for run in self._trusted_runs:
             start = max(first, run.base_revision + 1, self._compact_revision)
-            end = min(last, self._end(run))
+            end = min(last, self._end_revision(run))
             if start > end:
                 continue
             if first < start:
                 yield Stamp(first_revision=first, last_revision=start - 1)
-            for stamp, following in pairwise(chain(self._times.stamps.since(start), [StoredStamp(end, 0)])):
+            for stamp, next_stamp in pairwise(chain(self._times.stamps.since(start), [StoredStamp(end, 0)])):
                 yield Stamp(
                     first_revision=max(start, stamp.base + 1),
-                    last_revision=min(end, following.base),
+                    last_revision=min(end, next_stamp.base),
                     time_ms=0 if self._overlap_at(stamp.time_ms) else stamp.time_ms,
                 )
-                if following.base >= end:
+                if next_stamp.base >= end:
                     break
             first = end + 1
         if first <= last:
@@ -84,12 +88,12 @@ class TimeLookup:
         """Return whether a trusted clock showed this time while the store was at this revision."""
         if self._overlap_at(time_ms):
             return False
-        runs = self._runs
+        runs = self._trusted_runs
         first = bisect_left(runs, time_ms, key=lambda run: run.last_ms)
         stop = bisect_left(runs, time_ms + 1, key=lambda run: run.first_ms)
-        return any(run.base_revision <= revision <= self._end(run) for run in runs[first:stop])
+        return any(run.base_revision <= revision <= self._end_revision(run) for run in runs[first:stop])
 
-    def _end(self, run: ClockRun) -> int:
+    def _end_revision(self, run: ClockRun) -> int:
         return run.end_revision or self._revision
 
     def _time_of(self, revision: int) -> int:
@@ -97,47 +101,51 @@ class TimeLookup:
 
     def _search(self, run: ClockRun, time_ms: int) -> int:
         """Return the run's last revision before a time.  A result below the compact revision is inexact."""
-        end = self._end(run)
+        end = self._end_revision(run)
         base = min(max(run.base_revision, self._compact_revision - 1), end)
         return base + bisect_left(range(base + 1, end + 1), time_ms, key=self._time_of)
 
     def _point(self, run: ClockRun, time_ms: int) -> TimePoint:
         return TimePoint(revision=self._search(run, whole_second(time_ms)), time_ms=whole_second(time_ms))
 
-    # These methods are about the period before the trusted run with the number ``after``.
+    # These methods are about the period before the trusted run at ``next_index``.
 
-    def _untrusted(self, after: int) -> list[ClockRun]:
+    def _untrusted_runs_before(self, next_index: int) -> list[ClockRun]:
         bounds = [-1, *self._times.trusted, len(self._times.runs)]
-        return self._times.runs[bounds[after] + 1 : bounds[after + 1]]
+        return self._times.runs[bounds[next_index] + 1 : bounds[next_index + 1]]
 
-    def _is_unbroken(self, after: int) -> bool:
+    def _is_unchanged_before(self, next_index: int) -> bool:
         """Whether the store is known to be unchanged since the end of the previous trusted run."""
-        previous = self._runs[after - 1]
-        if after == len(self._runs):
+        previous = self._trusted_runs[next_index - 1]
+        if next_index == len(self._trusted_runs):
             return not previous.end_revision
-        run = self._runs[after]
-        has_branched = any(other.begins_history for other in (*self._untrusted(after), run))
+        run = self._trusted_runs[next_index]
+        has_branched = any(other.begins_history for other in (*self._untrusted_runs_before(next_index), run))
         return previous.end_revision == run.base_revision and not has_branched
 
-    def _begins_empty(self, after: int) -> bool:
-        return after < len(self._runs) and self._runs[after].base_revision == FIRST_REVISION
+    def _begins_empty(self, next_index: int) -> bool:
+        return (
+            next_index < len(self._trusted_runs)
+            and self._trusted_runs[next_index].base_revision == FIRST_REVISION
+        )
 
-    def _hole(self, after: int) -> Hole:
-        runs = self._runs
-        hole = Hole(reason=Hole.WRONG_CLOCK if self._untrusted(after) else Hole.NOT_RECORDED)
-        hole.precedes_all_writes = self._begins_empty(after)
-        if after:
-            before = self._point(runs[after - 1], runs[after - 1].last_ms)
+    def _hole_before(self, next_index: int) -> Hole:
+        runs = self._trusted_runs
+        hole = Hole(reason=Hole.WRONG_CLOCK if self._untrusted_runs_before(next_index) else Hole.NOT_RECORDED)
+        hole.precedes_all_writes = self._begins_empty(next_index)
+        if next_index:
+            before = self._point(runs[next_index - 1], runs[next_index - 1].last_ms)
             if before.revision >= self._compact_revision:
                 hole.before.CopyFrom(before)
-        if after < len(runs):
-            hole.after.CopyFrom(self._point(runs[after], runs[after].first_ms + 1000))
+        if next_index < len(runs):
+            # ``_point`` rounds down, so add a second to stay after the start of the run.
+            hole.after.CopyFrom(self._point(runs[next_index], runs[next_index].first_ms + 1000))
         return hole
 
-    def _compacted(self) -> Hole:
+    def _compacted_hole(self) -> Hole:
         oldest = self._compact_revision
-        for run in self._runs:
-            if self._end(run) >= oldest:
+        for run in self._trusted_runs:
+            if self._end_revision(run) >= oldest:
                 time_ms = self._time_of(oldest) if run.base_revision < oldest else run.first_ms
                 return Hole(reason=Hole.COMPACTED, after=self._point(run, time_ms + 1000))
         return Hole(reason=Hole.COMPACTED)

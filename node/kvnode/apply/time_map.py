@@ -6,7 +6,7 @@ because only a later leader may show which clock that was.
 
 A small step back, as NTP makes, costs only the overlap.  If one run lasts from 09:00:00 to 12:00:02 and the
 next begins at 12:00:00, both are trusted except for those two seconds.  If the next begins at 11:00:00, one
-clock was an hour off for an unknown time, and its whole run is in doubt.
+clock was an hour off for an unknown time, and its whole run is untrusted.
 """
 
 from collections.abc import Sequence
@@ -27,9 +27,9 @@ SKEW_MS: Final = 1000
 _MAX_STEP_MS: Final = 60_000 + SKEW_MS
 #: Only this many runs are kept, because each election rewrites the list, with about 30 bytes per run.
 MAX_RUNS = 1000
-#: A leap forward undoes a step back if it lands within this fraction of the step from the original time:
+#: A jump forward undoes a step back if it lands within this fraction of the step from the original time:
 #: within 6 minutes, for a step of an hour.
-_RETURN_SHARE: Final = 0.1
+_UNDO_TOLERANCE: Final = 0.1
 _RUNS_KEY: Final = meta_key("history/runs")
 
 
@@ -59,8 +59,9 @@ class TimeMap:
     def add(self, stamp: LeaderStamp, revision: int, batch: Writes, *, begins_history: bool) -> None:
         """Give the stamp's time to the revisions after ``revision``."""
         time_ms = stamp.time_ms
-        was_set = self.time_ms > 0 and (stamp.former_time_ms > 0 or time_ms < self.time_ms - SKEW_MS)
-        if was_set:
+        # A leader whose clock was just set sends ``former_time_ms``: the time that it would show otherwise.
+        clock_was_set = self.time_ms > 0 and (stamp.former_time_ms > 0 or time_ms < self.time_ms - SKEW_MS)
+        if clock_was_set:
             self.runs[-1].last_ms = max(self.time_ms, stamp.former_time_ms)
             self.end_run(revision, batch)
         if self.runs and time_ms >= self.runs[-1].last_ms - SKEW_MS:
@@ -68,7 +69,7 @@ class TimeMap:
         if not self.time_ms:
             run = ClockRun(base_revision=revision, first_ms=time_ms)
             run.begins_history = begins_history
-            run.clock_was_set = was_set
+            run.clock_was_set = clock_was_set
             self.runs = [*self.runs, run][-MAX_RUNS:]
             self._save(batch)
         self.runs[-1].last_ms = time_ms
@@ -92,28 +93,28 @@ class TimeMap:
 
 
 def trusted_runs(runs: Sequence[ClockRun]) -> list[int]:
-    """Return the indexes of the runs whose clocks are not in doubt.  Their start times ascend.
+    """Return the indexes of the runs whose clocks are trusted.  Their start times ascend.
 
     When the time goes far back, the earlier clock counts as wrong, so it can't spoil later times.  But if the
-    time then leaps forward as far, the runs in between may have had the wrong clock instead.  That is certain
-    if a clock was set at the leap, or if the leap lands near the time before the step back.  Otherwise the
-    cluster may only have been idle, and the runs on both sides of the step back are in doubt.
+    time then jumps forward as far, the runs in between may have had the wrong clock instead.  That is certain
+    if a clock was set at the jump, or if the jump lands near the time before the step back.  Otherwise the
+    cluster may only have been idle, and the runs on both sides of the step back are untrusted.
     """
     trusted: list[int] = []
-    number = 0
-    while number < len(runs):
-        first_ms = runs[number].first_ms
-        reached_ms = runs[trusted[-1]].last_ms if trusted else 0
-        leap = _leap_after(runs, number, reached_ms)
-        has_returned = leap is not None and (
-            runs[leap].clock_was_set
-            or runs[leap].first_ms - reached_ms < _RETURN_SHARE * (reached_ms - first_ms)
+    index = 0
+    while index < len(runs):
+        first_ms = runs[index].first_ms
+        trusted_until_ms = runs[trusted[-1]].last_ms if trusted else 0
+        jump_index = _find_forward_jump(runs, index, trusted_until_ms)
+        is_step_undone = jump_index is not None and (
+            runs[jump_index].clock_was_set
+            or runs[jump_index].first_ms - trusted_until_ms < _UNDO_TOLERANCE * (trusted_until_ms - first_ms)
         )
-        while trusted and not has_returned and _contradicts(runs[trusted[-1]], first_ms):
+        while trusted and not is_step_undone and _contradicts(runs[trusted[-1]], first_ms):
             trusted.pop()
-        if leap is None:
-            trusted.append(number)
-        number = leap or number + 1
+        if jump_index is None:
+            trusted.append(index)
+        index = jump_index or index + 1
     return trusted
 
 
@@ -138,16 +139,16 @@ def _contradicts(former: ClockRun, first_ms: int) -> bool:
     return first_ms < former.first_ms or first_ms < former.last_ms - _MAX_STEP_MS
 
 
-def _leap_after(runs: Sequence[ClockRun], number: int, reached_ms: int) -> int | None:
-    """Find the leap forward that undoes a large step back, from ``reached_ms`` to run ``number``.
+def _find_forward_jump(runs: Sequence[ClockRun], index: int, trusted_until_ms: int) -> int | None:
+    """Find the jump forward that undoes a large step back, from ``trusted_until_ms`` to run ``index``.
 
-    Return the index of the first later run that begins at or after ``reached_ms``, if the gap before it is
+    Return the index of the first later run that begins at or after that time, if the gap before it is
     about as large as the step, or larger.  Otherwise return None.
     """
-    back_ms = reached_ms - runs[number].first_ms
+    back_ms = trusted_until_ms - runs[index].first_ms
     if back_ms > _MAX_STEP_MS:
-        for later in range(number + 1, len(runs)):
-            if runs[later].first_ms >= reached_ms:
-                leap_ms = runs[later].first_ms - runs[later - 1].last_ms
-                return later if leap_ms >= max(back_ms - SKEW_MS, SKEW_MS) else None
+        for later in range(index + 1, len(runs)):
+            if runs[later].first_ms >= trusted_until_ms:
+                jump_ms = runs[later].first_ms - runs[later - 1].last_ms
+                return later if jump_ms >= max(back_ms - SKEW_MS, SKEW_MS) else None
     return None

@@ -14,13 +14,13 @@ from kvnode.mvcc.revision import MAIN_SHIFT
 __all__ = ["Update", "read_deletion", "read_get", "read_put", "read_puts"]
 
 #: The tags of fields 1, 2 and 3, if they contain bytes or a message.
-_FIRST: Final = 0x0A
-_SECOND: Final = 0x12
-_THIRD: Final = 0x1A
+_FIELD_1: Final = 0x0A
+_FIELD_2: Final = 0x12
+_FIELD_3: Final = 0x1A
 #: The tag of ``lease`` in a PutRequest.
-_LEASE: Final = 0x18
+_LEASE_TAG: Final = 0x18
 #: In a Compare: the tag of ``target``, and three of its values.  The operand is in field ``4 + target``.
-_TARGET: Final = 0x10
+_TARGET_TAG: Final = 0x10
 _VERSION: Final = 0
 _CREATE: Final = 1
 _MOD: Final = 2
@@ -64,7 +64,7 @@ def read_get(payload: bytes) -> tuple[bytes, bool]:
 
     A plain get asks for the latest pair of one key.
     """
-    key_at, key_end = _field(payload, 0, _FIRST)  # RangeRequest.key
+    key_at, key_end = _bytes_field(payload, 0, _FIELD_1)  # RangeRequest.key
     if key_end == len(payload):
         return payload[key_at:], False
     options = payload[key_end:]
@@ -77,7 +77,7 @@ def read_put(payload: bytes) -> tuple[bytes, int]:
 
     A plain put has a value, no options, and a key of at most ``LONG_KEY_BYTES``.
     """
-    key, value_at, end = _pair(payload, 0)
+    key, value_at, end = _key_and_value(payload, 0)
     return key if end == len(payload) else b"", value_at
 
 
@@ -87,11 +87,11 @@ def read_puts(payload: bytes, max_ops: int) -> Update | None:
     update = Update()
     end = _read_comparison(payload, update)
     keys = update.keys
-    while end < size and payload[end] == _SECOND:
-        at, end = _field(payload, end, _SECOND)  # TxnRequest.success
-        at, put_end = _field(payload, at, _SECOND)  # RequestOp.request_put
-        key, value_at, value_end = _pair(payload, at)
-        lease, at = _number(payload, value_end, _LEASE, 9) if value_end < end else (0, value_end)
+    while end < size and payload[end] == _FIELD_2:
+        at, end = _bytes_field(payload, end, _FIELD_2)  # TxnRequest.success
+        at, put_end = _bytes_field(payload, at, _FIELD_2)  # RequestOp.request_put
+        key, value_at, value_end = _key_and_value(payload, at)
+        lease, at = _varint_field(payload, value_end, _LEASE_TAG, 9) if value_end < end else (0, value_end)
         if not key or not at == put_end == end <= size:
             return None
         if len(keys) >= max_ops or (keys and lease != update.lease):
@@ -109,9 +109,9 @@ def read_puts(payload: bytes, max_ops: int) -> Update | None:
 def read_deletion(payload: bytes) -> Update | None:
     """Recognize a transaction that deletes only the key that it compares; else return None."""
     update = Update()
-    at, end = _field(payload, _read_comparison(payload, update), _SECOND)  # TxnRequest.success
-    at, deletion_end = _field(payload, at, _THIRD)  # RequestOp.request_delete_range
-    at, key_end = _field(payload, at, _FIRST)  # DeleteRangeRequest.key
+    at, end = _bytes_field(payload, _read_comparison(payload, update), _FIELD_2)  # TxnRequest.success
+    at, deletion_end = _bytes_field(payload, at, _FIELD_3)  # RequestOp.request_delete_range
+    at, key_end = _bytes_field(payload, at, _FIELD_1)  # DeleteRangeRequest.key
     key = update.compared_key
     if not (0 < len(key) <= LONG_KEY_BYTES and key_end == deletion_end == end and payload[at:end] == key):
         return None
@@ -121,13 +121,13 @@ def read_deletion(payload: bytes) -> Update | None:
 def _read_comparison(payload: bytes, update: Update) -> int:
     """Fill in the comparison, if any.  Return its end offset, which is past the payload if unrecognized."""
     size = len(payload)
-    if not size or payload[0] != _FIRST:
+    if not size or payload[0] != _FIELD_1:
         return 0
-    at, compare_end = _field(payload, 0, _FIRST)  # TxnRequest.compare
-    if at < size and payload[at] == _TARGET:
-        update.target, at = _number(payload, at, _TARGET, 1)
-    key_at, key_end = _field(payload, at, _THIRD)  # Compare.key
-    update.number, end = _number(payload, key_end, (4 + update.target) * 8, 8)
+    at, compare_end = _bytes_field(payload, 0, _FIELD_1)  # TxnRequest.compare
+    if at < size and payload[at] == _TARGET_TAG:
+        update.target, at = _varint_field(payload, at, _TARGET_TAG, 1)
+    key_at, key_end = _bytes_field(payload, at, _FIELD_3)  # Compare.key
+    update.number, end = _varint_field(payload, key_end, (4 + update.target) * 8, 8)
     if update.target > _MOD or end != compare_end or key_at == key_end:
         return size + 1
     update.compared_key = payload[key_at:key_end]
@@ -139,26 +139,26 @@ def _is_rest_a_read(payload: bytes, at: int, key: bytes) -> bool:
     size = len(payload)
     if at >= size:
         return at == size
-    at, end = _field(payload, at, _THIRD)  # TxnRequest.failure
-    at, read_end = _field(payload, at, _FIRST)  # RequestOp.request_range
-    at, key_end = _field(payload, at, _FIRST)  # RangeRequest.key
+    at, end = _bytes_field(payload, at, _FIELD_3)  # TxnRequest.failure
+    at, read_end = _bytes_field(payload, at, _FIELD_1)  # RequestOp.request_range
+    at, key_end = _bytes_field(payload, at, _FIELD_1)  # RangeRequest.key
     return len(key) > 0 and key_end == read_end == end == size and payload[at:] == key
 
 
-def _pair(payload: bytes, start: int) -> tuple[bytes, int, int]:
+def _key_and_value(payload: bytes, start: int) -> tuple[bytes, int, int]:
     """Return a PutRequest's key (empty if it is too long), and where its value begins and ends."""
-    key_at, key_end = _field(payload, start, _FIRST)  # PutRequest.key
-    value_at, end = _field(payload, key_end, _SECOND)  # PutRequest.value
+    key_at, key_end = _bytes_field(payload, start, _FIELD_1)  # PutRequest.key
+    value_at, end = _bytes_field(payload, key_end, _FIELD_2)  # PutRequest.value
     return payload[key_at:key_end] if key_end - key_at <= LONG_KEY_BYTES else b"", value_at, end
 
 
-def _field(payload: bytes, at: int, tag: int) -> tuple[int, int]:
+def _bytes_field(payload: bytes, at: int, tag: int) -> tuple[int, int]:
     """Return where the content of a field begins and ends.  If there is none, both are past the end."""
-    size, at = _number(payload, at, tag, 4)
+    size, at = _varint_field(payload, at, tag, 4)
     return at, at + size
 
 
-def _number(payload: bytes, at: int, tag: int, max_bytes: int) -> tuple[int, int]:
+def _varint_field(payload: bytes, at: int, tag: int, max_bytes: int) -> tuple[int, int]:
     """Return the varint after a tag, and where it ends.  If there is none, that place is past the end."""
     size = len(payload)
     if at < size and payload[at] == tag:

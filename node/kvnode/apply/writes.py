@@ -49,9 +49,9 @@ class KeyWriter:
 
     def fetch_kept_value(self, request: PutRequest) -> Steps[None]:
         """Prefetch the value that a put with ``ignore_value`` keeps, so that ``put`` needs no disk read."""
-        kept = self._store.index.latest(request.key)
-        if kept and not self._store.record(kept, may_wait=False):
-            yield self._store.prefetch([kept])
+        latest = self._store.index.latest(request.key)
+        if latest and not self._store.record(latest, may_wait=False):
+            yield self._store.prefetch([latest])
 
     def put(self, request: PutRequest, response: PutResponse | None) -> None:
         """Run a put that ``refusal`` has allowed; fills in ``response`` unless it is None."""
@@ -59,8 +59,8 @@ class KeyWriter:
         key, value, lease = request.key, request.value, request.lease
         if request.ignore_value:
             # The same transaction may have deleted the key after ``refusal``: then there is no value to keep.
-            kept = store.index.latest(key)
-            value = parse_record(store.record(kept)).value if kept else b""
+            latest = store.index.latest(key)
+            value = parse_record(store.record(latest)).value if latest else b""
         if request.ignore_lease:
             lease = store.leases.get(key, 0)
         if response is not None:
@@ -134,10 +134,10 @@ class KeyWriter:
 
     def delete(self, keys: Sequence[bytes]) -> Steps[None]:
         """Delete keys, in steps.  They must exist and be sorted."""
-        for step, some in enumerate(slices_of(keys, RECORDS_PER_STEP)):
+        for step, step_slice in enumerate(slices_of(keys, RECORDS_PER_STEP)):
             if step:
                 yield None
-            self._delete(some)
+            self._delete(step_slice)
 
     def _delete(self, keys: list[bytes]) -> None:
         leases = self._store.leases

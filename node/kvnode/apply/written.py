@@ -29,8 +29,14 @@ class Written:
         """Return the serialized response.  ``header`` is its first field, with tag and length."""
         if self.is_deletion:
             # DeleteRangeResponse.deleted = 1, nested in response_delete_range in TxnResponse.responses.
-            done = encode_header(self.revision) + b"\x10\x01"
-            return b"%b%b\x1a%b\x1a%b%b" % (header, SUCCEEDED, varint(len(done) + 2), varint(len(done)), done)
+            deletion = encode_header(self.revision) + b"\x10\x01"
+            return b"%b%b\x1a%b\x1a%b%b" % (
+                header,
+                SUCCEEDED,
+                varint(len(deletion) + 2),
+                varint(len(deletion)),
+                deletion,
+            )
         if not self.txn_puts:
             return header
         put = encode_header(self.revision)

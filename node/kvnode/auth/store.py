@@ -44,7 +44,7 @@ RECORD_BYTES: Final = 300
 Span: TypeAlias = tuple[bytes, bytes]
 
 
-class _Allowed(NamedTuple):
+class _AllowedRanges(NamedTuple):
     """The combined permissions of a user's roles."""
 
     read: RangeSet
@@ -78,7 +78,7 @@ class AuthStore:
         #: between members, so applying entries must not depend on it.
         self._password_revisions = dict.fromkeys(self._users, revision)
         #: Cache by user; cleared by every change.
-        self._allowed: dict[str, _Allowed] = {}
+        self._allowed: dict[str, _AllowedRanges] = {}
 
     @classmethod
     def open(cls, engine: ReadView) -> "AuthStore":
@@ -123,7 +123,7 @@ class AuthStore:
     def check_read(self, caller: Caller, key: bytes, range_end: bytes = b"") -> None:
         """Raise unless the caller may read every key of a range; raises as ``check_write``."""
         if self.is_enabled:
-            allowed = self._allowed_to(caller)
+            allowed = self._allowed_ranges(caller)
             if allowed is not None and not allowed.read.covers(key, range_end):
                 raise PermissionDeniedError
 
@@ -136,7 +136,7 @@ class AuthStore:
             PermissionDeniedError: the user's permissions don't cover the range, or the user doesn't exist.
         """
         if self.is_enabled:
-            allowed = self._allowed_to(caller)
+            allowed = self._allowed_ranges(caller)
             if allowed is not None and not allowed.write.covers(key, range_end):
                 raise PermissionDeniedError
 
@@ -156,7 +156,7 @@ class AuthStore:
 
         Predicates that compare equal allow the same keys.
         """
-        allowed = self._allowed_to(caller)
+        allowed = self._allowed_ranges(caller)
         return None if allowed is None else allowed.write.covers
 
     def _check_keys(
@@ -164,7 +164,7 @@ class AuthStore:
     ) -> None:
         if not self.is_enabled or not keys:
             return
-        allowed = self._allowed_to(caller)
+        allowed = self._allowed_ranges(caller)
         if allowed is not None:
             covers = (allowed.write if is_write else allowed.read).covers
             first, last = span or (min(keys), max(keys))
@@ -198,7 +198,7 @@ class AuthStore:
         user = self._users.get(caller.user)
         return not self.is_enabled or (user is not None and user.is_root)
 
-    def _allowed_to(self, caller: Caller) -> _Allowed | None:
+    def _allowed_ranges(self, caller: Caller) -> _AllowedRanges | None:
         """Return the caller's permissions; None if the caller may do everything."""
         if not caller.auth_revision:
             raise UserEmptyError
@@ -214,14 +214,14 @@ class AuthStore:
             allowed = self._allowed[user.name] = self._union_of(user)
         return allowed
 
-    def _union_of(self, user: User) -> _Allowed:
+    def _union_of(self, user: User) -> _AllowedRanges:
         permissions = [
             permission
             for name in user.roles
             if (role := self._roles.get(name)) is not None
             for permission in role.permissions
         ]
-        return _Allowed(
+        return _AllowedRanges(
             RangeSet((p.key, p.range_end) for p in permissions if p.allows_read),
             RangeSet((p.key, p.range_end) for p in permissions if p.allows_write),
         )
@@ -300,7 +300,7 @@ class AuthStore:
         """
         if self.is_enabled and name == ROOT:
             raise InvalidManagementError
-        self._user(name)
+        self._require_user(name)
         self.memory_bytes -= _bytes_of(self._users[name])
         del self._users[name]
         del self._password_ids[name]
@@ -314,7 +314,7 @@ class AuthStore:
         Raises:
             UserNotFoundError: there is no such user.
         """
-        user = self._user(name)
+        user = self._require_user(name)
         kept = b"" if user.has_no_password else password_hash
         self._put_user(user._replace(password_hash=kept), batch)
         self._changed(batch)
@@ -326,7 +326,7 @@ class AuthStore:
         Raises:
             UserNotFoundError, RoleNotFoundError: there is no such user or role.
         """
-        user = self._user(name)
+        user = self._require_user(name)
         # The role root works even if nobody has created it.
         if role != ROOT and role not in self._roles:
             raise RoleNotFoundError
@@ -347,7 +347,7 @@ class AuthStore:
         """
         if self.is_enabled and name == ROOT and role == ROOT:
             raise InvalidManagementError
-        user = self._user(name)
+        user = self._require_user(name)
         if role not in user.roles:
             raise RoleNotGrantedError
         self._put_user(_without_role(user, role), batch)
@@ -376,7 +376,7 @@ class AuthStore:
         """
         if self.is_enabled and name == ROOT:
             raise InvalidManagementError
-        self._role(name)
+        self._require_role(name)
         self.memory_bytes -= _bytes_of(self._roles[name])
         del self._roles[name]
         batch.delete(role_key(name))
@@ -394,7 +394,7 @@ class AuthStore:
         """
         if not is_grantable(permission.key, permission.range_end):
             raise InvalidManagementError
-        role = self._role(name)
+        role = self._require_role(name)
         permissions = list(role.permissions)
         for place, granted in enumerate(permissions):
             if granted[:2] == permission[:2]:
@@ -413,20 +413,20 @@ class AuthStore:
             RoleNotFoundError: there is no such role.
             PermissionNotGrantedError: the role has no such permission.
         """
-        role = self._role(name)
+        role = self._require_role(name)
         kept = tuple(p for p in role.permissions if (p.key, p.range_end) != (key, range_end))
         if len(kept) == len(role.permissions):
             raise PermissionNotGrantedError
         self._put_role(Role(name, kept), batch)
         self._changed(batch)
 
-    def _user(self, name: str) -> User:
+    def _require_user(self, name: str) -> User:
         user = self._users.get(name)
         if user is None:
             raise UserNotFoundError
         return user
 
-    def _role(self, name: str) -> Role:
+    def _require_role(self, name: str) -> Role:
         role = self._roles.get(name)
         if role is None:
             raise RoleNotFoundError

@@ -28,7 +28,7 @@ from kvnode.storage.snapshots import SnapshotWriter
 __all__ = ["FinalState", "detach", "final_state"]
 
 #: A marker file that contains the token.  It is written last, and keeps a second call from starting over.
-_DONE: Final = "detached"
+_DONE_MARKER: Final = "detached"
 #: Log bytes to apply at a time.
 _PAGE_BYTES: Final = 1 << 20
 
@@ -39,18 +39,18 @@ def detach(path: Path, *, name: str, peer_url: str, token: str) -> Identity:
     The file system needs room for a second copy of the data.
 
     Raises:
-        StorageError: There is no data, or it is damaged, in use, or of a removed member.
+        StorageError: There is no data, or it is damaged, in use, or belongs to a removed member.
         OSError: The new directory can't be written.
     """
     new = path.with_name(f"{path.name}.detached")
     old = path.with_name(f"{path.name}.copied")
-    if not path.exists() and (new / _DONE).exists():
+    if not path.exists() and (new / _DONE_MARKER).exists():
         new.rename(path)
     shutil.rmtree(old, ignore_errors=True)
     shutil.rmtree(new, ignore_errors=True)
-    if not (path / _DONE).exists() or (path / _DONE).read_text() != token:
+    if not (path / _DONE_MARKER).exists() or (path / _DONE_MARKER).read_text() != token:
         _rebuild(path, new, name, peer_url, token)
-        with (new / _DONE).open("w") as file:
+        with (new / _DONE_MARKER).open("w") as file:
             file.write(token)
             file.flush()
             os.fsync(file.fileno())

@@ -1,7 +1,7 @@
 """Applies a stream of changes to a snapshot, at the same revisions.
 
 An event has all the fields of its record, and new records follow all older ones in key order.  So the result
-is the snapshot's records and then those of the events.  This needs no database, and memory only for leases
+is the snapshot's records and then the events' records.  This needs no database, and memory only for leases
 and users.
 """
 
@@ -97,16 +97,16 @@ class Replay:
         self._reader = SnapshotReader(name, allows_digest=True)
         self._revisions = self._read(snapshot)
         #: The records before the first revision.
-        self._head: dict[bytes, bytes] = {}
+        self._metadata_records: dict[bytes, bytes] = {}
         for key, value in self._revisions:
             if key >= REVISION_PREFIX:
                 self._revisions = chain([(key, value)], self._revisions)
                 break
-            self._head[key] = value
+            self._metadata_records[key] = value
         assert self._reader.header is not None
-        self._base: SnapshotHeader = self._reader.header
-        self.revision = self._base.revision
-        self.compact_revision = self._base.compact_revision
+        self._snapshot_header: SnapshotHeader = self._reader.header
+        self.revision = self._snapshot_header.revision
+        self.compact_revision = self._snapshot_header.compact_revision
         #: When the last revision after the snapshot was seen, or 0.
         self.time_ms = 0
         #: The last hash among the changes that the result can be compared with.
@@ -119,31 +119,31 @@ class Replay:
 
     @property
     def header(self) -> SnapshotHeader:
-        return replace(self._base, revision=self.revision, compact_revision=self.compact_revision)
+        return replace(self._snapshot_header, revision=self.revision, compact_revision=self.compact_revision)
 
     @property
     def users(self) -> dict[bytes, bytes]:
         """The records about users, roles and authentication."""
-        return {key: value for key, value in self._head.items() if is_about_users(key)}
+        return {key: value for key, value in self._metadata_records.items() if is_about_users(key)}
 
     def replace_users(self, records: dict[bytes, bytes]) -> None:
         """Replace the records of users and roles, unless the new ones have a lower auth revision."""
-        if auth_state(records)[0] >= auth_state(self._head)[0]:
+        if auth_state(records)[0] >= auth_state(self._metadata_records)[0]:
             self._drop_records(is_about_users)
-            self._head.update(records)
+            self._metadata_records.update(records)
 
     def replace_quotas(self, data: bytes) -> None:
         """Replace the quota rules with these encoded ``QuotaRules``, unless they are older."""
         if (
             QuotaRules.FromString(data).version
-            >= QuotaRules.FromString(self._head.get(RULES_KEY, b"")).version
+            >= QuotaRules.FromString(self._metadata_records.get(RULES_KEY, b"")).version
         ):
-            self._head[RULES_KEY] = data
+            self._metadata_records[RULES_KEY] = data
 
     def sha256(self) -> str:
         """Return a digest that identifies the result, without reading its revisions."""
-        known = self._origin, self.header.encode(), self.time_ms, sorted(self._head.items())
-        return hashlib.sha256(repr(known).encode()).hexdigest()
+        identity = self._origin, self.header.encode(), self.time_ms, sorted(self._metadata_records.items())
+        return hashlib.sha256(repr(identity).encode()).hexdigest()
 
     def load(self, engine: Engine) -> None:
         """Write the records to an empty engine, without syncing it.  An error leaves it partly filled."""
@@ -162,16 +162,16 @@ class Replay:
 
     def records(self) -> Iterator[Record]:
         """Yield all records in key order."""
-        if self.compact_revision != self._base.compact_revision:
+        if self.compact_revision != self._snapshot_header.compact_revision:
             # The member deletes the compacted records when it starts.
-            self._head[COMPACT_KEY] = self.compact_revision.to_bytes(8, "big", signed=True)
-        move_branch(self._head, self._base, self.revision)
-        yield from sorted(self._head.items())
+            self._metadata_records[COMPACT_KEY] = self.compact_revision.to_bytes(8, "big", signed=True)
+        move_branch(self._metadata_records, self._snapshot_header, self.revision)
+        yield from sorted(self._metadata_records.items())
         yield from self._revisions
-        if self.revision > self._base.revision:
+        if self.revision > self._snapshot_header.revision:
             for change in self._new_changes():
                 yield from records_of(change)
-            index, term, _ = self._base.metadata
+            index, term, _ = self._snapshot_header.metadata
             yield seal_record(self.revision, index, term, self.revision, 0)
 
     def pieces(self) -> Iterator[bytes]:
@@ -184,7 +184,7 @@ class Replay:
         self._reader.finish()
 
     def _new_changes(self) -> Iterator[Change]:
-        revision = self._base.revision
+        revision = self._snapshot_header.revision
         for change in self._changes():
             expected = revision + (change.kind is Kind.EVENTS)
             if change.revision > expected:
@@ -201,15 +201,17 @@ class Replay:
                 for event in change.events:
                     # A key without its lease would never expire.
                     if event.kv.lease:
-                        self._head.setdefault(_lease_key(event.kv.lease), _LEASE.pack(UNKNOWN_TTL_S, 0))
+                        self._metadata_records.setdefault(
+                            _lease_key(event.kv.lease), _LEASE.pack(UNKNOWN_TTL_S, 0)
+                        )
             case Kind.LEASES | Kind.ALL_LEASES:
                 if change.kind is Kind.ALL_LEASES:
                     self._drop_records(lambda key: key.startswith(LEASE_PREFIX))
                 for lease_id, ttl_s in decode_leases(change.data).items():
                     if ttl_s:
-                        self._head[_lease_key(lease_id)] = _LEASE.pack(ttl_s, 0)
+                        self._metadata_records[_lease_key(lease_id)] = _LEASE.pack(ttl_s, 0)
                     else:
-                        self._head.pop(_lease_key(lease_id), None)
+                        self._metadata_records.pop(_lease_key(lease_id), None)
             case Kind.USERS:
                 self.replace_users(decode_records(change.data))
             case Kind.QUOTAS:
@@ -218,12 +220,17 @@ class Replay:
                 mark = int.from_bytes(change.data, "big", signed=True)
                 self.compact_revision = max(self.compact_revision, mark)
             case Kind.HASH:
-                found = Hash.decode(change.data)
-                if found.compact_revision >= self._base.compact_revision and found.revision <= self.revision:
-                    self.hash = found
+                kv_hash = Hash.decode(change.data)
+                if (
+                    kv_hash.compact_revision >= self._snapshot_header.compact_revision
+                    and kv_hash.revision <= self.revision
+                ):
+                    self.hash = kv_hash
 
     def _drop_records(self, matches: Callable[[bytes], bool]) -> None:
-        self._head = {key: value for key, value in self._head.items() if not matches(key)}
+        self._metadata_records = {
+            key: value for key, value in self._metadata_records.items() if not matches(key)
+        }
 
 
 def _lease_key(lease_id: int) -> bytes:

@@ -105,7 +105,7 @@ def restore(
     if bump_revision < 0:
         raise ValueError(f"bump_revision must be 0 or more, got {bump_revision}")
     target = Path(data_dir)
-    _refuse_used(target, wal_dir)
+    _require_empty(target, wal_dir)
     scratch = next(path for path in (target, *target.absolute().parents) if path.is_dir())
     with ExitStack() as stack:
         opened = (
@@ -166,9 +166,11 @@ def _create_directory(
     voters: Sequence[MemberId],
     fill: Callable[[Engine], None],
 ) -> None:
-    before = {path: set(path.iterdir()) if path.exists() else None for path in (target, wal_dir or target)}
+    files_before = {
+        path: set(path.iterdir()) if path.exists() else None for path in (target, wal_dir or target)
+    }
     with DataDirectory(target, engines, wal_dir=wal_dir) as directory:
-        _refuse_used(target, wal_dir)  # again: a member may have run while the snapshot was checked
+        _require_empty(target, wal_dir)  # again: a member may have run while the snapshot was checked
         try:
             directory.begin_restore()
             with closing(directory.create(identity, genesis(voters), fill)) as opened:
@@ -178,8 +180,8 @@ def _create_directory(
             directory.end_restore()
         except BaseException:
             directory.delete_databases()
-            for folder, kept in before.items():
-                for path in [folder] if kept is None else set(folder.iterdir()) - kept:
+            for folder, old_files in files_before.items():
+                for path in [folder] if old_files is None else set(folder.iterdir()) - old_files:
                     shutil.rmtree(path) if path.is_dir() else path.unlink(missing_ok=True)
             raise
 
@@ -202,7 +204,7 @@ def _replace_membership(
     write_members(batch, cluster_id, members)
 
 
-def _refuse_used(target: Path, wal_dir: Path | None) -> None:
+def _require_empty(target: Path, wal_dir: Path | None) -> None:
     if wal_dir is not None and segment_files(wal_dir / "log"):
         raise RestoreTargetError(str(wal_dir), "holds a log already; delete it, or use another --wal-dir")
     if target.is_dir():

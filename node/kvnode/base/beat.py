@@ -46,6 +46,6 @@ def on_beat(delay_s: float) -> float:
     beat: Beat | None = vars(loop).get(_ATTRIBUTE)
     if beat is None or delay_s < beat.interval_s:
         return delay_s
-    grain_s = beat.interval_s * max(int(delay_s * GRANULARITY_FRACTION / beat.interval_s), 1)
+    granularity_s = beat.interval_s * max(int(delay_s * GRANULARITY_FRACTION / beat.interval_s), 1)
     since_s = loop.time() - beat.origin_s
-    return round((since_s + delay_s) / grain_s) * grain_s - since_s
+    return round((since_s + delay_s) / granularity_s) * granularity_s - since_s

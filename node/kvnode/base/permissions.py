@@ -15,15 +15,15 @@ def permission_advice(error: BaseException | None) -> str:
         error = error.__cause__
     if error is None or sys.platform == "win32" or "://" in str(error.filename):
         return ""
-    wanted = Path(str(error.filename)).absolute()
-    obstacle = next(path for path in (wanted, *wanted.parents) if os.path.exists(path))
-    status = obstacle.stat()
-    name = shlex.quote(str(obstacle))
+    requested_path = Path(str(error.filename)).absolute()
+    existing_path = next(path for path in (requested_path, *requested_path.parents) if os.path.exists(path))
+    status = existing_path.stat()
+    name = shlex.quote(str(existing_path))
     user, owner = f"{os.geteuid()}:{os.getegid()}", f"{status.st_uid}:{status.st_gid}"
     if status.st_uid == os.geteuid():
         advice = f"Allow it with `chmod u+rwX {name}`; with SELinux, check its label too (Docker's `:z`)"
     else:
-        # Don't suggest ``chown`` on the obstacle itself: it may be a system directory, such as /var/lib.
+        # Don't suggest ``chown`` on this path itself: it may be a system directory, such as /var/lib.
         advice = (
             f"Use a path that belongs to {user} (`chown -R {user} PATH`; in Kubernetes, fsGroup), or run as"
             f" the owner (`docker run --user {owner}`)"

@@ -43,7 +43,7 @@ class Priority(IntEnum):
     APPLY = 16
     #: One client.
     CLIENT = 4
-    #: Nobody.
+    #: Nobody: this is background maintenance.
     UPKEEP = 1
 
 
@@ -90,9 +90,10 @@ class Scheduler:
         #: The limit for requests, which all connections and calls share.
         self.turn = Turn(TURN_S, clock)
         self._queues: dict[Priority, deque[Work]] = {priority: deque() for priority in Priority}
-        #: The time that each priority has used, divided by its weight.  The lowest takes the next step.
-        self._used_s = dict.fromkeys(Priority, 0.0)
-        self._last_used_s = 0.0
+        #: The time that each priority has used, divided by its weight.  The lowest runs next.
+        self._virtual_time_s = dict.fromkeys(Priority, 0.0)
+        #: That value for the priority that ran last.
+        self._last_virtual_time_s = 0.0
         #: When long work last stopped, or None if no turn is scheduled.
         self._stopped_s: float | None = None
         self._budget_s = MIN_S
@@ -189,11 +190,11 @@ class Scheduler:
         yield  # type: ignore[unreachable]  # it makes this a generator
 
     def _enqueue_after(self, work: Work, step: Step | asyncio.Future[Any]) -> None:
-        """Queue the next step, once the call or future that the last one has yielded is done."""
+        """Queue the next step, once the call or future that the last step has yielded is done."""
         if step is None:
             priority = work.priority
             # A priority earns no credit while it is idle.
-            self._used_s[priority] = max(self._used_s[priority], self._last_used_s)
+            self._virtual_time_s[priority] = max(self._virtual_time_s[priority], self._last_virtual_time_s)
             self._queues[priority].append(work)
             if self._stopped_s is None:
                 self._stopped_s = self._clock()
@@ -201,9 +202,9 @@ class Scheduler:
             return
         if callable(step):
             step = work.thread(step) if work.thread else self._loop.run_in_executor(None, step)
-        step.add_done_callback(partial(self._waited, work))
+        step.add_done_callback(partial(self._on_future_done, work))
 
-    def _waited(self, work: Work, future: asyncio.Future[Any]) -> None:
+    def _on_future_done(self, work: Work, future: asyncio.Future[Any]) -> None:
         error = None if future.cancelled() else future.exception()
         if error is None:
             self._enqueue_after(work, None)
@@ -221,12 +222,12 @@ class Scheduler:
         try:
             self.on_turn()
             while now_s < until_s and (waiting := [level for level, queue in self._queues.items() if queue]):
-                priority = min(waiting, key=self._used_s.__getitem__)
-                self._last_used_s = self._used_s[priority]
+                priority = min(waiting, key=self._virtual_time_s.__getitem__)
+                self._last_virtual_time_s = self._virtual_time_s[priority]
                 begun_s = now_s
                 self._take_step(self._queues[priority].popleft())
                 now_s = self._clock() + self._reserved_s
-                self._used_s[priority] += (now_s - begun_s) / priority
+                self._virtual_time_s[priority] += (now_s - begun_s) / priority
         finally:
             self._stopped_s = now_s
             self._loop.call_soon(self._take_turn)

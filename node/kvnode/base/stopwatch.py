@@ -13,7 +13,7 @@ class Stopwatch:
     """Measures nothing until ``cpu_clock`` is set.  Its numbers are not part of the replicated state."""
 
     def __init__(self) -> None:
-        self.cpu_clock: Callable[[], float] = float
+        self.cpu_clock: Callable[[], float] = float  # returns 0.0
         self._cpu_s = 0.0
         #: By request ID, the time of the last batch's long commands.  An entry is removed when its client is
         #: charged.

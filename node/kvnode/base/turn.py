@@ -26,12 +26,12 @@ CANCEL_S: Final = 0.00005
 
 
 class Turn:
-    """The limit for all requests of a member; ``Scheduler.turn`` is the one to use.
+    """The limit for all requests of a member; ``Scheduler.turn`` is the shared instance.
 
     It measures time, because sizes say little about the cost: a few bytes may request a lot of work.
     """
 
-    __slots__ = ("_begun_s", "_clock", "_is_postponed_first", "_limit_s", "_postponed", "_waiting")
+    __slots__ = ("_begun_s", "_clock", "_is_postponed_first", "_limit_s", "_postponed_work", "_waiting_tasks")
 
     def __init__(self, limit_s: float = TURN_S, clock: Callable[[], float] = time.perf_counter) -> None:
         self._limit_s = limit_s
@@ -40,12 +40,12 @@ class Turn:
         self._begun_s: float | None = None
         #: Two queues: postponed work of connections, and tasks that wait in ``next``.  They alternate in
         #: going first, so that an accepted call doesn't wait behind a thousand connections again.
-        self._postponed: deque[Callable[[], None]] = deque()
-        self._waiting: deque[Callable[[], None]] = deque()
+        self._postponed_work: deque[Callable[[], None]] = deque()
+        self._waiting_tasks: deque[Callable[[], None]] = deque()
         self._is_postponed_first = False
 
     def is_over(self, shares: float = 1.0) -> bool:
-        """Whether clients have used up their share of this turn; urgent work may use several ``shares``."""
+        """Whether clients have used up their share of this turn; ``shares`` multiplies the limit."""
         now_s = self._clock()
         if self._begun_s is None:
             self._begun_s = now_s
@@ -60,13 +60,13 @@ class Turn:
 
     def postpone(self, work: Callable[[], None]) -> None:
         """Call ``work`` in a later turn.  Use this only after ``is_over`` has returned True."""
-        self._postponed.append(work)
+        self._postponed_work.append(work)
 
     async def next(self) -> None:
         """Wait for a turn that has time left, in order of arrival."""
         if self.is_over():
             waiter = asyncio.get_running_loop().create_future()
-            self._waiting.append(partial(self._wake, waiter))
+            self._waiting_tasks.append(partial(self._wake, waiter))
             await waiter
 
     def _wake(self, waiting: asyncio.Future[None]) -> None:
@@ -78,10 +78,10 @@ class Turn:
     def _end(self) -> None:
         """Begin a new turn with the postponed work, now that all readable sockets have been read."""
         self._begun_s = None
-        if self._postponed or self._waiting:
+        if self._postponed_work or self._waiting_tasks:
             self._is_postponed_first = not self._is_postponed_first
-            self._run(self._postponed if self._is_postponed_first else self._waiting)
-            self._run(self._waiting if self._is_postponed_first else self._postponed)
+            self._run(self._postponed_work if self._is_postponed_first else self._waiting_tasks)
+            self._run(self._waiting_tasks if self._is_postponed_first else self._postponed_work)
 
     def _run(self, queue: deque[Callable[[], None]]) -> None:
         while queue and not self.is_over():

@@ -25,7 +25,7 @@ def assemble(line: CommandLine, program: str = "kvnode") -> NodeConfig:
         for field, flag in FLAG_OF_FIELD.items()
         if field != "initial_cluster" and (flag.name in line.sources or not flag.default.startswith("<"))
     }
-    values["feature_gates"] |= _switched_gates(line)
+    values["feature_gates"] |= _gates_from_old_flags(line)
     values["data_dir"] = data_dir_of(line)
     _find_advertised_urls(line, values)
     values["initial_cluster"] = _initial_cluster(line, values)
@@ -59,17 +59,17 @@ def _refuse_unsupported(line: CommandLine) -> None:
 
 def _initial_cluster(line: CommandLine, values: dict[str, Any]) -> dict[str, tuple[str, ...]]:
     """Return the initial members.  As in etcd, an invalid list is fatal only for a member without data."""
-    own = {values["name"]: tuple(sorted(values["initial_advertise_peer_urls"]))}
+    only_this_member = {values["name"]: tuple(sorted(values["initial_advertise_peer_urls"]))}
     if "initial-cluster" not in line.sources:
-        return own
+        return only_this_member
     try:
         given: dict[str, tuple[str, ...]] = _parse(line, FLAGS["initial-cluster"])
     except FlagError:
         if has_data(line):
-            return own
+            return only_this_member
         raise
     is_new = values["initial_cluster_state"] is InitialClusterState.NEW
-    return own | given if is_new and has_data(line) else given
+    return only_this_member | given if is_new and has_data(line) else given
 
 
 def _parse(line: CommandLine, flag: Flag) -> Any:
@@ -96,19 +96,19 @@ def _find_advertised_urls(line: CommandLine, values: dict[str, Any]) -> None:
         and not line.config_file
     ):
         raise FlagError("--advertise-client-urls is required when --listen-client-urls is set explicitly")
-    for advertised, listened in (
+    for advertise_field, listen_field in (
         ("initial_advertise_peer_urls", "listen_peer_urls"),
         ("advertise_client_urls", "listen_client_urls"),
     ):
-        urls = values[listened]
-        if FLAG_OF_FIELD[advertised].name in line.sources or not urls or urls[0].host != "0.0.0.0":
+        urls = values[listen_field]
+        if FLAG_OF_FIELD[advertise_field].name in line.sources or not urls or urls[0].host != "0.0.0.0":
             continue
         host = default_host()
         if host is not None:
-            values[advertised] = (f"http://{f'[{host}]' if ':' in host else host}:{urls[0].port}",)
+            values[advertise_field] = (f"http://{f'[{host}]' if ':' in host else host}:{urls[0].port}",)
 
 
-def _switched_gates(line: CommandLine) -> dict[str, bool]:
+def _gates_from_old_flags(line: CommandLine) -> dict[str, bool]:
     """Return the feature gates that are set by flags of etcd 3.5."""
     gates = {}
     for flag, gate in SWITCHED_GATES.items():

@@ -73,8 +73,8 @@ def run(arguments: Sequence[str] | None = None) -> int:
         try:
             logs.configure(config.log_level, config.log_format, config.log_outputs, config.log_rotation)
         except OSError as error:
-            sentence = f"cannot write the log file {error.filename}: {error.strerror} (--log-outputs)"
-            return _fail(sentence + permission_advice(error), ExitCode.CONFIG, environment)
+            message = f"cannot write the log file {error.filename}: {error.strerror} (--log-outputs)"
+            return _fail(message + permission_advice(error), ExitCode.CONFIG, environment)
     log_start(config, line)
     if volumes is not None and not volumes.keep(config.data_dir):
         logger.warning("%s is not on a volume, so the data will go with the container", config.data_dir)
@@ -96,14 +96,14 @@ def _run_member(config: NodeConfig, environment: Mapping[str, str], *, interacti
     raise_descriptor_limit()
 
     # Listen before the slow imports below, so that clients wait instead of being refused.
-    opened: dict[Url, list[socket.socket]] = {}
+    sockets: dict[Url, list[socket.socket]] = {}
     ports = [url.port for _, urls in _urls(config) for url in listeners(urls)]
     for flag, urls in _urls(config):
         try:
             for url in listeners(urls):
                 if not url.is_unix:
                     is_alone = ports.count(url.port) == 1
-                    opened[url] = listen_on(url, reuse_port=config.socket_reuse_port, is_alone=is_alone)
+                    sockets[url] = listen_on(url, reuse_port=config.socket_reuse_port, is_alone=is_alone)
         except ListenError as error:
             from kvnode.cli.failures import ListenFlagError
 
@@ -120,7 +120,7 @@ def _run_member(config: NodeConfig, environment: Mapping[str, str], *, interacti
         make_certificates(config)
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             report = report_start if interactive else None
-            runner.run(run_node(config, ExitDeadline().begin, opened, report))
+            runner.run(run_node(config, ExitDeadline().begin, sockets, report))
     except Exception as error:
         return _fail_with(error, environment)
     logger.info("stopped")
@@ -149,20 +149,20 @@ def _fail_with(error: Exception, environment: Mapping[str, str]) -> int:
 
 def _configure_grpcio(config: NodeConfig) -> None:
     """Set the environment variables that gRPC's core reads when it is first imported."""
-    # gRPC logs to standard error in a format of its own, not in JSON.  Accept that only for errors.
+    # gRPC logs to standard error in its own format, not in JSON.  Accept that only for errors.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     if config.client_tls is not None and config.client_tls.cipher_suites:
         os.environ["GRPC_SSL_CIPHER_SUITES"] = ":".join(config.client_tls.cipher_suites)
 
 
-def _fail(sentence: str, exit_code: int, environment: Mapping[str, str], *, is_logged: bool = False) -> int:
+def _fail(message: str, exit_code: int, environment: Mapping[str, str], *, is_logged: bool = False) -> int:
     if is_logged:
-        logger.critical(sentence, extra={"exit_code": exit_code})
-    print(f"kvnode: {sentence}", file=sys.stderr)
+        logger.critical(message, extra={"exit_code": exit_code})
+    print(f"kvnode: {message}", file=sys.stderr)
     path = environment.get(TERMINATION_LOG_VARIABLE)
     if path:
         try:
-            Path(path).write_text(sentence + "\n", encoding="utf-8")
+            Path(path).write_text(message + "\n", encoding="utf-8")
         except OSError as error:
             print(f"kvnode: cannot write {path}: {error.strerror}", file=sys.stderr)
     return exit_code

@@ -8,7 +8,7 @@ from kvnode.config.values import parse_duration_s, parse_int
 
 __all__ = ["correct"]
 
-#: For other flags, an empty value is an error or has a meaning of its own.
+#: For other flags, an empty value is an error or has a special meaning.
 _EMPTY_MEANS_DEFAULT = frozenset(
     {
         *("listen-client-urls", "listen-peer-urls", "advertise-client-urls", "initial-advertise-peer-urls"),

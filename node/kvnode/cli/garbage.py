@@ -1,7 +1,7 @@
 """Keeps Python's cycle collector from stopping a member that holds a million keys.
 
 A full collection visits every container.  With a million keys this takes 0.1 s, in which no request is
-answered.  So whatever survives a long collection is frozen, and later collections skip it.  Frozen objects
+answered.  So the survivors of a long collection are frozen, and later collections skip them.  Frozen objects
 are still freed by their reference counts, except for cycles.  When the number of frozen containers has
 doubled, one collection visits all of them again and frees these cycles.
 """
@@ -13,7 +13,7 @@ from typing import Any, Final
 
 __all__ = ["Collector"]
 
-#: After a full collection that takes more processor time than this, whatever is left is frozen.
+#: After a full collection that takes more processor time than this, the survivors are frozen.
 LONG_PAUSE_S: Final = 0.01
 #: The threshold of the youngest generation.  With the default of 700, the collector would scan the objects of
 #: a thousand requests while they are still in use.
@@ -35,14 +35,14 @@ class Collector:
         self._cpu_s = cpu_s
         self._begun_s = 0.0
         #: How many containers were frozen when all of them were last visited.
-        self._visited_count = 0
+        self._frozen_at_last_scan = 0
         self._threshold = gc.get_threshold()
 
     def start(self) -> None:
         """Freeze all existing objects, and enable the collector, which is off during startup."""
         gc.freeze()
         gc.enable()
-        self._visited_count = 0
+        self._frozen_at_last_scan = 0
         self._threshold = gc.get_threshold()
         gc.set_threshold(YOUNG_CONTAINERS, *OLDER_THRESHOLDS)
         gc.callbacks.append(self.collected)
@@ -62,12 +62,12 @@ class Collector:
             return
         if self._cpu_s() - self._begun_s <= LONG_PAUSE_S:
             return
-        if not self._visited_count:
+        if not self._frozen_at_last_scan:
             # Counted only now, because counting takes longer than everything that ``start`` does.
-            self._visited_count = gc.get_freeze_count()
+            self._frozen_at_last_scan = gc.get_freeze_count()
         gc.freeze()
         frozen = gc.get_freeze_count()
-        if frozen > 2 * self._visited_count:
+        if frozen > 2 * self._frozen_at_last_scan:
             # The next full collection visits everything, and freezes it again.
-            self._visited_count = frozen
+            self._frozen_at_last_scan = frozen
             gc.unfreeze()

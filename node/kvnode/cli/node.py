@@ -185,19 +185,19 @@ def _rpc_server(
 
 async def _listen(config: NodeConfig, http: HttpServer, grpc: RpcServer) -> None:
     for url, allows_plain in listeners(config.listen_metrics_urls).items():
-        with _blaming_flag("listen-metrics-urls"):
+        with _naming_flag_in_errors("listen-metrics-urls"):
             await http.listen(url, allows_plain=allows_plain)
         logger.info("serving metrics", extra={"address": str(url)})
     for url, allows_plain in listeners(config.listen_client_http_urls).items():
-        with _blaming_flag("listen-client-http-urls"):
+        with _naming_flag_in_errors("listen-client-http-urls"):
             await http.listen(url, serves_clients=True, allows_plain=allows_plain)
     for url, allows_plain in listeners(config.listen_client_urls).items():
-        with _blaming_flag("listen-client-urls"):
+        with _naming_flag_in_errors("listen-client-urls"):
             await grpc.listen(url, allows_plain=allows_plain)
 
 
 @contextmanager
-def _blaming_flag(flag: str) -> Iterator[None]:
+def _naming_flag_in_errors(flag: str) -> Iterator[None]:
     try:
         yield
     except ListenError as error:
@@ -218,7 +218,9 @@ async def _serve(
     render_metrics = _metrics_renderer(member, grpc.stats, services)
     gateway = _gateway(member, grpc.stats, services) if member.config.enable_grpc_gateway else None
     http.member_started(services.probes, render_metrics, gateway)
-    member.reconfiguration.departure.send_clients_away = partial(_send_away, member, services, grpc, http)
+    member.reconfiguration.departure.send_clients_away = partial(
+        _disconnect_clients, member, services, grpc, http
+    )
     serving = asyncio.ensure_future(_serve_when_ready(member, grpc, services))
     reporting = None if report_start is None else asyncio.ensure_future(report_start(member, serving))
     failure = asyncio.ensure_future(member.failed())
@@ -249,7 +251,7 @@ async def _serve(
             reporting.cancel()
 
 
-async def _send_away(
+async def _disconnect_clients(
     member: Member, services: Services, grpc: RpcServer, http: HttpServer, within_s: float
 ) -> None:
     """Disconnect clients before this member is removed.  If it stays, serve them again after a timeout."""

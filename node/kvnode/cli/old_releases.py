@@ -34,24 +34,24 @@ def keep_legacy_paths(line: CommandLine) -> CommandLine:
     """Return ``line`` with the values as 0.1.0 parsed them, if only those lead to the member's data."""
     if has_data(line):
         return line
-    former = _former_file_values(line.config_file) if line.config_file else _former_flag_values(line)
-    changed = {key: text for key, text in former.items() if text != line.values[key]}
-    kept = line._replace(
+    legacy_values = _legacy_file_values(line.config_file) if line.config_file else _legacy_flag_values(line)
+    changed = {key: text for key, text in legacy_values.items() if text != line.values[key]}
+    legacy_line = line._replace(
         values={**line.values, **changed},
         corrected=[
             *line.corrected,
             *(f"using {key} {text!r}, under which the data was written" for key, text in changed.items()),
         ],
     )
-    return kept if has_data(kept) else line
+    return legacy_line if has_data(legacy_line) else line
 
 
-def _former_flag_values(line: CommandLine) -> dict[str, str]:
+def _legacy_flag_values(line: CommandLine) -> dict[str, str]:
     is_empty = "data-dir" in line.sources and line.values["data-dir"] == FLAGS["data-dir"].default
     return {"data-dir": "."} if is_empty else {}
 
 
-def _former_file_values(path: str) -> dict[str, str]:
+def _legacy_file_values(path: str) -> dict[str, str]:
     import yaml
 
     try:
@@ -61,11 +61,11 @@ def _former_file_values(path: str) -> dict[str, str]:
         return {}  # 0.1.0 would have refused this file too
     if not isinstance(content, dict):
         return {}
-    former = {}
+    legacy_values = {}
     for key in _KEYS:
         value = content.get(key)
         if isinstance(value, bool):
-            former[key] = str(value).lower()
+            legacy_values[key] = str(value).lower()
         elif isinstance(value, str | int | float | None):
-            former[key] = FLAGS[key].default if value in (None, "") else str(value)
-    return former
+            legacy_values[key] = FLAGS[key].default if value in (None, "") else str(value)
+    return legacy_values

@@ -51,14 +51,14 @@ async def report_start(member: Member, serving: asyncio.Future[None]) -> None:
     """Say what the member waits for whenever that changes, and that it is ready once ``serving`` is done."""
     import asyncio
 
-    said = ""
+    last_message = ""
     while not (await asyncio.wait((serving,), timeout=REPORT_AFTER_S))[0]:
-        sentence = _waiting_message(member)
-        if sentence != said:
-            print(sentence, file=sys.stderr)
-            said = sentence
+        message = _waiting_message(member)
+        if message != last_message:
+            print(message, file=sys.stderr)
+            last_message = message
     if not serving.cancelled() and serving.exception() is None:
-        _greet(member.config)
+        _print_ready(member.config)
 
 
 def _waiting_message(member: Member) -> str:
@@ -71,18 +71,18 @@ def _waiting_message(member: Member) -> str:
         for record in voters
         if record.id != member.member_id and not (record.id in peers and peers[record.id].is_connected)
     ]
-    needed = majority(len(voters))
+    quorum = majority(len(voters))
     # A joining member doesn't know the others until it has received the state.
-    if not voters or len(voters) - len(missing) >= needed:
+    if not voters or len(voters) - len(missing) >= quorum:
         return "kvnode is waiting for the other members to elect a leader and to send what it lacks."
     return (
         f"kvnode is waiting for other members. It can't reach {' and '.join(missing)}.\n"
-        f"It is ready once {needed} of the {len(voters)} members run: start another one,"
+        f"It is ready once {quorum} of the {len(voters)} members run: start another one,"
         " or press Ctrl-C to stop."
     )
 
 
-def _greet(config: NodeConfig) -> None:
+def _print_ready(config: NodeConfig) -> None:
     """Say that the member is ready, where, what to try, and how to stop it."""
     url = config.advertise_client_urls[0]
     # Scripts for etcd wait for the words "ready to serve client requests".

@@ -1,7 +1,7 @@
 """Declares a flag as a field of ``NodeConfig``.
 
-The field's name and type are the flag's.  From this one declaration come the command line, the environment
-variable, the key of the configuration file, ``--help`` and the reference page.
+The flag takes its name and type from the field.  This one declaration defines the command-line flag, the
+environment variable, the key in the configuration file, and the entries in ``--help`` and the reference page.
 """
 
 import re

@@ -481,23 +481,23 @@ class NodeConfig:
         return -(-3 * self.election_timeout_ms // 2000)
 
     def _tls(
-        self, side: str, cert_file: Path | None, key_file: Path | None, is_auto: bool, **others: Any
+        self, side: str, cert_file: Path | None, key_file: Path | None, is_auto: bool, **options: Any
     ) -> TlsConfig | None:
-        others |= {
+        options |= {
             "min_version": self.tls_min_version,
             "max_version": self.tls_max_version,
             "cipher_suites": self.cipher_suites,
         }
         if cert_file is not None and key_file is not None:
             # As in etcd: naming a CA implies that callers' certificates are checked against it.
-            others["client_cert_auth"] |= others["trusted_ca_file"] is not None
-            return TlsConfig(cert_file=cert_file, key_file=key_file, **others)
+            options["client_cert_auth"] |= options["trusted_ca_file"] is not None
+            return TlsConfig(cert_file=cert_file, key_file=key_file, **options)
         if not is_auto:
             return None
         folder = self.data_dir / "fixtures" / side
         # As in etcd: members with generated certificates can't check those of others.
-        others |= {"trusted_ca_file": None, "client_cert_auth": False, "is_self_signed": True}
-        return TlsConfig(cert_file=folder / "cert.pem", key_file=folder / "key.pem", **others)
+        options |= {"trusted_ca_file": None, "client_cert_auth": False, "is_self_signed": True}
+        return TlsConfig(cert_file=folder / "cert.pem", key_file=folder / "key.pem", **options)
 
     def _check_cluster(self) -> None:
         if not self.name:
@@ -547,7 +547,7 @@ class NodeConfig:
             if (self._flag_value(cert_flag) is None) != (self._flag_value(key_flag) is None):
                 raise ConfigError(f"--{cert_flag} and --{key_flag} must be given together")
         client_urls = ("listen_client_urls", "listen_client_http_urls", "listen_metrics_urls")
-        for tls, prefix, urls, needing in (
+        for tls, prefix, urls, dependent_flags in (
             (self.client_tls, "", client_urls, _NEEDING_CLIENT_TLS),
             (self.peer_tls, "peer-", ("listen_peer_urls",), _NEEDING_PEER_TLS),
         ):
@@ -556,7 +556,7 @@ class NodeConfig:
                 if tls.client_cert_auth and tls.trusted_ca_file is None:
                     raise ConfigError(f"--{prefix}client-cert-auth needs --{prefix}trusted-ca-file")
                 continue
-            for name in needing:
+            for name in dependent_flags:
                 if self._flag_value(name):
                     raise ConfigError(f"--{name} needs {files}")
             for field in urls:

@@ -74,10 +74,10 @@ class BboltReader:
         The result has the nodes to the left of the rightmost path, by level, and the pairs of the last leaf.
         If that leaf is large, it is returned as one of the nodes instead, so that it isn't rewritten.
         """
-        seen = bytearray(self.meta.page_count // 8 + 1)
+        visited = bytearray(self.meta.page_count // 8 + 1)
         edge: list[list[Child]] = []
         page = root
-        while (node := self._node(page, seen))[0] == BRANCH:
+        while (node := self._node(page, visited))[0] == BRANCH:
             _, count, data = node
             children: list[Child] = []
             for at in range(HEADER.size, HEADER.size + count * BRANCH_ELEMENT.size, BRANCH_ELEMENT.size):
@@ -102,7 +102,7 @@ class BboltReader:
         return data
 
     def _walk(self, root: int, flags: int, backwards: bool) -> Iterator[list[tuple[bytes, bytes]]]:
-        seen = bytearray(self.meta.page_count // 8 + 1)
+        visited = bytearray(self.meta.page_count // 8 + 1)
         #: For each level, the pages that are still to visit, the next one last.
         path = [[root]]
         last = b""
@@ -111,7 +111,7 @@ class BboltReader:
                 path.pop()
                 continue
             page = path[-1].pop()
-            kind, count, data = self._node(page, seen)
+            kind, count, data = self._node(page, visited)
             if kind == BRANCH:
                 if not count or len(path) > _MAX_DEPTH:
                     raise self._damaged(page, "is a branch that leads to no leaf")
@@ -130,37 +130,38 @@ class BboltReader:
             elif page != root and not self.allows_empty_leaves:
                 raise self._damaged(page, "is an empty leaf")
 
-    def _node(self, page: int, seen: bytearray) -> tuple[int, int, bytes]:
-        """Return the kind of a page, its number of elements, and its bytes.  Mark it in ``seen``."""
+    def _node(self, page: int, visited: bytearray) -> tuple[int, int, bytes]:
+        """Return the kind of a page, its number of elements, and its bytes.  Mark it in ``visited``."""
         if not 2 <= page < self.meta.page_count:
             raise self._damaged(page, "is in use, but outside of the database")
         at = page * self.meta.page_bytes
         data = self.read(at, self.meta.page_bytes)
-        number, kind, count, more = HEADER.unpack_from(data)
+        number, kind, count, overflow_pages = HEADER.unpack_from(data)
         if number != page or kind not in (BRANCH, LEAF):
             raise self._damaged(page, "has a wrong header")
-        room = (1 + more) * self.meta.page_bytes
-        needed = HEADER.size + count * LEAF_ELEMENT.size
-        if page + more >= self.meta.page_count or needed > room:
+        capacity_bytes = (1 + overflow_pages) * self.meta.page_bytes
+        needed_bytes = HEADER.size + count * LEAF_ELEMENT.size
+        if page + overflow_pages >= self.meta.page_count or needed_bytes > capacity_bytes:
             raise self._damaged(page, "has a wrong length")
-        if more and kind == LEAF and count:
+        if overflow_pages and kind == LEAF and count:
             # Take the length from the last element, so that a corrupt overflow count can't cause a huge read.
-            last_at = needed - LEAF_ELEMENT.size
-            element = data[last_at:needed] if needed <= len(data) else self.read(at + last_at, 16)
-            needed = max(needed, last_at + sum(LEAF_ELEMENT.unpack(element)[1:]))
-            if needed > min(room, _MAX_NODE_BYTES):
+            last_at = needed_bytes - LEAF_ELEMENT.size
+            element = data[last_at:needed_bytes] if needed_bytes <= len(data) else self.read(at + last_at, 16)
+            needed_bytes = max(needed_bytes, last_at + sum(LEAF_ELEMENT.unpack(element)[1:]))
+            if needed_bytes > min(capacity_bytes, _MAX_NODE_BYTES):
                 raise self._damaged(page, "has a wrong length")
-        for used in range(page, page + 1 + more):
-            if seen[used >> 3] >> (used & 7) & 1:
+        for used in range(page, page + 1 + overflow_pages):
+            if visited[used >> 3] >> (used & 7) & 1:
                 raise self._damaged(used, "is used twice")
-            seen[used >> 3] |= 1 << (used & 7)
-        return kind, count, self.read(at, needed) if needed > len(data) else data
+            visited[used >> 3] |= 1 << (used & 7)
+        return kind, count, self.read(at, needed_bytes) if needed_bytes > len(data) else data
 
     def _pairs(self, page: int, data: bytes, flags: int) -> list[tuple[bytes, bytes]]:
         end: int = HEADER.size + HEADER.unpack_from(data)[2] * LEAF_ELEMENT.size
         if end > len(data):
             raise self._damaged(page, "has a wrong length")
         pairs: list[tuple[bytes, bytes]] = []
+        # The page header and each element take 16 bytes.
         at, last = 0, b""
         for found_flags, position, key_bytes, value_bytes in LEAF_ELEMENT.iter_unpack(data[16:end]):
             at += 16

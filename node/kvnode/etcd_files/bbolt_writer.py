@@ -74,17 +74,17 @@ class BboltWriter:
 
     def leaves(self, pairs: Iterable[Pair], add: Callable[[Child], None]) -> Iterator[bytes]:
         """Write leaves, and pass each to ``add``."""
-        for leaf, size_bytes in _leaves(pairs):
+        for leaf, size_bytes in _split_into_leaves(pairs):
             add((leaf[0][0], self._allocate(size_bytes) if self._only_counts else self._leaf(leaf, 0)))
             if (self.page_count - self._first_page + 1) * PAGE_BYTES > self._piece_bytes:
-                yield from self._take()
+                yield from self._flush()
 
     def end(self, roots: dict[bytes, int]) -> Iterator[bytes]:
         """Write the last page, which names the buckets."""
         self._leaf([(name, BUCKET.pack(root, 0)) for name, root in sorted(roots.items())], IS_BUCKET)
-        yield from self._take()
+        yield from self._flush()
 
-    def _take(self) -> Iterator[bytes]:
+    def _flush(self) -> Iterator[bytes]:
         data = b"".join(self._pages)
         self._pages, self._first_page = [], self.page_count
         for at in range(0, len(data) or 1, self._piece_bytes):
@@ -123,7 +123,7 @@ class BboltWriter:
         for pair in pairs:
             key_bytes, value_bytes = len(pair[0]), len(pair[1])
             table.append(pack(flags, position, key_bytes, value_bytes))
-            position += key_bytes + value_bytes - 16
+            position += key_bytes + value_bytes - 16  # relative to the next 16-byte element
             data += pair
         return self._node(LEAF, len(pairs), b"".join(table + data))
 
@@ -141,22 +141,22 @@ class BboltWriter:
         return page
 
 
-def _leaves(pairs: Iterable[Pair]) -> Iterator[tuple[list[Pair], int]]:
+def _split_into_leaves(pairs: Iterable[Pair]) -> Iterator[tuple[list[Pair], int]]:
     """Divide pairs into leaves, each with its size.
 
     A leaf grows by overflow pages until at most an eighth of it is unused.  Otherwise values of a little over
     2 KiB would double the size of the file, which counts against etcd's quota.
     """
     leaf: list[Pair] = []
-    used, room = HEADER.size, PAGE_BYTES
+    used_bytes, capacity_bytes = HEADER.size, PAGE_BYTES
     for pair in pairs:
-        needed = 16 + len(pair[0]) + len(pair[1])
-        if used + needed > room:
-            if room - used <= room // 8:
-                yield leaf, used
-                leaf, used = [], HEADER.size
-            room = used + needed + -(used + needed) % PAGE_BYTES
+        pair_bytes = 16 + len(pair[0]) + len(pair[1])  # 16 is LEAF_ELEMENT.size
+        if used_bytes + pair_bytes > capacity_bytes:
+            if capacity_bytes - used_bytes <= capacity_bytes // 8:
+                yield leaf, used_bytes
+                leaf, used_bytes = [], HEADER.size
+            capacity_bytes = used_bytes + pair_bytes + -(used_bytes + pair_bytes) % PAGE_BYTES
         leaf.append(pair)
-        used += needed
+        used_bytes += pair_bytes
     if leaf:
-        yield leaf, used
+        yield leaf, used_bytes

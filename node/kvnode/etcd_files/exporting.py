@@ -69,22 +69,22 @@ class _Buckets:
         self._revisions = Revisions(header.revision, header.compact_revision)
 
     def __iter__(self) -> Iterator[tuple[bytes, Iterable[Record]]]:
-        missing: dict[bytes, Iterable[Record]] = dict.fromkeys(BUCKETS, ())
+        remaining_buckets: dict[bytes, Iterable[Record]] = dict.fromkeys(BUCKETS, ())
         meta: dict[bytes, bytes] = {}
         for prefix, records in groupby(self._records, lambda record: record[0][:1]):
             if prefix == META_PREFIX:
                 meta = dict(records)
             elif prefix in (LEASE_PREFIX, USER_PREFIX, ROLE_PREFIX, REVISION_PREFIX):
                 name, pairs = self._bucket(prefix, records)
-                del missing[name]
+                del remaining_buckets[name]
                 yield name, pairs
-        missing[b"auth"] = auth_pairs(meta.get)
+        remaining_buckets[b"auth"] = auth_pairs(meta.get)
         stored = meta.get(COMPACTED_KEY)
         finished = NEVER_COMPACTED if stored is None else int.from_bytes(stored, "big", signed=True)
-        missing[b"meta"] = self._revisions.marks(finished)
-        if own := [record for record in meta.items() if record[0].startswith(OWN_PREFIXES)]:
-            missing[OWN_BUCKET] = own
-        yield from missing.items()
+        remaining_buckets[b"meta"] = self._revisions.marks(finished)
+        if own_records := [record for record in meta.items() if record[0].startswith(OWN_PREFIXES)]:
+            remaining_buckets[OWN_BUCKET] = own_records
+        yield from remaining_buckets.items()
 
     def _bucket(self, prefix: bytes, records: Iterator[Record]) -> tuple[bytes, Iterable[Record]]:
         if prefix == REVISION_PREFIX:
@@ -96,7 +96,7 @@ class _Buckets:
 
 def auth_pairs(get: Callable[[bytes], bytes | None]) -> list[Record]:
     keys = ((AUTH_ENABLED, ENABLED_KEY), (AUTH_REVISION, REVISION_KEY))
-    return [(theirs, value) for theirs, ours in keys if (value := get(ours)) is not None]
+    return [(etcd_key, value) for etcd_key, state_key in keys if (value := get(state_key)) is not None]
 
 
 def lease_pairs(records: Iterable[Record]) -> Iterator[Record]:
@@ -120,6 +120,7 @@ class Revisions:
         last = revision_bytes(self.last_revision)
         for key, value in records:
             if not is_seal_key(key):
+                # Drop our prefix byte, and separate main and sub-revision as etcd does.
                 last = key[1:9] + b"_" + key[9:]
                 yield last, value
         self.last_revision = int.from_bytes(last[:8], "big")

@@ -1,6 +1,6 @@
 """Recognizes the write-ahead log that ``etcdutl snapshot restore`` writes.
 
-It has the member's ID, one entry for each member of the new cluster, and a snapshot's mark at the last entry.
+It has the member's ID, one entry for each member of the new cluster, and a snapshot record at the last entry.
 etcd appends to it as soon as it votes, and from then on its database may lack writes that only the log has.
 """
 
@@ -45,6 +45,7 @@ def read_first_log(folder: Path) -> FirstLog | None:
         # Field 4 of an entry is a change of membership, and field 4 of that describes the member.
         members = [json.loads(_fields(entry[4])[4]) for entry in entries]
         _, metadata = records[1]
+        # Field 1 of the metadata is the member ID, and field 2 the cluster ID.
         own_name = {member["id"]: member["name"] for member in members}[metadata[1]]
         return FirstLog(metadata[2], own_name, {member["name"]: member["peerURLs"] for member in members})
     except (DecodeError, LookupError, TypeError, ValueError):
@@ -55,6 +56,7 @@ def _records(data: bytes) -> Iterator[tuple[int, dict[int, Any]]]:
     """Yield the kind and fields of each record.  Records are length-prefixed, and padded to 8 bytes."""
     at = crc = 0
     while size := int.from_bytes(data[at : at + 7], "little"):
+        # The fields of a record are its kind (1), the running CRC (2) and its data (3).
         record = _fields(data[at + 8 : at + 8 + size])
         content = record.get(3, b"")
         crc = google_crc32c.extend(crc, content)

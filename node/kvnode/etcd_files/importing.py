@@ -85,8 +85,8 @@ class EtcdSnapshot:
         # leases, or turn authentication off.
         if self._buckets.keys() - set(BUCKETS) and (missing := set(BUCKETS) - self._buckets.keys()):
             raise self._damaged(f"the bucket {min(missing).decode()}")
-        self._finished = self._compaction_mark(FINISHED)
-        compact_revision = max(self._finished, self._compaction_mark(SCHEDULED))
+        self._finished_compact_revision = self._read_compact_revision(FINISHED)
+        compact_revision = max(self._finished_compact_revision, self._read_compact_revision(SCHEDULED))
         last = next(self._file.leaves(self._buckets[b"key"], backwards=True), None)
         revision = max(FIRST_REVISION, compact_revision, self._main_revision(last[-1][0]) if last else 0)
         #: The IDs are 0, because the file doesn't have them.
@@ -100,7 +100,7 @@ class EtcdSnapshot:
         version = self._get(b"meta", b"storageVersion") or self._get(b"cluster", b"clusterVersion")
         #: Such as "3.6"; empty if the file doesn't say.
         self.version = ".".join(version[:20].decode("ascii", "replace").split(".")[:2])
-        #: For the user.
+        #: Messages to show to the user.
         self.warnings: list[str] = []
         if not digest:
             self.warnings.append(
@@ -218,8 +218,11 @@ class EtcdSnapshot:
         return LEASE_PREFIX + key, LEASE_RECORD.pack(ttl_s, remaining_s)
 
     def _meta_records(self) -> list[Record]:
-        # If the marks differ, the member finishes the compaction.
-        marks = ((COMPACT_KEY, self.header.compact_revision), (COMPACTED_KEY, self._finished))
+        # If the scheduled and the finished compact revision differ, the member finishes the compaction.
+        marks = (
+            (COMPACT_KEY, self.header.compact_revision),
+            (COMPACTED_KEY, self._finished_compact_revision),
+        )
         records = [(key, mark.to_bytes(8, "big")) for key, mark in marks if mark != NEVER_COMPACTED]
         is_enabled = self._get(b"auth", AUTH_ENABLED)
         revision = self._get(b"auth", AUTH_REVISION)
@@ -235,7 +238,7 @@ class EtcdSnapshot:
             records += [record for record in self._pairs(OWN_BUCKET) if record[0].startswith(OWN_PREFIXES)]
         return sorted(records)
 
-    def _compaction_mark(self, key: bytes) -> int:
+    def _read_compact_revision(self, key: bytes) -> int:
         mark = self._get(b"meta", key)
         return self._main_revision(mark) if mark else NEVER_COMPACTED
 

@@ -40,7 +40,7 @@ class OwnSnapshot:
 
     def __init__(self, source: Path | SnapshotSource, start: bytes, rest: Iterator[bytes]) -> None:
         self._source = source
-        self._begun: Iterator[bytes] | None = chain([start], rest)
+        self._first_pass: Iterator[bytes] | None = chain([start], rest)
         reader = SnapshotReader(str(source), allows_digest=True)
         reader.feed(start[:START_BYTES])
         self.header: SnapshotHeader = reader.header or self.summary.header
@@ -50,8 +50,8 @@ class OwnSnapshot:
         return str(self._source)
 
     def pieces(self) -> Iterator[bytes]:
-        begun, self._begun = self._begun, None
-        return begun or _pieces(self._source)
+        first_pass, self._first_pass = self._first_pass, None
+        return first_pass or _pieces(self._source)
 
     @cached_property
     def summary(self) -> SnapshotSummary:
@@ -100,8 +100,8 @@ def open_snapshot(
         yield OwnSnapshot(source, start, rest)
         return
     if not has_magic(start):
-        packed = [kind for magic, kind in PACKED.items() if start.startswith(magic)]
-        hint = f"; it is packed with {packed[0]}, so unpack it first" if packed else ""
+        compressions = [kind for magic, kind in PACKED.items() if start.startswith(magic)]
+        hint = f"; it is packed with {compressions[0]}, so unpack it first" if compressions else ""
         raise SnapshotError(name, f"this is not a kvcluster snapshot, nor one of etcd{hint}")
     with ExitStack() as stack:
         is_local = isinstance(source, Path) and source.is_file()

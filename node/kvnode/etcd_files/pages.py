@@ -2,7 +2,7 @@
 
 The file is an array of pages.  Each begins with a header, and may continue in the pages after it.  Pages 0
 and 1 are meta pages; the valid one with the higher transaction number names the root of a B+tree.  The values
-of that tree are buckets.  Each is a B+tree of its own, or a single leaf that is stored inline.
+of that tree are buckets.  Each is a separate B+tree, or a single leaf that is stored inline.
 
 Branches and leaves have a table of elements after the header, and then the keys and values without gaps.  An
 element's position counts from the element itself.

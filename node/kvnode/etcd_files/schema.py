@@ -7,7 +7,7 @@
     auth       authEnabled: one byte; authRevision: 8 bytes
     authUsers  name: authpb.User
     authRoles  name: authpb.Role
-    meta       the compaction marks, as revisions; the applied index and its term; storageVersion
+    meta       the scheduled and finished compact revisions; the applied index and its term; storageVersion
 
 Four more buckets describe the old cluster and its alarms, which no restore keeps.
 
@@ -60,7 +60,7 @@ LEASE_RECORD: Final = struct.Struct(">qq")
 
 
 def revision_bytes(main: int) -> bytes:
-    """Return the first key of a revision, which is also the form of a compaction mark."""
+    """Return the first key of a revision, which is also how etcd stores a compact revision."""
     return main.to_bytes(8, "big") + b"_" + bytes(8)
 
 

@@ -1,12 +1,12 @@
 """The background job that keeps ``member/snap/db`` up to date.
 
-It appends each change to the file.  From time to time it writes a new file without the compacted revisions,
-and renames it over the old one.  After any error the file stays as it is, whole but outdated, and the job
+Backup scripts that were written for etcd copy this file, so a member keeps a copy of its data there, in
+etcd's format.  The job appends each change.  From time to time it writes a new file without the compacted
+revisions, and renames it over the old one.  After any error the file stays valid but outdated, and the job
 tries again.  No error stops the member.
 
-The file is a copy of the data in etcd's format, for scripts that were written for etcd.  A ``Mirror`` writes
-one such file, and its ``Feed`` supplies the changes.  A ``Run`` numbers the member's starts and stops, by
-which an old copy of the file is recognized (``run_count``).
+A ``Mirror`` writes one such file, and its ``Feed`` supplies the changes.  A ``Run`` counts the member's
+starts and stops.  The file stores that count, so that an old copy can be recognized (``run_count``).
 """
 
 from __future__ import annotations
@@ -79,11 +79,11 @@ class DbFileJob:
         member.stats.is_db_file_behind = True
         self._run = Run()
         #: The result of ``catch_up``, which is pending while its caller waits.
-        self._caught_up: asyncio.Future[bool] = self._loop.create_future()
+        self._catch_up_result: asyncio.Future[bool] = self._loop.create_future()
         self._wakeup = asyncio.Event()
         member.state.wakeups.append(self._wakeup)
         #: Ends the job's pauses while ``catch_up`` waits.
-        self._is_awaited = asyncio.Event()
+        self._catch_up_requested = asyncio.Event()
         self._backoff = Backoff(POLL_INTERVAL_S, MAX_BACKOFF_S)
         self._rewrite_at_s = self._loop.time() + FIRST_REWRITE_S
         self._task = self._loop.create_task(self._work(), name=f"keeping {DATABASE}")
@@ -91,20 +91,20 @@ class DbFileJob:
     async def catch_up(self, run: Run, timeout_s: float) -> bool:
         """Write and sync all changes so far, and the number of the run.  Return whether that succeeded."""
         self._run = run
-        self._caught_up = self._loop.create_future()
-        self._is_awaited.set()
+        self._catch_up_result = self._loop.create_future()
+        self._catch_up_requested.set()
         self._wakeup.set()
         try:
-            return await asyncio.wait_for(self._caught_up, timeout_s)
+            return await asyncio.wait_for(self._catch_up_result, timeout_s)
         except TimeoutError:
-            self._enter(FileState.BEHIND, f"writing it takes more than {timeout_s:g} s")
+            self._set_state(FileState.BEHIND, f"writing it takes more than {timeout_s:g} s")
             return False
 
     async def close(self) -> None:
         await _cancel(self._task)
         await asyncio.to_thread(self._thread.close)
 
-    def _enter(self, state: FileState, reason: str = "", bug: Exception | None = None) -> None:
+    def _set_state(self, state: FileState, reason: str = "", bug: Exception | None = None) -> None:
         if state is FileState.BEHIND and reason != self._reason:
             text = "%s is no backup of the latest writes, so use `snapshot save`: %s"
             log.warning(text, self._path, reason, exc_info=bug)
@@ -114,10 +114,10 @@ class DbFileJob:
         self._reason = reason
         self._member.stats.is_db_file_behind = state is not FileState.CURRENT
 
-    def _answer(self, has_caught_up: bool) -> None:
-        self._is_awaited.clear()
-        if not self._caught_up.done():
-            self._caught_up.set_result(has_caught_up)
+    def _finish_catch_up(self, has_caught_up: bool) -> None:
+        self._catch_up_requested.clear()
+        if not self._catch_up_result.done():
+            self._catch_up_result.set_result(has_caught_up)
 
     async def _work(self) -> None:
         while True:
@@ -126,15 +126,15 @@ class DbFileJob:
                 feed = await self._open()
                 while True:
                     with closing(feed):
-                        feed = await self._follow(feed)
+                        feed = await self._update_until_replaced(feed)
             except Exception as error:
                 if self._state is FileState.CURRENT and self._loop.time() > begun_s + MAX_BACKOFF_S:
                     self._backoff.reset()
                 is_bug = not isinstance(error, OSError | StorageError | CompactionNeededError | _BlockedError)
-                self._enter(FileState.BEHIND, str(error), error if is_bug else None)
-                self._answer(False)
+                self._set_state(FileState.BEHIND, str(error), error if is_bug else None)
+                self._finish_catch_up(False)
                 pause_s = POLL_INTERVAL_S if isinstance(error, _BlockedError) else self._backoff.take_s()
-            await wait_for_event(self._is_awaited, on_beat(pause_s))
+            await wait_for_event(self._catch_up_requested, on_beat(pause_s))
 
     async def _open(self) -> Feed:
         """At startup, resume the file.  After an error, which the file may have caused, prefer a new one."""
@@ -159,7 +159,7 @@ class DbFileJob:
                 return feed
         return None
 
-    async def _follow(self, feed: Feed) -> Feed:
+    async def _update_until_replaced(self, feed: Feed) -> Feed:
         """Update a file until a new one has replaced it.  Return the new file's feed."""
         retry_at_s = 0.0
         backoff = Backoff(POLL_INTERVAL_S, MAX_BACKOFF_S)
@@ -201,29 +201,31 @@ class DbFileJob:
 
     async def _update_and_wait(self, feed: Feed) -> None:
         self._wakeup.clear()
-        request = self._caught_up
+        request = self._catch_up_result
         await self._thread.run(feed.mirror.check)
         if await self._write(feed):
-            self._enter(FileState.CURRENT)
+            self._set_state(FileState.CURRENT)
         # A ``catch_up`` call that came during the write needs another transaction.
-        if request is self._caught_up:
-            self._answer(True)
-        await wait_for_event(self._is_awaited, PAUSE_S)
+        if request is self._catch_up_result:
+            self._finish_catch_up(True)
+        await wait_for_event(self._catch_up_requested, PAUSE_S)
         await wait_for_event(self._wakeup, on_beat(POLL_INTERVAL_S))
 
     async def _write(self, feed: Feed) -> bool:
         """Write the latest changes.  Return whether that was fast enough for the file to be current."""
         self._require_data()
-        late_s = self._loop.time() + MAX_LAG_S
-        timer = self._loop.call_at(late_s, self._enter, FileState.BEHIND, "it can't keep up with the writes")
+        deadline_s = self._loop.time() + MAX_LAG_S
+        timer = self._loop.call_at(
+            deadline_s, self._set_state, FileState.BEHIND, "it can't keep up with the writes"
+        )
         try:
-            if self._is_awaited.is_set() or feed.mirror.position.run != self._run:
+            if self._catch_up_requested.is_set() or feed.mirror.position.run != self._run:
                 await feed.write_run(self._run)
             else:
                 await feed.update()
         finally:
             timer.cancel()
-        return self._loop.time() < late_s
+        return self._loop.time() < deadline_s
 
     def _is_oversized(self, feed: Feed) -> bool:
         """Whether the file's garbage exceeds the disk's spare space, so it must be rewritten or stop growing.

@@ -49,13 +49,13 @@ class Feed:
         self._store = state.applier.store
         self._lessor = state.applier.lessor
         self._defragment_count = state.defragment_count
-        self._hold = Hold()
-        self._hold.oldest_revision = 0
-        self._store.compactor.held.add(self._hold)
-        self._leases: set[bytes] = set()
-        self._lessor.on_change.append(self._leases.add)
+        self._compaction_hold = Hold()
+        self._compaction_hold.oldest_revision = 0
+        self._store.compactor.held.add(self._compaction_hold)
+        self._changed_leases: set[bytes] = set()
+        self._lessor.on_change.append(self._changed_leases.add)
         #: The ``_version`` of the last update.
-        self._written: tuple[int, int, int] | None = None
+        self._written_version: tuple[int, int, int] | None = None
         #: True during an update, and after a failed one.  After a failure, only ``close`` may be called.
         self.is_broken = False
 
@@ -68,6 +68,7 @@ class Feed:
         return was_defragmented or self.mirror.is_wasteful(factor * self._store.retained_bytes)
 
     def _version(self) -> tuple[int, int, int]:
+        """Return numbers that change whenever users, keys or the compact revision change."""
         store = self._store
         return self._state.applier.auth.change_count, store.current_revision, store.compact_revision
 
@@ -93,28 +94,32 @@ class Feed:
         await self._state.written()
         if self._state.applier.store is not self._store or not self._state.applier.following.is_whole:
             raise StorageClosedError("the state", "is being replaced")
-        before, self._written = self._written, self._version()
-        if before == self._written and not self._leases and not is_forced:
+        previous_version, self._written_version = self._written_version, self._version()
+        if previous_version == self._written_version and not self._changed_leases and not is_forced:
             return
         self.is_broken = True
         view = self._store.engine.snapshot()
-        self._hold.oldest_revision = self._store.current_revision
-        if before is None:
+        self._compaction_hold.oldest_revision = self._store.current_revision
+        if previous_version is None:
             steps = self.mirror.update(view)
         else:
-            steps = self.mirror.update(view, list(self._leases), has_new_users=before[0] != self._written[0])
-        self._leases.clear()
+            steps = self.mirror.update(
+                view,
+                list(self._changed_leases),
+                has_new_users=previous_version[0] != self._written_version[0],
+            )
+        self._changed_leases.clear()
         check = self._compaction_check()
         try:
-            if before is None:
-                while await self._thread.run(partial(_take_slice, steps)):
+            if previous_version is None:
+                while await self._thread.run(partial(_run_time_slice, steps)):
                     check()
             else:
                 # Run on the event loop, because recent records are in memory.  A thread would wait for the
                 # GIL at each record, and fall behind.
                 await this_scheduler().run(_checked(steps, check), Priority.CLIENT, thread=self._thread.run)
         finally:
-            self._afterwards(steps.close, view.close)
+            self._queue_in_thread(steps.close, view.close)
         self.is_broken = False
 
     def _compaction_check(self) -> Callable[[], None]:
@@ -123,13 +128,14 @@ class Feed:
         compacted_revision = store.compacted_revision
         begun_s = unblocked_s = time.monotonic()
         quota_bytes = state.quota_bytes or sys.maxsize
-        # The data may grow by a third of the quota's free part meanwhile.
+        # Meanwhile, the data may take a third of the remaining quota, but must stay below the size at which
+        # a NOSPACE alarm is cleared.
         max_bytes = min((2 * state.db_size_bytes + quota_bytes) / 3, quota_bytes * QUOTA_FREE_PART)
 
         def check() -> None:
             nonlocal unblocked_s
             now_s = time.monotonic()
-            is_blocked = store.compact_revision > self._hold.oldest_revision
+            is_blocked = store.compact_revision > self._compaction_hold.oldest_revision
             if not is_blocked:
                 unblocked_s = now_s
             if now_s < begun_s + _SHORT_S:
@@ -145,11 +151,11 @@ class Feed:
         return check
 
     def close(self) -> None:
-        self._store.compactor.held.discard(self._hold)
-        self._lessor.on_change.remove(self._leases.add)
-        self._afterwards(self.mirror.close)
+        self._store.compactor.held.discard(self._compaction_hold)
+        self._lessor.on_change.remove(self._changed_leases.add)
+        self._queue_in_thread(self.mirror.close)
 
-    def _afterwards(self, *calls: Callable[[], object]) -> None:
+    def _queue_in_thread(self, *calls: Callable[[], object]) -> None:
         for call in calls:
             self._thread.submit(call, lambda _: None)
 
@@ -160,7 +166,7 @@ def _checked(steps: Steps[None], check: Callable[[], None]) -> Steps[None]:
         yield step
 
 
-def _take_slice(steps: Steps[None]) -> bool:
+def _run_time_slice(steps: Steps[None]) -> bool:
     """Run steps for ``_SLICE_S``, and return whether any remain."""
     until_s = time.monotonic() + _SLICE_S
     for step in steps:

@@ -32,10 +32,10 @@ __all__ = [
 #: log as a sign that etcd has written here.
 IMPORT_NOTE: Final = "member/imported-by-kvnode"
 #: An empty file beside a missing database, so that ``--etcd-db-file=auto`` still writes one after a restart.
-_PENDING: Final = "db.pending"
+_PENDING_MARKER: Final = "db.pending"
 #: The content of the placeholder for etcd's write-ahead log.  Version 0.5.0 also created links with this name
 #: beside the database.
-_ADVICE: Final = "no-backup-use-snapshot-save"
+_PLACEHOLDER_TEXT: Final = "no-backup-use-snapshot-save"
 
 
 def is_own_folder(paths: DataPaths) -> bool:
@@ -57,7 +57,7 @@ def make_member_folder(paths: DataPaths) -> None:
         make_directory(database.parent)
     if not wal.exists():
         make_directory(wal.parent)
-        write_file(wal, f"{_ADVICE}\n".encode())
+        write_file(wal, f"{_PLACEHOLDER_TEXT}\n".encode())
 
 
 def set_imported_aside(data_dir: Path, wal_dir: Path | None) -> None:
@@ -65,7 +65,7 @@ def set_imported_aside(data_dir: Path, wal_dir: Path | None) -> None:
 
     Version 0.4.0 can still use the directory after each step.
     """
-    if not (note := data_dir / IMPORT_NOTE).exists():
+    if not (marker := data_dir / IMPORT_NOTE).exists():
         return
     if (database := data_dir / DATABASE).exists():
         mark_pending(database)
@@ -73,12 +73,13 @@ def set_imported_aside(data_dir: Path, wal_dir: Path | None) -> None:
     for file in filter(has_content, [*logs, database]):
         file.replace(f"{file}.imported")
         sync_directory(file.parent)
-    note.unlink()
-    sync_directory(note.parent)
+    marker.unlink()
+    sync_directory(marker.parent)
 
 
 def keeps_database(database: Path) -> bool:
-    return os.path.lexists(database) or os.path.exists(database.with_name(_PENDING))
+    """Whether the database exists, or a marker says that it is still to be written."""
+    return os.path.lexists(database) or os.path.exists(database.with_name(_PENDING_MARKER))
 
 
 def is_old_placeholder(database: Path) -> bool:
@@ -91,7 +92,7 @@ def is_old_placeholder(database: Path) -> bool:
 
 
 def mark_pending(database: Path) -> None:
-    database.with_name(_PENDING).touch()
+    database.with_name(_PENDING_MARKER).touch()
 
 
 def put_database(staged: Path, database: Path) -> None:
@@ -112,6 +113,6 @@ def remove_database(database: Path) -> None:
 
 
 def _remove_markers(snap: Path) -> None:
-    for path in (snap / _PENDING, *snap.glob(f"{_ADVICE}*")):
+    for path in (snap / _PENDING_MARKER, *snap.glob(f"{_PLACEHOLDER_TEXT}*")):
         path.unlink(missing_ok=True)
     sync_directory(snap)

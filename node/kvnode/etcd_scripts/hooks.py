@@ -69,7 +69,8 @@ class EtcdScripts:
         except StorageFullError as error:
             if not has_content(self._database):
                 raise
-            # Not before the data are opened: if they are damaged, the file may be the last copy.
+            # Delete the file only now, not before opening the data: if the data are damaged, the file may be
+            # the last copy.
             if self._checked_paths is not None:
                 self._remove_if_disabled(self._checked_paths)
             advice = (
@@ -99,8 +100,8 @@ class EtcdScripts:
     async def start(self, member: Member) -> None:
         """Create the files.  Wait for the database: a job may copy it as soon as the member serves."""
         config = self._config
-        is_asked_for = config.etcd_db_file is DbFileMode.ALWAYS or config.runs_as_etcd
-        keeps_database = not self._is_disabled and (is_asked_for or folder.keeps_database(self._database))
+        is_requested = config.etcd_db_file is DbFileMode.ALWAYS or config.runs_as_etcd
+        keeps_database = not self._is_disabled and (is_requested or folder.keeps_database(self._database))
         if config.is_operated and not keeps_database:
             return
         self._member = member

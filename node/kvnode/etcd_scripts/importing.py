@@ -1,9 +1,9 @@
-"""Makes a member's data from what ``etcdutl snapshot restore`` has put into its data directory.
+"""Makes a member's data from the files that ``etcdutl snapshot restore`` has put into its data directory.
 
-The data are built in a staging directory.  Then a marker file, the *note*, is written beside etcd's files,
-and the data are moved up into the data directory.  After a crash, the note tells whether to start over or to
-finish the move.  A later restore is noticed too: it either removes the note along with etcd's folder, or
-replaces the database that the note describes.
+The data are built in a staging directory.  Then a marker file is written beside etcd's files, and the data
+are moved up into the data directory.  After a crash, the marker tells whether to start over or to finish the
+move.  A later restore is noticed too: it either removes the marker along with etcd's folder, or replaces the
+database that the marker describes.
 """
 
 import hashlib
@@ -31,15 +31,15 @@ __all__ = ["UsedByEtcdError", "import_restored"]
 
 log = logging.getLogger(__name__)
 
-_NOTE_TEXT: Final = b"kvnode has imported these files. They lack all later writes, and may be deleted.\n"
-_STAGE: Final = "importing"
+_MARKER_TEXT: Final = b"kvnode has imported these files. They lack all later writes, and may be deleted.\n"
+_STAGING_DIR: Final = "importing"
 #: Covers bbolt's two meta pages, one of which each transaction changes.
 _HEAD_BYTES: Final = 128 << 10
 #: The buckets that are the same on all members.
-_CONTENT: Final = frozenset({b"auth", b"authRoles", b"authUsers", b"key", b"lease"})
-#: The note's mtime is set to 2000-01-01.  Any other mtime shows that the files were copied without their
+_CONTENT_BUCKETS: Final = frozenset({b"auth", b"authRoles", b"authUsers", b"key", b"lease"})
+#: The marker's mtime is set to 2000-01-01.  Any other mtime shows that the files were copied without their
 #: times.
-_NOTE_TIME_S: Final = 946_684_800
+_MARKER_MTIME_S: Final = 946_684_800
 
 
 class UsedByEtcdError(Exception):
@@ -54,7 +54,7 @@ class _RestoredDatabase(EtcdSnapshot):
         only `load` decodes and checks them.
         """
         digest = hashlib.sha256(b"%d" % self.header.compact_revision)
-        for name in sorted(_CONTENT & self._buckets.keys()):
+        for name in sorted(_CONTENT_BUCKETS & self._buckets.keys()):
             digest.update(name)
             for leaf in self._file.leaves(self._buckets[name]):
                 digest.update(b"".join(chain.from_iterable(leaf)))
@@ -74,51 +74,51 @@ def import_restored(data_dir: Path, wal_dir: Path | None) -> None:
     """
     logs = wal_dir if wal_dir and any(wal_dir.glob("*.wal")) else data_dir / "member/wal"
     first_log = read_first_log(logs)
-    note = data_dir / IMPORT_NOTE
-    stage = data_dir / _STAGE
+    marker = data_dir / IMPORT_NOTE
+    staging_dir = data_dir / _STAGING_DIR
     database = data_dir / DATABASE
     has_etcd_run = first_log is None and any(logs.glob("*.wal"))
-    if note.exists() and (has_etcd_run or _is_replaced(database, note)):
-        raise _two_stores(data_dir, "files of etcd that have changed since their import")
+    if marker.exists() and (has_etcd_run or _is_replaced(database, marker)):
+        raise _conflict_error(data_dir, "files of etcd that have changed since their import")
     if read_identity(data_dir):
-        if first_log and not note.exists():
-            raise _two_stores(data_dir, "a new restore of etcd")
+        if first_log and not marker.exists():
+            raise _conflict_error(data_dir, "a new restore of etcd")
         return
     if first_log is None:
         raise UsedByEtcdError
     # A leftover link shows that the earlier data were inside the folder ``member``.  Keep that layout.
     was_nested = is_own_link(data_dir / IDENTITY)
     with DataDirectory(data_dir, DiskEngines()) as directory:
-        if not note.exists():
+        if not marker.exists():
             if any(data_dir.glob("state-*")) or any(data_dir.glob("log/*")):
-                raise _two_stores(data_dir, "a new restore of etcd")
-            _build(stage, database, first_log)
-            _write_note(note, database)
-        if not read_identity(stage):
+                raise _conflict_error(data_dir, "a new restore of etcd")
+            _build(staging_dir, database, first_log)
+            _write_marker(marker, database)
+        if not read_identity(staging_dir):
             raise DataDirectoryForeignError(
                 str(data_dir),
                 "the member's data are gone, and etcd's files lack all writes since their import;"
                 " replace the member, or restore all members again",
             )
-        _move_up(stage)
+        _move_up(staging_dir)
         if was_nested:
             directory.use_member_folder()
 
 
-def _write_note(note: Path, database: Path) -> None:
-    write_file(note, _NOTE_TEXT + _head_line(database) + _time_line(database))
-    os.utime(note, (_NOTE_TIME_S, _NOTE_TIME_S))
+def _write_marker(marker: Path, database: Path) -> None:
+    write_file(marker, _MARKER_TEXT + _head_line(database) + _time_line(database))
+    os.utime(marker, (_MARKER_MTIME_S, _MARKER_MTIME_S))
 
 
-def _is_replaced(database: Path, note: Path) -> bool:
+def _is_replaced(database: Path, marker: Path) -> bool:
     if not database.exists():
         return False
-    noted = note.read_bytes()
-    if _head_line(database) not in noted:
+    marker_text = marker.read_bytes()
+    if _head_line(database) not in marker_text:
         return True
     # A second restore of the same snapshot can give the same bytes, so only the file's time shows it.
-    are_times_kept = note.stat().st_mtime == _NOTE_TIME_S
-    return are_times_kept and _time_line(database) not in noted
+    are_times_kept = marker.stat().st_mtime == _MARKER_MTIME_S
+    return are_times_kept and _time_line(database) not in marker_text
 
 
 def _head_line(database: Path) -> bytes:
@@ -130,7 +130,7 @@ def _time_line(path: Path) -> bytes:
     return b"modified: %d\n" % int(path.stat().st_mtime)
 
 
-def _build(stage: Path, database: Path, first_log: FirstLog) -> None:
+def _build(staging_dir: Path, database: Path, first_log: FirstLog) -> None:
     with database.open("rb") as file:
         try:
             lock_file(file.fileno(), shared=True)
@@ -141,10 +141,10 @@ def _build(stage: Path, database: Path, first_log: FirstLog) -> None:
         if snapshot.applied_index() != len(first_log.peer_urls):
             raise UsedByEtcdError
         log.warning("importing revision %d from %s", snapshot.header.revision, database)
-        shutil.rmtree(stage, ignore_errors=True)
+        shutil.rmtree(staging_dir, ignore_errors=True)
         restore(
             snapshot,
-            stage,
+            staging_dir,
             engines=DiskEngines(),
             name=first_log.own_name,
             initial_cluster=first_log.peer_urls,
@@ -152,17 +152,17 @@ def _build(stage: Path, database: Path, first_log: FirstLog) -> None:
         )
 
 
-def _move_up(stage: Path) -> None:
-    (stage / "lock").unlink(missing_ok=True)
-    (stage.parent / RUN_COUNT).unlink(missing_ok=True)  # it belongs to the earlier data
+def _move_up(staging_dir: Path) -> None:
+    (staging_dir / "lock").unlink(missing_ok=True)
+    (staging_dir.parent / RUN_COUNT).unlink(missing_ok=True)  # it belongs to the earlier data
     # The identity goes last, because it says that a directory is complete.
-    for path in sorted(stage.iterdir(), key=lambda path: path.name == "identity.json"):
-        path.rename(stage.parent / path.name)
-        sync_directory(stage.parent)
-    stage.rmdir()
+    for path in sorted(staging_dir.iterdir(), key=lambda path: path.name == "identity.json"):
+        path.rename(staging_dir.parent / path.name)
+        sync_directory(staging_dir.parent)
+    staging_dir.rmdir()
 
 
-def _two_stores(data_dir: Path, other: str) -> DataDirectoryForeignError:
+def _conflict_error(data_dir: Path, other: str) -> DataDirectoryForeignError:
     return DataDirectoryForeignError(
         str(data_dir),
         f"holds both a member's data and {other}. To go on with the member's data, move"

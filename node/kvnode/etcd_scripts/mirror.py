@@ -5,6 +5,9 @@ is valid after a power cut, and so is a copy that reads it from front to back wh
 
 Compacted revisions and replaced pages stay until a new file takes this one's place.  The file names the
 compact revision, so a restore finishes the compaction.
+
+The file's ``Position`` tells whose data it has, and up to which revision.  That revision comes from the
+*seal*, the commit record of the state's last write batch.
 """
 
 import errno
@@ -52,7 +55,7 @@ _WRITE_BYTES: Final = 1 << 20
 #: Syncing more at once would delay the Raft log's syncs.
 _SYNC_BYTES: Final = 8 << 20
 #: A file with less garbage than this is not worth rewriting.
-_GARBAGE_BYTES: Final = 16 << 20
+_MIN_GARBAGE_BYTES: Final = 16 << 20
 #: Two segments of the Raft log.
 _MIN_RESERVE_BYTES: Final = 32 << 20
 
@@ -91,24 +94,24 @@ class Mirror:
         self, path: Path, identity: Identity, room_bytes: Callable[[bool], int] = lambda _: sys.maxsize
     ) -> None:
         self._path = path
-        self._staged = path.with_suffix(TEMPORARY_SUFFIX)
-        self._is_staged = False
+        self._temporary_path = path.with_suffix(TEMPORARY_SUFFIX)
+        self._is_temporary = False
         self._room_bytes = room_bytes
         self._descriptor = -1
         self.position = Position(identity.cluster_id, identity.member_id)
         self._meta = Meta(self.position.transaction, PAGE_BYTES, 0, 2)
         self._roots: dict[bytes, int] = {}
         self._lease_leaves: list[Child] = []
-        #: See ``BboltReader.right_edge``.
-        self._edge: tuple[list[list[Child]], list[Record]] = [], []
+        #: The rightmost path of the bucket ``key``, where revisions are appended.
+        self._right_edge: tuple[list[list[Child]], list[Record]] = [], []
         self._written_bytes = self._synced_bytes = self._meta.size_bytes
         self._file_bytes = self._revision_bytes = 0
 
     def create(self) -> None:
         """Begin a new file under a temporary name; ``publish`` renames it."""
-        self._staged.unlink(missing_ok=True)
-        self._descriptor = os.open(self._staged, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
-        self._is_staged = True
+        self._temporary_path.unlink(missing_ok=True)
+        self._descriptor = os.open(self._temporary_path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
+        self._is_temporary = True
 
     def resume(self) -> bool:
         """Open the file of an earlier run.  Return whether it is as that run has left it."""
@@ -117,16 +120,16 @@ class Mirror:
         self._descriptor = os.open(self._path, os.O_RDWR)
         self._file_bytes = os.fstat(self._descriptor).st_size
         reader = self._reader()
-        found = read_position(reader)
+        stored = read_position(reader)
         # The first two fields are the cluster ID and the member ID.
-        if found is None or found[:2] != self.position[:2]:
+        if stored is None or stored[:2] != self.position[:2]:
             return False
         self._roots = {name: BUCKET.unpack_from(bucket)[0] for name, bucket in reader.buckets().items()}
-        if (found.transaction, found.key_root) != (reader.meta.transaction, self._roots.get(b"key")):
+        if (stored.transaction, stored.key_root) != (reader.meta.transaction, self._roots.get(b"key")):
             return False
-        self.position = found
+        self.position = stored
         self._meta = reader.meta
-        self._edge = reader.right_edge(found.key_root)
+        self._right_edge = reader.right_edge(stored.key_root)
         self._written_bytes = self._synced_bytes = self._meta.size_bytes
         return True
 
@@ -140,12 +143,14 @@ class Mirror:
 
     def is_wasteful(self, retained_bytes: int) -> bool:
         """Whether a new file would be a third smaller."""
-        return self._meta.size_bytes > (retained_bytes + self.position.overhead_bytes) * 1.5 + _GARBAGE_BYTES
+        return (
+            self._meta.size_bytes > (retained_bytes + self.position.overhead_bytes) * 1.5 + _MIN_GARBAGE_BYTES
+        )
 
     def garbage_exceeds(self, limit_bytes: int, retained_bytes: int) -> bool:
         # Up to an eighth of each leaf is unused even in a new file.
         useful_bytes = retained_bytes * 9 // 8 + self.position.overhead_bytes
-        return self._meta.size_bytes - useful_bytes > max(limit_bytes, _GARBAGE_BYTES)
+        return self._meta.size_bytes - useful_bytes > max(limit_bytes, _MIN_GARBAGE_BYTES)
 
     def set_run(self, run: Run) -> None:
         """Set the count of starts and stops (see ``run_count``) that the next ``update`` writes."""
@@ -173,7 +178,7 @@ class Mirror:
 
     def check(self) -> None:
         """Raise ``SnapshotError`` or ``OSError`` if somebody has replaced, changed or deleted the file."""
-        if self._is_staged:
+        if self._is_temporary:
             return
         status = os.fstat(self._descriptor)
         is_same = os.path.samestat(status, self._path.stat()) and status.st_size == self._file_bytes
@@ -185,15 +190,15 @@ class Mirror:
 
     def publish(self) -> None:
         self.sync()
-        put_database(self._staged, self._path)
-        self._is_staged = False
+        put_database(self._temporary_path, self._path)
+        self._is_temporary = False
 
     def close(self) -> None:
         descriptor, self._descriptor = self._descriptor, -1
         if descriptor >= 0:
             os.close(descriptor)
-            if self._is_staged:
-                self._staged.unlink(missing_ok=True)
+            if self._is_temporary:
+                self._temporary_path.unlink(missing_ok=True)
 
     # The pages.
 
@@ -205,7 +210,7 @@ class Mirror:
         seal = read_seal(view)
         is_new = not roots
         if leases is None or leases:
-            roots[b"lease"] = yield from self._leases(writer, view, leases)
+            roots[b"lease"] = yield from self._write_leases(writer, view, leases)
         if has_new_users:
             roots[b"auth"] = yield from writer.tree(auth_pairs(view.get))
             for name, prefix in (b"authUsers", USER_PREFIX), (b"authRoles", ROLE_PREFIX):
@@ -214,7 +219,7 @@ class Mirror:
         if seal.revision > position.revision:
             records = view.iterate(revision_key(position.revision + 1, 0), revision_key(seal.revision + 1, 0))
             pairs = self._counted(revisions.pairs(records)) if is_new else revisions.pairs(records)
-            edge, last_leaf = self._edge
+            edge, last_leaf = self._right_edge
             roots[b"key"] = yield from writer.tree(chain(last_leaf, pairs), edge)
         if is_new:
             position = position._replace(
@@ -241,7 +246,7 @@ class Mirror:
             self._revision_bytes += len(key) + len(value)
             yield key, value
 
-    def _leases(
+    def _write_leases(
         self, writer: BboltWriter, view: ReadView, changed: Collection[bytes] | None
     ) -> Generator[bytes, None, int]:
         """Write the leaves with changes, and all branches.  Return the root."""
@@ -277,7 +282,7 @@ class Mirror:
 
     def _grow(self, size_bytes: int) -> None:
         """Extend the file without making it sparse: ``cp`` skips a hole even if it is filled meanwhile."""
-        if self._room_bytes(self._is_staged) < size_bytes - self._file_bytes:
+        if self._room_bytes(self._is_temporary) < size_bytes - self._file_bytes:
             raise OSError(errno.ENOSPC, NO_SPACE)
         allocate(self._descriptor, size_bytes, self._file_bytes)
         self._file_bytes = size_bytes
@@ -293,7 +298,7 @@ class Mirror:
             encoded = meta._replace(transaction=transaction).encode(page)
             self._write(encoded[: -len(SIGNATURE)] + SIGNATURE, page * PAGE_BYTES)
         self._meta = meta
-        self._edge = self._reader().right_edge(self.position.key_root)
+        self._right_edge = self._reader().right_edge(self.position.key_root)
 
     def _write(self, data: bytes, at: int) -> None:
         if os.pwrite(self._descriptor, data, at) != len(data):

@@ -1,4 +1,4 @@
-"""Tells a member's own ``member/snap/db`` from one that somebody has put there, hoping to restore it.
+"""Tells a member's own ``member/snap/db`` from a backup that somebody has put there to restore it.
 
 A member never reads data from that file.  If the file is foreign, the member refuses to start, so that nobody
 believes it was restored, and it never overwrites the file.
@@ -104,25 +104,27 @@ def check_database(paths: DataPaths, identity: Identity) -> bool:
     """
     if not has_content(database := paths.root / DATABASE):
         return False
-    found = None
+    position = None
     try:
         with database.open("rb") as file, suppress(SnapshotError):
             start = file.read(START_BYTES)
-            found = read_position(BboltReader(str(database), file.fileno(), os.fstat(file.fileno()).st_size))
+            position = read_position(
+                BboltReader(str(database), file.fileno(), os.fstat(file.fileno()).st_size)
+            )
     except OSError as error:
         if error.errno in DAMAGE_ERRORS:
             return False
         raise
-    if found is None and not _is_backup(start):
+    if position is None and not _is_backup(start):
         return False
-    if found is None or Identity(cluster_id=found.cluster_id, member_id=found.member_id) != identity:
+    if position is None or Identity(cluster_id=position.cluster_id, member_id=position.member_id) != identity:
         raise DataDirectoryForeignError(
             str(database),
             "is not this member's database. To use its data, restore it into an empty directory, with `kvctl"
             " snapshot restore`. To go on with the member's data, move it away, and put a file that holds one"
             " word in its place",
         )
-    refuse_other_run(paths, DATABASE, found.run)
+    refuse_other_run(paths, DATABASE, position.run)
     return True
 
 

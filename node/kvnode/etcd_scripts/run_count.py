@@ -22,7 +22,7 @@ from kvnode.storage.errors import DataDirectoryForeignError
 
 __all__ = ["Run", "next_run", "record_run", "refuse_other_folder", "refuse_other_run"]
 
-_FOLDER_COUNT: Final = f"member/wal/{RUN_COUNT}"
+_FOLDER_COUNT_FILE: Final = f"member/wal/{RUN_COUNT}"
 
 
 class Run(NamedTuple):
@@ -42,28 +42,31 @@ def record_run(paths: DataPaths, run: Run) -> None:
     """Write the counter files.  If ``member/snap/db`` exists, ``run`` must already be synced to it."""
     with suppress(OSError, DataDirectoryForeignError):  # The disk is full, or the folder was replaced.
         refuse_other_folder(paths)
-        if paths.is_nested:
-            (paths.root / _FOLDER_COUNT).unlink(missing_ok=True)
+        if paths.is_nested:  # the real data are inside ``member``
+            (paths.root / _FOLDER_COUNT_FILE).unlink(missing_ok=True)
         else:
-            write_file(paths.root / _FOLDER_COUNT, b"%d %d\n" % run)
+            write_file(paths.root / _FOLDER_COUNT_FILE, b"%d %d\n" % run)
         write_file(paths.entry(RUN_COUNT), b"%d %d\n" % run)
 
 
 def refuse_other_folder(paths: DataPaths) -> None:
-    found = _read(paths.root / _FOLDER_COUNT)
+    found_run = _read(paths.root / _FOLDER_COUNT_FILE)
     # A folder without a count is new, unless 0.4.0 has imported it.
-    if found or os.path.exists(paths.root / IMPORT_NOTE):
-        refuse_other_run(paths, "member", found or Run())
+    if found_run or os.path.exists(paths.root / IMPORT_NOTE):
+        refuse_other_run(paths, "member", found_run or Run())
 
 
-def refuse_other_run(paths: DataPaths, name: str, found: Run) -> None:
-    own = _read(note := paths.entry(RUN_COUNT))
-    if own and (found.directory_id != own.directory_id or found.number < own.number):
+def refuse_other_run(paths: DataPaths, name: str, found_run: Run) -> None:
+    """Raise if the file or folder ``name`` is an old copy, or comes from another data directory."""
+    current_run = _read(count_file := paths.entry(RUN_COUNT))
+    if current_run and (
+        found_run.directory_id != current_run.directory_id or found_run.number < current_run.number
+    ):
         raise DataDirectoryForeignError(
             str(paths.root / name),
             f"is a copy that was put here, and restores nothing. Restore a snapshot or a copy of {DATABASE}"
             " into an empty directory, with `kvctl snapshot restore`. To overwrite this copy and go on with"
-            f" the present data, delete {note}",
+            f" the present data, delete {count_file}",
         )
 
 

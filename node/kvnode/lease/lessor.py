@@ -45,7 +45,7 @@ EXPIRIES_PER_S: Final = 1000
 CHECKPOINT_INTERVAL_S: Final = 300.0
 
 #: A lease has up to this many keys in a tuple, because even an empty set takes 216 bytes.
-_FEW_KEYS: Final = 8
+_MAX_TUPLE_KEYS: Final = 8
 #: A set never shrinks by itself, so it is rebuilt once it takes this many bytes per key.
 _SPARSE_SET_BYTES: Final = 200
 #: ``first_key`` and ``last_key`` are cut to this size once their key is detached, to free its memory.
@@ -102,7 +102,7 @@ class Lessor:
         self.is_primary = False
         #: Leases granted since the last call with a ``now_s`` argument.  Their TTL starts at the next such
         #: call.
-        self._fresh: list[Lease] = []
+        self._new_leases: list[Lease] = []
         #: The time at that call.
         self._now_s = 0.0
         #: When to check each lease with an expiry.  The time may be before the expiry, because a renewal
@@ -126,7 +126,7 @@ class Lessor:
         lessor = cls()
         for key, value in engine.iterate(LEASE_PREFIX, prefix_end(LEASE_PREFIX)):
             lease_id = id_of_key(key)
-            if lease_id >> 63:
+            if lease_id >> 63:  # IDs are signed, but stored unsigned
                 lease_id -= 1 << 64
             lessor._leases[lease_id] = Lease(lease_id, *_VALUE.unpack(value))
             if len(lessor) % ITEMS_PER_STEP == 0:
@@ -189,7 +189,7 @@ class Lessor:
         self._leases[lease_id] = lease
         self._write(lease, batch)
         if self.is_primary:
-            self._fresh.append(lease)
+            self._new_leases.append(lease)
         return lease
 
     def revoke(self, lease_id: int, batch: WriteBatch) -> Collection[bytes]:
@@ -224,7 +224,7 @@ class Lessor:
         if isinstance(keys, set):
             keys.add(key)
         else:
-            lease.keys = (*keys, key) if len(keys) < _FEW_KEYS else {*keys, key}
+            lease.keys = (*keys, key) if len(keys) < _MAX_TUPLE_KEYS else {*keys, key}
         self.key_bytes += len(key)
         if lease.passed_check is not None and not lease.passed_check(key):
             lease.passed_check = None
@@ -234,7 +234,7 @@ class Lessor:
         if lease is None or key not in lease.keys:
             return
         keys = lease.keys
-        if isinstance(keys, set) and len(keys) > _FEW_KEYS:
+        if isinstance(keys, set) and len(keys) > _MAX_TUPLE_KEYS:
             keys.remove(key)
             if sys.getsizeof(keys) > _SPARSE_SET_BYTES * len(keys):
                 lease.keys = set(keys)
@@ -276,7 +276,7 @@ class Lessor:
         """
         self.is_primary = True
         self._now_s = now_s
-        self._fresh.clear()
+        self._new_leases.clear()
         ordered = sorted(self._leases.values(), key=lambda lease: lease.id)
         ordered.sort(key=lambda lease: lease.remaining_s or lease.ttl_s)
         expiries: list[float] = []
@@ -294,7 +294,7 @@ class Lessor:
     def demote(self) -> None:
         """Stop all clocks, because this member no longer leads."""
         self.is_primary = False
-        self._fresh.clear()
+        self._new_leases.clear()
         self._expiries, self._checkpoints = Deadlines(), Deadlines()
         self._checkpointing.clear()
         for lease in self._leases.values():
@@ -308,7 +308,7 @@ class Lessor:
         Args:
             now_s: as in ``promote``.
             limit: the maximum number of leases.
-            limit_keys: stop adding leases once those returned have this many keys.
+            limit_keys: stop adding leases once the result has this many keys.
         """
         self._start_new_clocks(now_s)
         queue = self._expiries
@@ -364,12 +364,14 @@ class Lessor:
             lease = queue.pop()
             if lease.expiry_s is None:
                 continue
-            age_s = lease.ttl_s - (lease.expiry_s - now_s)
+            since_renewal_s = lease.ttl_s - (lease.expiry_s - now_s)
             next_s = (
-                CHECKPOINT_INTERVAL_S if age_s >= CHECKPOINT_INTERVAL_S else CHECKPOINT_INTERVAL_S - age_s
+                CHECKPOINT_INTERVAL_S
+                if since_renewal_s >= CHECKPOINT_INTERVAL_S
+                else CHECKPOINT_INTERVAL_S - since_renewal_s
             )
             queue.add(now_s + next_s, lease)
-            if age_s >= CHECKPOINT_INTERVAL_S and lease.expiry_s > now_s:
+            if since_renewal_s >= CHECKPOINT_INTERVAL_S and lease.expiry_s > now_s:
                 due.append((lease.id, math.ceil(lease.expiry_s - now_s)))
         return due
 
@@ -388,12 +390,12 @@ class Lessor:
             if lease_ids is None
             else [self._leases[lease_id] for lease_id in lease_ids if lease_id in self._leases]
         )
-        left = [
+        unexpired = [
             (lease.id, math.ceil(lease.expiry_s - now_s), lease.ttl_s)
             for lease in leases
             if lease.expiry_s is not None and lease.expiry_s > now_s
         ]
-        return [(lease_id, remaining_s) for lease_id, remaining_s, ttl_s in left if remaining_s < ttl_s]
+        return [(lease_id, remaining_s) for lease_id, remaining_s, ttl_s in unexpired if remaining_s < ttl_s]
 
     def checkpoints_proposed(self, lease_ids: Iterable[int]) -> None:
         """Record that a checkpoint of each lease was proposed."""
@@ -430,12 +432,12 @@ class Lessor:
 
     def _start_new_clocks(self, now_s: float) -> None:
         self._now_s = now_s
-        for lease in self._fresh:
+        for lease in self._new_leases:
             # By identity, because the ID of a revoked lease may have been granted again.
             if self._leases.get(lease.id) is lease:
                 lease.expiry_s = now_s + lease.ttl_s
                 self._schedule(lease, now_s)
-        self._fresh.clear()
+        self._new_leases.clear()
 
     def _schedule(self, lease: Lease, now_s: float) -> None:
         if lease.expiry_s is not None:

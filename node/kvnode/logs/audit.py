@@ -1,4 +1,4 @@
-"""Audit log: who did what, with one JSON line per request, written by a thread of its own.
+"""Audit log: who did what, with one JSON line per request, written by a separate thread.
 
 It never contains values, passwords or tokens.  Only the request fields that an RPC's policy names are
 written.  So a new field of the API is left out until somebody adds it there.
@@ -6,7 +6,7 @@ written.  So a new field of the API is left out until somebody adds it there.
 The queue is bounded, and fills when the disk is too slow or fails.  ``--audit-log-when-full`` then decides:
 ``refuse`` does not serve requests that can't be recorded, ``drop`` serves and counts them.
 
-A request takes 0.5 us of the event loop's time.  With ``logging.handlers.QueueListener`` it would take 11.
+A request takes 0.5 us of the event loop's time.  With ``logging.handlers.QueueListener`` it would take 11 us.
 """
 
 import json
@@ -88,7 +88,7 @@ class AuditLog:
     def __init__(self, path: str, when_full: AuditWhenFull, memory_bytes: int = 0) -> None:
         self._path = path
         self._limit_bytes = min(LIMIT_BYTES, ceilings_for(memory_bytes or memory_limit_bytes()).writes)
-        self._refuses = when_full is AuditWhenFull.REFUSE
+        self._refuses_when_full = when_full is AuditWhenFull.REFUSE
         #: By method, the request fields to write.
         self.logged_fields: dict[str, Container[str]] = {}
         self._descriptor = self._open()
@@ -134,7 +134,7 @@ class AuditLog:
 
     def admits(self) -> bool:
         """Return whether a request may be served now; count it if not."""
-        if self._refuses and self.is_full:
+        if self._refuses_when_full and self.is_full:
             self.refused_count += 1
             return False
         return True
@@ -145,7 +145,7 @@ class AuditLog:
         With ``refuse``, a full queue still takes the records of requests that were admitted before; there are
         few of them.
         """
-        if not self._refuses and self.is_full:
+        if not self._refuses_when_full and self.is_full:
             self.dropped_count += 1
             return
         self.put_count += 1
@@ -291,6 +291,7 @@ def _request_type(path: str) -> type[Message]:
 
 def _revision_of(answer: bytes) -> int:
     """Return the revision in the header at the start of an answer, or 0 if there is none."""
+    # The header is field 1 (tag 0x0A), and its length takes one byte.
     if len(answer) < 2 or answer[0] != 0x0A or answer[1] > HEADER_BYTES - 2:
         return 0
     try:

@@ -17,9 +17,9 @@ from kvnode.config.settings import LogRotation
 
 __all__ = ["RotatingFile"]
 
-_STAMP = "%Y-%m-%dT%H-%M-%S"
+_TIME_FORMAT = "%Y-%m-%dT%H-%M-%S"
 #: What follows the file's stem in the name of an old file: the time, and the suffix.
-_OLD = r"-\d{{4}}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{{3,}}{suffix}(\.gz)?"
+_BACKUP_PATTERN = r"-\d{{4}}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{{3,}}{suffix}(\.gz)?"
 _DAY_S = 86_400.0
 
 
@@ -50,7 +50,7 @@ class RotatingFile(logging.FileHandler):
         mode = os.stat(self._path).st_mode & 0o777
         now_s = time.time()
         parts = time.localtime(now_s) if self._rotation.local_time else time.gmtime(now_s)
-        stamp = f"{time.strftime(_STAMP, parts)}.{int(now_s % 1 * 1000):03d}"
+        stamp = f"{time.strftime(_TIME_FORMAT, parts)}.{int(now_s % 1 * 1000):03d}"
         full = self._path.with_name(f"{self._path.stem}-{stamp}{self._path.suffix}")
         while full.exists():
             full = full.with_name(f"{full.stem}1{full.suffix}")
@@ -61,25 +61,29 @@ class RotatingFile(logging.FileHandler):
             os.chmod(self._path, mode)  # the same users may read the new file
             self._size_bytes = os.path.getsize(self._path)
         # In a thread, because compressing a file takes seconds.
-        threading.Thread(target=self._tidy, args=(full,), name="kvnode-logs", daemon=True).start()
+        threading.Thread(
+            target=self._compress_and_prune, args=(full,), name="kvnode-logs", daemon=True
+        ).start()
 
-    def _tidy(self, full: Path) -> None:
+    def _compress_and_prune(self, full: Path) -> None:
         """Compress the renamed file, and delete files that are too old or too many."""
         try:
             if self._rotation.compress:
-                packed = full.with_name(full.name + ".gz")
-                with full.open("rb") as source, gzip.open(packed, "wb") as target:
+                compressed = full.with_name(full.name + ".gz")
+                with full.open("rb") as source, gzip.open(compressed, "wb") as target:
                     shutil.copyfileobj(source, target)
                 full.unlink()
             # Other logs in this directory may have names that begin like this one's.
-            old = re.compile(re.escape(self._path.stem) + _OLD.format(suffix=re.escape(self._path.suffix)))
+            old = re.compile(
+                re.escape(self._path.stem) + _BACKUP_PATTERN.format(suffix=re.escape(self._path.suffix))
+            )
             backups = sorted((f for f in self._path.parent.iterdir() if old.fullmatch(f.name)), reverse=True)
-            newest = self._rotation.max_backups or len(backups)
+            keep_count = self._rotation.max_backups or len(backups)
             oldest_s = (
                 time.time() - self._rotation.max_age_days * _DAY_S if self._rotation.max_age_days else 0.0
             )
             for position, backup in enumerate(backups):
-                if position >= newest or backup.stat().st_mtime < oldest_s:
+                if position >= keep_count or backup.stat().st_mtime < oldest_s:
                     backup.unlink()
         except OSError as error:
             logging.getLogger(__name__).warning("cannot compress or delete old log files: %s", error)

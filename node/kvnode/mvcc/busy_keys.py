@@ -5,7 +5,7 @@ main and sub-revision in one integer.  There are two queues, and each evicts its
 
 - The latest record of each *busy* key, which is a key that was updated lately.  The next update takes it for
   the event's ``prev_kv``, and passes its size to the journal, a list of changes for the next compaction.
-- Other records: those of new keys, and those that were read.
+- Other records: the records of new keys, and records that were read.
 
 Large values are kept in files outside LevelDB, so the *stored* form of their records has a reference in place
 of the value, and begins with a zero byte.  The cache has either form.  A reference takes little memory, and
@@ -66,11 +66,11 @@ class BusyKeys:
         self.journal = Journal()
         self.limit_bytes = 0
         #: The two queues, oldest first.  A busy key is filed under the revision of its latest record.
-        self._busy: dict[_CacheKey, BusyKey] = {}
-        self._others: dict[_CacheKey, bytes] = {}
+        self._busy_keys: dict[_CacheKey, BusyKey] = {}
+        self._other_records: dict[_CacheKey, bytes] = {}
         self._busy_bytes = self._other_bytes = 0
         #: The records that the open batch has replaced or deleted.  Its transactions may still read them.
-        self._replaced: dict[_CacheKey, bytes] = {}
+        self._replaced_records: dict[_CacheKey, bytes] = {}
         #: The size of all records that were ever written or read.  It serves as a clock.
         self._clock_bytes = 0
         self.resize(MAX_BYTES)
@@ -87,10 +87,10 @@ class BusyKeys:
     def get(self, packed: int) -> bytes:
         """Return a record, whole or in its stored form.  The result is empty if the record isn't cached."""
         cache_key = _cache_key(packed)
-        busy = self._busy.get(cache_key)
+        busy = self._busy_keys.get(cache_key)
         if busy is not None:
             return busy.cached
-        return self._others.get(cache_key) or self._replaced.get(cache_key) or b""
+        return self._other_records.get(cache_key) or self._replaced_records.get(cache_key) or b""
 
     def get_many(self, versions: list[int]) -> list[bytes]:
         return [self.get(packed) for packed in versions]
@@ -99,7 +99,7 @@ class BusyKeys:
         """Cache a record that was read, or copied from a snapshot."""
         self._clock_bytes += len(cached)
         cache_key = _cache_key(packed)
-        busy = self._busy.get(cache_key)
+        busy = self._busy_keys.get(cache_key)
         if busy is not None:
             self._busy_bytes += len(cached) - len(busy.cached)
             busy.cached = cached
@@ -120,7 +120,7 @@ class BusyKeys:
         cached = record if len(record) < _SMALL_BYTES else stored
         sizes = _sizes(record, stored)
         previous_key = _cache_key(previous)
-        busy = self._busy.pop(previous_key, None)
+        busy = self._busy_keys.pop(previous_key, None)
         if busy is None:
             replaced = self._pop_other(previous_key)
             busy = BusyKey(key)
@@ -135,16 +135,16 @@ class BusyKeys:
         busy.cached = cached
         busy.sizes = sizes
         busy.written_at = self._clock_bytes
-        self._busy[_cache_key(packed)] = busy
+        self._busy_keys[_cache_key(packed)] = busy
         if replaced:
-            self._replaced[previous_key] = replaced
+            self._replaced_records[previous_key] = replaced
         return replaced
 
     def delete(self, key: bytes, packed: int, previous: int, tombstone: bytes) -> bytes:
         """Record the deletion of the revision ``previous``.  Return the deleted record, as ``get``."""
         sizes = _sizes(tombstone, tombstone)
         previous_key = _cache_key(previous)
-        busy = self._busy.pop(previous_key, None)
+        busy = self._busy_keys.pop(previous_key, None)
         if busy is None:
             deleted = self._pop_other(previous_key)
             self.journal.add(key, packed, sizes, 0, is_key_shared=False)
@@ -153,44 +153,44 @@ class BusyKeys:
             self._busy_bytes -= _BUSY_OVERHEAD_BYTES + len(key) + len(deleted)
             self.journal.add(busy.key, packed, sizes, busy.sizes, is_key_shared=False)
         if deleted:
-            self._replaced[previous_key] = deleted
+            self._replaced_records[previous_key] = deleted
         return deleted
 
     def trim(self) -> None:
         """Drop the oldest records until the rest fits.  No batch may be open."""
-        if self._replaced:
-            self._replaced = {}
+        if self._replaced_records:
+            self._replaced_records = {}
         limit_bytes = self.limit_bytes
         if self.memory_bytes <= limit_bytes:
             return
         # Free a little more than necessary, so that the next batches need not evict.
         while self.memory_bytes > limit_bytes - limit_bytes // 64:
             # Evict other records first, unless they are down to an eighth of the cache or a busy key is idle.
-            if self._busy and (self._other_bytes <= limit_bytes // 8 or self._has_idle_key()):
-                for cache_key in _oldest(self._busy):
-                    busy = self._busy.pop(cache_key)
+            if self._busy_keys and (self._other_bytes <= limit_bytes // 8 or self._has_idle_key()):
+                for cache_key in _oldest(self._busy_keys):
+                    busy = self._busy_keys.pop(cache_key)
                     self._busy_bytes -= _BUSY_OVERHEAD_BYTES + len(busy.key) + len(busy.cached)
             else:
-                for cache_key in _oldest(self._others):
+                for cache_key in _oldest(self._other_records):
                     self._pop_other(cache_key)
-        self._busy, self._others = shrunk(self._busy), shrunk(self._others)
+        self._busy_keys, self._other_records = shrunk(self._busy_keys), shrunk(self._other_records)
 
     def clear(self) -> None:
         """Drop everything for good.  ``limit_bytes`` stays, for the store that takes over."""
-        self._busy, self._others, self._replaced = {}, {}, {}
+        self._busy_keys, self._other_records, self._replaced_records = {}, {}, {}
         self._busy_bytes = self._other_bytes = 0
         self.journal.resize(0)
 
     def _has_idle_key(self) -> bool:
-        oldest = next(iter(self._busy.values()))
+        oldest = next(iter(self._busy_keys.values()))
         return self._clock_bytes - oldest.written_at > _IDLE_FACTOR * self.limit_bytes
 
     def _add_other(self, cache_key: _CacheKey, cached: bytes) -> None:
-        self._others[cache_key] = cached
+        self._other_records[cache_key] = cached
         self._other_bytes += _OTHER_OVERHEAD_BYTES + len(cached)
 
     def _pop_other(self, cache_key: _CacheKey) -> bytes:
-        cached = self._others.pop(cache_key, b"")
+        cached = self._other_records.pop(cache_key, b"")
         if cached:
             self._other_bytes -= _OTHER_OVERHEAD_BYTES + len(cached)
         return cached
@@ -206,4 +206,5 @@ def _cache_key(packed: int) -> _CacheKey:
 
 
 def _sizes(record: bytes, stored: bytes) -> int:
+    """Pack a record's sizes with and without a large value."""
     return pack_sizes(len(record), len(stored) if stored[0] else outline_size(stored))

@@ -1,6 +1,6 @@
 """Deletes the records that the compact revision has made unreadable.
 
-Applying a compaction only moves the compact revision.  Each member then deletes the records in slices, at its
+Applying a compaction only moves the compact revision.  Each member then deletes the records in steps, at its
 own pace, and waits for readers that still need them.  It finds the changes in the ``journal``, an in-memory
 list of recent writes, and reads from the engine only where the journal has gaps.
 
@@ -65,7 +65,7 @@ class Hold:
     oldest_revision: int
 
 
-class _Slice:
+class _StepWork:
     """The work of one step."""
 
     def __init__(
@@ -79,7 +79,7 @@ class _Slice:
         #: stale.
         self.moved_revision = moved_revision
         #: Unreadable versions from before the start of the walk, whose sizes only the engine knows.
-        self.earlier: list[int] = []
+        self.earlier_versions: list[int] = []
 
 
 class Compactor:
@@ -97,9 +97,9 @@ class Compactor:
         self.held: set[Hold] = set()
         #: The next target, which waits for older holds to be released.  New holds can't be older, so the
         #: compaction never starves.
-        self._awaited_revision = self.intact_revision
+        self._next_target = self.intact_revision
         #: Where the running compaction continues, as a packed revision, and where it began.
-        self._cursor = self._start = max(0, self.compacted_revision) << MAIN_SHIFT
+        self._cursor = self._walk_start = max(0, self.compacted_revision) << MAIN_SHIFT
         #: Whether an earlier process may have deleted records that the index still has.
         self._is_resumed = self.compacted_revision < self.intact_revision
         #: See DROPPED_KEY.
@@ -109,13 +109,13 @@ class Compactor:
         """Check the next ``limit`` records and delete the unreadable ones, unless a reader holds them.
 
         The walk covers only the changes since the previous compaction, because only a newer change makes a
-        version unreadable.  A record is deleted only after the newer record that makes it unreadable was
-        seen, and that one is never deleted first.  So a walk that a crash interrupts can simply be repeated.
+        version unreadable.  A record is deleted only after the walk has seen the newer record that replaces
+        it, and the newer record is never deleted first.  So after a crash the walk can simply be repeated.
         """
         if not self._choose_target(compact_revision):
             return
         target = self.intact_revision
-        work = _Slice(self._engine.batch(), limit, current_revision, self._engine.moved_revision)
+        work = _StepWork(self._engine.batch(), limit, current_revision, self._engine.moved_revision)
         cursor = self._cursor
         stop = (max(target, 0) + 1) << MAIN_SHIFT
         while cursor < stop:
@@ -130,8 +130,8 @@ class Compactor:
                 cursor = self._walk_engine(work, cursor, end)
                 if cursor < end:
                     break
-        if work.earlier:
-            self._drop_earlier(work.batch, sorted(work.earlier))
+        if work.earlier_versions:
+            self._drop_earlier(work.batch, sorted(work.earlier_versions))
         is_done = cursor >= stop
         if is_done:
             work.batch.put(COMPACTED_KEY, encode_mark(target))
@@ -145,7 +145,7 @@ class Compactor:
             self._is_resumed = False
             self._index.shrink()
 
-    def _walk_engine(self, work: _Slice, start: int, stop: int) -> int:
+    def _walk_engine(self, work: _StepWork, start: int, stop: int) -> int:
         """Check the stored records between two packed revisions.  Return where to continue."""
         for db_key, outline, size in self._engine.outlines(key_of(start), key_of(stop)):
             if is_stamp_key(db_key):
@@ -155,10 +155,10 @@ class Compactor:
             elif work.records_left <= 0:
                 return parse_key(db_key)
             else:
-                self._check(work, key_of_record(outline), parse_key(db_key), len(outline), size, 0)
+                self._check_record(work, key_of_record(outline), parse_key(db_key), len(outline), size, 0)
         return stop
 
-    def _walk_page(self, work: _Slice, page: Page, stop: int) -> int:
+    def _walk_page(self, work: _StepWork, page: Page, stop: int) -> int:
         """Like ``_walk_engine``, for the rest of a journal page.  It consumes the entries."""
         while page.cursor < len(page.keys):
             packed = page.packed
@@ -167,22 +167,24 @@ class Compactor:
             key = page.keys[page.cursor]
             sizes, replaced_sizes, trailers = page.entry()
             page.cursor += 1
-            self._check(work, key, packed, outline_bytes_of(sizes), record_bytes_of(sizes), replaced_sizes)
+            self._check_record(
+                work, key, packed, outline_bytes_of(sizes), record_bytes_of(sizes), replaced_sizes
+            )
             if trailers & STAMP:
                 self._check_trailer(work, STAMP, packed >> MAIN_SHIFT)
             if trailers & SEAL:
                 self._check_trailer(work, SEAL, packed >> MAIN_SHIFT)
         return page.stop or stop
 
-    def _check_trailer(self, work: _Slice, kind: int, revision: int) -> None:
+    def _check_trailer(self, work: _StepWork, kind: int, revision: int) -> None:
         """Delete a stamp below the compact revision, or any seal but the newest."""
         work.records_left -= 1
         if revision < (self.intact_revision if kind == STAMP else work.current_revision):
             db_key = stamp_key(revision) if kind == STAMP else seal_key(revision)
             work.batch.delete_record(db_key, revision, _TRAILER_BYTES, _TRAILER_BYTES)
 
-    def _check(
-        self, work: _Slice, key: bytes, packed: int, outline_bytes: int, size: int, replaced_sizes: int
+    def _check_record(
+        self, work: _StepWork, key: bytes, packed: int, outline_bytes: int, size: int, replaced_sizes: int
     ) -> None:
         """Delete a change's record if it is unreadable.  ``replaced_sizes`` is 0 if it is unknown."""
         work.records_left -= 1 + outline_bytes // STEP_RECORD_BYTES
@@ -197,16 +199,16 @@ class Compactor:
     def _choose_target(self, compact_revision: int) -> bool:
         """Raise ``intact_revision`` as far as holds allow.  Return whether there is work up to it."""
         oldest = min([hold.oldest_revision for hold in self.held], default=compact_revision)
-        if compact_revision <= oldest or self._awaited_revision <= self.intact_revision:
-            self._awaited_revision = compact_revision
-        if self.intact_revision < self._awaited_revision <= oldest:
+        if compact_revision <= oldest or self._next_target <= self.intact_revision:
+            self._next_target = compact_revision
+        if self.intact_revision < self._next_target <= oldest:
             # The previous compaction may have kept deletions at exactly its target, so start from there.
             self._cursor = min(self._cursor, max(self.intact_revision, 0) << MAIN_SHIFT)
-            self._start = self._cursor
-            self.intact_revision = self._awaited_revision
+            self._walk_start = self._cursor
+            self.intact_revision = self._next_target
         return self.compacted_revision < self.intact_revision
 
-    def _prune(self, work: _Slice, key: bytes, change: int, replaced_sizes: int) -> int:
+    def _prune(self, work: _StepWork, key: bytes, change: int, replaced_sizes: int) -> int:
         """Remove a key's unreadable versions from the index.  Return the newest of them, or 0.
 
         Only records from before the walk's starting point are deleted here.  The walk deletes the others when
@@ -216,7 +218,7 @@ class Compactor:
         count = len(unreadable)
         for at in range(count):
             packed = unreadable[at]
-            if packed >= self._start:
+            if packed >= self._walk_start:
                 break
             is_replaced = at + 1 == count or unreadable[at + 1] == change
             if is_replaced and replaced_sizes and packed >> MAIN_SHIFT > work.moved_revision:
@@ -224,14 +226,14 @@ class Compactor:
                     work.batch, packed, outline_bytes_of(replaced_sizes), record_bytes_of(replaced_sizes)
                 )
             else:
-                work.earlier.append(packed)
+                work.earlier_versions.append(packed)
         return unreadable[-1] if count else 0
 
-    def _drop_earlier(self, batch: WriteBatch, earlier: list[int]) -> None:
+    def _drop_earlier(self, batch: WriteBatch, earlier_versions: list[int]) -> None:
         engine = self._engine
-        keys = [key_of(packed) for packed in earlier]
+        keys = [key_of(packed) for packed in earlier_versions]
         found = [engine.outline(key) for key in keys] if self._is_resumed else engine.outlines_at(keys)
-        for packed, (outline, size) in zip(earlier, found, strict=True):
+        for packed, (outline, size) in zip(earlier_versions, found, strict=True):
             self._drop(batch, packed, len(outline), size)
 
     def _drop(self, batch: WriteBatch, packed: int, outline_bytes: int, size: int) -> None:

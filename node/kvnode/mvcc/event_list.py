@@ -15,35 +15,40 @@ __all__ = ["EventList"]
 #: This many events are compressed together, which takes about half a millisecond.
 _CHUNK_EVENTS: Final = 1024
 #: The memory of an event that isn't compressed yet: two integers, and their list slots.
-_OPEN_BYTES: Final = 80
+_UNCOMPRESSED_EVENT_BYTES: Final = 80
 
 
 class EventList:
-    """Two packed revisions (see ``revision``) per event: its own, and that of its ``prev_kv`` or 0."""
+    """Two revisions per event: the event's, and its ``prev_kv``'s or 0.
+
+    Each is *packed*: main and sub-revision in one integer (see ``revision``).
+    """
 
     def __init__(self) -> None:
         self._chunks: list[bytes] = []
-        self._own: list[int] = []
-        self._previous: list[int] = []
+        self._revisions: list[int] = []
+        self._previous_revisions: list[int] = []
 
     def __len__(self) -> int:
-        return len(self._chunks) * _CHUNK_EVENTS + len(self._own)
+        return len(self._chunks) * _CHUNK_EVENTS + len(self._revisions)
 
     def __iter__(self) -> Iterator[tuple[int, int]]:
         for chunk in self._chunks:
-            own, previous = marshal.loads(zlib.decompress(chunk))
-            yield from zip(accumulate(own), accumulate(previous), strict=True)
-        yield from zip(self._own, self._previous, strict=True)
+            revisions, previous = marshal.loads(zlib.decompress(chunk))
+            yield from zip(accumulate(revisions), accumulate(previous), strict=True)
+        yield from zip(self._revisions, self._previous_revisions, strict=True)
 
     @property
     def memory_bytes(self) -> int:
-        return sum(map(len, self._chunks)) + len(self._own) * _OPEN_BYTES
+        return sum(map(len, self._chunks)) + len(self._revisions) * _UNCOMPRESSED_EVENT_BYTES
 
     def add(self, packed: int, previous: int) -> None:
-        self._own.append(packed)
-        self._previous.append(previous)
-        if len(self._own) == _CHUNK_EVENTS:
+        self._revisions.append(packed)
+        self._previous_revisions.append(previous)
+        if len(self._revisions) == _CHUNK_EVENTS:
             # The differences between neighbours are small or repeat, however high the revisions are.
-            differences = [list(map(sub, column, [0, *column])) for column in (self._own, self._previous)]
+            differences = [
+                list(map(sub, column, [0, *column])) for column in (self._revisions, self._previous_revisions)
+            ]
             self._chunks.append(zlib.compress(marshal.dumps(differences), 1))
-            self._own, self._previous = [], []
+            self._revisions, self._previous_revisions = [], []

@@ -26,7 +26,7 @@ __all__ = [
 #: Memory of an event besides its pairs.
 EVENT_BYTES: Final = 250
 #: An event caches its encoding with ``prev_kv`` only below this size, because caching doubles its memory.
-_KEPT_BYTES: Final = 4096
+_MAX_CACHED_BYTES: Final = 4096
 
 
 class Change:
@@ -36,7 +36,7 @@ class Change:
 
     def __init__(self, key: bytes, packed: int, record: bytes, previous: int, replaced: bytes) -> None:
         self.key = key
-        #: Packed revision, see ``revision``.
+        #: Packed revision: main revision, sub-revision and a deletion bit in one integer (see ``revision``).
         self.packed = packed
         #: The stored record: a KeyValue, with only the key for a deletion.
         self.record = record
@@ -106,7 +106,7 @@ class Event:
             encoded = self._encoded_with_previous or encode_event(
                 self.record, self.previous, self.is_deletion
             )
-            if len(encoded) < _KEPT_BYTES:
+            if len(encoded) < _MAX_CACHED_BYTES:
                 self._encoded_with_previous = encoded
             return encoded
         if self._encoded is None:
@@ -116,7 +116,7 @@ class Event:
     def add_to(self, parts: list[bytes], with_previous: bool) -> None:
         """Append ``encoded``.  Large pairs are appended as they are, which saves a copy."""
         previous = self.previous
-        if with_previous and previous is not None and len(self.record) + len(previous) >= _KEPT_BYTES:
+        if with_previous and previous is not None and len(self.record) + len(previous) >= _MAX_CACHED_BYTES:
             add_event(parts, self.record, previous, self.is_deletion)
         else:
             parts.append(self.encoded(with_previous))
@@ -209,19 +209,19 @@ class EventBatch:
         yield EventBatch(part, self.with_previous)
 
     def _fragments_of_parts(self, limit_bytes: int) -> Iterator["EventBatch"]:
-        together: list[EventBatch] = []
+        fragment_parts: list[EventBatch] = []
         size_bytes = 0
         for part in self._parts:
-            if together and size_bytes + part.size_bytes > limit_bytes:
-                yield joined(together)
-                together, size_bytes = [], 0
+            if fragment_parts and size_bytes + part.size_bytes > limit_bytes:
+                yield joined(fragment_parts)
+                fragment_parts, size_bytes = [], 0
             if part.size_bytes > limit_bytes:
                 yield from part.fragments(limit_bytes)
             else:
-                together.append(part)
+                fragment_parts.append(part)
                 size_bytes += part.size_bytes
-        if together:
-            yield joined(together)
+        if fragment_parts:
+            yield joined(fragment_parts)
 
 
 def on_disk(versions: EventList) -> EventBatch:

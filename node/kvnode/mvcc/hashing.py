@@ -88,7 +88,7 @@ def hash_state(store: Store) -> Steps[int]:
     """Return a hash over a whole state database.
 
     It shows whether one member's data has changed.  Hashes of different members differ, because each member
-    applies entries in batches of its own and deletes compacted records at its own pace.
+    batches entries differently and deletes compacted records at its own pace.
     """
     return _hash(store, store.engine.scan(b"", None), lambda key, _: key, b"", RECORDS_PER_STEP)
 
@@ -104,13 +104,13 @@ def _hash(
     value: int = google_crc32c.value(seed)
     timer = StepTimer(store.operations.clock)
     work = 0
-    for found in records:
-        if not isinstance(found, tuple):
-            yield from timer.pause(found)
+    for item in records:
+        if not isinstance(item, tuple):  # a disk read, which a thread should make
+            yield from timer.pause(item)
             continue
-        if key := hashed_key(*found):
-            value = google_crc32c.extend(value, key + found[1])
-        work += 1 + len(found[1]) // _RECORD_BYTES
+        if key := hashed_key(*item):
+            value = google_crc32c.extend(value, key + item[1])
+        work += 1 + len(item[1]) // _RECORD_BYTES
         if work >= step_records or timer.is_over():
             work = 0
             yield from timer.pause()

@@ -22,7 +22,7 @@ class HeldEvents:
         self._held: dict[int, tuple[int, int]] = {}
 
     def hold(self, item: object, size_bytes: int, *, may_refuse: bool = False) -> bool:
-        """Count one more holder, who must keep ``item`` until ``release``.  Return False if it is refused."""
+        """Count one more holder, which must keep ``item`` until ``release``.  False means no memory."""
         if self._account is None:
             return True
         holders, size_bytes = self._held.get(id(item), (0, size_bytes))

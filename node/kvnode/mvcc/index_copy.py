@@ -26,13 +26,13 @@ from kvnode.mvcc.revision import WIDE_REVISION
 
 __all__ = ["FirstPiece", "KeysPiece", "decode_first", "decode_keys", "encode_first", "encode_keys"]
 
-#: All numbers here are in the machine's own byte order.  A copy from a machine with another one fails the
+#: All numbers here are in the machine's own byte order.  A copy from a machine with another order fails the
 #: check of the format.
 _FORMAT: Final = 0x6B76_0002
 #: The format from ``WIDE_REVISION`` on, where each number in a key's history takes two 64-bit words.
 _WIDE_FORMAT: Final = 0x6B76_0003
-_FIRST: Final = struct.Struct("=IQQQQI")
-_KEYS: Final = struct.Struct("=IIII")
+_FIRST_HEADER: Final = struct.Struct("=IQQQQI")
+_KEYS_HEADER: Final = struct.Struct("=IIII")
 
 
 class FirstPiece(NamedTuple):
@@ -42,8 +42,9 @@ class FirstPiece(NamedTuple):
     retained_bytes: int
     #: Bytes that compactions had deleted by then; see ``compaction.DROPPED_KEY``.
     dropped_bytes: int
+    #: ``flips`` has all creations and deletions after this revision.
     flips_complete_since: int
-    #: See ``KeyIndex``.
+    #: (main revision, key, +1 for a creation or -1 for a deletion), oldest first.
     flips: list[tuple[int, bytes, int]]
 
 
@@ -65,8 +66,8 @@ class KeysPiece(NamedTuple):
 def encode_first(piece: FirstPiece) -> bytes:
     """Return the first piece as bytes."""
     *numbers_of_store, flips = piece
-    head = _FIRST.pack(_format_at(piece.revision), *numbers_of_store, len(flips))
-    numbers = array("Q", [main << 1 | (step > 0) for main, _, step in flips])
+    head = _FIRST_HEADER.pack(_format_at(piece.revision), *numbers_of_store, len(flips))
+    numbers = array("Q", [main << 1 | (delta > 0) for main, _, delta in flips])
     return b"".join((head, numbers.tobytes(), _join([key for _, key, _ in flips])))
 
 
@@ -76,24 +77,24 @@ def decode_first(data: bytes) -> FirstPiece:
     Raises:
         ValueError, struct.error: The data is malformed, or has another format.
     """
-    form, revision, retained_bytes, dropped_bytes, complete_since, count = _FIRST.unpack_from(data)
-    if form != _format_at(revision):
-        raise ValueError(f"format {form:x} is not {_format_at(revision):x}")
-    at = _FIRST.size + 8 * count
-    numbers = _numbers("Q", data[_FIRST.size : at])
+    magic, revision, retained_bytes, dropped_bytes, complete_since, count = _FIRST_HEADER.unpack_from(data)
+    if magic != _format_at(revision):
+        raise ValueError(f"format {magic:x} is not {_format_at(revision):x}")
+    at = _FIRST_HEADER.size + 8 * count
+    numbers = _numbers("Q", data[_FIRST_HEADER.size : at])
     keys = _split(data, at, count)
     flips = [(number >> 1, key, 1 if number & 1 else -1) for number, key in zip(numbers, keys, strict=True)]
     return FirstPiece(revision, retained_bytes, dropped_bytes, complete_since, flips)
 
 
 def encode_keys(piece: KeysPiece, revision: int) -> bytes:
-    """Return a piece with keys as bytes.  ``revision`` is that of the first piece."""
+    """Return a piece with keys as bytes.  ``revision`` is the first piece's revision."""
     blocks, keys, counts, numbers, leased, leases = piece
     if revision >= WIDE_REVISION:
         numbers = [half for number in numbers for half in divmod(number, 1 << 64)]
     return b"".join(
         (
-            _KEYS.pack(len(blocks), len(keys), len(numbers), len(leased)),
+            _KEYS_HEADER.pack(len(blocks), len(keys), len(numbers), len(leased)),
             array("I", counts).tobytes(),
             array("Q", numbers).tobytes(),
             array("q", leases).tobytes(),
@@ -108,17 +109,22 @@ def decode_keys(data: bytes, revision: int) -> KeysPiece:
     Raises:
         ValueError, struct.error: The data is malformed.
     """
-    blocks, keys, numbers, leased = _KEYS.unpack_from(data)
-    at = _KEYS.size
+    blocks, keys, numbers, leased = _KEYS_HEADER.unpack_from(data)
+    at = _KEYS_HEADER.size
     parts = []
     for code, size in (("I", 4 * keys), ("Q", 8 * numbers), ("q", 8 * leased)):
         parts.append(_numbers(code, data[at : at + size]))
         at += size
     if revision >= WIDE_REVISION:
         parts[1] = [high << 64 | low for high, low in zip(parts[1][::2], parts[1][1::2], strict=True)]
-    texts = _split(data, at, blocks + keys + leased)
+    strings = _split(data, at, blocks + keys + leased)
     return KeysPiece(
-        texts[:blocks], texts[blocks : blocks + keys], parts[0], parts[1], texts[blocks + keys :], parts[2]
+        strings[:blocks],
+        strings[blocks : blocks + keys],
+        parts[0],
+        parts[1],
+        strings[blocks + keys :],
+        parts[2],
     )
 
 

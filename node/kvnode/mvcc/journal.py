@@ -7,7 +7,7 @@ Each put or deletion gets an entry with:
 - its *trailers*: the metadata records that directly follow it in the engine, and have to be deleted too
 
 The journal has the changes in the order of their records in the engine.  It may have gaps anywhere: it begins
-empty, takes nothing while it is full, and leaves out unusual changes.  A compaction reads the gaps from the
+empty, adds nothing while it is full, and leaves out unusual changes.  A compaction reads the gaps from the
 engine, and deletes exactly the same records either way.
 """
 
@@ -91,7 +91,7 @@ class Journal:
         self.limit_bytes = self.memory_bytes = 0
         self._pages: deque[Page] = deque()
         #: The page with the store's last change, unless that was skipped.
-        self._open: Page | None = None
+        self._open_page: Page | None = None
         self._open_numbers: list[int] = []
 
     def add(self, key: bytes, packed: int, sizes: int, replaced_sizes: int, is_key_shared: bool) -> None:
@@ -102,10 +102,10 @@ class Journal:
         if is_full or not sizes or packed >> MAIN_SHIFT >= WIDE_REVISION:
             self.skip(packed)
             return
-        page = self._open
+        page = self._open_page
         if page is None or len(page.keys) >= PAGE_ENTRIES:
             self.skip(packed)
-            page = self._open = Page(self._open_numbers)
+            page = self._open_page = Page(self._open_numbers)
             self._pages.append(page)
             self.memory_bytes += page.memory_bytes
         page.keys.append(key)
@@ -117,15 +117,15 @@ class Journal:
 
     def skip(self, packed: int) -> None:
         """Close the open page before the change ``packed``.  Changes that aren't added then form a gap."""
-        if self._open is not None:
-            self._open.stop = packed
-            self._open.numbers = array("Q", self._open_numbers)
-            self._open = None
+        if self._open_page is not None:
+            self._open_page.stop = packed
+            self._open_page.numbers = array("Q", self._open_numbers)
+            self._open_page = None
             self._open_numbers = []
 
     def add_trailer(self, kind: int) -> None:
         """Record that a seal or a stamp follows the store's last change."""
-        if self._open is not None:
+        if self._open_page is not None:
             self._open_numbers[-1] |= kind
 
     def first_page(self, moved_revision: int) -> Page | None:
@@ -137,16 +137,16 @@ class Journal:
             page = self._pages[0]
             if page.cursor < len(page.keys) and page.packed >> MAIN_SHIFT > moved_revision:
                 return page
-            self._forget(self._pages.popleft())
+            self._drop_page(self._pages.popleft())
         return None
 
     def resize(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
         while self.memory_bytes > limit_bytes:
-            self._forget(self._pages.pop())
+            self._drop_page(self._pages.pop())
 
-    def _forget(self, page: Page) -> None:
+    def _drop_page(self, page: Page) -> None:
         self.memory_bytes -= page.memory_bytes
-        if page is self._open:
-            self._open = None
+        if page is self._open_page:
+            self._open_page = None
             self._open_numbers = []

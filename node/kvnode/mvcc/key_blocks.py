@@ -9,9 +9,9 @@ A block is a ``bytes`` object with the *records* of some keys::
     offsets                 4 bytes for each record, in order of key: where it begins after the offsets
     records                 packed revision, create revision and version, length of the key, key
 
-A record begins with two 64-bit numbers: the packed revision (see ``revision``), and the create revision
-combined with the version.  If they need more bits, the record is *wide*: the highest bit of the length is
-set, and 32 more bits of each number follow the key.
+A record begins with two 64-bit numbers: the packed revision (main and sub-revision in one integer), and the
+create revision combined with the version.  If they need more bits, the record is *wide*: the highest bit of
+the length is set, and 32 more bits of each number follow the key.
 
 A change replaces the whole block, so blocks can be saved and read while keys change.  A new record goes to
 the end, because moving the others would take longer.
@@ -44,7 +44,7 @@ GROUP_BLOCKS = 512
 #: Without them, a look-up would miss the CPU's cache about twenty times.  They take up to 10 bytes a key.
 _HINTS: Final = 1 << 16
 #: To add or remove at least this many keys, rebuilding the block is faster than changing it key by key.
-_REBUILT_KEYS: Final = 4
+_MIN_KEYS_TO_REBUILD: Final = 4
 
 _VERSION_BITS: Final = MAIN_SHIFT
 _VERSIONS: Final = 1 << _VERSION_BITS
@@ -59,7 +59,8 @@ _HEAD_BYTES: Final = 20
 _LENGTH_OFFSET: Final = 16
 _WIDE: Final = 1 << 31
 _pack_high_bits: Final = struct.Struct("<II").pack
-_SIZES: Final = [bytes((size,)) for size in range(256)]
+#: By the number of records: a block's first byte, and the format of its offsets.
+_COUNT_BYTES: Final = [bytes((size,)) for size in range(256)]
 _OFFSETS: Final = [struct.Struct(f"<{size}I") for size in range(256)]
 
 
@@ -81,17 +82,17 @@ class _Group:
 class KeyBlocks:
     """A sorted map from keys to their ``KeyMeta``."""
 
-    __slots__ = ("_count", "_first_keys", "_groups", "_missed", "_missed_at", "_record_bytes")
+    __slots__ = ("_count", "_first_keys", "_groups", "_missed_at", "_missed_key", "_record_bytes")
 
     def __init__(self) -> None:
-        self._groups = [_Group([_SIZES[0]], [b""])]
+        self._groups = [_Group([_COUNT_BYTES[0]], [b""])]
         #: The first key of each group, except for the first group.
         self._first_keys = [b""]
         self._count = self._record_bytes = 0
         #: The last key that ``meta`` didn't find, and where to insert it (``block * 256 + position``).
         #: Adding or removing any key resets it.  A transaction often checks that a key is missing, and then
         #: adds it.
-        self._missed: bytes | None = None
+        self._missed_key: bytes | None = None
         self._missed_at = 0
 
     def __len__(self) -> int:
@@ -121,15 +122,15 @@ class KeyBlocks:
 
     def meta(self, key: bytes) -> KeyMeta:
         group = self._groups[self._group_at(key)]
-        known = _find_by_hint(group, key)
-        if known[0]:
-            return known
+        hinted_meta = _find_by_hint(group, key)
+        if hinted_meta[0]:
+            return hinted_meta
         block_at = bisect_right(group.first_keys, key, 1) - 1
         block = group.blocks[block_at]
         position = _position(block, key)
         at = _find(block, position, key)
         if not at:
-            self._missed = key
+            self._missed_key = key
             self._missed_at = block_at * 256 + position
             return 0, 0, 0
         group.hints[hash(key) & (_HINTS - 1)] = block_at << 6 | position
@@ -139,14 +140,14 @@ class KeyBlocks:
         """Add a key.  If it is there already, change nothing and return its metadata."""
         group_at = self._group_at(key)
         group = self._groups[group_at]
-        missed, self._missed = self._missed, None
+        missed, self._missed_key = self._missed_key, None
         if missed is not None and missed == key:
             block_at, position = self._missed_at // 256, self._missed_at % 256
             block = group.blocks[block_at]
         else:
-            known = _find_by_hint(group, key)
-            if known[0]:
-                return known
+            hinted_meta = _find_by_hint(group, key)
+            if hinted_meta[0]:
+                return hinted_meta
             block_at = bisect_right(group.first_keys, key, 1) - 1
             block = group.blocks[block_at]
             position = _position(block, key)
@@ -158,7 +159,7 @@ class KeyBlocks:
         offset: bytes = _pack_offset(len(block) - 1 - 4 * size)
         before, after = block[1:offset_at], block[offset_at:]
         record = _encode(key, meta)
-        block = b"%b%b%b%b%b" % (_SIZES[size + 1], before, offset, after, record)
+        block = b"%b%b%b%b%b" % (_COUNT_BYTES[size + 1], before, offset, after, record)
         self._record_bytes += len(record)
         group.blocks[block_at] = block
         group.hints[hash(key) & (_HINTS - 1)] = block_at << 6 | position
@@ -175,20 +176,20 @@ class KeyBlocks:
         block = group.blocks[block_at]
         at = _find(block, _position(block, key), key)
         record = _encode(key, meta)
-        if at + len(record) == _end(block, at):
+        if at + len(record) == _record_end(block, at):
             group.blocks[block_at] = b"".join((block[:at], record, block[at + len(record) :]))
         else:
             self.remove(key)
             self.add(key, meta)
 
     def has(self, key: bytes) -> bool:
-        group_at, block_at = self._place(key)
+        group_at, block_at = self._locate(key)
         block = self._groups[group_at].blocks[block_at]
         return _find(block, _position(block, key), key) > 0
 
     def remove(self, key: bytes) -> int:
         """Remove a key.  Return its packed revision, or 0 if it isn't there."""
-        group_at, block_at = self._place(key)
+        group_at, block_at = self._locate(key)
         block = self._groups[group_at].blocks[block_at]
         position = _position(block, key)
         at = _find(block, position, key)
@@ -201,34 +202,34 @@ class KeyBlocks:
         """``remove`` sorted keys.  This rebuilds each block once, not once per key."""
         found: list[int] = []
         while len(found) < len(keys):
-            group_at, block_at = self._place(keys[len(found)])
-            end = self._end_in(group_at, block_at, keys)
-            if end - len(found) < _REBUILT_KEYS:
+            group_at, block_at = self._locate(keys[len(found)])
+            end = self._count_through_block(group_at, block_at, keys)
+            if end - len(found) < _MIN_KEYS_TO_REBUILD:
                 found.append(self.remove(keys[len(found)]))
                 continue
             block = self._groups[group_at].blocks[block_at]
             kept: list[bytes] = []
             for position in range(block[0]):
-                at = _record(block, position)
+                at = _record_offset(block, position)
                 key = _key(block, position)
                 while len(found) < end and keys[len(found)] != key and keys[len(found)] < key:
                     found.append(0)
                 if len(found) < end and keys[len(found)] == key:
                     found.append(_number(block, at, 0))
                 else:
-                    kept.append(block[at : _end(block, at)])
+                    kept.append(block[at : _record_end(block, at)])
             found += [0] * (end - len(found))
             self._shrink(group_at, block_at, _pack(kept))
         return found
 
     def add_many(self, keys: list[bytes], metas: list[KeyMeta]) -> None:
         """Add new keys, which must be sorted.  This rebuilds each block once, not once per key."""
-        self._missed = None
+        self._missed_key = None
         done = 0
         while done < len(keys):
-            group_at, block_at = self._place(keys[done])
-            end = self._end_in(group_at, block_at, keys)
-            if end - done < _REBUILT_KEYS:
+            group_at, block_at = self._locate(keys[done])
+            end = self._count_through_block(group_at, block_at, keys)
+            if end - done < _MIN_KEYS_TO_REBUILD:
                 self.add(keys[done], metas[done])
                 done += 1
                 continue
@@ -249,12 +250,12 @@ class KeyBlocks:
     def _group_at(self, key: bytes) -> int:
         return bisect_right(self._first_keys, key, 1) - 1 if len(self._first_keys) > 1 else 0
 
-    def _place(self, key: bytes) -> tuple[int, int]:
+    def _locate(self, key: bytes) -> tuple[int, int]:
         """Return the group that a key belongs to, and the block in it."""
         group_at = self._group_at(key)
         return group_at, bisect_right(self._groups[group_at].first_keys, key, 1) - 1
 
-    def _end_in(self, group_at: int, block_at: int, keys: list[bytes]) -> int:
+    def _count_through_block(self, group_at: int, block_at: int, keys: list[bytes]) -> int:
         """Return how many of these sorted keys belong to a block or to earlier ones."""
         first_keys = self._groups[group_at].first_keys
         if block_at + 1 < len(first_keys):
@@ -267,7 +268,7 @@ class KeyBlocks:
 
     def _shrink(self, group_at: int, block_at: int, rest: bytes) -> None:
         """Replace a block with one that has only some of its records."""
-        self._missed = None
+        self._missed_key = None
         group = self._groups[group_at]
         block, group.blocks[block_at] = group.blocks[block_at], rest
         count = block[0] - rest[0]
@@ -318,7 +319,7 @@ class KeyBlocks:
         found: list[KeyMeta] = []
         for block, low, high in self._parts(start, None, False):
             for position in range(low, min(high, low + count - len(found))):
-                found.append(_decode_meta(block, _record(block, position)))
+                found.append(_decode_meta(block, _record_offset(block, position)))
             if len(found) == count:
                 break
         return found
@@ -331,7 +332,7 @@ class KeyBlocks:
 
     def append(self, block: bytes) -> None:
         """Add a block that ``blocks`` has yielded.  Its keys must sort after all existing keys."""
-        self._missed = None
+        self._missed_key = None
         first = _key(block, 0)
         group = self._groups[-1]
         if len(group.blocks) >= GROUP_BLOCKS:
@@ -380,7 +381,7 @@ class KeyBlocks:
         """Split a block after a key was added at ``position``, and its group if that becomes too large."""
         group = self._groups[group_at]
         block = group.blocks[block_at]
-        middle = _middle(block[0], position)
+        middle = _split_point(block[0], position)
         right = _pack(_records(block, middle, block[0]))
         group.blocks[block_at : block_at + 1] = (_without(block, middle, right[0]), right)
         group.first_keys.insert(block_at + 1, _key(right, 0))
@@ -390,7 +391,7 @@ class KeyBlocks:
         """Split a group if it is too large, after blocks up to ``added_at`` were added."""
         while len(self._groups[group_at].blocks) > GROUP_BLOCKS:
             group = self._groups[group_at]
-            middle = min(_middle(len(group.blocks), added_at), GROUP_BLOCKS)
+            middle = min(_split_point(len(group.blocks), added_at), GROUP_BLOCKS)
             other = _Group(group.blocks[middle:], group.first_keys[middle:])
             del group.blocks[middle:]
             del group.first_keys[middle:]
@@ -415,7 +416,7 @@ class UnloadedBlocks(KeyBlocks):
         raise UnloadedError
 
 
-def _middle(size: int, added_at: int) -> int:
+def _split_point(size: int, added_at: int) -> int:
     """Return where to split: at the end after an append, or ascending keys would leave blocks half empty."""
     return size - 1 if added_at == size - 1 else size // 2
 
@@ -424,7 +425,7 @@ def items_of(block: bytes, low: int, high: int) -> list[tuple[bytes, int]]:
     """Return (key, packed revision) from one position in a block to another."""
     items = []
     for position in range(low, high):
-        at = _record(block, position)
+        at = _record_offset(block, position)
         key_at = at + _HEAD_BYTES
         items.append((block[key_at : key_at + _key_bytes(block, at)], _number(block, at, 0)))
     return items
@@ -465,7 +466,7 @@ def _pack(records: list[bytes]) -> bytes:
         offsets.append(offset)
         offset += len(record)
     size = len(records)
-    return b"".join((_SIZES[size], _OFFSETS[size].pack(*offsets), *records))
+    return b"".join((_COUNT_BYTES[size], _OFFSETS[size].pack(*offsets), *records))
 
 
 def _pack_all(records: list[bytes]) -> list[bytes]:
@@ -487,34 +488,34 @@ def _without(block: bytes, position: int, count: int) -> bytes:
     """Return a block without some records.  For a single one, it only has to correct the offsets."""
     if count > 1:
         return _pack(_records(block, 0, position) + _records(block, position + count, block[0]))
-    size, at = block[0], _record(block, position)
-    length = _end(block, at) - at
-    gone = at - 1 - 4 * size
+    size, at = block[0], _record_offset(block, position)
+    length = _record_end(block, at) - at
+    removed_offset = at - 1 - 4 * size
     offsets: list[int] = []
     for other in range(size):
         offset = _uint32(block, 1 + 4 * other)
         if other != position:
-            offsets.append(offset if offset < gone else offset - length)
-    moved = _OFFSETS[size - 1].pack(*offsets)
-    return b"".join((_SIZES[size - 1], moved, block[1 + 4 * size : at], block[at + length :]))
+            offsets.append(offset if offset < removed_offset else offset - length)
+    offset_table = _OFFSETS[size - 1].pack(*offsets)
+    return b"".join((_COUNT_BYTES[size - 1], offset_table, block[1 + 4 * size : at], block[at + length :]))
 
 
 def _records(block: bytes, low: int, high: int) -> list[bytes]:
     records = []
     for position in range(low, high):
-        at = _record(block, position)
-        records.append(block[at : _end(block, at)])
+        at = _record_offset(block, position)
+        records.append(block[at : _record_end(block, at)])
     return records
 
 
-def _record(block: bytes, position: int) -> int:
+def _record_offset(block: bytes, position: int) -> int:
     """Return where a record begins."""
     return 1 + 4 * block[0] + _uint32(block, 1 + 4 * position)
 
 
 def _key(block: bytes, position: int, limit_bytes: int = 1 << 32) -> bytes:
     """Return a key, cut to ``limit_bytes``.  To compare it with a key of n bytes, n + 1 are enough."""
-    at = _record(block, position)
+    at = _record_offset(block, position)
     key_at = at + _HEAD_BYTES
     size = _key_bytes(block, at)
     return block[key_at : key_at + (size if size < limit_bytes else limit_bytes)]
@@ -535,29 +536,29 @@ def _position(block: bytes, key: bytes) -> int:
 
 
 def _find(block: bytes, position: int, key: bytes) -> int:
-    """Return where the record at ``position`` begins, or 0 if it isn't that of ``key``."""
+    """Return where the record at ``position`` begins, or 0 if it has another key."""
     is_there = position < block[0] and _key(block, position, len(key) + 1) == key
-    return _record(block, position) if is_there else 0
+    return _record_offset(block, position) if is_there else 0
 
 
 def _encode(key: bytes, meta: KeyMeta) -> bytes:
     packed, create_revision, version = meta
-    second = create_revision << _VERSION_BITS | version
+    create_and_version = create_revision << _VERSION_BITS | version
     if packed >> MAIN_SHIFT < WIDE_REVISION:
-        return _pack_head(packed, second, len(key)) + key
-    head = _pack_head(packed & _LOW_BITS, second & _LOW_BITS, len(key) | _WIDE)
-    return b"%b%b%b" % (head, key, _pack_high_bits(packed >> 64, second >> 64))
+        return _pack_head(packed, create_and_version, len(key)) + key
+    head = _pack_head(packed & _LOW_BITS, create_and_version & _LOW_BITS, len(key) | _WIDE)
+    return b"%b%b%b" % (head, key, _pack_high_bits(packed >> 64, create_and_version >> 64))
 
 
 def _decode_meta(block: bytes, at: int) -> KeyMeta:
-    second = _number(block, at, 1)
-    return _number(block, at, 0), second >> _VERSION_BITS, second & (_VERSIONS - 1)
+    create_and_version = _number(block, at, 1)
+    return _number(block, at, 0), create_and_version >> _VERSION_BITS, create_and_version & (_VERSIONS - 1)
 
 
 def _number(block: bytes, at: int, which: int) -> int:
     """Return a record's first (0) or second (1) number."""
     low = _uint32(block, at + 8 * which) | _uint32(block, at + 8 * which + 4) << 32
-    if block[at + _HEAD_BYTES - 1] < 0x80:
+    if block[at + _HEAD_BYTES - 1] < 0x80:  # not a wide record
         return low
     return low | _uint32(block, at + _HEAD_BYTES + _key_bytes(block, at) + 4 * which) << 64
 
@@ -567,7 +568,7 @@ def _key_bytes(block: bytes, at: int) -> int:
     return block[at] + 256 * (block[at + 1] + 256 * (block[at + 2] + 256 * (block[at + 3] & 0x7F)))
 
 
-def _end(block: bytes, at: int) -> int:
+def _record_end(block: bytes, at: int) -> int:
     return at + _HEAD_BYTES + _key_bytes(block, at) + (0 if block[at + _HEAD_BYTES - 1] < 0x80 else 8)
 
 

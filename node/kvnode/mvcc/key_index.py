@@ -1,15 +1,18 @@
 """The sorted index of keys, with the revisions at which each key was changed.
 
+A *packed* revision is main revision, sub-revision and a deletion bit (``packed & 1``) in one integer.  So
+consecutive sub-revisions differ by 2.  A *flip* is the creation or deletion of a key.
+
 Most keys of most stores are live and have one retained version.  ``key_blocks`` keeps those in little memory.
 The others also have a *history*: the numbers ``[version, create revision, r0, r1, ... rn]``
 with the packed revisions in order, including deletions.  Version and create revision belong to ``rn``, and
-are 0 if that is a deletion.  Those of older revisions are in the records.  A change of a key with a history
-only changes the history, so the numbers in its block are out of date.
+are 0 if that is a deletion.  For older revisions, only the stored records have them.  Changing a key with a
+history only changes the history, so the numbers in its block are out of date.
 
 Example: puts at 5 and 7, a deletion at 9 and a put at 12 make the history
 ``[1, 12, 5.0, 7.0, 9.0t, 12.0]``.
 
-Deleted keys are in blocks of their own, which only reads at old revisions use, so counts and pages at the
+Deleted keys are in separate blocks, which only reads at old revisions use, so counts and pages at the
 current revision don't depend on them.  A key that had one version needs no history there either, so a
 deletion takes no more memory.
 """
@@ -83,14 +86,14 @@ class KeyIndex:
     """
 
     __slots__ = (
-        "_dead",
+        "_deleted",
         "_flip_bytes",
         "_flips",
         "_flips_complete_since",
         "_histories",
         "_history_key_bytes",
         "_live",
-        "_numbers",
+        "_number_count",
         "long_key_bytes",
     )
 
@@ -99,9 +102,9 @@ class KeyIndex:
         self._histories: dict[bytes, History] = {}
         #: Deleted keys.  Here ``KeyMeta`` has the deletion's packed revision, and then the deleted version's
         #: packed revision in two parts: its main revision and its low bits.
-        self._dead = KeyBlocks()
+        self._deleted = KeyBlocks()
         #: Totals over all histories: the bytes of their keys, and the count of their numbers.
-        self._history_key_bytes = self._numbers = 0
+        self._history_key_bytes = self._number_count = 0
         #: Oldest first.
         self._flips: deque[Flip] = deque()
         self._flip_bytes = 0
@@ -122,11 +125,11 @@ class KeyIndex:
 
     @property
     def deleted_bytes(self) -> int:
-        return self._dead.memory_bytes()
+        return self._deleted.memory_bytes()
 
     def history_bytes(self, revision: int) -> int:
         """Return the memory of all histories in a store at ``revision``, including over-allocation."""
-        numbers_bytes = (self._numbers - _FIRST * len(self._histories)) * (version_bytes(revision) + 1)
+        numbers_bytes = (self._number_count - _FIRST * len(self._histories)) * (version_bytes(revision) + 1)
         return len(self._histories) * HISTORY_BYTES + self._history_key_bytes + numbers_bytes
 
     def history_bytes_of(self, key: bytes, revision: int) -> int:
@@ -152,7 +155,7 @@ class KeyIndex:
             entry[0] = 1
             entry[1] = main
             self._append(key, entry, packed)
-            self._dead.remove(key)
+            self._deleted.remove(key)
             self._live.add(key, _HAS_HISTORY)
             self._record_flip(main, key, 1)
             return main, 1, NO_REVISION
@@ -165,9 +168,9 @@ class KeyIndex:
     def _finish_creation(self, key: bytes, meta: KeyMeta) -> None:
         """Finish adding a live key that had no history."""
         # Most new keys were never deleted, and ``has`` tells that sooner.
-        deleted = self._deleted_history(key) if len(self._dead) and self._dead.has(key) else None
+        deleted = self._deleted_history(key) if len(self._deleted) and self._deleted.has(key) else None
         if deleted is not None:
-            self._dead.remove(key)
+            self._deleted.remove(key)
             self._set_history(key, versions_of([meta[2], meta[1], deleted[-2], deleted[-1], meta[0]]))
         elif len(key) > LONG_KEY_BYTES:
             self.long_key_bytes += len(key)
@@ -177,7 +180,7 @@ class KeyIndex:
         """Record the deletion of a key.  Return its last version, or 0 if it isn't live."""
         previous = self._end_history(key, packed, self._live.remove(key))
         if previous:
-            self._dead.add(key, _dead_meta(previous, packed))
+            self._deleted.add(key, _deletion_meta(previous, packed))
             self._record_flip(main, key, -1)
         return previous
 
@@ -194,21 +197,21 @@ class KeyIndex:
                 versions[at] = self._end_history(key, first + 2 * at, versions[at])
             if versions[at]:
                 deleted.append(key)
-                metas.append(_dead_meta(versions[at], first + 2 * at))
-        self._dead.add_many(deleted, metas)
+                metas.append(_deletion_meta(versions[at], first + 2 * at))
+        self._deleted.add_many(deleted, metas)
         if main > self._flips_complete_since:  # else this revision has too many flips already
             for key in deleted:
                 self._record_flip(main, key, -1)
         return versions
 
-    def _end_history(self, key: bytes, deletion: int, listed: int) -> int:
+    def _end_history(self, key: bytes, deletion: int, block_version: int) -> int:
         """Add a deletion to a live key's history, and return the deleted version.
 
-        For a key without a history, return ``listed``, the version from its block.
+        For a key without a history, return ``block_version``.
         """
         entry = self._histories.get(key)
         if entry is None:
-            return listed
+            return block_version
         previous = entry[-1]
         if previous & 1:
             return NO_REVISION
@@ -242,8 +245,8 @@ class KeyIndex:
         """``adopt`` puts of sorted keys.  That is faster if no known key lies among them, as in an import."""
         if (
             len(keys) >= BLOCK_KEYS
-            and self._is_unused(keys[0], keys[-1] + b"\0")
-            and all(map(_is_plain, metas))
+            and self._is_empty_range(keys[0], keys[-1] + b"\0")
+            and all(map(_fits_live_block, metas))
         ):
             self._live.add_many(keys, metas)
             for at, key in enumerate(keys):
@@ -253,8 +256,9 @@ class KeyIndex:
                 packed, create_revision, version = metas[at]
                 self.adopt(key, packed >> MAIN_SHIFT, packed, create_revision, version)
 
-    def _is_unused(self, start: bytes, stop: bytes) -> bool:
-        return not self.count(start, stop) and self._dead.count_before(start) == self._dead.count_before(stop)
+    def _is_empty_range(self, start: bytes, stop: bytes) -> bool:
+        deleted = self._deleted
+        return not self.count(start, stop) and deleted.count_before(start) == deleted.count_before(stop)
 
     # Reads at the current revision.
 
@@ -302,7 +306,7 @@ class KeyIndex:
     def at(self, key: bytes, revision: int) -> int:
         """Return the version of ``key`` that was live at ``revision``."""
         packed = NO_REVISION if key in self._histories else self._live.meta(key)[0]
-        return self._before(key, packed, (revision + 1) << MAIN_SHIFT)
+        return self._version_before(key, packed, (revision + 1) << MAIN_SHIFT)
 
     def slice_at(
         self, start: bytes, stop: bytes | None, revision: int, limit: int, *, reverse: bool = False
@@ -313,10 +317,12 @@ class KeyIndex:
     def slice_before(self, start: bytes, stop: bytes | None, bound: int, limit: int, reverse: bool) -> Slice:
         """Like ``slice_at``, for the moment before the packed revision ``bound``."""
         items, last = _take(self._live.items(start, stop, reverse=reverse), limit)
-        if dead := _take(self._dead.items(start, stop, reverse=reverse), limit)[0]:
+        if deleted_keys := _take(self._deleted.items(start, stop, reverse=reverse), limit)[0]:
             # If either list was truncated, the same limits truncate the merged list there or earlier.
-            items, last = _take(sorted(items + dead, key=itemgetter(0), reverse=reverse), limit)
-        return [(item[0], found) for item in items if (found := self._before(item[0], item[1], bound))], last
+            items, last = _take(sorted(items + deleted_keys, key=itemgetter(0), reverse=reverse), limit)
+        return [
+            (item[0], found) for item in items if (found := self._version_before(item[0], item[1], bound))
+        ], last
 
     def versions_at(
         self, start: bytes, stop: bytes | None, revision: int, *, reverse: bool = False
@@ -326,7 +332,7 @@ class KeyIndex:
         ``stop`` None means no upper bound.  The index must not change while the iterator is in use.
         """
         for key, packed in self._items(start, stop, reverse):
-            version = self._before(key, packed, (revision + 1) << MAIN_SHIFT)
+            version = self._version_before(key, packed, (revision + 1) << MAIN_SHIFT)
             if version:
                 yield key, version
 
@@ -336,11 +342,11 @@ class KeyIndex:
         if revision < self._flips_complete_since or max(len(start), len(stop or b"")) >= FLIP_KEY_BYTES:
             return None
         count = self.count(start, stop)
-        for main, key, step in reversed(self._flips):
+        for main, key, delta in reversed(self._flips):
             if main <= revision:
                 break
             if start <= key and (stop is None or key < stop):
-                count -= step
+                count -= delta
         return count
 
     def previous(self, key: bytes, packed: int) -> int:
@@ -389,9 +395,9 @@ class KeyIndex:
             return []
         if self._histories.pop(key, None) is not None:
             self._history_key_bytes -= len(key)
-            self._numbers -= len(entry)
+            self._number_count -= len(entry)
         if kept_from == len(entry):
-            self._dead.remove(key)
+            self._deleted.remove(key)
             if len(key) > LONG_KEY_BYTES:
                 self.long_key_bytes = max(0, self.long_key_bytes - len(key))
         else:
@@ -402,14 +408,15 @@ class KeyIndex:
     def _set_history_from(self, key: bytes, entry: History, kept_from: int) -> None:
         """Store a history from ``kept_from`` on, or drop it if the key's block can say the same.
 
-        The key must already be in ``_live`` or ``_dead``, as its last change requires.
+        The key must already be in ``_live`` or ``_deleted``, as its last change requires.
         """
         meta = entry[-1], entry[1], entry[0]
         count = len(entry) - kept_from
         if not meta[0] & 1 and count == 1 and KeyBlocks.can_hold(meta):
             self._live.replace(key, meta)
         elif not meta[0] & 1 or count != 2:
-            # A new array, because deleting from the old one would not free its memory.
+            # A deleted key's block can hold one put and its deletion.  Anything else needs a history.
+            # Make a new array, because deleting from the old one would not free its memory.
             kept = entry[kept_from - _FIRST :]
             kept[0], kept[1] = entry[0], entry[1]
             self._set_history(key, kept)
@@ -420,9 +427,9 @@ class KeyIndex:
 
     def unload(self) -> None:
         """Free all keys.  Reads then raise ``UnloadedError``."""
-        self._live = self._dead = UnloadedBlocks()
+        self._live = self._deleted = UnloadedBlocks()
         self._histories = {}
-        self._history_key_bytes = self._numbers = self._flip_bytes = 0
+        self._history_key_bytes = self._number_count = self._flip_bytes = 0
         self._flips.clear()
 
     # Saving.
@@ -444,16 +451,16 @@ class KeyIndex:
         histories = self._histories
         piece = KeysPiece([], [], [], versions_of() if revision < WIDE_REVISION else [], [], [])
         blocks, keys, counts, numbers, leased, lease_ids = piece
-        dead: list[tuple[bytes, History]] = []
+        deleted_keys: list[tuple[bytes, History]] = []
         stop: bytes | None = None
         size = 0
-        for key, _ in self._dead.items(start, None):
+        for key, _ in self._deleted.items(start, None):
             history = histories.get(key) or self._deleted_history(key) or []
             size += len(history) + len(key) * _KEY_COST_NUMBERS // KEY_COST_BYTES
-            if dead and size > _KEY_COST_NUMBERS * limit:
+            if deleted_keys and size > _KEY_COST_NUMBERS * limit:
                 stop = key
                 break
-            dead.append((key, history))
+            deleted_keys.append((key, history))
         seen = 0
         for block in self._live.blocks(start, stop):
             items = items_of(block, 0, block[0])
@@ -470,7 +477,7 @@ class KeyIndex:
                 if leases and key in leases:
                     leased.append(key)
                     lease_ids.append(leases[key])
-        for key, history in dead:
+        for key, history in deleted_keys:
             if stop is not None and key >= stop:
                 break
             keys.append(key)
@@ -484,12 +491,12 @@ class KeyIndex:
         for block in piece.blocks:
             self._live.append(block)
         # The keys in the blocks come first, and then those that were deleted when they were copied.
-        listed = bisect_left(piece.keys, True, key=self._is_unlisted)
+        live_count = bisect_left(piece.keys, True, key=self._is_not_live)
         bound = (compacted_revision + 1) << MAIN_SHIFT
         numbers, counts = piece.numbers, piece.counts
-        gone: list[bytes] = []
-        dead: list[bytes] = []
-        dead_meta: list[KeyMeta] = []
+        no_longer_live: list[bytes] = []
+        deleted_keys: list[bytes] = []
+        deletion_metas: list[KeyMeta] = []
         at = 0
         for position, key in enumerate(piece.keys):
             count = counts[position]
@@ -498,43 +505,48 @@ class KeyIndex:
             if isinstance(entry, list):
                 entry = versions_of(entry)
             # Most are live keys whose versions no compaction has reached.
-            if position < listed and count > _FIRST + 1 and entry[_FIRST + 1] >= bound and not entry[-1] & 1:
+            if (
+                position < live_count
+                and count > _FIRST + 1
+                and entry[_FIRST + 1] >= bound
+                and not entry[-1] & 1
+            ):
                 self._set_history(key, entry)
                 continue
             kept_from = _kept_from(entry, compacted_revision)
             is_live = kept_from < count and not entry[-1] & 1
-            if position >= listed and is_live:
+            if position >= live_count and is_live:
                 self._live.add(key, _HAS_HISTORY)
-            elif position < listed and not is_live:
-                gone.append(key)
+            elif position < live_count and not is_live:
+                no_longer_live.append(key)
             if kept_from >= count:
                 continue
-            if position >= listed and not is_live:
-                dead.append(key)
-                dead_meta.append(_dead_meta(entry[-2], entry[-1]))
+            if position >= live_count and not is_live:
+                deleted_keys.append(key)
+                deletion_metas.append(_deletion_meta(entry[-2], entry[-1]))
             elif not is_live:
-                self._dead.add(key, _dead_meta(entry[-2], entry[-1]))
+                self._deleted.add(key, _deletion_meta(entry[-2], entry[-1]))
             self._set_history_from(key, entry, kept_from)
-        self._live.remove_many(gone)
-        self._dead.add_many(dead, dead_meta)
+        self._live.remove_many(no_longer_live)
+        self._deleted.add_many(deleted_keys, deletion_metas)
 
-    def _is_unlisted(self, key: bytes) -> bool:
+    def _is_not_live(self, key: bytes) -> bool:
         return not self._live.has(key)
 
     def restore_changes(self, changes: list[tuple[bytes, KeyMeta]]) -> None:
         """``adopt`` changes into an empty index, and clear the list.  Sorting their keys first is faster."""
-        firsts: dict[bytes, KeyMeta] = {}
+        first_changes: dict[bytes, KeyMeta] = {}
         sorted_count = max(0, len(changes) - _UNSORTED_CHANGES)
         for key, meta in one_by_one(changes[:sorted_count]):
-            firsts.setdefault(key, meta)
-        for chunk in slices_of(finish(sort_in_steps(firsts)), 100 * BLOCK_KEYS):
-            plain = [key for key in chunk if _is_plain(firsts[key])]
-            self._live.add_many(plain, [firsts[key] for key in plain])
+            first_changes.setdefault(key, meta)
+        for chunk in slices_of(finish(sort_in_steps(first_changes)), 100 * BLOCK_KEYS):
+            plain = [key for key in chunk if _fits_live_block(first_changes[key])]
+            self._live.add_many(plain, [first_changes[key] for key in plain])
         if sorted_count:
             self.restored((), max(self._flips_complete_since, changes[sorted_count - 1][1][0] >> MAIN_SHIFT))
         loader = BatchLoader(self)
         for key, meta in one_by_one(changes):
-            if firsts.pop(key, None) is None or not _is_plain(meta):
+            if first_changes.pop(key, None) is None or not _fits_live_block(meta):
                 loader.add(key, meta)
         loader.flush()
         changes.clear()
@@ -546,7 +558,7 @@ class KeyIndex:
             flips: the latest flips, oldest first.
             flips_complete_since: ``flips`` has all flips after this revision.
         """
-        for block in chain(self._live.blocks(b"", None), self._dead.blocks(b"", None)):
+        for block in chain(self._live.blocks(b"", None), self._deleted.blocks(b"", None)):
             # Unpack only blocks with a large average key size; unpacking all would slow startup.
             if len(block) > block[0] * LONG_KEY_BYTES // 8:
                 sizes = [len(key) for key, _ in items_of(block, 0, block[0])]
@@ -554,12 +566,12 @@ class KeyIndex:
         self._flips.clear()
         self._flip_bytes = 0
         self._flips_complete_since = flips_complete_since
-        for main, key, step in flips:
-            self._record_flip(main, key, step)
+        for main, key, delta in flips:
+            self._record_flip(main, key, delta)
 
-    def _record_flip(self, main: int, key: bytes, step: int) -> None:
+    def _record_flip(self, main: int, key: bytes, delta: int) -> None:
         flips, key = self._flips, key[:FLIP_KEY_BYTES]
-        flips.append((main, key, step))
+        flips.append((main, key, delta))
         self._flip_bytes += len(key)
         while len(flips) > FLIPS_KEPT or self._flip_bytes > _FLIPS_BYTES:
             main, key, _ = flips.popleft()
@@ -570,21 +582,21 @@ class KeyIndex:
         """Give a history to a key that has none."""
         self._histories[key] = entry
         self._history_key_bytes += len(key)
-        self._numbers += len(entry)
+        self._number_count += len(entry)
 
     def _deleted_history(self, key: bytes) -> History | None:
         """Build a history for a deleted key from its block.  Return None if the key isn't deleted."""
-        if not len(self._dead):
+        if not len(self._deleted):
             return None
-        packed, main, rest = self._dead.meta(key)
+        packed, main, rest = self._deleted.meta(key)
         return [0, 0, main << MAIN_SHIFT | rest, packed] if packed else None
 
     def _items(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[tuple[bytes, int]]:
         """Yield all keys of the range, including deleted ones, each with the packed revision in its block."""
         items = self._live.items(start, stop, reverse=reverse)
-        return merge(items, self._dead.items(start, stop, reverse=reverse), reverse=reverse)
+        return merge(items, self._deleted.items(start, stop, reverse=reverse), reverse=reverse)
 
-    def _before(self, key: bytes, packed: int, bound: int) -> int:
+    def _version_before(self, key: bytes, packed: int, bound: int) -> int:
         """Return the version of a key before ``bound``; ``packed`` is the one in its block, or 0."""
         entry = self._histories.get(key)
         if entry is None:
@@ -600,7 +612,7 @@ class KeyIndex:
         return NO_REVISION if packed & 1 else packed
 
     def _append(self, key: bytes, entry: History, packed: int) -> None:
-        self._numbers += 1
+        self._number_count += 1
         try:
             entry.append(packed)
         except OverflowError:
@@ -657,11 +669,11 @@ def _take(items: Iterable[_Item], limit: int) -> tuple[list[_Item], bytes | None
     return taken, None
 
 
-def _is_plain(meta: KeyMeta) -> bool:
+def _fits_live_block(meta: KeyMeta) -> bool:
     return not meta[0] & 1 and KeyBlocks.can_hold(meta)
 
 
-def _dead_meta(previous: int, deletion: int) -> KeyMeta:
+def _deletion_meta(previous: int, deletion: int) -> KeyMeta:
     return deletion, previous >> MAIN_SHIFT, previous & ((1 << MAIN_SHIFT) - 1)
 
 

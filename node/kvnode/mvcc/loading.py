@@ -1,7 +1,7 @@
 """Rebuilds the store's index of keys, and each key's lease, when a member starts.
 
 It reads a saved copy of the index (see ``index_copy``) and the later records, or else all records.
-If memory is short, it takes a slower way that needs no temporary memory.
+If memory is short, it uses a slower method that needs no temporary memory.
 """
 
 import struct
@@ -51,33 +51,33 @@ class Loaded:
     def _restore(self, engine: Engine, saved: FirstPiece | None, compact_revision: int) -> None:
         """Add the records after the copy ``saved``, or all records."""
         index = self.index
-        retained = 0
+        retained_bytes = 0
         start = REVISION_PREFIX
         if saved is None:
             index.restored((), max(compact_revision, 0))
         else:
             index.restored(saved.flips, saved.flips_complete_since)
-            retained = saved.retained_bytes - (read_dropped_bytes(engine) - saved.dropped_bytes)
+            retained_bytes = saved.retained_bytes - (read_dropped_bytes(engine) - saved.dropped_bytes)
             start = revision_key(saved.revision + 1, 0)
-        unsaved = checked = key_bytes = 0
-        collected: list[tuple[bytes, KeyMeta]] | None = [] if saved is None else None
+        read_bytes = checked_bytes = key_bytes = 0
+        collected_changes: list[tuple[bytes, KeyMeta]] | None = [] if saved is None else None
         leases = self.leases
         loader = BatchLoader(index)
         for db_key, record, size in engine.outlines(start, REVISIONS_END):
             if is_seal_key(db_key):
                 continue
             packed = parse_key(db_key)
-            retained += size + len(db_key)
-            unsaved += len(record) + RECORD_COST_BYTES
-            if unsaved > checked + _CHECK_BYTES:
-                checked = unsaved
-                if collected is not None and not self._may_collect(len(collected), key_bytes):
-                    index.restore_changes(collected)
-                    collected = None
+            retained_bytes += size + len(db_key)
+            read_bytes += len(record) + RECORD_COST_BYTES
+            if read_bytes > checked_bytes + _CHECK_BYTES:
+                checked_bytes = read_bytes
+                if collected_changes is not None and not self._may_collect(len(collected_changes), key_bytes):
+                    index.restore_changes(collected_changes)
+                    collected_changes = None
                 self._check_memory(0)
             key, create_revision, version, lease = index_fields(record)
-            if collected is not None:
-                collected.append((key, (packed, create_revision, version)))
+            if collected_changes is not None:
+                collected_changes.append((key, (packed, create_revision, version)))
                 key_bytes += len(key)
             else:
                 loader.add(key, (packed, create_revision, version))
@@ -86,10 +86,10 @@ class Loaded:
             elif leases:
                 leases.pop(key, None)
         loader.flush()
-        if collected:
-            index.restore_changes(collected)
-        self.retained_bytes = retained
-        self.read_bytes = unsaved
+        if collected_changes:
+            index.restore_changes(collected_changes)
+        self.retained_bytes = retained_bytes
+        self.read_bytes = read_bytes
 
     def _may_collect(self, count: int, key_bytes: int) -> bool:
         """Whether to go on collecting changes in memory.

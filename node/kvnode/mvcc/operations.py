@@ -22,8 +22,8 @@ class Operations:
     """
 
     __slots__ = (
+        "_last_histogram",
         "_last_key",
-        "_last_s",
         "applied_s",
         "clock",
         "compacted",
@@ -48,7 +48,7 @@ class Operations:
         self.applied_s: dict[tuple[int, bool], Histogram] = {}
         #: The entry of ``applied_s`` that was used last, because most commands are like the one before.
         self._last_key = (-1, False)
-        self._last_s = Histogram(_DURATIONS_S)
+        self._last_histogram = Histogram(_DURATIONS_S)
         #: Durations of ranges.
         self.range_s = Histogram(_DURATIONS_S)
         self.range_failed_s = Histogram(_DURATIONS_S)
@@ -78,5 +78,5 @@ class Operations:
             key = self._last_key = (kind, succeeded)
             if key not in self.applied_s:
                 self.applied_s[key] = Histogram(_DURATIONS_S)
-            self._last_s = self.applied_s[key]
-        self._last_s.observe(took_s)
+            self._last_histogram = self.applied_s[key]
+        self._last_histogram.observe(took_s)

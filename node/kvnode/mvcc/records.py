@@ -3,6 +3,10 @@
 A record is encoded once per put, and then copied into responses and watch events.  Joining its parts takes
 half the time of filling and serializing a message.  The bytes are the same: fields in order of number, zero
 fields left out (proto3).
+
+The tags of a KeyValue are 0x0A (key), 0x10 (create revision), 0x18 (mod revision), 0x20 (version), 0x2A
+(value) and 0x30 (lease).  An Event has 0x08 (type), 0x12 (kv) and 0x1A (prev_kv), and its tag in a
+WatchResponse is 0x5A.
 """
 
 from typing import Final
@@ -32,8 +36,8 @@ _UINT64_MASK: Final = 2**64 - 1
 #: ``find_field`` gives up after this many fields, because a client may have chosen the bytes.
 _SEARCHED_FIELDS: Final = 16
 #: Lookup tables that encode seven bits as the last byte of a varint, and as a continuation byte.
-_LAST: Final = tuple(bytes((bits,)) for bits in range(0x80))
-_CONTINUED: Final = tuple(bytes((0x80 | bits,)) for bits in range(0x80))
+_LAST_BYTE: Final = tuple(bytes((bits,)) for bits in range(0x80))
+_CONTINUATION_BYTE: Final = tuple(bytes((0x80 | bits,)) for bits in range(0x80))
 
 
 def varint(number: int) -> bytes:
@@ -41,10 +45,14 @@ def varint(number: int) -> bytes:
     if number < 0:
         number &= _UINT64_MASK
     if number < 0x80:
-        return _LAST[number]
+        return _LAST_BYTE[number]
     if number < 0x4000:
-        return _CONTINUED[number & 0x7F] + _LAST[number >> 7]
-    return b"%b%b%b" % (_CONTINUED[number & 0x7F], _CONTINUED[number >> 7 & 0x7F], varint(number >> 14))
+        return _CONTINUATION_BYTE[number & 0x7F] + _LAST_BYTE[number >> 7]
+    return b"%b%b%b" % (
+        _CONTINUATION_BYTE[number & 0x7F],
+        _CONTINUATION_BYTE[number >> 7 & 0x7F],
+        varint(number >> 14),
+    )
 
 
 def length_prefixed(data: bytes) -> bytes:
@@ -88,8 +96,8 @@ def value_size(outline: bytes, whole_bytes: int) -> int:
     return size
 
 
-def find_field(data: bytes, at: int, stop: int, wanted: int) -> tuple[int, int]:
-    """Return the start and end of the content of the field with the one-byte tag ``wanted``, or (0, 0)."""
+def find_field(data: bytes, at: int, stop: int, wanted_tag: int) -> tuple[int, int]:
+    """Return the start and end of the content of the field with this one-byte tag, or (0, 0)."""
     for _ in range(_SEARCHED_FIELDS):
         if at >= stop:
             break
@@ -102,9 +110,9 @@ def find_field(data: bytes, at: int, stop: int, wanted: int) -> tuple[int, int]:
                 break
             weight *= 0x80
         at += 1
-        if tag == wanted and at + number <= stop:
+        if tag == wanted_tag and at + number <= stop:
             return at, at + number
-        if tag & 7:
+        if tag & 7:  # not a varint, so take ``number`` as a length
             at += number
     return 0, 0
 
@@ -156,20 +164,20 @@ def key_of_record(record: bytes) -> bytes:
 
 def index_fields(record: bytes) -> tuple[bytes, int, int, int]:
     """Return key, create revision, version and lease.  Compiled, this is faster than ``parse_record``."""
-    key_bytes, at = _number_of(record, 0, 0x0A)
+    key_bytes, at = _varint_field(record, 0, 0x0A)
     key = record[at : at + key_bytes]
-    create_revision, at = _number_of(record, at + key_bytes, 0x10)
-    _, at = _number_of(record, at, 0x18)
-    version, at = _number_of(record, at, 0x20)
-    value_bytes, at = _number_of(record, at, 0x2A)
-    lease, at = _number_of(record, at + value_bytes, 0x30)
+    create_revision, at = _varint_field(record, at + key_bytes, 0x10)
+    _, at = _varint_field(record, at, 0x18)
+    version, at = _varint_field(record, at, 0x20)
+    value_bytes, at = _varint_field(record, at, 0x2A)
+    lease, at = _varint_field(record, at + value_bytes, 0x30)
     if at == len(record):
         return key, create_revision, version, lease
     pair = parse_record(record)
     return pair.key, pair.create_revision, pair.version, pair.lease
 
 
-def _number_of(record: bytes, at: int, tag: int) -> tuple[int, int]:
+def _varint_field(record: bytes, at: int, tag: int) -> tuple[int, int]:
     """Return the varint after a tag, and its end.  If it is missing or negative, return 0 and ``at``."""
     if at < len(record) and record[at] == tag:
         number, weight = 0, 1

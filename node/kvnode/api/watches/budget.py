@@ -11,7 +11,7 @@ from kvnode.status import KvError
 
 __all__ = ["STREAM_BYTES", "WatchBudget", "watch_bytes"]
 
-#: Memory of a watch on a key of its own, and of a stream's queue and writer.  To check them, run
+#: Memory of the only watch on a key, and of a stream's queue and writer.  To check both numbers, run
 #: tests/system/integration/test_memory_loads.py, which prints the peak with as many watches as fit.
 WATCH_BYTES: Final = 1200
 STREAM_BYTES: Final = 6000
@@ -23,19 +23,20 @@ def watch_bytes(spec: WatchSpec) -> int:
 
 
 class WatchBudget:
-    """The memory of watches, by client and connection."""
+    """The memory of watches, by client and connection.  A ``Flow`` is one connection of a client."""
 
     def __init__(self, account: Account) -> None:
         self._account = account
+        #: By connection, the eviction callback of each stream, oldest stream first.
         self._streams: dict[Owner, dict[object, Callable[[KvError], int]]] = {}
 
-    def add_stream(self, flow: Flow, stream: object, shed: Callable[[KvError], int]) -> None:
+    def add_stream(self, flow: Flow, stream: object, evict: Callable[[KvError], int]) -> None:
         """Register a stream.
 
-        ``shed`` cancels the stream's newest watch, or ends the stream if it has none.  It returns the number
+        ``evict`` cancels the stream's newest watch, or ends the stream if it has none.  It returns the number
         of bytes freed.
         """
-        self._streams.setdefault((flow.client, flow.peer), {})[stream] = shed
+        self._streams.setdefault((flow.client, flow.peer), {})[stream] = evict
 
     def remove_stream(self, flow: Flow, stream: object) -> None:
         streams = self._streams.get((flow.client, flow.peer), {})
@@ -54,7 +55,7 @@ class WatchBudget:
             raise account.refusal(_ADVICE)
         # ``eventual_room_bytes`` ignores short-lived memory: a large range response that fills the budget for
         # a moment must not end watches.
-        if may_displace and size_bytes > account.eventual_room_bytes and self._displace(owner, size_bytes):
+        if may_displace and size_bytes > account.eventual_room_bytes and self._evict_for(owner, size_bytes):
             account.add_for(owner, size_bytes)
         else:
             account.take_for(owner, size_bytes, _ADVICE)
@@ -62,7 +63,7 @@ class WatchBudget:
     def release(self, flow: Flow, size_bytes: int) -> None:
         self._account.add_for((flow.client, flow.peer), -size_bytes)
 
-    def _displace(self, owner: Owner, size_bytes: int) -> bool:
+    def _evict_for(self, owner: Owner, size_bytes: int) -> bool:
         """End watches of a much heavier client or connection.  Return whether that made enough room."""
         heaviest = self._account.ledger.heaviest(owner, size_bytes)
         while size_bytes > 0 and heaviest != owner and (streams := self._streams.get(heaviest)):

@@ -1,4 +1,8 @@
-"""Makes the watch hub read old events for watchers that are behind."""
+"""Makes the watch hub read old events for watchers that are behind.
+
+A watcher is *behind* (etcd: unsynced) if it starts at an old revision, or if its stream had no room for
+events.  The hub has no timers, so this module schedules that work, in short steps between other requests.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,7 @@ class CatchUp:
         member.hub.on_behind.append(self._schedule_retry)
 
     def stream_opened(self) -> None:
-        """Count a stream.  Watchers are served only while there is one."""
+        """Count a stream.  Watchers are served only while a stream is open."""
         self.streams += 1
         self._schedule_retry()
 

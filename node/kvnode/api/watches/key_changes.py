@@ -26,9 +26,9 @@ class KeyChanges:
         self._member = member
         self._catch_up = catch_up
         self._batches: deque[EventBatch] = deque()
-        self._arrived = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._is_compacted = False
-        self._refused_some = False
+        self._has_refused_batch = False
         catch_up.stream_opened()
         self._watcher = member.hub.create(spec, self)
 
@@ -46,12 +46,12 @@ class KeyChanges:
         while not self._batches:
             if self._is_compacted:
                 return ()
-            self._arrived.clear()
-            await self._arrived.wait()
+            self._wakeup.clear()
+            await self._wakeup.wait()
         batch = self._batches.popleft()
         self._member.hub.held.release(batch)
-        if self._refused_some:
-            self._refused_some = False
+        if self._has_refused_batch:
+            self._has_refused_batch = False
             self._catch_up.kick()
         return batch.events
 
@@ -62,13 +62,13 @@ class KeyChanges:
         if len(self._batches) >= QUEUE_BATCHES or not self._member.hub.held.hold(
             batch, batch.memory_bytes, may_refuse=bool(self._batches)
         ):
-            self._refused_some = True
+            self._has_refused_batch = True
             return False
         self._batches.append(batch)
-        self._arrived.set()
+        self._wakeup.set()
         return True
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
         """End the watch, because the next events are gone."""
         self._is_compacted = True
-        self._arrived.set()
+        self._wakeup.set()

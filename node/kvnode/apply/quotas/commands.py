@@ -1,4 +1,7 @@
-"""Applies the commands that change the rules of quotas, or count keys for them."""
+"""Applies the commands that change the rules of quotas, or count keys for them.
+
+A rule limits the keys under a prefix.  The ``Ledger`` tracks the usage under each rule.
+"""
 
 from collections.abc import Callable
 from typing import Final, TypeAlias
@@ -45,12 +48,14 @@ class QuotaCommands:
         source = parse(pb.QuotaRules, data)
         for message in source.rules:
             check_rule(message)
-        kept = {message.prefix for message in source.rules}
-        if not (len(kept) == len(source.rules) <= MAX_RULES and 0 <= source.version < 1 << 62):
+        source_patterns = {message.prefix for message in source.rules}
+        if not (len(source_patterns) == len(source.rules) <= MAX_RULES and 0 <= source.version < 1 << 62):
             raise MalformedCommandError("quotas that no cluster can have")
         if source != self.ledger.stored_rules:
-            gone = [rule for rule in self.ledger.table.in_order() if rule.pattern not in kept]
-            yield from self._remove(gone, batch)
+            removed_rules = [
+                rule for rule in self.ledger.table.in_order() if rule.pattern not in source_patterns
+            ]
+            yield from self._remove(removed_rules, batch)
             for message in source.rules:
                 self._put(message)
             self._store_rules(source, batch)
@@ -60,10 +65,10 @@ class QuotaCommands:
         rules = self.ledger.table.by_pattern
         message.DiscardUnknownFields()
         check_rule(message)
-        known = rules.get(message.prefix)
-        if known is None and len(rules) >= MAX_RULES:
+        old_rule = rules.get(message.prefix)
+        if old_rule is None and len(rules) >= MAX_RULES:
             raise InvalidQuotaError(f'there are {MAX_RULES} rules already; one like "/apps/*/" covers many')
-        if known is None or known.message != message:
+        if old_rule is None or old_rule.message != message:
             self._put(message)
             self._save_new_version(batch)
             yield from self.ledger.count([rules[message.prefix]], FIRST_KEYS, batch)

@@ -7,6 +7,9 @@ the versions that those changes replaced, so a compaction beyond the saved revis
 A new rule's existing keys are counted in slices, one command per slice.  That way other writes go on,
 and all members have the same usage even while it is incomplete.  The same commands delete the stored
 accounts of a deleted rule.
+
+A rule's *cursor* is the first key that is not counted yet.  A *packed* revision is main and sub-revision in
+one integer, and identifies a version of a key.
 """
 
 import struct
@@ -57,7 +60,7 @@ class Ledger:
         #: does if another member has proposed it and its time is after ``recent_ms``.
         self.is_remote = False
         self.recent_ms = 1 << 60
-        self._unsaved: list[tuple[Rule, Account]] = []
+        self._unsaved_accounts: list[tuple[Rule, Account]] = []
         self._unsaved_bytes = 0
         self._saved_revision = int.from_bytes(store.engine.get(USAGE_KEY) or b"", "big")
         #: Whether counting has begun.  Until then, rules from a backup have no effect on the state.
@@ -69,10 +72,10 @@ class Ledger:
         #: How far each Kubernetes object has exceeded a quota while it is being deleted.
         self.overdrafts = Overdrafts(_OVERDRAFT_PREFIX)
         #: Compiled code reads this faster than an attribute of ``overdrafts``.
-        self._overdrawn: dict[bytes, int] = self.overdrafts.bytes_by_key
+        self._overdraft_bytes_by_key: dict[bytes, int] = self.overdrafts.bytes_by_key
         self._load()
         if self.is_on:
-            self._add_later_changes()
+            self._count_unsaved_changes()
         # Load these last, because the stored overdrafts already include the later changes.
         self.overdrafts.load(store.engine)
 
@@ -90,7 +93,7 @@ class Ledger:
     def record(self, key: bytes, size_bytes: int, previous: int) -> None:
         """Count the latest change, which replaced the version ``previous``.  A deletion has the size 0."""
         self._unsaved_bytes += RECORD_COST_BYTES + size_bytes
-        if self._overdrawn and key in self._overdrawn:
+        if self._overdraft_bytes_by_key and key in self._overdraft_bytes_by_key:
             self.overdrafts.add(key, min(size_bytes - self.size_of(key, previous), 0))
         rules = self.table.covering(key)
         if rules:
@@ -98,6 +101,7 @@ class Ledger:
                 self._count_remote(key, size_bytes)
             store = self._store
             if size_bytes and store.has_changes:  # no transaction is open at startup
+                # ``store.room`` is the number of sub-revisions left, so this is the latest change's revision.
                 self._sizes.add(pack(store.read_revision, MAX_SUB - store.room, False), size_bytes)
             keys = (1 if size_bytes else 0) - (1 if previous else 0)
             size_bytes -= self.size_of(key, previous)
@@ -116,15 +120,15 @@ class Ledger:
         for rule in rules:
             # Delete the old accounts first, because the new ones are stored under the same keys.
             if rule.pattern in self.obsolete:
-                limit = yield from self._sweep(rule.pattern, limit, batch)
+                limit = yield from self._delete_obsolete(rule.pattern, limit, batch)
             while rule.cursor is not None and limit > 0:
                 limit -= self._count_slice(rule, min(limit, RECORDS_PER_STEP), batch)
                 yield from self._save(batch)
                 yield None
         for pattern in sorted(self.obsolete):
-            limit = yield from self._sweep(pattern, limit, batch)
+            limit = yield from self._delete_obsolete(pattern, limit, batch)
 
-    def _sweep(self, pattern: bytes, limit: int, batch: WriteBatch) -> Steps[int]:
+    def _delete_obsolete(self, pattern: bytes, limit: int, batch: WriteBatch) -> Steps[int]:
         """Delete up to ``limit`` obsolete accounts, and return the rest of the limit.
 
         Members may delete them in different orders, but all finish with the same command.
@@ -151,7 +155,7 @@ class Ledger:
         return max(len(versions), 1)
 
     def forget(self, rules: list[Rule], batch: WriteBatch) -> Steps[None]:
-        """Drop the usage of these rules.  Those that stay in the table are counted again."""
+        """Drop the usage of these rules.  Rules that stay in the table are counted again."""
         if not (self.is_on and rules):
             return
         yield from self._save(batch)
@@ -185,12 +189,12 @@ class Ledger:
         account.size_bytes += size_bytes
         if account.is_saved:
             account.is_saved = False
-            self._unsaved.append((rule, account))
+            self._unsaved_accounts.append((rule, account))
 
     def _save(self, batch: WriteBatch) -> Steps[None]:
         yield from self.overdrafts.save(batch)
-        while self._unsaved:
-            rule, account = self._unsaved.pop()
+        while self._unsaved_accounts:
+            rule, account = self._unsaved_accounts.pop()
             account.is_saved = True
             key = _account_key(rule.pattern, account.prefix)
             if account.keys:
@@ -199,7 +203,7 @@ class Ledger:
                 batch.delete(key)
                 rule.close_account(account)
                 self.prefix_bytes -= len(account.prefix)
-            if self._unsaved and len(self._unsaved) % ITEMS_PER_STEP == 0:
+            if self._unsaved_accounts and len(self._unsaved_accounts) % ITEMS_PER_STEP == 0:
                 yield None
         self._unsaved_bytes = 0
         self._saved_revision = self._store.writer_revision
@@ -222,7 +226,7 @@ class Ledger:
             else:
                 rule.accounts[account.prefix] = account
 
-    def _add_later_changes(self) -> None:
+    def _count_unsaved_changes(self) -> None:
         store = self._store
         start = revision_key(self._saved_revision + 1, 0)
         for db_key, outline, whole_bytes in store.engine.outlines(start, REVISIONS_END):

@@ -1,7 +1,7 @@
 """Decides whether a write fits into the quotas, before it changes anything.
 
-A write is judged by its net effect on each prefix, so whatever adds nothing is always allowed.  Far from a
-limit, ``has_room`` decides without looking at the stored keys.
+A write is judged by its net effect on each prefix, so a write that adds nothing is always allowed.  Far
+from a limit, ``has_room`` decides without looking at the stored keys.
 
 An *overdraft* lets a Kubernetes object exceed a quota while it is being deleted (``overdrafts``).
 Bytes that pay back an overdraft make no room for other keys.  Otherwise a client could move them to another
@@ -30,14 +30,14 @@ UPDATE_MARGIN_PERCENT: Final = 10
 
 
 class _Growth:
-    """What a write would add to one account."""
+    """The keys and bytes that a write would add to an ``Account``: one prefix's usage under one rule."""
 
     def __init__(self, rule: Rule, prefix: bytes) -> None:
         self.rule = rule
         self.account = rule.accounts.get(prefix) or Account(prefix)
         self.keys = self.size_bytes = 0
         #: By key, the part of ``size_bytes`` that an overdraft could cover.
-        self.coverable: dict[bytes, int] = {}
+        self.overdraft_candidates: dict[bytes, int] = {}
 
     def excess(self) -> str:
         """Describe the limit that the write would exceed, if any."""
@@ -75,14 +75,14 @@ class _Effect:
 
     def deleted_under(self, prefix: bytes) -> Iterator[tuple[bytes, bytes | None]]:
         """Yield the deleted parts of a prefix, without overlaps."""
-        reached, end = prefix, prefix_end(prefix)
+        position, end = prefix, prefix_end(prefix)
         for start, stop in sorted(self.deleted, key=lambda span: span[0]):
             until = min(stop, end) if stop and end else stop or end
-            if until is None or max(start, reached) < until:
-                yield max(start, reached), until
+            if until is None or max(start, position) < until:
+                yield max(start, position), until
                 if until is None:
                     return
-                reached = until
+                position = until
 
 
 class Limits:
@@ -117,14 +117,14 @@ class Limits:
             effect.add(op)
             if len(effect.deleted) * len(effect.values) > RECORDS_PER_STEP:
                 yield None
-        overdrawn: dict[bytes, int] = {}
+        new_overdrafts: dict[bytes, int] = {}
         for growth in self._growths(effect):
             if effect.deleted and growth.excess():
                 yield from self._subtract_deletions(growth, effect)
-            if growth.coverable and growth.excess():
-                growth.size_bytes -= sum(growth.coverable.values())
+            if growth.overdraft_candidates and growth.excess():
+                growth.size_bytes -= sum(growth.overdraft_candidates.values())
                 if not growth.rule.message.report_only:
-                    overdrawn.update(growth.coverable)
+                    new_overdrafts.update(growth.overdraft_candidates)
             if excess := growth.excess():
                 rule = growth.rule
                 prefix = growth.account.prefix
@@ -132,33 +132,33 @@ class Limits:
                 if not rule.message.report_only:
                     origin = f' (rule "{printable_prefix(rule.pattern)}")' if rule.depth else ""
                     return QuotaExceededError(f'prefix "{printable_prefix(prefix)}" has {excess}{origin}')
-        for key, size_bytes in overdrawn.items():
+        for key, size_bytes in new_overdrafts.items():
             self._ledger.overdrafts.add(key, size_bytes)
         return None
 
     def _growths(self, effect: _Effect) -> list[_Growth]:
-        """Return what the puts add."""
+        """Return how much the puts add to each prefix."""
         growths: dict[tuple[bytes, bytes], _Growth] = {}
         overdrafts = self._ledger.overdrafts
         for key, value in effect.values.items():
-            if value is None or not (limited := self._ledger.table.limiting(key)):
+            if value is None or not (limiting_rules := self._ledger.table.limiting(key)):
                 continue
             previous = self._store.index.latest(key)
             size_bytes = self._ledger.size_of(key, previous)
             added_bytes = len(key) + len(value) - size_bytes
-            is_coverable = False
+            may_overdraw = False
             if effect.deletes(key):
                 added_bytes += overdrafts.of(key)
             elif added_bytes <= 0:
                 added_bytes = min(added_bytes + overdrafts.of(key), 0)
             elif overdrafts.allows(key, size_bytes, added_bytes):
-                is_coverable = is_encrypted(value) or is_being_deleted(value)
-            for rule, prefix in limited:
+                may_overdraw = is_encrypted(value) or is_being_deleted(value)
+            for rule, prefix in limiting_rules:
                 growth = growths.setdefault((rule.pattern, prefix), _Growth(rule, prefix))
                 growth.keys += 0 if previous else 1
                 growth.size_bytes += added_bytes
-                if is_coverable:
-                    growth.coverable[key] = added_bytes
+                if may_overdraw:
+                    growth.overdraft_candidates[key] = added_bytes
         return list(growths.values())
 
     def _subtract_deletions(self, growth: _Growth, effect: _Effect) -> Steps[None]:

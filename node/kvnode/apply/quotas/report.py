@@ -16,18 +16,18 @@ def fullest(
     """Return the usage of the ``limit`` prefixes that are closest to their quotas, fullest first."""
     response = QuotaUsageResponse()
     response.is_counting = any(rule.cursor is not None for rule in table.by_pattern.values())
-    kept: list[tuple[float, int, int, bytes, bytes, Rule]] = []
-    for seen, (rule, account) in enumerate(_accounts(table), 1):
+    heap: list[tuple[float, int, int, bytes, bytes, Rule]] = []
+    for scanned_count, (rule, account) in enumerate(_accounts(table), 1):
         prefix = account.prefix
         # For a wildcard rule (``depth`` > 0), skip prefixes that are empty or have a rule of their own.
         is_listed = not rule.depth or (account.keys and not table.is_overridden(rule, prefix))
         if is_listed and is_wanted(rule, prefix):
             response.count += 1
             row = rule.used_ratio(account), account.size_bytes, account.keys, prefix, rule.pattern, rule
-            (heappush if len(kept) < limit else heappushpop)(kept, row)
-        if seen % ITEMS_PER_STEP == 0:
+            (heappush if len(heap) < limit else heappushpop)(heap, row)
+        if scanned_count % ITEMS_PER_STEP == 0:
             yield None
-    for ratio, size_bytes, keys, prefix, _, rule in sorted(kept, reverse=True):
+    for ratio, size_bytes, keys, prefix, _, rule in sorted(heap, reverse=True):
         usage = response.usages.add(rule=rule.message, prefix=prefix, used_keys=keys, used_bytes=size_bytes)
         usage.used_ratio = ratio
         usage.is_counting = rule.cursor is not None

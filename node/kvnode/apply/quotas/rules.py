@@ -20,7 +20,7 @@ MAX_PREFIX_BYTES: Final = 256
 _MAX_OWNER_BYTES: Final = 300
 #: A child's prefix is truncated to this size, because it is kept in memory and appears in errors and metrics.
 _MAX_CHILD_BYTES: Final = 512
-_EACH_CHILD: Final = b"*/"
+_WILDCARD: Final = b"*/"
 
 
 class Account:
@@ -42,10 +42,10 @@ class Rule:
         self.pattern: bytes = message.prefix
         #: The pattern without its wildcards, and the number of wildcards.
         self.base = _base_of(self.pattern)
-        self.depth = self.pattern.count(_EACH_CHILD)
+        self.depth = self.pattern.count(_WILDCARD)
         self.accounts: dict[bytes, Account] = {}
         #: The account that was found last, which saves most writes a look-up.
-        self._recent: Account | None = None
+        self._last_account: Account | None = None
         #: Only the keys below this one are counted so far.  None once all are.
         self.cursor: bytes | None = b""
         #: Not replicated: by prefix, the bytes written through other members that have not been charged to
@@ -72,7 +72,7 @@ class Rule:
 
     def account_of(self, key: bytes) -> Account | None:
         """Return the account that a key under ``base`` counts for, if it exists."""
-        recent = self._recent
+        recent = self._last_account
         if recent is not None and (not self.depth or key.startswith(recent.prefix)):
             return recent
         prefix = self.prefix_of(key)
@@ -81,24 +81,24 @@ class Rule:
         account = self.accounts.get(prefix)
         # Don't cache a truncated prefix: a key that is in no child may begin with it too.
         if len(prefix) < _MAX_CHILD_BYTES:
-            self._recent = account
+            self._last_account = account
         return account
 
     def close_account(self, account: Account) -> None:
         del self.accounts[account.prefix]
-        self._recent = None
+        self._last_account = None
 
     def reset(self) -> dict[bytes, Account]:
         """Count from the first key again.  Return the former accounts."""
         accounts = self.accounts
         self.accounts = {}
-        self._recent = None
+        self._last_account = None
         self.cursor = b""
         return accounts
 
     def used_ratio(self, account: Account) -> float:
-        of_keys = account.keys / self.max_keys if self.max_keys else 0.0
-        return max(of_keys, account.size_bytes / self.max_bytes if self.max_bytes else 0.0)
+        key_ratio = account.keys / self.max_keys if self.max_keys else 0.0
+        return max(key_ratio, account.size_bytes / self.max_bytes if self.max_bytes else 0.0)
 
 
 class RuleTable:
@@ -108,31 +108,31 @@ class RuleTable:
         self.by_pattern: dict[bytes, Rule] = {}
         #: Where each range begins, and its rules.  Empty until the first search after a change.
         self._starts: list[bytes] = []
-        self._covering: list[list[Rule]] = []
+        self._rules_by_range: list[list[Rule]] = []
         #: Caches the last look-up, because each put looks up its key twice: before and after the write.
-        self._key: bytes | None = None
-        self._found: list[Rule] = []
+        self._cached_key: bytes | None = None
+        self._cached_rules: list[Rule] = []
 
     def add(self, rule: Rule) -> None:
         self.by_pattern[rule.pattern] = rule
         self._starts = []
-        self._key = None
+        self._cached_key = None
 
     def remove(self, rule: Rule) -> None:
         del self.by_pattern[rule.pattern]
         self._starts = []
-        self._key = None
+        self._cached_key = None
 
     def in_order(self) -> list[Rule]:
         return [self.by_pattern[pattern] for pattern in sorted(self.by_pattern)]
 
     def covering(self, key: bytes) -> list[Rule]:
         """Return the rules whose base is a prefix of the key, sorted by pattern."""
-        if key is not self._key:
-            at: int = bisect_right(self._starts or self._cut_ranges(), key)
-            self._key = key
-            self._found = self._covering[at - 1]
-        return self._found
+        if key is not self._cached_key:
+            at: int = bisect_right(self._starts or self._build_ranges(), key)
+            self._cached_key = key
+            self._cached_rules = self._rules_by_range[at - 1]
+        return self._cached_rules
 
     def limiting(self, key: bytes) -> list[tuple[Rule, bytes]]:
         """Return the rules whose limits apply to a key, each with the prefix that it limits."""
@@ -148,17 +148,17 @@ class RuleTable:
 
         A child that is literally named ``*`` would find a wildcard rule, which doesn't count.
         """
-        own = self.by_pattern.get(prefix) if rule.depth else None
-        return own is not None and not own.depth
+        child_rule = self.by_pattern.get(prefix) if rule.depth else None
+        return child_rule is not None and not child_rule.depth
 
-    def _cut_ranges(self) -> list[bytes]:
+    def _build_ranges(self) -> list[bytes]:
         rules = self.in_order()
         stops = [prefix_end(rule.base) or b"" for rule in rules]
         starts = self._starts = sorted({b"", *stops, *[rule.base for rule in rules]})
-        self._covering = [[] for _ in starts]
+        self._rules_by_range = [[] for _ in starts]
         for rule, stop in zip(rules, stops, strict=True):
             end = bisect_left(starts, stop) if stop else len(starts)
-            for covering in self._covering[bisect_left(starts, rule.base) : end]:
+            for covering in self._rules_by_range[bisect_left(starts, rule.base) : end]:
                 covering.append(rule)
         return starts
 
@@ -184,6 +184,6 @@ def printable_prefix(prefix: bytes) -> str:
 
 
 def _base_of(pattern: bytes) -> bytes:
-    while pattern.endswith(_EACH_CHILD):
-        pattern = pattern[: -len(_EACH_CHILD)]
+    while pattern.endswith(_WILDCARD):
+        pattern = pattern[: -len(_WILDCARD)]
     return pattern

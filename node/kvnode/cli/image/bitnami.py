@@ -49,20 +49,20 @@ def as_etcd_variables(environment: Mapping[str, str]) -> dict[str, str]:
         if not value or flag_of_variable(name):
             continue
         if name.startswith("ETCD_CFG_"):
-            plain = name.replace("_CFG", "", 1)
-            if plain in _SERVER_TLS_VARIABLES:
-                usual = plain.replace("_CLIENT", "", 1)
-                is_set = environment.get(usual) or environment.get(name.replace("_CLIENT", "", 1))
-                plain = plain if is_set else usual
-            if not flag_of_variable(plain):
+            etcd_name = name.replace("_CFG", "", 1)
+            if etcd_name in _SERVER_TLS_VARIABLES:
+                server_name = etcd_name.replace("_CLIENT", "", 1)
+                is_set = environment.get(server_name) or environment.get(name.replace("_CLIENT", "", 1))
+                etcd_name = etcd_name if is_set else server_name
+            if not flag_of_variable(etcd_name):
                 raise FlagError(f"{name} matches no flag; use the variable of a flag in `kvnode --help`")
             if file := environment.get("ETCD_CONFIG_FILE"):
                 raise FlagError(f"{name} can't be combined with {file}; move the setting into that file")
-            translated[plain] = translated.pop(name)
+            translated[etcd_name] = translated.pop(name)
             continue
-        plain = name.removesuffix("_FILE")
-        if (flag := flag_of_variable(plain)) and flag.treatment is Treatment.USED:
-            translated[plain] = _value(environment, plain)
+        etcd_name = name.removesuffix("_FILE")
+        if (flag := flag_of_variable(etcd_name)) and flag.treatment is Treatment.USED:
+            translated[etcd_name] = _value(environment, etcd_name)
             del translated[name]
     return translated
 

@@ -42,13 +42,13 @@ def read_in_image(command: Sequence[str], environment: Mapping[str, str], volume
             line = line._replace(corrected=[*line.corrected, sentence])
         line = _with_flag(line, "data-dir", path)._replace(replaces_etcd=True)
     elif _lacks_data_dir(line, volumes, for_bitnami=for_bitnami):
-        usual = [volumes.root / _OWN_DATA_DIR, volumes.root / bitnami.DATA_DIR]
-        line = _with_flag(line, "data-dir", choose_data_dir(volumes, usual, volumes.mounts))
+        candidates = [volumes.root / _OWN_DATA_DIR, volumes.root / bitnami.DATA_DIR]
+        line = _with_flag(line, "data-dir", choose_data_dir(volumes, candidates, volumes.mounts))
     else:
         return line
     # etcd's own default is loopback, and a sidecar or a container in the host's network relies on that.
     is_private = is_called_etcd or "KUBERNETES_SERVICE_HOST" in environment
-    return line if line.config_file else _with_client_urls(line, is_open=for_bitnami or not is_private)
+    return line if line.config_file else _with_client_urls(line, is_public=for_bitnami or not is_private)
 
 
 def _has_data_dir_flag(line: CommandLine) -> bool:
@@ -68,21 +68,21 @@ def _etcd_data_dir(line: CommandLine, volumes: Volumes) -> Path:
     bitnami_dir = volumes.root / bitnami.DATA_DIR
     path = line.values["data-dir"] if _has_data_dir_flag(line) else f"{line.values['name']}.etcd"
     # Older images of etcd start in /, and newer ones in /var/lib/etcd.
-    usual = [volumes.workdir / path, root / path]
+    candidates = [volumes.workdir / path, root / path]
     if not _has_data_dir_flag(line):
-        usual += [bitnami_dir, root / "etcd-data", root / _OWN_DATA_DIR]
-        return choose_data_dir(volumes, usual, volumes.mounts)
+        candidates += [bitnami_dir, root / "etcd-data", root / _OWN_DATA_DIR]
+        return choose_data_dir(volumes, candidates, volumes.mounts)
     # Bitnami's image may have overridden this variable, so that the data are in its own directory.
-    if line.sources.get("data-dir") == "ETCD_DATA_DIR" and not any(map(holds_data, usual)):
-        usual.append(bitnami_dir)
-    return choose_data_dir(volumes, usual)
+    if line.sources.get("data-dir") == "ETCD_DATA_DIR" and not any(map(holds_data, candidates)):
+        candidates.append(bitnami_dir)
+    return choose_data_dir(volumes, candidates)
 
 
-def _with_client_urls(line: CommandLine, *, is_open: bool) -> CommandLine:
-    """Fill in missing client URLs.  With ``is_open`` and without TLS, listen on all interfaces."""
+def _with_client_urls(line: CommandLine, *, is_public: bool) -> CommandLine:
+    """Fill in missing client URLs.  With ``is_public`` and without TLS, listen on all interfaces."""
     wants_tls = line.values["cert-file"] or line.values["auto-tls"].lower() in ("true", "t", "1")
     if "listen-client-urls" not in line.sources:
-        if wants_tls or not is_open:
+        if wants_tls or not is_public:
             return line
         line = _with_flag(line, "listen-client-urls", "http://0.0.0.0:2379")
     if "advertise-client-urls" in line.sources:

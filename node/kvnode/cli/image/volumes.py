@@ -39,15 +39,17 @@ def holds_data(path: Path) -> bool:
     return exists(path / "identity.json") or exists(path / "founded") or isdir(path / "member/snap")
 
 
-def choose_data_dir(volumes: Volumes, usual: Sequence[Path], others: Sequence[Path] = ()) -> Path:
-    """Return the directory that has data.  If none has, return one of ``usual``, preferably on a volume.
+def choose_data_dir(volumes: Volumes, defaults: Sequence[Path], others: Sequence[Path] = ()) -> Path:
+    """Return the directory that has data.  If none has, return one of ``defaults``, preferably on a volume.
 
     Raises:
         FlagError: Several directories have data.
     """
     # One volume may be mounted in several places.
-    used = {(path.stat().st_dev, path.stat().st_ino): path for path in (*others, *usual) if holds_data(path)}
-    if len(used) > 1:
-        names = " and ".join(sorted(map(str, used.values())))
+    dirs_with_data = {
+        (path.stat().st_dev, path.stat().st_ino): path for path in (*others, *defaults) if holds_data(path)
+    }
+    if len(dirs_with_data) > 1:
+        names = " and ".join(sorted(map(str, dirs_with_data.values())))
         raise FlagError(f"there is data in {names}; name the right directory with --data-dir")
-    return next(iter([*used.values(), *filter(volumes.keep, usual), *usual]))
+    return next(iter([*dirs_with_data.values(), *filter(volumes.keep, defaults), *defaults]))
