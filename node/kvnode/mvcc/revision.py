@@ -43,9 +43,9 @@ MAIN_SHIFT: Final = 26
 MAX_SUB: Final = (1 << (MAIN_SHIFT - 1)) - 1
 _SUB_MASK: Final = MAX_SUB
 
-#: The highest revision that a restore may bump to, and the highest that a restore or a standby accepts from
-#: its source.  The gap between the two, and the gap above the second up to 2^63, each last for 50 years at
-#: 20,000 writes a second.
+#: The highest revision that a restore may bump to, and the highest that a restore or a standby cluster
+#: accepts from its source.  The gap between the two, and the gap above the second up to 2^63, each last for
+#: 50 years at 20,000 writes a second.
 MAX_RAISED_REVISION: Final = (1 << 63) - (1 << 46)
 MAX_COPIED_REVISION: Final = (1 << 63) - (1 << 45)
 
@@ -66,8 +66,8 @@ REVISIONS_END: Final = bytes((REVISION_PREFIX[0] + 1,))
 #: Precomputed parts of database keys: the last byte of a main revision, and the suffixes that encode small
 #: sub-revisions.
 _LAST_BYTES: Final = [bytes((number,)) for number in range(256)]
-_ENDINGS: Final = [revision_key(0, number >> 1, bool(number & 1))[9:] for number in range(256)]
-_TOMBSTONE_ENDINGS: Final = [revision_key(0, sub, True)[-2:] for sub in range(256)]
+_SUFFIXES: Final = [revision_key(0, number >> 1, bool(number & 1))[9:] for number in range(256)]
+_TOMBSTONE_SUFFIXES: Final = [revision_key(0, sub, True)[-2:] for sub in range(256)]
 
 
 def pack(main: int, sub: int, is_deletion: bool = False) -> int:
@@ -93,26 +93,26 @@ def key_of(packed: int) -> bytes:
 def keys_of(versions: list[int]) -> list[bytes]:
     """Like ``key_of`` for a list, but much faster, because neighbouring keys reuse their common prefix."""
     keys: list[bytes] = []
-    beginning, known = b"", -1
+    prefix, prefix_bits = b"", -1
     for packed in versions:
         main = packed >> MAIN_SHIFT
-        rest = packed & (2 * MAX_SUB + 1)
-        if main >> 8 == known and rest < 256:
-            keys.append(b"%b%b%b" % (beginning, _LAST_BYTES[main & 255], _ENDINGS[rest]))
+        low_bits = packed & (2 * MAX_SUB + 1)
+        if main >> 8 == prefix_bits and low_bits < 256:
+            keys.append(b"%b%b%b" % (prefix, _LAST_BYTES[main & 255], _SUFFIXES[low_bits]))
         else:
             keys.append(key_of(packed))
-            beginning, known = keys[-1][:8], main >> 8
+            prefix, prefix_bits = keys[-1][:8], main >> 8
     return keys
 
 
 def tombstone_keys(main: int, first_sub: int, count: int) -> list[bytes]:
     """``key_of`` for successive deletions of one transaction."""
     keys: list[bytes] = []
-    beginning = b""
+    prefix = b""
     for sub in range(first_sub, first_sub + count):
         if sub == first_sub or not sub & 255:
-            beginning = revision_key(main, sub)[:-1]
-        keys.append(beginning + _TOMBSTONE_ENDINGS[sub & 255])
+            prefix = revision_key(main, sub)[:-1]
+        keys.append(prefix + _TOMBSTONE_SUFFIXES[sub & 255])
     return keys
 
 

@@ -20,8 +20,8 @@ CHECKPOINT_ENTRIES: Final = 64
 CHECKPOINTS_KEPT: Final = 1024
 #: If records average at least this many bytes, they are hashed one by one: the extra calls cost less than
 #: concatenating the records.
-_LONG_BYTES: Final = 2048
-_extend: Final = google_crc32c.extend
+_LARGE_RECORD_BYTES: Final = 2048
+_extend_crc: Final = google_crc32c.extend
 
 
 class Checkpoint(NamedTuple):
@@ -56,17 +56,19 @@ class RollingHash:
         Skips ``StoredChanges`` (revisions too large for memory), which are hashed with ``add_record``.
         """
         if len(committed) > self._hashed_count:
-            fresh = committed[self._hashed_count :] if self._hashed_count else committed
+            unhashed = committed[self._hashed_count :] if self._hashed_count else committed
             records: list[bytes] = []
             size_bytes = 0
-            for revision in fresh:
+            for revision in unhashed:
                 changes = revision[1]
                 if not isinstance(changes, StoredChanges):
                     for change in changes:
                         records.append(change.record)
                         size_bytes += len(change.record)
-            for record in records if size_bytes >= _LONG_BYTES * len(records) else [b"".join(records)]:
-                self.value = _extend(self.value, record)
+            for record in (
+                records if size_bytes >= _LARGE_RECORD_BYTES * len(records) else [b"".join(records)]
+            ):
+                self.value = _extend_crc(self.value, record)
             self._hashed_count = len(committed)
 
     def add_record(self, record: bytes) -> None:

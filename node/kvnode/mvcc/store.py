@@ -5,7 +5,7 @@ Records are append-only, ``revision -> KeyValue``.  The index of keys is in memo
 ``commit``, and ends the batch once the engine has written it.  Until then, reads get new records from memory,
 so a transaction sees its own writes.
 
-``current_revision`` and ``compact_revision`` are those of the written state, and move only when a batch ends.
+``current_revision`` and ``compact_revision`` describe the written state, and move only when a batch ends.
 The applier uses ``writer_revision`` and ``writer_compact_revision`` instead.  So readers never see an
 unfinished or failed batch: they simply read at an older revision, whose versions are still in the index.
 
@@ -114,14 +114,14 @@ class Store:
         #: counting values that are stored in the log.
         self._unsaved_bytes = loaded.read_bytes
         #: The size of the last copy of the index that this process has made.
-        self._copy_bytes = 0
+        self._index_copy_bytes = 0
 
         #: Limit on the bytes returned by the ranges of a write transaction.  It affects only this member's
         #: answers.
         self.answer_limit_bytes = sys.maxsize
         self.is_unloaded = False
-        #: Size of the previous pairs that the answers of the open batch contain.
-        self._previous_bytes = 0
+        #: Size of the previous key-value pairs (``prev_kv``) that the answers of the open batch contain.
+        self._prev_kv_bytes = 0
 
         #: The current and the compact revision, including the open batch but not its open transaction.
         self.writer_revision = self.current_revision
@@ -131,13 +131,13 @@ class Store:
         self._sub = 0
         self._changes: list[Change] = []
         #: How many of the transaction's changes were already hashed and dropped from memory.
-        self._stored_count = 0
-        #: The next tombstones to write ahead, and ``batch_bytes`` when the last ones were written.
-        self._ahead: WriteBatch | None = None
-        self._ahead_bytes = 0
+        self._spilled_count = 0
+        #: The next tombstones to write ahead of the open batch, and ``batch_bytes`` at the last such write.
+        self._early_batch: WriteBatch | None = None
+        self._early_write_at_bytes = 0
         #: Whether a batch is open.  Readers find it true only between a batch's steps, or after a failure.
         self.is_open = False
-        self._unsaved_before_bytes = 0
+        self._unsaved_at_begin_bytes = 0
         #: The open batch's methods, which are looked up only once.
         self._put_record: Callable[[bytes, bytes], None] = _no_batch
         self._put_value: Callable[[bytes, bytes, bytes, int], bytes] = _no_batch
@@ -150,7 +150,7 @@ class Store:
     # Reading.
 
     def is_latest(self, revision: int) -> bool:
-        """Whether the latest versions in the index are those of ``revision``."""
+        """Whether ``revision`` is the newest revision in the index, counting the open transaction."""
         return revision == (self._main if self._sub else self._main - 1)
 
     def record(self, packed: int, may_wait: bool = True) -> bytes:
@@ -160,7 +160,7 @@ class Store:
             StorageCorruptError: it is missing or damaged.
         """
         cached = self.cache.get(packed)
-        if _is_whole(cached):
+        if _is_full_record(cached):
             return cached
         record = self.whole_record(packed, cached, may_wait)
         if record:
@@ -175,7 +175,7 @@ class Store:
 
     def whole_record(self, packed: int, cached: bytes, may_wait: bool) -> bytes:
         """Like ``scanned_record``, given the cache's entry for the version, which must not be compacted."""
-        if _is_whole(cached):
+        if _is_full_record(cached):
             return cached
         if cached and not self._may_have_moved(packed):
             return self.engine.with_value(cached, may_wait)
@@ -201,37 +201,37 @@ class Store:
         disk, return a stub instead: it has no key, and its ``version`` holds the sub-revision.  The code that
         sends the answer replaces the stub with the record.  In a list, all pairs after a stub are stubs too.
         """
-        has_room = not follows_stub and self._previous_bytes <= self.answer_limit_bytes // 4
+        has_room = not follows_stub and self._prev_kv_bytes <= self.answer_limit_bytes // 4
         record = self.scanned_record(packed, may_wait=False) if has_room else b""
         if not record:
             return KeyValue(mod_revision=packed >> MAIN_SHIFT, version=packed >> 1 & MAX_SUB)
-        self._previous_bytes += len(record)
+        self._prev_kv_bytes += len(record)
         return parse_record(record)
 
     def records(self, versions: list[int], room_bytes: int, blocking_reads: int) -> list[Record]:
         """Return records for a prefix of ``versions``, without caching; see ``RevisionsView.get_many``."""
-        known = self.cache.get_many(versions)
-        if not any(known):
+        cache_entries = self.cache.get_many(versions)
+        if not any(cache_entries):
             found = self.engine.get_many(keys_of(versions), room_bytes, blocking_reads)
             if all(found):
                 return found
         missing: list[int] = []
         references: list[bytes] = []
-        for at, cached in enumerate(known):
-            if not _is_whole(cached):
+        for at, cached in enumerate(cache_entries):
+            if not _is_full_record(cached):
                 missing.append(versions[at])
                 references.append(cached if cached and not self._may_have_moved(versions[at]) else b"")
-        stored = (
+        from_engine = (
             self.engine.get_many(keys_of(missing), room_bytes, blocking_reads, references) if missing else []
         )
-        stored.reverse()
+        from_engine.reverse()
         records: list[Record] = []
-        for cached in known:
+        for cached in cache_entries:
             record: Record = cached
-            if not _is_whole(cached):
-                if not stored:
+            if not _is_full_record(cached):
+                if not from_engine:
                     break
-                record = stored.pop() or self.scanned_record(versions[len(records)])  # reports a missing one
+                record = from_engine.pop() or self.scanned_record(versions[len(records)])  # raises if missing
             records.append(record)
             room_bytes -= len(record)
             if room_bytes < 0:
@@ -254,11 +254,11 @@ class Store:
     def _outline(self, packed: int) -> tuple[bytes, int]:
         cached = self.cache.get(packed)
         if cached:
-            return (cached, len(cached)) if _is_whole(cached) else without_value(cached)
+            return (cached, len(cached)) if _is_full_record(cached) else without_value(cached)
         outline, whole_bytes = self.engine.outline(key_of(packed))
         if whole_bytes:
             return outline, whole_bytes
-        record = self.scanned_record(packed)  # reports that it is missing
+        record = self.scanned_record(packed)  # raises, because the record is missing
         return record, len(record)
 
     def changes_since(self, revision: int) -> Iterator[Change | Prefetch]:
@@ -296,8 +296,8 @@ class Store:
     def begin(self, batch: WriteBatch) -> None:
         """Open a batch.  Changes are written to ``batch``."""
         self.is_open = True
-        self._previous_bytes = 0
-        self._unsaved_before_bytes = self._unsaved_bytes
+        self._prev_kv_bytes = 0
+        self._unsaved_at_begin_bytes = self._unsaved_bytes
         self._put_record = batch.put
         self._put_value = batch.put_value
 
@@ -351,18 +351,19 @@ class Store:
         if self._sub <= AHEAD_CHANGES or self.batch_bytes <= AHEAD_BYTES:
             for at, record in enumerate(records):
                 key = keys[at]
+                # The lowest bit marks a deletion, so successive packed revisions differ by 2.
                 packed = first + 2 * at
                 previous = versions[at]
                 deleted = self.cache.delete(key, packed, previous, record)
                 self._changes.append(Change(key, packed, record, previous, deleted))
         else:
             self.cache.journal.skip(first)
-            if self._ahead is None:
-                self._ahead = self.engine.batch()
-            put = self._ahead.put
-            self._forget_changes()
+            if self._early_batch is None:
+                self._early_batch = self.engine.batch()
+            put = self._early_batch.put
+            self._spill_changes()
             self.rolling.add_record(b"".join(records))
-            self._stored_count += len(keys)
+            self._spilled_count += len(keys)
         for at, db_key in enumerate(tombstone_keys(main, sub, len(keys))):
             put(db_key, records[at])
         if self.leases:
@@ -370,12 +371,12 @@ class Store:
                 self.leases.pop(key, None)
         return versions
 
-    def _forget_changes(self) -> None:
+    def _spill_changes(self) -> None:
         """Hash the open transaction's changes, and drop them from memory."""
         self.rolling.add(self._committed)
         for change in self._changes:
             self.rolling.add_record(change.record)
-        self._stored_count += len(self._changes)
+        self._spilled_count += len(self._changes)
         self._changes = []
 
     def write_ahead(self, *, is_last: bool) -> Step:
@@ -383,17 +384,17 @@ class Store:
 
         The final write (``is_last``) must happen before the batch itself is written.
         """
-        batch = self._ahead
-        if batch is None or not (is_last or self.batch_bytes > self._ahead_bytes + AHEAD_BYTES):
+        batch = self._early_batch
+        if batch is None or not (is_last or self.batch_bytes > self._early_write_at_bytes + AHEAD_BYTES):
             return None
-        self._ahead = None
-        self._ahead_bytes = self.batch_bytes
+        self._early_batch = None
+        self._early_write_at_bytes = self.batch_bytes
         return partial(self.engine.write, batch)
 
     @property
     def has_unsealed(self) -> bool:
         """Whether tombstones of the open batch may be in the engine.  If so, no snapshot may be taken."""
-        return self._ahead_bytes > 0 or self._ahead is not None
+        return self._early_write_at_bytes > 0 or self._early_batch is not None
 
     def move_to(self, main: int, sub: int) -> None:
         """Give the next change a later revision than it would get, as in a snapshot with gaps."""
@@ -437,7 +438,7 @@ class Store:
     @property
     def batch_bytes(self) -> int:
         """What the engine has to write for the open batch, plus ``RECORD_COST_BYTES`` for each change."""
-        return self._unsaved_bytes - self._unsaved_before_bytes
+        return self._unsaved_bytes - self._unsaved_at_begin_bytes
 
     @property
     def room(self) -> int:
@@ -453,11 +454,11 @@ class Store:
         """Close the transaction.  Return ``writer_revision``, which is higher if there were changes."""
         if self._sub:
             main = self._main
-            if self._stored_count:
-                self._forget_changes()
+            if self._spilled_count:
+                self._spill_changes()
                 read = partial(self.changes_between, pack(main, 0), pack(main + 1, 0), True)
-                self._committed.append((main, StoredChanges(self._stored_count, read)))
-                self._stored_count = 0
+                self._committed.append((main, StoredChanges(self._spilled_count, read)))
+                self._spilled_count = 0
             else:
                 self._committed.append((main, self._changes))
             self._changes = []
@@ -514,8 +515,8 @@ class Store:
         self.compact_revision = self.writer_compact_revision
         self.is_open = False
         self._put_record = self._put_value = _no_batch
-        if self._ahead_bytes:
-            self._ahead_bytes = 0
+        if self._early_write_at_bytes:
+            self._early_write_at_bytes = 0
             self.leases = shrunk(self.leases)
         self.cache.trim()
 
@@ -565,7 +566,7 @@ class Store:
     @property
     def is_index_due(self) -> bool:
         """Whether so much was written since the index was saved that a restart would be slow."""
-        return self._unsaved_bytes > max(UNSAVED_BYTES, self._copy_bytes)
+        return self._unsaved_bytes > max(UNSAVED_BYTES, self._index_copy_bytes)
 
     @property
     def is_index_outdated(self) -> bool:
@@ -580,7 +581,7 @@ class Store:
         changed meanwhile.  Then replace the previous copy with it, and set ``saved_revision``.
         """
         revision = self.current_revision
-        self._unsaved_bytes = self._copy_bytes = 0
+        self._unsaved_bytes = self._index_copy_bytes = 0
         flips, complete_since = self.index.flips
         first = encode_first(
             FirstPiece(revision, self.retained_bytes, self.compactor.dropped_bytes, complete_since, flips)
@@ -592,11 +593,11 @@ class Store:
         while start is not None:
             piece, start = self.index.copy(start, keys_in_piece, revision, self.leases)
             data = encode_keys(piece, revision)
-            self._copy_bytes += len(data)
+            self._index_copy_bytes += len(data)
             yield data
 
 
-def _is_whole(cached: bytes) -> bool:
+def _is_full_record(cached: bytes) -> bool:
     """Whether a cache entry is a record with its value.  A reference begins with a zero byte."""
     return len(cached) > 0 and cached[0] != 0
 

@@ -1,7 +1,8 @@
 """Parts of a message that stay on disk until the client is ready for them.
 
-Such a part has only the packed revisions of its records.  gRPC needs a message's size first, so ``measure``
-looks at all records before ``read`` returns them.
+A large response may not fit into the memory budget.  So such a part holds only the packed revisions (main and
+sub-revision in one integer) of its records.  gRPC needs a message's size first, so ``measure`` looks at all
+records before ``read`` returns them.
 
 To *locate* a record is to look up which file holds its large value, and to cache that for the read.  A
 *prefetch* is a function that another thread runs to load values into the page cache.
@@ -30,8 +31,8 @@ _MIN_RECORD_BYTES: Final = 512
 #: A range read locates at most this many records in advance.  Not ``Final``, so that tests can lower it.
 LOCATED_RECORDS = 32_768
 #: A step of ``locate`` sorts or looks up this many records.
-_STEP_SORTED: Final = 4096
-_STEP_LOCATED: Final = 512
+_SORTED_PER_STEP: Final = 4096
+_LOCATED_PER_STEP: Final = 512
 #: ``locate`` does nothing if this share of the records is located already.
 _LOCATED_SHARE: Final = 0.75
 #: Encoded size of the ``type`` field in a delete event.
@@ -47,7 +48,7 @@ def is_scattered(versions: Sequence[int]) -> bool:
 
 def records_ahead(engine: Engine) -> int:
     """Return how many records to ``locate`` at a time.  More would evict each other from the cache."""
-    return min(max(engine.located.capacity, _STEP_LOCATED), LOCATED_RECORDS)
+    return min(max(engine.located.capacity, _LOCATED_PER_STEP), LOCATED_RECORDS)
 
 
 def locate(engine: Engine, versions: Sequence[int]) -> Steps[None]:
@@ -61,13 +62,13 @@ def locate(engine: Engine, versions: Sequence[int]) -> Steps[None]:
     if engine.located.count(keys_of(sample)) >= _LOCATED_SHARE * len(sample):
         return
     ordered = versions_of()
-    for at in range(0, len(versions), _STEP_SORTED):
-        ordered = extended(ordered, sorted(versions[at : at + _STEP_SORTED]))
+    for at in range(0, len(versions), _SORTED_PER_STEP):
+        ordered = extended(ordered, sorted(versions[at : at + _SORTED_PER_STEP]))
         yield None
     ordered = versions_of(sorted(ordered))  # only merges the runs
-    for at in range(0, len(ordered), _STEP_LOCATED):
+    for at in range(0, len(ordered), _LOCATED_PER_STEP):
         yield None
-        engine.locate(keys_of(list(ordered[at : at + _STEP_LOCATED])))
+        engine.locate(keys_of(list(ordered[at : at + _LOCATED_PER_STEP])))
 
 
 class Records:
@@ -157,11 +158,11 @@ class StoredPairs:
         return self._size_bytes
 
     def measure(self, records: Records) -> Steps[None]:
-        ahead = records_ahead(records.engine)
+        window = records_ahead(records.engine)
         # Backwards, so that the first records stay located for ``read``.
-        for first in reversed(range(0, len(self.versions), ahead)):
+        for first in reversed(range(0, len(self.versions), window)):
             yield from self._locate(records, first)
-            end = min(first + ahead, len(self.versions))
+            end = min(first + window, len(self.versions))
             for at in range(first, end, STEP_RECORDS):
                 chunk = self.versions[at : min(at + STEP_RECORDS, end)]
                 if self._keys_only:
@@ -190,11 +191,11 @@ class StoredPairs:
             return
         batches = BatchReader()
         at = 0
-        located = records_ahead(records.engine)
+        located_until = records_ahead(records.engine)
         while at < len(self.versions):
-            if at >= located:
+            if at >= located_until:
                 yield from (b"" for _ in self._locate(records, at))
-                located = at + records_ahead(records.engine)
+                located_until = at + records_ahead(records.engine)
             batch = batches.read(records, self.versions, at, room_bytes())
             at += len(batch)
             fields = encode_repeated(self._tag, batch)
@@ -221,7 +222,7 @@ class StoredEvents:
     def measure(self, records: Records) -> Steps[None]:
         for count, (packed, previous) in enumerate(self._versions, 1):
             if is_tombstone(packed):
-                size_bytes = _TYPE_BYTES + _field_bytes(len(_deletion(records, packed)))
+                size_bytes = _TYPE_BYTES + _field_bytes(len(_encode_deleted_pair(records, packed)))
             else:
                 size_bytes = _field_bytes(records.size(packed))
             if previous and (previous_bytes := records.size(previous)):
@@ -235,18 +236,18 @@ class StoredEvents:
         rest = iter(self._versions)
         while events := list(islice(rest, PREFETCH_RECORDS)):
             for at, (packed, previous) in enumerate(events):
-                event = _event(records, packed, previous, may_wait=False)
+                event = _read_event(records, packed, previous, may_wait=False)
                 if not event:
                     versions = chain.from_iterable(events[at:])
                     yield records.prefetch(
                         version for version in versions if version and not is_tombstone(version)
                     )
-                yield event or _event(records, packed, previous, may_wait=True)
+                yield event or _read_event(records, packed, previous, may_wait=True)
 
 
-def _event(records: Records, packed: int, previous: int, *, may_wait: bool) -> bytes:
+def _read_event(records: Records, packed: int, previous: int, *, may_wait: bool) -> bytes:
     """Return an encoded event, or ``b""`` if it needs a prefetch."""
-    pair = _deletion(records, packed) if is_tombstone(packed) else records.get(packed, may_wait)
+    pair = _encode_deleted_pair(records, packed) if is_tombstone(packed) else records.get(packed, may_wait)
     if pair is None:
         raise CompactedError
     # As in etcd, an event comes without its previous pair once that is compacted.
@@ -254,7 +255,7 @@ def _event(records: Records, packed: int, previous: int, *, may_wait: bool) -> b
     return b"" if b"" in (pair, previous_pair) else encode_event(pair, previous_pair, is_tombstone(packed))
 
 
-def _deletion(records: Records, packed: int) -> bytes:
+def _encode_deleted_pair(records: Records, packed: int) -> bytes:
     return encode_deletion(key_of_record(records.read(packed)), packed >> MAIN_SHIFT)
 
 

@@ -1,4 +1,7 @@
-"""Lets a reader see the store at one revision for as many steps as it takes."""
+"""Lets a reader see the store at one revision for as many steps as it takes.
+
+A long read runs in *steps*, between which the event loop may apply writes, compact, or install a snapshot.
+"""
 
 from kvnode.mvcc.compaction import Hold
 from kvnode.mvcc.errors import CompactedError, FutureRevisionError

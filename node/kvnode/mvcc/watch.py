@@ -13,6 +13,9 @@ One revision may have more events than fit into memory.  Its batch then only say
 
 The hub belongs to one thread and uses no clock.  ``create`` never calls the sink, so the caller can send
 "created" before the first event.
+
+Long work runs in *steps*: generators yield, so that the event loop can do other work.  A *previous pair* is
+an event's ``prev_kv``.
 """
 
 import sys
@@ -56,8 +59,8 @@ CATCH_UP_WATCHERS: Final = 5000
 STEP_COUNT = 2000
 #: Once a write batch has caused this many watch messages, revisions with at least ``MANY_WATCHERS`` watchers
 #: are left to ``catch_up``.  Other members admit writes without knowing about these watchers, so this member
-#: would otherwise fall ever further behind.  Its own admission control allows about this many messages.  Not
-#: ``Final``, so that tests can lower it.
+#: would otherwise fall ever further behind.  This member's admission control allows about this many messages.
+#: Not ``Final``, so that tests can lower it.
 BATCH_MESSAGES = 100_000
 MANY_WATCHERS: Final = 16
 #: Revisions are merged into one message only up to this size, including previous pairs.  That is far below
@@ -65,9 +68,9 @@ MANY_WATCHERS: Final = 16
 TOGETHER_BYTES = 512 * 1024
 _MAX_MERGED_CHANGES: Final = 200
 #: Sending this many bytes to a watcher takes as long as serving one more watcher.
-_SERVED_BYTES: Final = 16 * 1024
+_BYTES_PER_WATCHER: Final = 16 * 1024
 #: Toward ``BATCH_MESSAGES``, this many revisions in one message count as an extra message.
-_MESSAGE_REVISIONS: Final = 8
+_REVISIONS_PER_MESSAGE: Final = 8
 #: Writes wait for ``notify_batch``.  So if previous pairs need more than this many prefetches (disk reads in
 #: a thread), their events stay on disk, and only their watchers wait.
 _NOTIFY_PREFETCHES: Final = 4
@@ -92,7 +95,7 @@ class WatchHub:
         self._blocked: dict[Watcher, None] = {}
         #: The slice that ``catch_up`` is working on, and the compact revision at which it was begun.
         self._slice: Steps[None] | None = None
-        self._slice_compacted = 0
+        self._slice_compact_revision = 0
         #: If set, the caller should run this function in a thread before the next ``catch_up``.
         self.catch_up_step: Step = None
         #: Whether synced watchers don't have all of ``revision`` yet.
@@ -143,7 +146,7 @@ class WatchHub:
         return count
 
     def audience_of(self, key: bytes) -> object:
-        """Return something that is equal for keys with the same synced watchers."""
+        """Return a value that is equal for keys with the same synced watchers."""
         return self._synced.matches(key)
 
     def create(self, spec: WatchSpec, sink: Sink) -> Watcher:
@@ -165,7 +168,7 @@ class WatchHub:
             and max(store.compact_revision, 0) < start <= self.revision
             and not store.is_open
         ):
-            # Don't read the history of all other keys up to this one's next change.
+            # Don't read the history of all other keys up to this key's next change.
             start = min(store.index.next_change(key, start) >> MAIN_SHIFT or self.revision, self.revision)
         if start == 0 or start > self.revision:
             # The store may have later revisions than this hub, which is about to be told of them.
@@ -202,20 +205,22 @@ class WatchHub:
         for revision, changes in revisions:
             if len(self._synced) and timer.is_over():
                 yield from timer.pause()
-            own_bytes = self._event_bytes(revision, changes)
-            if merged and (size_bytes + own_bytes > TOGETHER_BYTES or len(merged) >= _MAX_MERGED_CHANGES):
+            revision_bytes = self._event_bytes(revision, changes)
+            if merged and (
+                size_bytes + revision_bytes > TOGETHER_BYTES or len(merged) >= _MAX_MERGED_CHANGES
+            ):
                 yield from self._deliver(merged[-1].main, merged)
                 for change in merged:
                     change.replaced = b""  # ``_event_bytes`` may have read it
                 merged, size_bytes = [], 0
-            if own_bytes > TOGETHER_BYTES:
+            if revision_bytes > TOGETHER_BYTES:
                 yield from self._deliver(revision, changes)
                 if not isinstance(changes, StoredChanges):
                     for change in changes:
                         change.replaced = b""
             else:
                 merged.extend(changes)
-                size_bytes += own_bytes
+                size_bytes += revision_bytes
         if merged:
             yield from self._deliver(merged[-1].main, merged)
 
@@ -224,7 +229,7 @@ class WatchHub:
 
         Also loads the previous pairs that watchers want into ``Change.replaced``, if no disk read is needed.
         """
-        alone_bytes = TOGETHER_BYTES + 1
+        unmergeable_bytes = TOGETHER_BYTES + 1
         # At a compacted revision, only ``EventFactory`` can tell which previous pairs are left.  Beyond
         # ``BATCH_MESSAGES``, merging could postpone a key's few watchers just because another key has many.
         if (
@@ -233,11 +238,11 @@ class WatchHub:
             or revision <= self._store.compact_revision
             or self._is_batch_full()
         ):
-            return alone_bytes
+            return unmergeable_bytes
         size_bytes = 0
         for change in changes:
             if size_bytes > TOGETHER_BYTES or change.previous >> MAIN_SHIFT == revision:
-                return alone_bytes
+                return unmergeable_bytes
             if change.previous and not change.replaced and self._synced.wants_previous(change.key):
                 change.replaced = self._store.scanned_record(change.previous, may_wait=False)
                 if not change.replaced:
@@ -253,13 +258,13 @@ class WatchHub:
         """Deliver the changes of whole revisions, of which ``revision`` is the last."""
         self.revision = revision
         if isinstance(changes, StoredChanges) or len(changes) > STEP_COUNT:
-            return self._notify_many(revision, changes)
+            return self._notify_large(revision, changes)
         self.on_changes(changes)
         if not len(self._synced) or (len(changes) == 1 and not self._synced.matches(changes[0].key)):
             return ()
         return self._notify(revision, changes)
 
-    def _notify_many(self, revision: int, changes: list[Change] | StoredChanges) -> Steps[None]:
+    def _notify_large(self, revision: int, changes: list[Change] | StoredChanges) -> Steps[None]:
         if isinstance(changes, StoredChanges) and self._store.compact_revision > revision:
             self._unsync(revision)  # the same batch has compacted the records
         yield from self._notify(revision, changes)
@@ -272,7 +277,7 @@ class WatchHub:
         work = 0
         # For a large revision, feed ``on_changes`` from this loop.  A separate pass might have to read the
         # changes from disk again.
-        has_many = is_stored or len(changes) > STEP_COUNT
+        is_large = is_stored or len(changes) > STEP_COUNT
         uncounted: list[Change] = []
         for change in changes:
             if work >= STEP_COUNT or len(uncounted) >= RECORDS_PER_STEP:
@@ -280,7 +285,7 @@ class WatchHub:
                     self.on_changes(uncounted)
                 work, uncounted = 0, []
                 yield None
-            if has_many:
+            if is_large:
                 uncounted.append(change)
             groups = matches(change.key)
             # Thousands of ranges may contain the same keys.
@@ -289,24 +294,24 @@ class WatchHub:
                 matched.add(group, change, is_stored)
         if uncounted:
             self.on_changes(uncounted)
-        events = EventFactory(self._store, self.encoded_limit_bytes, STEP_COUNT, _NOTIFY_PREFETCHES)
-        is_postponed = self._exceeds_batch(matched)
-        slow: list[Watcher] = []
-        served = 0
+        factory = EventFactory(self._store, self.encoded_limit_bytes, STEP_COUNT, _NOTIFY_PREFETCHES)
+        is_postponed = self._should_postpone(matched)
+        slow_watchers: list[Watcher] = []
+        delivery_work = 0
         for group in matched.changes:
             # A copy, because watchers may come and go between steps.
             members = list(group.members)
             if is_stored:
                 first = matched.changes[group][0]
                 first.previous = self._store.index.previous(first.key, first.packed)
-            batches = matched.batches(group, events)
+            batches = matched.batches(group, factory)
             first_revision = matched.changes[group][0].main
             batch: EventBatch | None = None
             options = batch_start = weight = -1
             for watcher in members:
-                served += 1
-                if served >= STEP_COUNT:
-                    served = 0
+                delivery_work += 1
+                if delivery_work >= STEP_COUNT:
+                    delivery_work = 0
                     yield None
                 start = max(watcher.next_revision, first_revision)
                 if start > revision:
@@ -314,19 +319,19 @@ class WatchHub:
                 if watcher.options != options or start != batch_start:
                     options, batch_start = watcher.options, start
                     batch = yield from batches.for_watcher(watcher, start)
-                    served += 0 if batch is None else len(batch)
-                    weight = 0 if batch is None else batch.size_bytes // _SERVED_BYTES
+                    delivery_work += 0 if batch is None else len(batch)
+                    weight = 0 if batch is None else batch.size_bytes // _BYTES_PER_WATCHER
                 if batch is None or watcher.state != SYNCED:
                     continue
                 if not (is_postponed and watcher.spec.reads_disk):
                     if watcher.sink.deliver(watcher, revision, batch):
                         self.delivered_events += len(batch)
-                        served += weight
+                        delivery_work += weight
                         continue
                     self._keep_pending(watcher, revision, batch, revision + 1)
                 watcher.next_revision = start
-                slow.append(watcher)
-        for number, watcher in enumerate(slow, 1):
+                slow_watchers.append(watcher)
+        for number, watcher in enumerate(slow_watchers, 1):
             if number % STEP_COUNT == 0:
                 yield None
             if watcher.state != SYNCED:
@@ -337,13 +342,13 @@ class WatchHub:
             self._notify_behind()
         self._is_notifying = False
 
-    def _exceeds_batch(self, matched: MatchedChanges) -> bool:
+    def _should_postpone(self, matched: MatchedChanges) -> bool:
         """Count these changes toward ``BATCH_MESSAGES``.  Return whether to leave them to ``catch_up``."""
         is_full, watchers = self._is_batch_full(), 0
         for group, changes in matched.changes.items():
             watchers += len(group.members)
             revisions = min(len(changes), changes[-1].main - changes[0].main)
-            self._batch_messages += len(group.members) * (1 + revisions // _MESSAGE_REVISIONS)
+            self._batch_messages += len(group.members) * (1 + revisions // _REVISIONS_PER_MESSAGE)
         return is_full and watchers >= MANY_WATCHERS
 
     def _is_batch_full(self) -> bool:
@@ -364,11 +369,11 @@ class WatchHub:
         self.catch_up_step = None
         if self._store.is_unloaded:
             return False
-        full: set[Sink] = set()
+        full_sinks: set[Sink] = set()
         for watcher in list(self._blocked):
             # One client may have 100,000 watches, so don't ask its sink again for each of them.
-            if watcher.sink not in full and not self._retry_pending(watcher):
-                full.add(watcher.sink)
+            if watcher.sink not in full_sinks and not self._retry_pending(watcher):
+                full_sinks.add(watcher.sink)
         compacted = self._store.compact_revision
         last = self.revision
         unreadable = [w for w in self._unsynced if not compacted <= w.next_revision <= last]
@@ -379,12 +384,12 @@ class WatchHub:
                 self._set_synced(watcher)  # it waits for a future revision
         if len(unreadable) > STEP_COUNT:
             return True  # after a snapshot, there may be 100,000
-        if self._slice_compacted != self._store.compact_revision:
+        if self._slice_compact_revision != self._store.compact_revision:
             # What the slice has read so far may refer to versions that are no longer there.
             self._slice = None
         if self._unsynced and self._slice is None:
             self._slice = self._serve_slice(max_revisions)
-            self._slice_compacted = self._store.compact_revision
+            self._slice_compact_revision = self._store.compact_revision
         if self._slice is not None:
             try:
                 self.catch_up_step = next(self._slice)
@@ -454,18 +459,18 @@ class WatchHub:
         first = next(iter(self._unsynced))
         start = first.next_revision
         client = first.spec.client
-        served = list(islice((w for w in self._unsynced if w.next_revision >= start), CATCH_UP_WATCHERS))
+        watchers = list(islice((w for w in self._unsynced if w.next_revision >= start), CATCH_UP_WATCHERS))
         index: WatcherIndex[Watcher] = WatcherIndex()
-        for watcher in served:
+        for watcher in watchers:
             index.add(watcher)
         matched = MatchedChanges()
-        with_previous = any(watcher.spec.prev_kv for watcher in served)
+        with_previous = any(watcher.spec.prev_kv for watcher in watchers)
         end = yield from self._read_slice(start, max_revisions, index, matched, with_previous)
-        events = EventFactory(self._store, self.encoded_limit_bytes, STEP_COUNT, sys.maxsize)
-        batches = {group: matched.batches(group, events) for group in matched.changes}
+        factory = EventFactory(self._store, self.encoded_limit_bytes, STEP_COUNT, sys.maxsize)
+        batches = {group: matched.batches(group, factory) for group in matched.changes}
         groups = {watcher: group for group in batches for watcher in group.members}
         work = 0
-        for watcher in served:
+        for watcher in watchers:
             if work >= STEP_COUNT:
                 work = 0
                 yield None
@@ -490,9 +495,9 @@ class WatchHub:
 
     def _requeue_client(self, client: bytes) -> None:
         """Move a client's watchers to the end of the queue, so that clients take turns."""
-        own = [watcher for watcher in self._unsynced if watcher.spec.client == client]
-        if len(own) < len(self._unsynced):
-            for watcher in own:
+        client_watchers = [watcher for watcher in self._unsynced if watcher.spec.client == client]
+        if len(client_watchers) < len(self._unsynced):
+            for watcher in client_watchers:
                 del self._unsynced[watcher]
                 self._unsynced[watcher] = None
 

@@ -1,4 +1,9 @@
-"""Turns changes into batches of events, once for all watchers with the same keys and options."""
+"""Turns changes into batches of events, once for all watchers with the same keys and options.
+
+A large batch is built in short *steps*, between which the event loop runs.  If it would need too much memory
+or too many disk reads, its events stay on disk, and it lists only their packed revisions (main and
+sub-revision in one integer).  A *previous pair* is an event's ``prev_kv``.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +23,12 @@ __all__ = ["EventFactory", "MatchedChanges"]
 
 #: In the work of one step, this many bytes of previous pairs count as one more event.  If only events
 #: counted, a step with 30 deleted values of 1 MB would take 0.15 s.
-PREVIOUS_BYTES: Final = 1000
-#: Like ``PREVIOUS_BYTES``, for the new pairs.  They cost less, because they are in memory already.
-RECORD_BYTES: Final = 4000
+PREVIOUS_BYTES_PER_EVENT: Final = 1000
+#: Like ``PREVIOUS_BYTES_PER_EVENT``, for the new pairs.  They cost less, because they are in memory already.
+RECORD_BYTES_PER_EVENT: Final = 4000
 #: The parts of a batch above this size are concatenated in another thread.  That takes up to 3 ms per MB, and
 #: releases the GIL.
-JOINED_BYTES: Final = 4 * 2**20
+THREADED_JOIN_BYTES: Final = 4 * 2**20
 
 
 class EventFactory:
@@ -66,7 +71,7 @@ class EventFactory:
         yield from self.timer.pause(self.store.prefetch(filter(None, map(self.previous_of, changes))))
 
     def previous_of(self, change: Change) -> int:
-        """Return the packed revision of the pair that watchers get as the previous one, or 0."""
+        """Return the packed revision of the pair that watchers get as ``prev_kv``, or 0."""
         previous = change.previous
         if previous >> MAIN_SHIFT == change.main:
             # The same transaction has put the key more than once.  Watchers get the pair of the previous
@@ -104,26 +109,26 @@ class MatchedChanges:
 class GroupBatches:
     """Batches of one group's changes, one for each combination of options that its watchers use."""
 
-    __slots__ = ("_cache", "_changes", "_events", "_stop")
+    __slots__ = ("_cache", "_changes", "_factory", "_stop")
 
     def __init__(self, events: EventFactory, changes: list[Change], stop: int) -> None:
-        self._events = events
+        self._factory = events
         self._stop = stop
         self._changes = changes
         self._cache: dict[tuple[int, int], EventBatch | None] = {}
 
     def for_watcher(self, watcher: Watcher, from_revision: int = 0) -> Steps[EventBatch | None]:
         """Return the watcher's batch, starting at a revision; None if it has no events."""
-        options = (watcher.options, max(self._changes[0].main, from_revision))
-        if options in self._cache:
-            return self._cache[options]
+        cache_key = (watcher.options, max(self._changes[0].main, from_revision))
+        if cache_key in self._cache:
+            return self._cache[cache_key]
         spec = watcher.spec
         parts: list[EventBatch] = []
         events: list[Event] = []
         work = 0
         # Estimate the events that are still on disk.  Successive packed revisions differ by 2.
         stored_bytes = (self._stop - self._changes[-1].packed) // 2 * EVENT_BYTES if self._stop else 0
-        factory = self._events
+        factory = self._factory
         for changes in self._slices(watcher):
             if not isinstance(changes, list):
                 yield from factory.timer.pause(changes)
@@ -139,7 +144,7 @@ class GroupBatches:
                     events = []
                     yield from factory.timer.pause()
                 work += 1
-                if not self._is_for(watcher, change, from_revision):
+                if not self._matches(watcher, change, from_revision):
                     continue
                 event: Event | None = None
                 if not spec.reads_disk or factory.room_bytes >= stored_bytes:
@@ -148,19 +153,21 @@ class GroupBatches:
                         yield from factory.prefetch(changes[at : at + PREFETCH_RECORDS])
                         event = factory.event_for(change, spec.prev_kv, may_wait=True)
                 if event is None:
-                    stored = yield from self._on_disk(watcher, from_revision)
-                    self._cache[options] = stored
+                    stored = yield from self._on_disk_batch(watcher, from_revision)
+                    self._cache[cache_key] = stored
                     return stored
                 events.append(event)
                 previous_bytes = len(event.previous or b"")
-                work += previous_bytes // PREVIOUS_BYTES + len(change.record) // RECORD_BYTES
+                work += (
+                    previous_bytes // PREVIOUS_BYTES_PER_EVENT + len(change.record) // RECORD_BYTES_PER_EVENT
+                )
                 factory.room_bytes -= previous_bytes + len(change.record) + EVENT_BYTES
         batch = EventBatch(events, spec.prev_kv) if events else None
         if parts:
             batch = joined(parts if batch is None else [*parts, batch])
-            if batch.size_bytes > JOINED_BYTES:
+            if batch.size_bytes > THREADED_JOIN_BYTES:
                 yield partial(getattr, batch, "encoded")
-        self._cache[options] = batch
+        self._cache[cache_key] = batch
         return batch
 
     def _slices(self, watcher: Watcher) -> Iterator[list[Change] | Prefetch]:
@@ -168,7 +175,7 @@ class GroupBatches:
         yield self._changes
         if not self._stop:
             return
-        store = self._events.store
+        store = self._factory.store
         start = self._changes[-1].packed + 1
         changes: list[Change] = []
         size_bytes = 0
@@ -183,7 +190,7 @@ class GroupBatches:
                 changes, size_bytes = [], 0
         yield changes
 
-    def _is_for(self, watcher: Watcher, change: Change, from_revision: int) -> bool:
+    def _matches(self, watcher: Watcher, change: Change, from_revision: int) -> bool:
         is_filtered = watcher.spec.no_delete if change.is_deletion else watcher.spec.no_put
         return (
             change.main >= from_revision
@@ -191,7 +198,7 @@ class GroupBatches:
             and (not self._stop or watcher.covers(change.key))
         )
 
-    def _on_disk(self, watcher: Watcher, from_revision: int) -> Steps[EventBatch]:
+    def _on_disk_batch(self, watcher: Watcher, from_revision: int) -> Steps[EventBatch]:
         versions = EventList()
         count = 0
         for changes in self._slices(watcher):
@@ -200,9 +207,9 @@ class GroupBatches:
                 continue
             for change in changes:
                 count += 1
-                if count % self._events.step_count == 0:
+                if count % self._factory.step_count == 0:
                     yield None
-                if self._is_for(watcher, change, from_revision):
-                    previous = self._events.previous_of(change) if watcher.spec.prev_kv else 0
+                if self._matches(watcher, change, from_revision):
+                    previous = self._factory.previous_of(change) if watcher.spec.prev_kv else 0
                     versions.add(change.packed, previous)
         return on_disk(versions)

@@ -4,6 +4,8 @@ Watchers of the same key or range form a *group*.  Groups of single keys are in 
 ranges are prefixes, and are in a dictionary too: a lookup tries the key's own prefixes, of each length that
 is in use.  The few other ranges are in blocks, sorted by start.  Each block knows the greatest end in it, so
 that a lookup can skip blocks that end before the key.
+
+The *hub* is ``mvcc.watch.WatchHub``, which delivers the events.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -54,7 +56,7 @@ class Sink(Protocol):
         If a sink has no room for one watcher, the hub assumes that it has none for its other watchers.
 
         ``revision`` is for the response's header: the last of the revisions that a synced watcher gets
-        together, or the current revision for one that catches up.
+        together, or the current revision for a watcher that catches up.
         """
 
     def compacted(self, watcher: "Watcher", compact_revision: int) -> None:
@@ -118,16 +120,24 @@ class Group(Generic[W]):
 class WatcherIndex(Generic[W]):
     """A set of watchers that can be searched by key."""
 
-    __slots__ = ("_by_key", "_by_prefix", "_counts", "_groups", "_lengths", "_others", "_size")
+    __slots__ = (
+        "_by_key",
+        "_by_prefix",
+        "_count_by_length",
+        "_groups",
+        "_other_ranges",
+        "_prefix_lengths",
+        "_size",
+    )
 
     def __init__(self) -> None:
         self._groups: dict[tuple[bytes, bytes], Group[W]] = {}
         self._by_key: dict[bytes, Group[W]] = {}
         self._by_prefix: dict[bytes, Group[W]] = {}
         #: The lengths of these prefixes, ascending, and how many prefixes have each.
-        self._lengths: list[int] = []
-        self._counts: dict[int, int] = {}
-        self._others: _Blocks[W] = _Blocks()
+        self._prefix_lengths: list[int] = []
+        self._count_by_length: dict[int, int] = {}
+        self._other_ranges: _Blocks[W] = _Blocks()
         self._size = 0
 
     def __len__(self) -> int:
@@ -177,14 +187,14 @@ class WatcherIndex(Generic[W]):
         by_prefix = self._by_prefix
         if by_prefix:
             size = len(key)
-            for length in self._lengths:
+            for length in self._prefix_lengths:
                 if length > size:
                     break
                 group = by_prefix.get(key[:length])
                 if group is not None:
                     found.append(group)
-        if self._others:
-            found.extend(self._others.containing(key))
+        if self._other_ranges:
+            found.extend(self._other_ranges.containing(key))
         return found
 
     def wants_previous(self, key: bytes) -> bool:
@@ -197,11 +207,11 @@ class WatcherIndex(Generic[W]):
             self._by_key[start] = group
         elif _is_prefix(start, range_end):
             self._by_prefix[start] = group
-            if len(start) not in self._counts:
-                insort(self._lengths, len(start))
-            self._counts[len(start)] = self._counts.get(len(start), 0) + 1
+            if len(start) not in self._count_by_length:
+                insort(self._prefix_lengths, len(start))
+            self._count_by_length[len(start)] = self._count_by_length.get(len(start), 0) + 1
         else:
-            self._others.add(group)
+            self._other_ranges.add(group)
 
     def _remove_group(self, group: Group[W]) -> None:
         start, range_end = group.start, group.range_end
@@ -209,12 +219,12 @@ class WatcherIndex(Generic[W]):
             del self._by_key[start]
         elif _is_prefix(start, range_end):
             del self._by_prefix[start]
-            self._counts[len(start)] -= 1
-            if not self._counts[len(start)]:
-                del self._counts[len(start)]
-                self._lengths.remove(len(start))
+            self._count_by_length[len(start)] -= 1
+            if not self._count_by_length[len(start)]:
+                del self._count_by_length[len(start)]
+                self._prefix_lengths.remove(len(start))
         else:
-            self._others.discard(group)
+            self._other_ranges.discard(group)
 
 
 def _is_prefix(start: bytes, range_end: bytes) -> bool:
@@ -239,12 +249,12 @@ class _Block(Generic[W]):
 class _Blocks(Generic[W]):
     """Ranges sorted by start, in blocks of at most ``2 * _BLOCK_RANGES``."""
 
-    __slots__ = ("_blocks", "_firsts")
+    __slots__ = ("_blocks", "_first_starts")
 
     def __init__(self) -> None:
         self._blocks: list[_Block[W]] = []
         #: The first start of each block.
-        self._firsts: list[bytes] = []
+        self._first_starts: list[bytes] = []
 
     def __len__(self) -> int:
         return len(self._blocks)
@@ -252,9 +262,9 @@ class _Blocks(Generic[W]):
     def add(self, group: Group[W]) -> None:
         if not self._blocks:
             self._blocks.append(_Block([group.start], [group]))
-            self._firsts.append(group.start)
+            self._first_starts.append(group.start)
             return
-        block_at = max(0, bisect_right(self._firsts, group.start) - 1)
+        block_at = max(0, bisect_right(self._first_starts, group.start) - 1)
         block = self._blocks[block_at]
         position = bisect_right(block.starts, group.start)
         block.starts.insert(position, group.start)
@@ -265,12 +275,12 @@ class _Blocks(Generic[W]):
                 _Block(block.starts[:_BLOCK_RANGES], block.groups[:_BLOCK_RANGES]),
                 _Block(block.starts[_BLOCK_RANGES:], block.groups[_BLOCK_RANGES:]),
             ]
-        self._firsts = [other.starts[0] for other in self._blocks]
+        self._first_starts = [other.starts[0] for other in self._blocks]
 
     def discard(self, group: Group[W]) -> None:
         # Also search earlier blocks, because equal starts may be in several blocks.
-        first = max(0, bisect_left(self._firsts, group.start) - 1)
-        for block_at in range(first, bisect_right(self._firsts, group.start)):
+        first = max(0, bisect_left(self._first_starts, group.start) - 1)
+        for block_at in range(first, bisect_right(self._first_starts, group.start)):
             block = self._blocks[block_at]
             if group in block.groups:
                 position = block.groups.index(group)
@@ -279,12 +289,12 @@ class _Blocks(Generic[W]):
                 block.update_max_end()
                 if not block.groups:
                     del self._blocks[block_at]
-                self._firsts = [other.starts[0] for other in self._blocks]
+                self._first_starts = [other.starts[0] for other in self._blocks]
                 return
 
     def containing(self, key: bytes) -> Iterable[Group[W]]:
         """Yield the groups whose range contains ``key``."""
-        for block in self._blocks[: bisect_right(self._firsts, key)]:
+        for block in self._blocks[: bisect_right(self._first_starts, key)]:
             if block.max_end is not None and block.max_end <= key:
                 continue
             for group in block.groups[: bisect_right(block.starts, key)]:

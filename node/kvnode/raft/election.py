@@ -64,7 +64,7 @@ def _request_votes(state: RaftState, *, is_pre_vote: bool, is_transfer: bool) ->
 
     A real vote request is sent after this member's term, vote and whole log are durable.  If it was sent
     earlier and the member crashed, the member could campaign in the same term again with a shorter log, and
-    count a vote that was given for the longer one.
+    count a vote that was given for the longer log.
     """
     log = state.log
     out = state.messages if is_pre_vote else state.messages_after_persist
@@ -99,7 +99,7 @@ def campaign_soon(state: RaftState) -> None:
 
 
 def set_fitness(state: RaftState, *, is_fit: bool) -> None:
-    """Set whether this member may lead.  An unfit leader looks for a successor at its next tick.
+    """Set whether this member may lead.  If not, a leader looks for a successor at its next tick.
 
     Safety doesn't depend on when an election begins or who campaigns (Raft paper 5.6).
     """
@@ -145,8 +145,8 @@ def answer_vote_request(state: RaftState, request: RequestVote) -> None:
     granted = _may_vote_for(state, request) and state.log.is_up_to_date(request.last_index, request.last_term)
     if request.is_pre_vote:
         # A pre-vote doesn't have to be durable, so the response is sent at once.  If granted, it has the
-        # requested term, because this member's own may be lower, and the candidate ignores responses of lower
-        # terms.
+        # requested term, because this member's term may be lower, and the candidate ignores responses of
+        # lower terms.
         term = request.term if granted else state.term
         state.messages.append(
             RequestVoteResponse(state.member_id, request.from_id, term, granted, is_pre_vote=True)

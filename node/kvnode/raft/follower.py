@@ -25,7 +25,7 @@ __all__ = ["await_commits", "handle_append", "handle_heartbeat", "handle_snapsho
 def step(state: RaftState, message: Message) -> None:
     """Handle a message of this term as a follower."""
     if isinstance(message, AppendEntries):
-        _heard_leader(state, message)
+        _record_leader_contact(state, message)
         handle_append(state, message)
     elif isinstance(message, Heartbeat):
         if message.leader_commit > state.log.last_index:
@@ -35,10 +35,10 @@ def step(state: RaftState, message: Message) -> None:
                 f" log ends at {state.log.last_index}. The disk has lost writes or is an old copy, so this"
                 " member asks for the entries again. A leader of 0.4.0 or earlier must be restarted for that"
             )
-        _heard_leader(state, message)
+        _record_leader_contact(state, message)
         handle_heartbeat(state, message)
     elif isinstance(message, InstallSnapshot):
-        _heard_leader(state, message)
+        _record_leader_contact(state, message)
         handle_snapshot(state, message)
     elif isinstance(message, TimeoutNow):
         election.campaign(state, is_transfer=True)
@@ -46,7 +46,7 @@ def step(state: RaftState, message: Message) -> None:
         _forward(state, message)
 
 
-def _heard_leader(state: RaftState, message: AppendEntries | Heartbeat | InstallSnapshot) -> None:
+def _record_leader_contact(state: RaftState, message: AppendEntries | Heartbeat | InstallSnapshot) -> None:
     state.election_elapsed_ticks = 0
     if state.leader_id != message.from_id:
         state.become_follower(state.term, message.from_id)
@@ -77,6 +77,7 @@ def handle_append(state: RaftState, message: AppendEntries) -> None:
         entries = entries[log.commit_index - prev_index :]
         prev_index = log.commit_index
         if not entries:
+            # A notice carries only a new commit index, and needs no acknowledgement.
             if not message.is_notice:
                 _accept(state, message, prev_index)
             return
@@ -98,10 +99,10 @@ def _accept(state: RaftState, message: AppendEntries, index: Index) -> None:
     answer = AppendEntriesResponse(state.member_id, message.from_id, state.term, index, False, 0, 0)
     waiting = state.messages_after_persist
     if waiting:
-        former = waiting[-1]
+        previous = waiting[-1]
         # The first three fields are sender, receiver and term.
-        if isinstance(former, AppendEntriesResponse) and former[:3] == answer[:3]:
-            waiting[-1] = max(former, answer)
+        if isinstance(previous, AppendEntriesResponse) and previous[:3] == answer[:3]:
+            waiting[-1] = max(previous, answer)
             return
     waiting.append(answer)
 
@@ -128,7 +129,7 @@ def handle_heartbeat(state: RaftState, message: Heartbeat) -> None:
         # Don't commit yet: our entries may be a former leader's, if the disk has lost the write that replaced
         # them.
         _ask_for_probe(state, message.from_id)
-    _confirm(state, message.from_id, message.context)
+    _send_heartbeat_response(state, message.from_id, message.context)
 
 
 def _ask_for_probe(state: RaftState, leader_id: MemberId) -> None:
@@ -145,10 +146,10 @@ def await_commits(state: RaftState, *, on: bool) -> None:
     if on != state.awaits_commits:
         state.awaits_commits = on
         if on and state.role is Role.FOLLOWER and state.leader_id != NO_MEMBER:
-            _confirm(state, state.leader_id, b"")
+            _send_heartbeat_response(state, state.leader_id, b"")
 
 
-def _confirm(state: RaftState, leader_id: MemberId, context: bytes) -> None:
+def _send_heartbeat_response(state: RaftState, leader_id: MemberId, context: bytes) -> None:
     state.messages.append(
         HeartbeatResponse(state.member_id, leader_id, state.term, context, state.awaits_commits)
     )

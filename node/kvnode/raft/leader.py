@@ -116,13 +116,13 @@ def _handle_heartbeat_response(state: RaftState, message: HeartbeatResponse) -> 
         progress.awaits_commits = message.awaits_commits
         state.dirty = True
     if progress.check_loss:
-        _check_loss(state, message.from_id, progress)
+        _check_lost_append(state, message.from_id, progress)
     if message.context:
         read_index.confirm(state, message.from_id, message.context)
         membership.maybe_leave(state)
 
 
-def _check_loss(state: RaftState, from_id: MemberId, progress: Progress) -> None:
+def _check_lost_append(state: RaftState, from_id: MemberId, progress: Progress) -> None:
     """Check once per heartbeat whether an append was lost, because a lost append gets no response."""
     progress.check_loss = False
     if progress.state is ProgressState.PROBE:
@@ -167,8 +167,8 @@ def persisted(state: RaftState) -> None:
     """Count the leader's own copy of the entries, which is durable only now (Raft thesis 10.2.1)."""
     if state.pending_conf_index:
         state.dirty = True  # a withheld commit index may now be sent
-    own = state.tracker.progress.get(state.member_id)
-    if own is not None and own.advance(state.log.stable_index):
+    own_progress = state.tracker.progress.get(state.member_id)
+    if own_progress is not None and own_progress.advance(state.log.stable_index):
         maybe_commit(state)
 
 
@@ -273,13 +273,13 @@ def _look_for_successor(state: RaftState) -> None:
         state.handover_pause_ticks -= 1
         return
     voters = state.tracker.conf_state.voters
-    heard = [
+    active_voters = [
         (progress.match_index, member_id)
         for member_id, progress in state.tracker.peers
         if not progress.is_learner and progress.recent_active
     ]
-    if len(heard) >= majority(len(voters)):
-        transfer_leadership(state, max(heard)[1])
+    if len(active_voters) >= majority(len(voters)):
+        transfer_leadership(state, max(active_voters)[1])
 
 
 def abort_transfer(state: RaftState) -> None:

@@ -19,17 +19,17 @@ from kvnode.raft.types import Entry, EntryKind, Index, SnapshotMetadata, Term
 
 __all__ = ["Log"]
 
-_NOTHING: tuple[Entry, ...] = ()
+_NO_ENTRIES: tuple[Entry, ...] = ()
 
 
 class Log:
     """Reads cover storage and window.  New entries are in the window until the shell has persisted them."""
 
     __slots__ = (
-        "_anchor_term",
-        "_slice",
+        "_cached_slice",
         "_slice_key",
         "_storage",
+        "_term_before_window",
         "_window",
         "_window_first",
         "applied_index",
@@ -52,12 +52,12 @@ class Log:
             RaftInvariantError: the state machine lacks entries that are compacted, or the log lacks entries
                 that were applied or committed.
         """
-        before = storage.first_index() - 1
+        compacted_index = storage.first_index() - 1
         last = storage.last_index()
-        applied = before if applied_index is None else applied_index
-        if not before <= applied <= last:
+        applied = compacted_index if applied_index is None else applied_index
+        if not compacted_index <= applied <= last:
             raise RaftInvariantError(
-                f"applied up to {applied}, but the log reaches from {before + 1} to {last}"
+                f"applied up to {applied}, but the log reaches from {compacted_index + 1} to {last}"
             )
         if commit_index > last:
             raise RaftInvariantError(
@@ -66,12 +66,12 @@ class Log:
         self._storage = storage
         self._window: list[Entry] = []
         self._window_first = last + 1
-        self._anchor_term = storage.term(last)
+        self._term_before_window = storage.term(last)
         """The term of the entry before the window, so that getting a prev_term doesn't read storage."""
         self._slice_key = (0, 0, 0)
-        self._slice = (_NOTHING, 0)
+        self._cached_slice = (_NO_ENTRIES, 0)
         self.last_index = last
-        self.last_term = self._anchor_term
+        self.last_term = self._term_before_window
         self.stable_index = last
         """The last entry that is durable on this member."""
         self.issued_index = last
@@ -114,7 +114,7 @@ class Log:
                 raise UnavailableError(index, last_index=self.last_index)
             return self._window[offset].term
         if offset == -1:
-            return self._anchor_term
+            return self._term_before_window
         if self.pending_snapshot is not None:
             raise CompactedError(index, first_index=self.first_index)
         return self._storage.term(index)
@@ -143,7 +143,7 @@ class Log:
         """
         key = (lo, hi, max_bytes)
         if key == self._slice_key:
-            return self._slice
+            return self._cached_slice
         found: list[Entry]
         if lo >= self._window_first:
             found = self._window[lo - self._window_first : hi + 1 - self._window_first]
@@ -153,9 +153,9 @@ class Log:
             found = self._storage.entries(lo, min(hi + 1, self._window_first), max_bytes)
             if lo + len(found) == self._window_first <= hi:
                 found = found + self._window[: hi + 1 - self._window_first]
-        self._slice = _limited(found, max_bytes)
+        self._cached_slice = _limit_size(found, max_bytes)
         self._slice_key = key
-        return self._slice
+        return self._cached_slice
 
     def snapshot(self) -> SnapshotMetadata:
         """Return the metadata of the snapshot that could be sent to a member now."""
@@ -189,7 +189,7 @@ class Log:
         self.last_term = last.term
 
     def merge(self, prev_index: Index, entries: Sequence[Entry]) -> tuple[Index, Index] | None:
-        """Add those of the leader's ``entries`` that are new.  Up to ``prev_index`` the logs already match.
+        """Add the leader's ``entries`` that this log lacks.  Up to ``prev_index`` the logs already match.
 
         Returns:
             The first and last index of the entries dropped because they conflict with the leader's, or None.
@@ -220,7 +220,7 @@ class Log:
         if from_index <= self.commit_index:
             raise RaftInvariantError(f"entry {from_index} conflicts, but {self.commit_index} is committed")
         if from_index < self._window_first:
-            self._anchor_term = self.term(from_index - 1)
+            self._term_before_window = self.term(from_index - 1)
             self._window_first = from_index
         del self._window[from_index - self._window_first :]
         self.stable_index = min(self.stable_index, from_index - 1)
@@ -246,7 +246,7 @@ class Log:
         """Replace the log with a snapshot, which becomes durable with the next Persist."""
         self._window = []
         self._window_first = metadata.index + 1
-        self._anchor_term = metadata.term
+        self._term_before_window = metadata.term
         self._slice_key = (0, 0, 0)
         self.last_index = self.stable_index = self.issued_index = metadata.index
         self.last_term = metadata.term
@@ -264,7 +264,7 @@ class Log:
             snapshot = self.pending_snapshot
             self.snapshot_issued = True
         if self.issued_index == self.last_index:
-            return _NOTHING, snapshot
+            return _NO_ENTRIES, snapshot
         entries = tuple(self._window[self.issued_index + 1 - self._window_first :])
         self.issued_index = self.last_index
         return entries, snapshot
@@ -288,21 +288,21 @@ class Log:
 
     def has_committed(self) -> bool:
         """Return whether ``take_committed`` may return anything."""
-        return self._takeable_index() > self.applying_index and self.pending_snapshot is None
+        return self._max_appliable_index() > self.applying_index and self.pending_snapshot is None
 
-    def _takeable_index(self) -> Index:
+    def _max_appliable_index(self) -> Index:
         index = min(self.commit_index, self.stable_index)
         return min(index, self.conf_barrier - 1) if self.conf_barrier else index
 
     def take_committed(self, max_bytes: int) -> tuple[tuple[Entry, ...], int]:
         """Return the next entries to apply and the size of their data, and mark them as returned."""
         if not self.has_committed():
-            return _NOTHING, 0
-        entries, size_bytes = self.slice(self.applying_index + 1, self._takeable_index(), max_bytes)
+            return _NO_ENTRIES, 0
+        entries, size_bytes = self.slice(self.applying_index + 1, self._max_appliable_index(), max_bytes)
         if entries[-1].index > self.durable_commit:
             entries = self._before_barrier(entries)
             if not entries:
-                return _NOTHING, 0
+                return _NO_ENTRIES, 0
         self.applying_index = entries[-1].index
         self._trim()
         return entries, size_bytes
@@ -332,12 +332,12 @@ class Log:
         """Drop entries from the window that are durable and were returned for applying."""
         count = min(self.stable_index, self.applying_index) + 1 - self._window_first
         if count > 0:
-            self._anchor_term = self._window[count - 1].term
+            self._term_before_window = self._window[count - 1].term
             del self._window[:count]
             self._window_first += count
 
 
-def _limited(entries: Sequence[Entry], max_bytes: int) -> tuple[tuple[Entry, ...], int]:
+def _limit_size(entries: Sequence[Entry], max_bytes: int) -> tuple[tuple[Entry, ...], int]:
     total = 0
     for count, entry in enumerate(entries):
         size_bytes = len(entry.data)

@@ -3,8 +3,8 @@
 A message costs its receiver a turn of the event loop, however small it is: wake up, read the socket, run the
 core, write the log, answer.  On a machine with few cores, these turns take time from the clients' requests.
 With many clients that doesn't matter, because each message carries many entries.  With few clients, each
-entry has messages of its own, and nobody waits for most of them.  So the leader delays those.  On two cores
-that saves a quarter of the CPU of a write.
+entry needs separate messages, and no client waits for most of them.  So the leader delays these messages.  On
+two cores that saves a quarter of the CPU of a write.
 
 What is delayed:
 
@@ -15,8 +15,9 @@ What is delayed:
   others get several entries in one message.
 - **Rounds of reads** (``delay_reads``), the heartbeats that confirm a batch of ReadIndex requests.  Only a
   quorum has to confirm that this member still leads.
-- **Entries for learners and readers** (``batch_learners``).  No commit needs them.  They get entries once
-  these are committed, which saves the notice, and at most every ``BATCH_S``.  Their watches wait that long.
+- **Entries for learners** (``batch_learners``), including *readers*, which serve clients but never vote.  No
+  commit needs a learner.  Learners get entries only after the commit, which saves the notice, and at most
+  every ``BATCH_S``.  Their watches wait that long.
 
 What is never delayed:
 
@@ -56,7 +57,7 @@ MAX_QUORUM_ONLY_ENTRIES: Final = 2
 QUORUM_WAIT_S: Final = 0.004
 QUORUM_PAUSE_S: Final = 0.2
 #: How often an entry goes to all members at once, to find the fastest.
-QUORUM_CHOICE_S: Final = 0.25
+ASK_ALL_INTERVAL_S: Final = 0.25
 #: Time between two batches for learners.  So however many puts there are, a reader whose clients only watch
 #: costs the leader 200 messages per second, and as many responses.
 BATCH_S: Final = 0.005
@@ -68,13 +69,13 @@ class Pacer:
     __slots__ = (
         "_all_asked_s",
         "_ask_all_until_s",
+        "_back_to_back_count",
         "_batch_due_s",
         "_commit_index",
-        "_committed_s",
-        "_followed_count",
+        "_last_commit_s",
         "_last_index",
-        "_round",
-        "_round_s",
+        "_read_round",
+        "_read_round_seen_s",
         "_state",
     )
 
@@ -82,12 +83,12 @@ class Pacer:
         self._state = state
         self._last_index: Index = 0
         self._commit_index: Index = 0
-        self._committed_s = 0.0
+        self._last_commit_s = 0.0
         #: Number of commits in a row that were followed by entries within NOTICE_WAIT_S.
-        self._followed_count = 0
+        self._back_to_back_count = 0
         #: The delayed round of reads that was seen last, and when it was first seen.
-        self._round = 0
-        self._round_s = 0.0
+        self._read_round = 0
+        self._read_round_seen_s = 0.0
         #: Until this time, entries and reads go to all members.
         self._ask_all_until_s = 0.0
         #: When an entry last went to all members.
@@ -95,7 +96,7 @@ class Pacer:
         #: From this time on, the learners may get their next batch.
         self._batch_due_s = 0.0
 
-    # --- when
+    # --- when to delay
 
     def begin_turn(self, now_s: float) -> None:
         """As leader: decide what to delay.  Call it after a turn's requests and before ``RawNode.ready``."""
@@ -114,15 +115,17 @@ class Pacer:
     def _plan_entries(self, now_s: float) -> None:
         """Decide whether to delay the new entries, and the notice once they are committed."""
         last_index, self._last_index = self._last_index, self._state.log.last_index
-        self._followed_count = self._followed_count + 1 if now_s - self._committed_s <= NOTICE_WAIT_S else 0
-        is_followed = self._followed_count >= FOLLOWED_COUNT
-        self.delay_notices(on=is_followed)
+        self._back_to_back_count = (
+            self._back_to_back_count + 1 if now_s - self._last_commit_s <= NOTICE_WAIT_S else 0
+        )
+        is_back_to_back = self._back_to_back_count >= FOLLOWED_COUNT
+        self.delay_notices(on=is_back_to_back)
         delays = (
-            is_followed
+            is_back_to_back
             and last_index <= self._commit_index
             and self._last_index - last_index <= MAX_QUORUM_ONLY_ENTRIES
             and now_s >= self._ask_all_until_s
-            and now_s - self._all_asked_s < QUORUM_CHOICE_S
+            and now_s - self._all_asked_s < ASK_ALL_INTERVAL_S
         )
         if not delays:
             self._all_asked_s = now_s
@@ -133,7 +136,7 @@ class Pacer:
         commit_index = self._state.log.commit_index
         if commit_index > self._commit_index:
             self._commit_index = commit_index
-            self._committed_s = now_s
+            self._last_commit_s = now_s
 
     @property
     def is_delaying(self) -> bool:
@@ -147,22 +150,22 @@ class Pacer:
         is_due = state.has_delayed_batch and now_s >= self._batch_due_s  # ``begin_turn`` then allows it
         if state.has_delayed:
             is_committed = state.log.commit_index >= state.log.last_index
-            if now_s - self._committed_s > (NOTICE_WAIT_S if is_committed else QUORUM_WAIT_S):
+            if now_s - self._last_commit_s > (NOTICE_WAIT_S if is_committed else QUORUM_WAIT_S):
                 if not is_committed:
                     self._ask_all_until_s = now_s + QUORUM_PAUSE_S
                 self.delay_notices(on=False)
                 self.delay_entries(on=False)
                 is_due = True
-        if self.delayed_round != self._round:
-            self._round = self.delayed_round
-            self._round_s = now_s
-        elif self._round and now_s - self._round_s > QUORUM_WAIT_S:
+        if self.delayed_round != self._read_round:
+            self._read_round = self.delayed_round
+            self._read_round_seen_s = now_s
+        elif self._read_round and now_s - self._read_round_seen_s > QUORUM_WAIT_S:
             self._ask_all_until_s = now_s + QUORUM_PAUSE_S
             self.delay_reads(on=False)
             is_due = True
         return is_due
 
-    # --- what
+    # --- what to delay
 
     def delay_notices(self, *, on: bool) -> None:
         """Set whether the notice of a new commit index may wait for the next entries."""
@@ -206,7 +209,7 @@ class Pacer:
         return reads.oldest_round if reads.is_delayed else 0
 
 
-# --- to whom
+# --- which members may wait
 
 
 def spare_members(state: RaftState, *, of_entries: bool) -> list[MemberId]:

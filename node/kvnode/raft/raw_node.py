@@ -41,7 +41,7 @@ __all__ = ["RawNode"]
 class RawNode:
     """One member of a raft group."""
 
-    __slots__ = ("_issued", "_reported", "_state", "_writing", "pacer")
+    __slots__ = ("_issued_hard_state", "_reported_soft_state", "_state", "_writing", "pacer")
 
     def __init__(self, config: RaftConfig, storage: LogStorage) -> None:
         """Start or restart from the state in ``storage``.
@@ -50,11 +50,11 @@ class RawNode:
             RaftInvariantError: config.applied_index does not fit the log.
         """
         state = self._state = RaftState(config, storage)
-        self._issued = HardState(state.term, state.vote, state.log.durable_commit)
+        self._issued_hard_state = HardState(state.term, state.vote, state.log.durable_commit)
         """The hard state on disk, or in the Persist that is being written."""
         self._writing = False
         """A Persist is being written."""
-        self._reported = SoftState(NO_MEMBER, Role.FOLLOWER)
+        self._reported_soft_state = SoftState(NO_MEMBER, Role.FOLLOWER)
         self.pacer = Pacer(state)
         """Delays messages that the leader need not send at once, but only if the shell calls it."""
 
@@ -208,7 +208,10 @@ class RawNode:
             return True
         if state.log.has_committed() and not state.holds_committed:
             return True
-        if state.leader_id != self._reported.leader_id or state.role is not self._reported.role:
+        if (
+            state.leader_id != self._reported_soft_state.leader_id
+            or state.role is not self._reported_soft_state.role
+        ):
             return True
         return not self._writing and (bool(state.messages_after_persist) or self._has_unwritten())
 
@@ -225,8 +228,11 @@ class RawNode:
         if committed and state.uncommitted_bytes:
             state.uncommitted_bytes = max(0, state.uncommitted_bytes - size_bytes)
         soft_state = None
-        if state.leader_id != self._reported.leader_id or state.role is not self._reported.role:
-            soft_state = self._reported = SoftState(state.leader_id, state.role)
+        if (
+            state.leader_id != self._reported_soft_state.leader_id
+            or state.role is not self._reported_soft_state.role
+        ):
+            soft_state = self._reported_soft_state = SoftState(state.leader_id, state.role)
         ready = Ready(
             soft_state,
             tuple(state.messages),
@@ -244,7 +250,7 @@ class RawNode:
 
     def _has_unwritten(self) -> bool:
         """Return whether a Persist is due; a new commit index needs one only for a membership change."""
-        state, issued = self._state, self._issued
+        state, issued = self._state, self._issued_hard_state
         return (
             state.log.has_unwritten()
             or state.term != issued.term
@@ -255,7 +261,7 @@ class RawNode:
 
     def _take_persist(self) -> Persist | None:
         state = self._state
-        if state.term != self._issued.term:
+        if state.term != self._issued_hard_state.term:
             # Discard acknowledgements for a former leader, because their entries may have been dropped from
             # the log and will then never be written.
             state.messages_after_persist = [
@@ -268,9 +274,9 @@ class RawNode:
             state.messages += state.messages_after_persist
             state.messages_after_persist = []
             return None
-        now = HardState(state.term, state.vote, state.log.commit_index)
-        hard_state = None if now == self._issued else now
-        self._issued = now
+        current = HardState(state.term, state.vote, state.log.commit_index)
+        hard_state = None if current == self._issued_hard_state else current
+        self._issued_hard_state = current
         entries, snapshot = state.log.take_unwritten()
         messages = tuple(state.messages_after_persist)
         state.messages_after_persist = []
@@ -287,11 +293,11 @@ class RawNode:
             raise RaftInvariantError("no Persist is under way")
         self._writing = False
         state = self._state
-        state.log.persisted(self._issued.commit)
+        state.log.persisted(self._issued_hard_state.commit)
         if state.role is Role.LEADER:
             leader.persisted(state)
         else:
-            election.count_durable_vote(state, self._issued)
+            election.count_durable_vote(state, self._issued_hard_state)
 
     def applied(self, index: Index) -> None:
         """Report that all entries up to ``index`` are applied.

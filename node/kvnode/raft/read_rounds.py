@@ -28,13 +28,13 @@ class ReadRequest(NamedTuple):
 class ReadRounds:
     """The pending reads of a leader; discarded when its term ends."""
 
-    __slots__ = ("_confirmed", "_newest", "_pending", "_sent", "is_delayed", "waiting")
+    __slots__ = ("_confirmed_rounds", "_newest_round", "_pending", "_sent_round", "is_delayed", "waiting")
 
     def __init__(self) -> None:
-        self._newest = 0
-        self._sent = 0
+        self._newest_round = 0
+        self._sent_round = 0
         self._pending: deque[tuple[int, Index, ReadRequest]] = deque()
-        self._confirmed: dict[MemberId, int] = {}
+        self._confirmed_rounds: dict[MemberId, int] = {}
         self.waiting: list[ReadRequest] = []
         """Reads that wait until this leader commits an entry of its term, and so knows the commit index."""
         self.is_delayed = False
@@ -42,13 +42,13 @@ class ReadRounds:
 
     def add(self, index: Index, request: ReadRequest) -> None:
         """Add a read that waits for confirmation; ``index`` is the commit index at its arrival."""
-        if self._sent == self._newest:
-            self._newest += 1
-        self._pending.append((self._newest, index, request))
+        if self._sent_round == self._newest_round:
+            self._newest_round += 1
+        self._pending.append((self._newest_round, index, request))
 
     def has_unsent(self) -> bool:
         """Return whether there is a round that no heartbeat has carried yet."""
-        return self._sent != self._newest
+        return self._sent_round != self._newest_round
 
     @property
     def oldest_round(self) -> int:
@@ -57,24 +57,24 @@ class ReadRounds:
 
     def context(self) -> bytes:
         """Return the context for a heartbeat: the newest round, or empty if no reads are pending."""
-        self._sent = self._newest
+        self._sent_round = self._newest_round
         if not self._pending:
             return b""
-        return self._newest.to_bytes(_ROUND_BYTES, "big")
+        return self._newest_round.to_bytes(_ROUND_BYTES, "big")
 
     def confirm(self, from_id: MemberId, context: bytes) -> None:
         """Record that ``from_id`` followed this leader after the round in ``context`` began."""
         number = int.from_bytes(context, "big")
-        if number > self._confirmed.get(from_id, 0):
-            self._confirmed[from_id] = number
+        if number > self._confirmed_rounds.get(from_id, 0):
+            self._confirmed_rounds[from_id] = number
 
     def release(self, voters: Sequence[MemberId], self_id: MemberId) -> list[tuple[Index, ReadRequest]]:
         """Return the reads that a majority has confirmed, each with the index that must be applied first."""
         pending = self._pending
         if not pending:
             return []
-        newest = self._newest
-        confirmed = self._confirmed
+        newest = self._newest_round
+        confirmed = self._confirmed_rounds
         number = reached_by_majority(
             [newest if voter == self_id else confirmed.get(voter, 0) for voter in voters]
         )

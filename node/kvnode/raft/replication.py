@@ -2,6 +2,9 @@
 
 Changes are not sent at once.  The rules set ``state.dirty``, and ``flush`` runs once per ``Ready``.  So all
 proposals and responses of a turn usually lead to only one message to each member.
+
+A *notice* is an empty append that carries a new commit index.  A *read round* is a set of heartbeats that
+confirms pending ReadIndex requests.  *Spare* members are the members that a quorum doesn't need.
 """
 
 from typing import Final
@@ -37,7 +40,7 @@ def flush(state: RaftState) -> None:
     state.dirty = state.has_delayed = state.has_delayed_batch = False
     reads = state.reads
     if reads.has_unsent() or (reads.is_delayed and not state.delays_reads):
-        _send_reads(state)
+        _send_read_round(state)
     last_index = state.log.last_index
     commit_index = announced_commit(state)
     spare: list[MemberId] | None = None
@@ -65,14 +68,15 @@ def flush(state: RaftState) -> None:
             else:
                 send_appends(state, to_id, progress)
     if state.batches_learners:
-        _send_batches(state, commit_index)  # after the voters' messages, because writes wait for those
+        # Last, because writes wait for the voters' messages.
+        _send_learner_batches(state, commit_index)
 
 
 def _is_batched(progress: Progress) -> bool:
     return progress.is_learner and progress.state is ProgressState.REPLICATE
 
 
-def _send_batches(state: RaftState, commit_index: Index) -> None:
+def _send_learner_batches(state: RaftState, commit_index: Index) -> None:
     """Send learners the committed entries if a batch is due, or at once if their clients are waiting."""
     is_due = state.is_batch_due
     for to_id, progress in state.tracker.peers:
@@ -90,7 +94,7 @@ def _send_batches(state: RaftState, commit_index: Index) -> None:
                 state.has_delayed_batch = True
 
 
-def _send_reads(state: RaftState) -> None:
+def _send_read_round(state: RaftState) -> None:
     """Ask voters to confirm the newest reads: all, or with ``delays_reads`` only a quorum."""
     reads = state.reads
     if not reads.has_unsent() and not reads.oldest_round:

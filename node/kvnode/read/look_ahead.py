@@ -18,7 +18,7 @@ from kvnode.storage.values.files import LARGE_BYTES
 __all__ = ["LookAhead", "is_later_page"]
 
 #: A request looks at most this many pages ahead, so that a small one causes little work.
-_PAGES: Final = 64
+_MAX_PAGES_AHEAD: Final = 64
 _MIN_PAGE_PAIRS: Final = 50
 _SAMPLED_PAIRS: Final = 16
 
@@ -39,27 +39,33 @@ class LookAhead:
 
     def __init__(self) -> None:
         #: Lists must read this many pairs before the next scan.  That bounds the cost of useless scans.
-        self._unread = 0
+        self._pairs_until_scan = 0
 
     def after(self, page: RangeRead, steps: Steps[None]) -> Steps[None]:
         """Run the steps that read a page, and then look ahead if that is due."""
         yield from steps
-        self._unread = max(self._unread - len(page.stored.versions), 0)
-        if self._unread or page.count < 2 * page.request.limit or not _has_scattered_references(page):
+        self._pairs_until_scan = max(self._pairs_until_scan - len(page.stored.versions), 0)
+        if (
+            self._pairs_until_scan
+            or page.count < 2 * page.request.limit
+            or not _has_scattered_references(page)
+        ):
             return
         sample = yield from _next_versions(page, _SAMPLED_PAIRS)
         if _is_located(page, sample):
             return
         limit = page.request.limit
-        self._unread = min(page.count - limit, _PAGES * limit, stored.records_ahead(page.view.check().engine))
-        ahead = yield from _next_versions(page, self._unread)
+        self._pairs_until_scan = min(
+            page.count - limit, _MAX_PAGES_AHEAD * limit, stored.records_ahead(page.view.check().engine)
+        )
+        ahead = yield from _next_versions(page, self._pairs_until_scan)
         yield from stored.locate(page.view.check().engine, ahead)
 
 
 def _has_scattered_references(page: RangeRead) -> bool:
     """Whether the page has large values that were written at very different times.
 
-    Reading the page has cached their locations.  If those are missing, the values are in LevelDB itself.
+    Reading the page has cached their locations.  If none are cached, the values are in LevelDB itself.
     """
     return (
         page.pair_bytes >= LARGE_BYTES

@@ -1,11 +1,14 @@
 """Reads ranges from a view of the store.
 
-``RangeRead`` reads every range, in steps.  A short range needs only one step, so it never yields.  Writes
-between the steps can't change the result, because the versions at a revision stay the same until they are
-compacted.  ``encode_key`` is a faster way for a single key.
+A long range would block the event loop, so ``RangeRead`` reads in *steps*, and yields between them.  A short
+range needs only one step.  Writes between the steps can't change the result, because the versions at a
+revision stay the same until they are compacted.  ``encode_key`` is the fast path for a single key.
 
 A response is joined from the bytes of the stored records.  A record is parsed only if the request needs a
 field of it: to sort by value, or to filter by create revision at an old revision.
+
+A *pair* is a ``KeyValue``.  Its *packed* revision, main and sub-revision in one integer, identifies its
+record.
 """
 
 import sys
@@ -80,7 +83,7 @@ def encode_key(
     """
     store = view.store
     begun_s = store.operations.clock()
-    revision = view.revision if request is None else _choose(view, request)
+    revision = view.revision if request is None else _choose_revision(view, request)
     packed = store.index.latest(key) if store.is_latest(revision) else store.index.at(key, revision)
     answer = encode_ending(False, 1 if packed else 0)
     if packed and (request is None or not request.count_only):
@@ -89,7 +92,7 @@ def encode_key(
         if not record:
             return packed
         answer = encode_repeated(KVS, [record]) + answer
-    _count_range(store, begun_s)
+    _record_metrics(store, begun_s)
     return answer
 
 
@@ -120,7 +123,7 @@ class RangeRead:
     ) -> None:
         self.view = view
         self.request = request
-        self.revision = _choose(view, request)
+        self.revision = _choose_revision(view, request)
         self._room_bytes = room_bytes
         self._count = count
         #: The response's ``count`` and ``more``, after the last step.
@@ -137,8 +140,8 @@ class RangeRead:
         #: Whether the first step has found all keys that are needed.
         self.is_short = True
         #: How many pairs the response will have; an underestimate until the count is known.
-        self._pairs = 0
-        self._batches = BatchReader()
+        self._expected_pairs = 0
+        self._batch_reader = BatchReader()
         self._short_bytes = self._step_bytes = 0
         #: Memory for the rows that are to be sorted, and for the keys of the last walk.
         self._rows_bytes = self._walked_bytes = 0
@@ -156,7 +159,7 @@ class RangeRead:
     @property
     def expected_bytes(self) -> int:
         """The size of the response, if the other pairs are like those that were read so far."""
-        return max(self.size_bytes, self._pairs * self.pair_bytes)
+        return max(self.size_bytes, self._expected_pairs * self.pair_bytes)
 
     def leave_on_disk(self) -> None:
         """Drop the encoded pairs.  From now on, only collect their revisions in ``stored``, to read later."""
@@ -185,116 +188,122 @@ class RangeRead:
         is_filtered = has_filter(request)
         is_by_key = request.sort_target == _BY_KEY and not is_filtered
         is_descending = request.sort_order == _DESCEND
-        # Only the first ``wanted`` keys of the range can be in the response.
-        wanted = sys.maxsize
+        # Only the first ``needed_keys`` keys of the range can be in the response.
+        needed_keys = sys.maxsize
         if request.count_only:
-            wanted = 0
+            needed_keys = 0
         elif is_by_key:
-            wanted = limit
+            needed_keys = limit
         elif request.sort_order == _NONE and not is_filtered:
             # As in etcd: without a sort order, only one pair more than the limit is sorted.
-            wanted = limit + 1
-        # A view may show only the first changes of its revision.  ``bound`` is the first one that it hides.
-        bound = pack(revision, self.view.changes) if self.view.changes and request.revision <= 0 else 0
+            needed_keys = limit + 1
+        # A view may show only the first changes of its revision.
+        first_hidden = pack(revision, self.view.changes) if self.view.changes and request.revision <= 0 else 0
         count = (
-            _known_count(store, start, stop, revision) if self._count is None and not bound else self._count
+            _known_count(store, start, stop, revision)
+            if self._count is None and not first_hidden
+            else self._count
         )
         if count is not None:
-            wanted = min(wanted, count)
-            self._pairs = min(wanted, limit)
+            needed_keys = min(needed_keys, count)
+            self._expected_pairs = min(needed_keys, limit)
         runs: list[list[_Row]] = []
-        found = 0
-        keys = STEP_KEYS if count is None else min(wanted, STEP_KEYS)
-        while keys:
+        seen_keys = 0
+        step_keys = STEP_KEYS if count is None else min(needed_keys, STEP_KEYS)
+        while step_keys:
             store = self.view.check()
             metas: list[_KeyAndMeta] = []
-            if bound:
-                versions, last = store.index.slice_before(
-                    start, stop, bound, keys, is_by_key and is_descending
+            if first_hidden:
+                versions, last_key = store.index.slice_before(
+                    start, stop, first_hidden, step_keys, is_by_key and is_descending
                 )
             elif not is_by_key and _needs_meta(request) and store.is_latest(revision):
-                metas, last = store.index.slice_with_meta(start, stop, keys)
+                metas, last_key = store.index.slice_with_meta(start, stop, step_keys)
                 versions = [(row[0], row[1]) for row in metas]
             else:
-                versions, last = versions_at(store, start, stop, revision, keys, is_by_key and is_descending)
-            chosen = versions[: max(wanted - found, 0)]
-            found += len(versions)
-            self._walked_bytes = len(last or b"") + _bytes_of(versions)
-            keys = STEP_KEYS if last is not None and (count is None or found < wanted) else 0
-            if keys:
+                versions, last_key = versions_at(
+                    store, start, stop, revision, step_keys, is_by_key and is_descending
+                )
+            chosen = versions[: max(needed_keys - seen_keys, 0)]
+            seen_keys += len(versions)
+            self._walked_bytes = len(last_key or b"") + _bytes_of(versions)
+            step_keys = (
+                STEP_KEYS if last_key is not None and (count is None or seen_keys < needed_keys) else 0
+            )
+            if step_keys:
                 self.is_short = False
                 self._short_bytes = 0
             if is_by_key:
-                yield from self._add(chosen)
+                yield from self._add_pairs(chosen)
             else:
-                run = yield from self._sorted(chosen, metas)
+                run = yield from self._sorted_rows(chosen, metas)
                 runs.append(run)
             if self.size_bytes > self._room_bytes:
                 break
-            if keys and last is not None:
-                start, stop = (start, last) if is_by_key and is_descending else (last + b"\0", stop)
+            if step_keys and last_key is not None:
+                start, stop = (start, last_key) if is_by_key and is_descending else (last_key + b"\0", stop)
                 self._step_bytes = 0
                 yield None
-        self.count = found if count is None else count
-        rows = sum(map(len, runs))
-        self.has_more = not request.count_only and (self.count if is_by_key else rows) > limit
+        self.count = seen_keys if count is None else count
+        row_count = sum(map(len, runs))
+        self.has_more = not request.count_only and (self.count if is_by_key else row_count) > limit
         if runs:
-            self._pairs = min(rows, limit)
+            self._expected_pairs = min(row_count, limit)
             merged = merge(*runs, key=itemgetter(0), reverse=is_descending)
-            yield from self._add_sorted(islice(merged, self._pairs))
-        _count_range(self.view.store, begun_s)
+            yield from self._add_sorted(islice(merged, self._expected_pairs))
+        _record_metrics(self.view.store, begun_s)
 
-    def add_found(self, numbers: list[int]) -> Steps[None]:
+    def add_found(self, revisions: list[int]) -> Steps[None]:
         """An alternative to ``steps``: read the pairs, with values, at already known packed revisions."""
-        for at in range(0, len(numbers), STEP_KEYS):
+        for at in range(0, len(revisions), STEP_KEYS):
             if self.size_bytes > self._room_bytes:
                 break
             if at:
                 self._step_bytes = 0
                 yield None
-            yield from self._add([], numbers[at : at + STEP_KEYS])
+            yield from self._add_pairs([], revisions[at : at + STEP_KEYS])
 
     def _add_sorted(self, rows: Iterator[_Row]) -> Steps[None]:
-        while len(self.stored.versions) < self._pairs and self.size_bytes <= self._room_bytes:
+        while len(self.stored.versions) < self._expected_pairs and self.size_bytes <= self._room_bytes:
             if not self.is_short:
                 yield None
-            yield from self._add([row[1] for row in islice(rows, STEP_KEYS)])
+            yield from self._add_pairs([row[1] for row in islice(rows, STEP_KEYS)])
 
-    def _add(self, versions: list[KeyVersion], found: list[int] | None = None) -> Steps[None]:
+    def _add_pairs(self, versions: list[KeyVersion], found: list[int] | None = None) -> Steps[None]:
         """Add pairs to the response.  ``found`` replaces ``versions`` if the keys are unknown."""
-        numbers = found or list(map(itemgetter(1), versions))
+        revisions = found or list(map(itemgetter(1), versions))
         at = 0
-        while at < len(numbers) and self.size_bytes <= self._room_bytes:
+        while at < len(revisions) and self.size_bytes <= self._room_bytes:
             if self._must_pause(self.expected_bytes):
-                yield self._batches.prefetch
-            store, end = self.view.check(), len(numbers)
+                yield self._batch_reader.prefetch
+            store, end = self.view.check(), len(revisions)
             if not self.is_on_disk:
                 if self.request.keys_only:
                     records: list[Record] = [_without_value(store, key, packed) for key, packed in versions]
                 else:
                     room_bytes = min(self.batch_bytes, self._room_bytes - self.size_bytes)
-                    records = self._batches.read(store, numbers, at, room_bytes)
+                    records = self._batch_reader.read(store, revisions, at, room_bytes)
                 end = at + len(records)
                 self.fields.append(encode_repeated(KVS, records))
                 records.clear()
                 self.size_bytes += len(self.fields[-1])
                 self._step_bytes += len(self.fields[-1])
             if end > at:
-                self.stored.versions = extended(self.stored.versions, numbers[at:end])
+                self.stored.versions = extended(self.stored.versions, revisions[at:end])
                 self.last_key = versions[end - 1][0] if versions else b""
             at = end
 
-    def _sorted(self, versions: list[KeyVersion], metas: list[_KeyAndMeta]) -> Steps[list[_Row]]:
+    def _sorted_rows(self, versions: list[KeyVersion], metas: list[_KeyAndMeta]) -> Steps[list[_Row]]:
         """Apply the filters, then sort.  Pairs that compare equal stay in key order."""
-        rows = _filtered(self.view.check(), self.request, versions, metas)
+        rows = _filtered_rows(self.view.check(), self.request, versions, metas)
         before_bytes = self._rows_bytes
         if self.request.sort_target == _BY_VALUE:
-            numbers = [row[1][1] for row in rows]
+            revisions = [row[1][1] for row in rows]
             at = 0
             while at < len(rows):
                 if self._must_pause(self._rows_bytes):
-                    yield self._batches.prefetch
-                for record in self._batches.read(self.view.check(), numbers, at, STEP_BYTES):
+                    yield self._batch_reader.prefetch
+                for record in self._batch_reader.read(self.view.check(), revisions, at, STEP_BYTES):
                     rows[at] = (parse_record(joined(record)).value, rows[at][1])
                     self._rows_bytes += len(record)
                     self._step_bytes += len(record)
@@ -311,7 +320,7 @@ class RangeRead:
 
     def _must_pause(self, total_bytes: int) -> bool:
         """Whether to end the step, in a read of ``total_bytes`` overall.  If so, reset the step's budget."""
-        is_over = self._batches.prefetch is not None or (
+        is_over = self._batch_reader.prefetch is not None or (
             self._step_bytes > STEP_BYTES // 2 and total_bytes > self._short_bytes
         )
         if is_over:
@@ -376,7 +385,7 @@ def _needs_meta(request: RangeRequest) -> bool:
     return is_filtered or request.sort_target in (_BY_VERSION, _BY_CREATE)
 
 
-def _filtered(
+def _filtered_rows(
     store: Store, request: RangeRequest, versions: list[KeyVersion], metas: list[_KeyAndMeta]
 ) -> list[_Row]:
     """Return the rows of the pairs that pass the filters.  To sort by value, the caller adds the values."""
@@ -406,7 +415,7 @@ def _bytes_of(versions: list[KeyVersion]) -> int:
     return _ROW_BYTES * len(versions) + sum(map(len, map(itemgetter(0), versions)))
 
 
-def _choose(view: StoreView, request: RangeRequest) -> int:
+def _choose_revision(view: StoreView, request: RangeRequest) -> int:
     """Return the revision to read.  If it can't be read, count a failed range."""
     try:
         return view.choose(request.revision)
@@ -416,7 +425,7 @@ def _choose(view: StoreView, request: RangeRequest) -> int:
         raise
 
 
-def _count_range(store: Store, begun_s: float) -> None:
+def _record_metrics(store: Store, begun_s: float) -> None:
     operations = store.operations
     operations.ranges += 1
     operations.range_s.observe(operations.clock() - begun_s)

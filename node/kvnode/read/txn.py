@@ -1,4 +1,8 @@
-"""The parts of a transaction that only read: its comparisons, the check of its branch, and its ranges."""
+"""The parts of a transaction that only read: its comparisons, the check of its branch, and its ranges.
+
+Long work runs in *steps*: generators yield, so that the event loop can do other work.  A *packed* revision,
+main and sub-revision in one integer, identifies one version of a key.
+"""
 
 import sys
 from collections.abc import Callable, Iterator
@@ -79,20 +83,20 @@ def choose_branch(store: Store, request: TxnRequest, revision: int = 0) -> Steps
 
 
 def _choose_branch(
-    store: Store, request: TxnRequest, revision: int, outermost: TxnRequest, verdicts: dict[bytes, bool]
+    store: Store, request: TxnRequest, revision: int, outermost: TxnRequest, results: dict[bytes, bool]
 ) -> Steps[Branch]:
     succeeded = True
-    for place, compare in enumerate(request.compare):
-        if place and (compare.range_end or compare.target == _VALUE):
+    for position, compare in enumerate(request.compare):
+        if position and (compare.range_end or compare.target == _VALUE):
             yield None
         if compare.range_end and compare.target == _VALUE:
-            if not verdicts:
-                verdicts.update((yield from _compare_values(store, outermost, revision)))
-            succeeded = verdicts[compare.SerializeToString()]
+            if not results:
+                results.update((yield from _compare_values(store, outermost, revision)))
+            succeeded = results[compare.SerializeToString()]
         elif compare.range_end:
-            succeeded = yield from _all_hold(store, compare, revision)
+            succeeded = yield from _compare_range(store, compare, revision)
         else:
-            succeeded = yield from _key_holds(store, compare, revision)
+            succeeded = yield from _compare_key(store, compare, revision)
         if not succeeded:
             break
     ops: list[Op] = []
@@ -100,7 +104,7 @@ def _choose_branch(
         which = op.WhichOneof("request")
         if which == "request_txn":
             yield None
-            ops.append((yield from _choose_branch(store, op.request_txn, revision, outermost, verdicts)))
+            ops.append((yield from _choose_branch(store, op.request_txn, revision, outermost, results)))
         elif which is not None:
             ops.append(getattr(op, which))
     return Branch(succeeded, ops)
@@ -114,15 +118,15 @@ def comparisons_in(request: TxnRequest) -> Iterator[Compare]:
             yield from comparisons_in(op.request_txn)
 
 
-def _key_holds(store: Store, compare: Compare, revision: int) -> Steps[bool]:
+def _compare_key(store: Store, compare: Compare, revision: int) -> Steps[bool]:
     """Evaluate a comparison of one key at ``revision``; 0 for the latest one."""
     key = compare.key
     is_latest = not revision or store.is_latest(revision)
     packed = store.index.latest(key) if is_latest else store.index.at(key, revision)
     if compare.target != _VALUE:
-        return _holds(store, compare, key, packed)
+        return _compare_field(store, compare, key, packed)
     # A comparison with the value of a missing key is always false.
-    return packed != 0 and _is_result(
+    return packed != 0 and _satisfies(
         compare.result, (yield from _first_value(store, [packed])), compare.value
     )
 
@@ -279,31 +283,31 @@ def _compare_values(store: Store, request: TxnRequest, revision: int) -> Steps[d
         for compare in compares
     }
     bounds = sorted({bound for span in spans.values() for bound in span[:2] if bound is not None})
-    verdicts: dict[bytes, bool] = {}
+    results: dict[bytes, bool] = {}
     # All keys between two neighbouring bounds are in the same ranges.
     for start, stop in zip(bounds, [*bounds[1:], None], strict=True):
         undecided = [
             (name, compare.result, compare.value)
             for name, (first, end, compare) in spans.items()
-            if first <= start and (end is None or start < end) and verdicts.get(name, True)
+            if first <= start and (end is None or start < end) and results.get(name, True)
         ]
         after: bytes | None = start
         while undecided and after is not None:
             versions, last = versions_at(store, after, stop, revision, STEP_VALUES)
-            numbers = [packed for _, packed in versions]
-            for at in range(len(numbers)):
-                value = yield from _first_value(store, numbers[at:])
-                for name, result, wanted in undecided:
-                    verdicts[name] = _is_result(result, value, wanted)
-                if not (undecided := [check for check in undecided if verdicts[check[0]]]):
+            revisions = [packed for _, packed in versions]
+            for at in range(len(revisions)):
+                value = yield from _first_value(store, revisions[at:])
+                for name, result, expected in undecided:
+                    results[name] = _satisfies(result, value, expected)
+                if not (undecided := [check for check in undecided if results[check[0]]]):
                     break
             after = None if last is None else last + b"\0"
             if after is not None or len(spans) > 1:
                 yield None
-    return dict.fromkeys(spans, False) | verdicts
+    return dict.fromkeys(spans, False) | results
 
 
-def _all_hold(store: Store, compare: Compare, revision: int) -> Steps[bool]:
+def _compare_range(store: Store, compare: Compare, revision: int) -> Steps[bool]:
     """Compare all keys of a range; an empty range is compared like a missing key."""
     start, stop = compare.key, stop_of(compare.range_end)
     has_key = False
@@ -311,13 +315,13 @@ def _all_hold(store: Store, compare: Compare, revision: int) -> Steps[bool]:
         versions, last = _deciding_versions(store, compare, start, stop, revision, ITEMS_PER_STEP)
         for key, packed in versions:
             has_key = True
-            if not _holds(store, compare, key, packed):
+            if not _compare_field(store, compare, key, packed):
                 return False
         if last is None:
             break
         start = last + b"\0"
         yield None
-    return has_key or _holds(store, compare, start, 0)
+    return has_key or _compare_field(store, compare, start, 0)
 
 
 def _deciding_versions(
@@ -336,29 +340,29 @@ def _deciding_versions(
     return versions, last
 
 
-def _holds(store: Store, compare: Compare, key: bytes, packed: int) -> bool:
+def _compare_field(store: Store, compare: Compare, key: bytes, packed: int) -> bool:
     """Compare a numeric field of one key.  For a missing key, ``packed`` and all fields are 0."""
     target = compare.target
     if target == _MOD:
-        actual, wanted = packed >> MAIN_SHIFT, compare.mod_revision
+        actual, expected = packed >> MAIN_SHIFT, compare.mod_revision
     elif target == _LEASE:
-        actual, wanted = (key_meta_at(store, key, packed)[2] if packed else 0), compare.lease
+        actual, expected = (key_meta_at(store, key, packed)[2] if packed else 0), compare.lease
     elif target == _VERSION:
-        actual, wanted = (key_meta_at(store, key, packed)[1] if packed else 0), compare.version
+        actual, expected = (key_meta_at(store, key, packed)[1] if packed else 0), compare.version
     elif target == _CREATE:
-        actual, wanted = (key_meta_at(store, key, packed)[0] if packed else 0), compare.create_revision
+        actual, expected = (key_meta_at(store, key, packed)[0] if packed else 0), compare.create_revision
     else:
-        actual = wanted = 0
-    return _is_result(compare.result, actual, wanted)
+        actual = expected = 0
+    return _satisfies(compare.result, actual, expected)
 
 
-def _is_result(result: int, actual: int | bytes, wanted: int | bytes) -> bool:
+def _satisfies(result: int, actual: int | bytes, expected: int | bytes) -> bool:
     if result == _EQUAL:
-        return actual == wanted
+        return actual == expected
     if result == _NOT_EQUAL:
-        return actual != wanted
+        return actual != expected
     # Both are numbers or both are bytes.
-    order = (actual > wanted) - (actual < wanted)  # type: ignore[operator]
+    order = (actual > expected) - (actual < expected)  # type: ignore[operator]
     if result == _GREATER:
         return order > 0
     return order < 0 if result == _LESS else True

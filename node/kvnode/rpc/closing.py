@@ -23,7 +23,7 @@ LINGER_S: Final = 5.0
 #: same time.
 QUIET_S: Final = 1.0
 #: No more than this is read and discarded.
-DISCARDED_BYTES: Final = 16 * 2**20
+MAX_DISCARDED_BYTES: Final = 16 * 2**20
 #: Kernel memory for a connection's last frames, such as GOAWAY.  A longer send queue still holds an answer.
 FINAL_FRAMES_BYTES: Final = 4096
 
@@ -44,10 +44,10 @@ class LingeringClose(asyncio.Protocol):
 
         Args:
             transport: The connection.
-            memory: Accounts for unsent data.  The previous protocol must have released its share.
+            memory: Accounts for unsent data.  The previous protocol must have released its charges.
             registry: Contains this object until the connection is gone.
             active_s: When the client was last known to send or read, by the event loop's clock.
-            has_listed: Whether the client may still be reading the answer to a list request.
+            has_listed: Whether the client may still be reading an answer with many keys.
         """
         self.has_listed = has_listed
         self._loop = asyncio.get_running_loop()
@@ -63,20 +63,20 @@ class LingeringClose(asyncio.Protocol):
         with contextlib.suppress(OSError, RuntimeError):
             transport.resume_reading()
             transport.write_eof()
-        self._share = memory.share_of(transport)
-        self._share.shed = lambda *_: self.abort()
-        self._share.measure()
+        self._connection_memory = memory.share_of(transport)
+        self._connection_memory.shed = lambda *_: self.abort()
+        self._connection_memory.measure()
 
     def data_received(self, data: bytes) -> None:
         self._active_s = self._loop.time()
         self._discarded_bytes += len(data)
-        if self._discarded_bytes > DISCARDED_BYTES:
+        if self._discarded_bytes > MAX_DISCARDED_BYTES:
             self._transport.pause_reading()
 
     def connection_lost(self, error: Exception | None) -> None:
         self._timer.cancel()
         self._registry.discard(self)
-        self._share.release()
+        self._connection_memory.release()
 
     def is_delivering(self) -> bool:
         """Whether the client could lose an answer if the connection were closed now."""
@@ -92,7 +92,7 @@ class LingeringClose(asyncio.Protocol):
     def abort(self) -> None:
         """Close at once."""
         if queued_bytes(self._transport)[1] > FINAL_FRAMES_BYTES:
-            self._share.abort()
+            self._connection_memory.abort()
         self.connection_lost(None)
         self._transport.abort()
 

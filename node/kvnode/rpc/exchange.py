@@ -67,7 +67,7 @@ class Carrier(Protocol):
         ...
 
     def apply_backpressure(self) -> None:
-        """Pause the client while the buffered body exceeds ``Exchange.wanted_bytes``; otherwise resume it."""
+        """Pause the client while the buffered body exceeds ``wanted_bytes``, or else resume it."""
         ...
 
     def hold_answer(self, size_bytes: int) -> None:
@@ -94,8 +94,20 @@ class Carrier(Protocol):
 class Exchange:
     """One request and its answer."""
 
-    __slots__ = ("_arrived", "_connection", "_is_complete", "_kept_bytes", "_pieces", "_size",
-                 "has_begun", "headers", "method", "more_headers", "target", "wanted_bytes")  # fmt: skip
+    __slots__ = (
+        "_connection",
+        "_data_arrived",
+        "_is_complete",
+        "_kept_bytes",
+        "_pieces",
+        "_unread_bytes",
+        "has_begun",
+        "headers",
+        "method",
+        "more_headers",
+        "target",
+        "wanted_bytes",
+    )
 
     def __init__(
         self, connection: Carrier, method: str, target: str, headers: Sequence[tuple[bytes, bytes]]
@@ -110,9 +122,9 @@ class Exchange:
         #: Whether the answer's headers were sent.
         self.has_begun = False
         self._pieces: deque[bytes] = deque()
-        self._size = 0
+        self._unread_bytes = 0
         self._is_complete = False
-        self._arrived: asyncio.Event | None = None
+        self._data_arrived: asyncio.Event | None = None
         #: Bytes of the body that the handler has read, but still keeps in memory.
         self._kept_bytes = 0
         #: Bytes of the body that may be held before the client must wait.
@@ -147,9 +159,9 @@ class Exchange:
         while not self._pieces:
             if self._is_complete:
                 return b""
-            await self._more()
+            await self._wait_for_data()
         piece = self._pieces.popleft()
-        self._size -= len(piece)
+        self._unread_bytes -= len(piece)
         self._connection.apply_backpressure()
         return piece
 
@@ -159,20 +171,20 @@ class Exchange:
         Raises:
             BodyTooLargeError: It has more than ``limit`` bytes.
         """
-        announced = self.header(b"content-length")
-        if announced is not None and int(announced) > limit:
-            raise BodyTooLargeError(int(announced))
+        content_length = self.header(b"content-length")
+        if content_length is not None and int(content_length) > limit:
+            raise BodyTooLargeError(int(content_length))
         # The pieces stay here until all have arrived, so that ``held_bytes`` includes them.
         self.wanted_bytes = limit
         self._connection.apply_backpressure()
-        while self._size <= limit and not self._is_complete:
-            await self._more()
-        if self._size > limit:
+        while self._unread_bytes <= limit and not self._is_complete:
+            await self._wait_for_data()
+        if self._unread_bytes > limit:
             self.wanted_bytes = BUFFER_BYTES
-            raise BodyTooLargeError(self._size)
+            raise BodyTooLargeError(self._unread_bytes)
         body = self._pieces[0] if len(self._pieces) == 1 else b"".join(self._pieces)
         self._pieces.clear()
-        self._size = 0
+        self._unread_bytes = 0
         # The caller now holds the body, or something made from it.
         self.keep(len(body))
         return body
@@ -183,10 +195,10 @@ class Exchange:
         self.wanted_bytes = BUFFER_BYTES + size_bytes
         self._connection.apply_backpressure()
 
-    async def _more(self) -> None:
+    async def _wait_for_data(self) -> None:
         self._connection.send_continue()
-        self._arrived = asyncio.Event()
-        await self._arrived.wait()
+        self._data_arrived = asyncio.Event()
+        await self._data_arrived.wait()
 
     # The answer.
 
@@ -246,22 +258,22 @@ class Exchange:
             add_piece(self._pieces, data)
         else:
             self._pieces.append(data)
-        self._size += len(data)
-        if self._arrived is not None:
-            self._arrived.set()
+        self._unread_bytes += len(data)
+        if self._data_arrived is not None:
+            self._data_arrived.set()
 
     def discard(self) -> None:
         """Free the body at once; the handler may end only later."""
         self._pieces.clear()
-        self._size = 0
+        self._unread_bytes = 0
         self._is_complete = False  # or the handler could serve an empty request
 
     def complete(self) -> None:
         self._is_complete = True
-        if self._arrived is not None:
-            self._arrived.set()
+        if self._data_arrived is not None:
+            self._data_arrived.set()
 
     @property
     def held_bytes(self) -> int:
         """Bytes of the body that are unread, or that the handler still keeps in memory."""
-        return self._size + self._kept_bytes
+        return self._unread_bytes + self._kept_bytes

@@ -45,7 +45,7 @@ class GrpcServer:
         self.stats = RpcStats(config.warning_unary_request_duration_s)
         self._config = config
         self._server = aio.server(options=_options(config))
-        self._callers: CallerCheck | None = None
+        self._caller_check: CallerCheck | None = None
 
     async def listen(self, url: Url, *, allows_plain: bool = False) -> int:
         """Listen on ``url``; call this before ``start``.
@@ -76,10 +76,10 @@ class GrpcServer:
         for method in methods:
             services.add(method.path.split("/")[1])
             if isinstance(method, UnaryMethod):
-                unary = self._admitting(self._unary(method))
+                unary = self._with_certificate_check(self._unary(method))
                 handlers[method.path] = grpc.unary_unary_rpc_method_handler(unary)
             else:
-                stream = self._admitting(self._stream(method))
+                stream = self._with_certificate_check(self._stream(method))
                 handlers[method.path] = grpc.stream_stream_rpc_method_handler(stream)
         self._server.add_generic_rpc_handlers((_Router(handlers, services),))
         await self._server.start()
@@ -141,18 +141,18 @@ class GrpcServer:
 
         return serve
 
-    def _admitting(self, serve: Callable[[RequestT, Any], Awaitable[AnswerT]]) -> Any:
+    def _with_certificate_check(self, serve: Callable[[RequestT, Any], Awaitable[AnswerT]]) -> Any:
         """Check the caller's certificate before each call.
 
         gRPC's core has no hook for this in the handshake.  A check for each call also covers connections that
         were made before a certificate was revoked.
         """
-        callers = self._callers
-        if callers is None:
+        check = self._caller_check
+        if check is None:
             return serve
 
         async def check_and_serve(request: RequestT, context: Any) -> AnswerT:
-            refusal = callers.refusal(context.auth_context())
+            refusal = check.refusal(context.auth_context())
             if refusal:
                 log_rejected("client", _address(context), refusal)
                 await context.abort(grpc.StatusCode.UNAUTHENTICATED, refusal)
@@ -162,22 +162,22 @@ class GrpcServer:
 
     def _while_trusted(self, context: Any, serving: Awaitable[AnswerT]) -> Awaitable[AnswerT]:
         """End the call if its certificate is revoked, or its CA removed."""
-        callers = self._callers
-        if callers is None:
+        check = self._caller_check
+        if check is None:
             return serving
-        return callers.while_trusted(context.auth_context(), _address(context), serving)
+        return check.while_trusted(context.auth_context(), _address(context), serving)
 
     def _credentials(self) -> grpc.ServerCredentials:
         tls = self._config.client_tls
         if tls is None:
             raise ValueError("an https URL needs a certificate and key")  # NodeConfig refuses this
         files = CertificateFiles(tls)
-        callers = self._callers = self._callers or CallerCheck(tls)
+        check = self._caller_check = self._caller_check or CallerCheck(tls)
 
         def configuration(
             contents: Any,
         ) -> grpc.ServerCertificateConfiguration:
-            callers.trust(contents.trusted_ca or b"")
+            check.trust(contents.trusted_ca or b"")
             return grpc.ssl_server_certificate_configuration(
                 [(contents.key, contents.chain)], root_certificates=contents.trusted_ca
             )
@@ -281,7 +281,7 @@ class _Call:
 
 
 class _StreamCall(_Call):
-    __slots__ = ("_method", "_requests", "_stats", "headers")
+    __slots__ = ("_method_stats", "_requests", "_stats", "headers")
 
     def __init__(
         self,
@@ -293,18 +293,18 @@ class _StreamCall(_Call):
         super().__init__(context)
         self._requests = requests
         self._stats = stats
-        self._method = method
+        self._method_stats = method
         #: The task that sends the response headers.  The first write starts it.
         self.headers: asyncio.Future[None] | None = None
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         async for request in self._requests:
-            self._method.received += 1
+            self._method_stats.received += 1
             self._stats.received_bytes += len(request)
             yield request
 
     async def write(self, payload: bytes, shared: bytes = b"") -> None:
-        self._method.sent += 1
+        self._method_stats.sent += 1
         self._stats.sent_bytes += len(payload) + len(shared)
         # If grpc.aio sent the headers with a write that is then cancelled, ``abort`` would send them again,
         # and fail.  The client would never get the status.

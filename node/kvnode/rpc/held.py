@@ -38,7 +38,7 @@ TLS_BUFFER_BYTES: Final = 160 * 1024
 #: A socket's queues are measured each time this many bytes have been written.  Measuring takes 4 us.
 MEASURE_BYTES: Final = 16 * 1024
 #: The socket is measured again after this time, by which most clients have received their data.
-SETTLE_S: Final = 0.02
+REMEASURE_S: Final = 0.02
 #: How often all connections are checked for progress.
 CHECK_INTERVAL_S: Final = 1.0
 #: A connection is slow if, at its pace, its memory would not be free after this many checks.
@@ -54,11 +54,11 @@ class ConnectionMemory:
 
     __slots__ = (
         "_base_bytes",
-        "_has_grown",
         "_memory",
-        "_queued",
+        "_queued_bytes",
         "_released_bytes",
-        "_reported",
+        "_reported_bytes",
+        "_tls_buffers_charged",
         "_written_bytes",
         "held",
         "key",
@@ -79,23 +79,23 @@ class ConnectionMemory:
         self.held = [0, 0, 0]
         self.slow_checks = 0
         self._base_bytes = CONNECTION_BYTES + (TLS_BYTES if is_tls else 0)
-        self._has_grown = not is_tls
+        self._tls_buffers_charged = not is_tls
         #: The bytes that the protocol has reported, by kind.
-        self._reported = (0, 0, 0)
+        self._reported_bytes = (0, 0, 0)
         #: The bytes that wait in the socket: unread, and unsent.
-        self._queued = (0, 0)
+        self._queued_bytes = (0, 0)
         self._written_bytes = 0
         self._released_bytes = 0
 
     def report(self, stream_bytes: int, request_bytes: int, answer_bytes: int) -> None:
         """Charge what the protocol holds now.  This may close any connection, even this one."""
-        self._reported = (stream_bytes, request_bytes, answer_bytes)
+        self._reported_bytes = (stream_bytes, request_bytes, answer_bytes)
         self._charge()
 
     def received(self, size_bytes: int) -> None:
         """On the first large message of a TLS connection, charge the growth of OpenSSL's buffers."""
-        if size_bytes > MEASURE_BYTES and not self._has_grown:
-            self._has_grown = True
+        if size_bytes > MEASURE_BYTES and not self._tls_buffers_charged:
+            self._tls_buffers_charged = True
             self._base_bytes += TLS_BUFFER_BYTES
             self._charge()
 
@@ -114,10 +114,10 @@ class ConnectionMemory:
         """Charge what waits in the socket.  Return whether the client has taken some, but not all."""
         if self.transport is None:
             return False
-        before_bytes = self._queued[1]
-        self._queued = queued_bytes(self.transport)
+        before_bytes = self._queued_bytes[1]
+        self._queued_bytes = queued_bytes(self.transport)
         self._charge()
-        return 0 < self._queued[1] < before_bytes
+        return 0 < self._queued_bytes[1] < before_bytes
 
     def refresh(self) -> None:
         """Correct charges that may be outdated."""
@@ -140,7 +140,7 @@ class ConnectionMemory:
         if self.transport is not None:
             self.transport = self.shed = None
             del self._memory.shares[self.key]
-            self._set((0, 0, 0))
+            self._set_charges((0, 0, 0))
 
     def abort(self) -> None:
         """Close the connection at once, and free the kernel's buffers too."""
@@ -152,11 +152,13 @@ class ConnectionMemory:
 
     def _charge(self) -> None:
         if self.transport is not None:
-            reported, queued = self._reported, self._queued
-            self._set((self._base_bytes + reported[0], reported[1] + queued[0], reported[2] + queued[1]))
+            reported, queued = self._reported_bytes, self._queued_bytes
+            self._set_charges(
+                (self._base_bytes + reported[0], reported[1] + queued[0], reported[2] + queued[1])
+            )
             self._memory.enforce()
 
-    def _set(self, sizes: tuple[int, int, int]) -> None:
+    def _set_charges(self, sizes: tuple[int, int, int]) -> None:
         memory, held = self._memory, self.held
         for kind, size_bytes in enumerate(sizes):
             if change_bytes := size_bytes - held[kind]:
@@ -186,21 +188,21 @@ class HeldMemory:
         #: search for the largest connections is rare.
         self._slack_bytes = 0
         #: By kind, the memory that connections may keep even if other users of the budget fill it: one large
-        #: list must not end watches.
-        self._floors = (0, 0, 0)
+        #: range read must not end watches.
+        self._guaranteed_bytes = (0, 0, 0)
         #: One connection may open streams until they take this much.
         self.open_bytes = 0
-        self._is_freeing = False
+        self._is_evicting = False
         self._refusals = 0
         self._logged_s = -LOG_INTERVAL_S
-        self._unsettled: set[ConnectionMemory] = set()
+        self._to_remeasure: set[ConnectionMemory] = set()
         self._checks = Poller()
         budget.keep_sized(self._resize)
 
     def _resize(self) -> None:
         streams, requests, answers = self.accounts
         self._slack_bytes = answers.reserve_bytes
-        self._floors = (streams.limit_bytes // 2, requests.limit_bytes // 4, self._slack_bytes)
+        self._guaranteed_bytes = (streams.limit_bytes // 2, requests.limit_bytes // 4, self._slack_bytes)
         self.open_bytes = streams.connection_bytes
         if self.shares:
             self.keep_checking()
@@ -225,19 +227,19 @@ class HeldMemory:
         self._checks.start(CHECK_INTERVAL_S, self.check)
 
     def measure_soon(self, share: ConnectionMemory) -> None:
-        """Measure a socket every ``SETTLE_S``, for as long as its send queue keeps shrinking."""
-        if not self._unsettled:
-            asyncio.get_running_loop().call_later(SETTLE_S, self._settle)
-        self._unsettled.add(share)
+        """Measure a socket every ``REMEASURE_S``, for as long as its send queue keeps shrinking."""
+        if not self._to_remeasure:
+            asyncio.get_running_loop().call_later(REMEASURE_S, self._remeasure)
+        self._to_remeasure.add(share)
 
-    def _settle(self) -> None:
-        unsettled, self._unsettled = self._unsettled, set()
-        for share in unsettled:
+    def _remeasure(self) -> None:
+        due, self._to_remeasure = self._to_remeasure, set()
+        for share in due:
             if share.measure():
                 self.measure_soon(share)
 
     def check(self) -> None:
-        """Find the stalled connections, and close them if somebody was refused memory or waits for it."""
+        """Find the stalled connections, and close them if a request was refused memory or waits for it."""
         self._checks.stop()
         if self.held_bytes or any(share.shed is None for share in self.shares.values()):
             self.keep_checking()
@@ -247,13 +249,13 @@ class HeldMemory:
         before, self._refusals = self._refusals, sum(account.refusals for account in self.budget.accounts)
         if self._refusals > before or self.budget.answers.waiters:
             for kind in (ANSWERS, REQUESTS):
-                self._free(kind, self.held[kind] - self._slack_bytes, STALLED_CHECKS)
+                self._evict(kind, self.held[kind] - self._slack_bytes, STALLED_CHECKS)
         self.enforce()
 
     def enforce(self) -> None:
         """Free memory if the connections hold more than the budget allows."""
-        held, floors = self.held, self._floors
-        if self._is_freeing or (held[0] <= floors[0] and held[1] <= floors[1] and held[2] <= floors[2]):
+        held, floors = self.held, self._guaranteed_bytes
+        if self._is_evicting or (held[0] <= floors[0] and held[1] <= floors[1] and held[2] <= floors[2]):
             return
         if self.grown_bytes > self._slack_bytes:
             self.grown_bytes = 0
@@ -261,28 +263,29 @@ class HeldMemory:
             if not self.budget.process_has_room(self._slack_bytes):
                 for kind in range(3):
                     size_bytes = min(held[kind] - floors[kind], 2 * self._slack_bytes)
-                    self._free(kind, size_bytes, 2 if kind == ANSWERS else 0)
+                    self._evict(kind, size_bytes, 2 if kind == ANSWERS else 0)
         if all(self._excess_bytes(kind) <= self._slack_bytes for kind in range(3)):
             return
-        self._is_freeing = True
+        self._is_evicting = True
         for share in list(self.shares.values()):
             share.refresh()
-        self._is_freeing = False
+        self._is_evicting = False
         # The largest kind first: the accounts share the budget, so that may be enough for all.
         for kind in sorted(range(3), key=held.__getitem__, reverse=True):
-            self._free(kind, self._excess_bytes(kind))
+            self._evict(kind, self._excess_bytes(kind))
 
     def _excess_bytes(self, kind: int) -> int:
         if kind == STREAMS:  # a growing store must not close idle connections while the process has room
             return self.held[kind] - self.accounts[kind].limit_bytes
-        return min(self.accounts[kind].excess_bytes, self.held[kind] - self._floors[kind])
+        return min(self.accounts[kind].excess_bytes, self.held[kind] - self._guaranteed_bytes[kind])
 
-    def _free(self, kind: int, size_bytes: int, slow_checks: int = 0) -> None:
+    def _evict(self, kind: int, size_bytes: int, slow_checks: int = 0) -> None:
+        """Free ``size_bytes`` of one kind, from connections with at least this many ``slow_checks``."""
         if size_bytes <= 0:
             return
         target_bytes = self.held[kind] - size_bytes
         reason = self.accounts[kind].refusal().message
-        self._is_freeing = True
+        self._is_evicting = True
         try:
             for share in self._in_eviction_order(kind, slow_checks):
                 self._log(share, kind)
@@ -293,7 +296,7 @@ class HeldMemory:
                 if self.held[kind] <= target_bytes:
                     return
         finally:
-            self._is_freeing = False
+            self._is_evicting = False
 
     def _in_eviction_order(self, kind: int, slow_checks: int) -> Iterator[ConnectionMemory]:
         """Yield connections of the host that holds the most: slow ones first, then large, then old ones."""
@@ -302,7 +305,7 @@ class HeldMemory:
         shares = [
             share for share in self.shares.values() if share.held[kind] and share.slow_checks >= slow_checks
         ]
-        for share in sorted(shares, key=partial(_rank, kind), reverse=True):
+        for share in sorted(shares, key=partial(_eviction_rank, kind), reverse=True):
             address = share.transport.get_extra_info("peername")
             host: Owner = (address[0] if isinstance(address, tuple) else None,)
             by_host[host].append((share, share.held[kind]))
@@ -311,6 +314,7 @@ class HeldMemory:
             share, before_bytes = by_host[host].popleft()
             if share.transport is not None:
                 yield share
+            # Subtract what was freed.  After a host's last connection, take the host out of the ranking.
             ledger.add(host, share.held[kind] - before_bytes if by_host[host] else -ledger.of(host))
 
     def _log(self, share: ConnectionMemory, kind: int) -> None:
@@ -328,6 +332,6 @@ class HeldMemory:
             )
 
 
-def _rank(kind: int, share: ConnectionMemory) -> tuple[bool, int]:
+def _eviction_rank(kind: int, share: ConnectionMemory) -> tuple[bool, int]:
     # Round down to 128 KiB, so that a health probe doesn't count as larger than an idle connection.
     return kind != STREAMS and share.slow_checks > 1, share.held[kind] >> 17

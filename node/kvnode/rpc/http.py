@@ -42,12 +42,12 @@ _JSON = "application/json"
 #: Prometheus' text format.
 _METRICS = "text/plain; version=0.0.4; charset=utf-8"
 
-#: The gateway's path, and the one that it had in old versions of etcd.
-_API = "/v3/"
-_BETA = "/v3beta/"
+#: The gateway's path, and its path in old versions of etcd.
+_API_PREFIX = "/v3/"
+_BETA_PREFIX = "/v3beta/"
 
 #: Answered even before the member has joined its cluster, because it shows how much data the member has.
-_STATUS = "/v3/maintenance/status"
+_STATUS_PATH = "/v3/maintenance/status"
 
 _STARTING = "this member is starting"
 _NOT_STARTED = f"[-]started failed: {_STARTING}\n\n".encode()
@@ -87,7 +87,7 @@ class _SharedMetrics:
 
 
 class HttpServer:
-    """Serves probes and metrics on all its addresses, and the gateway on those for clients.
+    """Serves probes and metrics on all its addresses, and the gateway on its client addresses.
 
     It may listen before there is a member, so that probes can tell a member that is starting (alive, but not
     ready) from one that is gone.
@@ -166,7 +166,9 @@ class HttpServer:
         await send_away(self._connections, grace_s, lists_s)
 
     async def finish_requests(self, grace_s: float, lists_s: float) -> None:
-        """Close each connection after its answer; wait ``grace_s`` seconds, or ``lists_s`` for lists.
+        """Close each connection after its answer, and wait for that.
+
+        Requests get ``grace_s`` seconds, or ``lists_s`` if they may return many keys.
 
         New connections are still served, so that probes learn that the member stops.
         """
@@ -189,8 +191,8 @@ class HttpServer:
         """Serve a client: check its host name and origin, then answer, with the gateway if necessary."""
         path, question, query = _target(exchange).partition("?")
         path = unquote(path)
-        if path.startswith(_BETA):
-            path = _API + path[len(_BETA) :]
+        if path.startswith(_BETA_PREFIX):
+            path = _API_PREFIX + path[len(_BETA_PREFIX) :]
         if not exchange.is_tls:
             refusal = self._access.host_refusal(exchange.header(b"host") or "")
             if refusal:
@@ -206,11 +208,11 @@ class HttpServer:
         if exchange.method == "OPTIONS":
             exchange.respond(200, b"", "")
             return
-        if not path.startswith(_API) and path != _API[:-1]:
+        if not path.startswith(_API_PREFIX) and path != _API_PREFIX[:-1]:
             await self._serve(exchange)
-        elif (clean := _clean(path)) != path:
+        elif (clean := _clean_path(path)) != path:
             _redirect(exchange, quote(clean) + question + query)
-        elif self._probes is None or not (self._probes.has_joined or path == _STATUS):
+        elif self._probes is None or not (self._probes.has_joined or path == _STATUS_PATH):
             exchange.respond(503, write_status(StatusCode.UNAVAILABLE, _STARTING).encode(), _JSON)
         elif self._serve_api is not None:
             await self._serve_api(exchange, path)
@@ -279,7 +281,7 @@ class HttpServer:
                 return _not_found()
             checks = {rest[0]: checks[rest[0]]}
         results = await self._probes.run(group, checks, excluded=query.get("exclude", ()))
-        lines = "".join(_line(result) for result in results)
+        lines = "".join(_check_line(result) for result in results)
         if any(result.failure for result in results):
             logger.warning("probe failed", extra={"path": path, "checks": lines})
             return _Answer(503, (lines + "\n").encode())
@@ -295,10 +297,10 @@ def _target(exchange: Exchange) -> str:
     return "/" + target.lstrip("/") if target.startswith("//") else target
 
 
-def _clean(path: str) -> str:
+def _clean_path(path: str) -> str:
     """Return a path without empty and relative parts, and ``/v3`` with its slash (as Go's server does)."""
-    if path == _API[:-1]:
-        return _API
+    if path == _API_PREFIX[:-1]:
+        return _API_PREFIX
     parts: list[str] = []
     for part in path.split("/"):
         if part == "..":
@@ -325,7 +327,7 @@ def _send(exchange: Exchange, answer: _Answer) -> None:
     exchange.respond(answer.status, answer.body, answer.content_type, headers)
 
 
-def _line(result: CheckResult) -> str:
+def _check_line(result: CheckResult) -> str:
     return f"[-]{result.name} failed: {result.failure}\n" if result.failure else f"[+]{result.name} ok\n"
 
 

@@ -33,7 +33,7 @@ IDLE_TIMEOUT_S: Final = 120.0
 #: sent the whole body.
 UNWANTED_BYTES: Final = 16 * 2**20
 #: Each of these headers says where a body ends.
-_FRAMINGS: Final = {b"content-length", b"transfer-encoding"}
+_FRAMING_HEADERS: Final = {b"content-length", b"transfer-encoding"}
 _ABSOLUTE_URL: Final = re.compile(rb"https?://(?:[^/?#]*@)?(?P<host>[^/?#]+)/?(?P<rest>.*)", re.IGNORECASE)
 
 
@@ -59,16 +59,16 @@ class HttpConnection(asyncio.Protocol):
         closing: set[LingeringClose] | None = None,
     ) -> None:
         self._closing = closing if closing is not None else set()
-        #: Whether the last request was for a list.
-        self._has_listed = False
+        #: Whether the last request was for a *list*: a call that may return many keys.
+        self._is_list_request = False
         #: Whether the connection closes after the current request.
-        self._is_last = False
+        self._is_last_request = False
         self._serve = serve
         self._check = check
         self._memory = memory if memory is not None else HeldMemory()
         self._turn = turn if turn is not None else this_scheduler().turn
         self._is_postponed = False
-        self._share: ConnectionMemory | None = None
+        self._connection_memory: ConnectionMemory | None = None
         #: The memory of the current exchange itself, and of what it has not written yet.
         self._exchange_bytes = 0
         self._answer_bytes = 0
@@ -77,11 +77,11 @@ class HttpConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._exchange: Exchange | None = None
         self._task: asyncio.Task[None] | None = None
-        self._idle: asyncio.TimerHandle | None = None
-        self._unwanted_bytes = 0
+        self._idle_timer: asyncio.TimerHandle | None = None
+        self._discarded_bytes = 0
         self._is_reading = True
         #: The connection has switched from HTTP to another protocol, so all bytes belong to the exchange.
-        self._is_switched = False
+        self._is_upgraded = False
         #: Set while the client reads fast enough.
         self._may_write = asyncio.Event()
         self._may_write.set()
@@ -96,18 +96,18 @@ class HttpConnection(asyncio.Protocol):
             return
         self._connections.add(self)
         self._restart_idle_timer()
-        self._share = self._memory.share_of(transport)
-        self._share.shed = self._shed
+        self._connection_memory = self._memory.share_of(transport)
+        self._connection_memory.shed = self._free_memory
         self._report_memory()
 
     def connection_lost(self, error: Exception | None) -> None:
         self._connections.discard(self)
-        if self._share is not None:
-            self._share.release()
-        self._transport = self._share = None
+        if self._connection_memory is not None:
+            self._connection_memory.release()
+        self._transport = self._connection_memory = None
         self._may_write.set()
-        if self._idle is not None:
-            self._idle.cancel()
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
         if self._task is not None:
             self._task.cancel()
         if self._exchange is not None:
@@ -116,9 +116,9 @@ class HttpConnection(asyncio.Protocol):
         self._task = self._exchange = None
 
     def data_received(self, data: bytes) -> None:
-        if self._share is not None:
-            self._share.received(len(data))
-        if self._is_switched:
+        if self._connection_memory is not None:
+            self._connection_memory.received(len(data))
+        if self._is_upgraded:
             if self._exchange is not None:
                 self._exchange.feed(data)
                 self.apply_backpressure()
@@ -129,7 +129,7 @@ class HttpConnection(asyncio.Protocol):
         except h11.RemoteProtocolError:
             self.close()
             return
-        self._proceed()
+        self._process_events()
         self._report_memory()
 
     def eof_received(self) -> bool | None:
@@ -140,8 +140,8 @@ class HttpConnection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._may_write.set()
-        if self._share is not None:
-            self._share.measure()
+        if self._connection_memory is not None:
+            self._connection_memory.measure()
 
     def close(self) -> None:
         """Close once the client has read everything that was written."""
@@ -149,15 +149,17 @@ class HttpConnection(asyncio.Protocol):
         if transport is not None:
             self.connection_lost(None)
             # Clients of HTTP/1.1 send nothing while they read, so there is no need to wait for silence.
-            LingeringClose(transport, self._memory, self._closing, active_s=0.0, has_listed=self._has_listed)
+            LingeringClose(
+                transport, self._memory, self._closing, active_s=0.0, has_listed=self._is_list_request
+            )
 
     def retire(self) -> None:
         """Close after the next answer.  Closing an idle connection could fail a request that is under way."""
-        self._is_last = True
+        self._is_last_request = True
 
     def stop(self) -> None:
         """Close now if the connection is idle, and otherwise after the answer."""
-        self._is_last = True
+        self._is_last_request = True
         if self._task is None and not self._http.trailing_data[0]:
             self.close()
 
@@ -169,34 +171,36 @@ class HttpConnection(asyncio.Protocol):
     @property
     def is_listing(self) -> bool:
         """Whether the client has asked for a list, and some of it is still to be written."""
-        return self._task is not None and self._has_listed and self._http.their_state is not h11.SEND_BODY
+        return (
+            self._task is not None and self._is_list_request and self._http.their_state is not h11.SEND_BODY
+        )
 
     # Memory.
 
     def abort(self) -> None:
         """Close at once, and release all memory."""
-        if self._share is not None:
-            self._share.abort()
+        if self._connection_memory is not None:
+            self._connection_memory.abort()
         self.connection_lost(None)
 
-    def _shed(self, kind: int, size_bytes: int, reason: str) -> None:
+    def _free_memory(self, kind: int, size_bytes: int, reason: str) -> None:
         if kind == REQUESTS and self._http.their_state is h11.SEND_BODY:
             self._refuse(429, reason)
         else:
             self.abort()
 
     def _report_memory(self) -> None:
-        if self._share is None:
+        if self._connection_memory is None:
             return
         exchange = self._exchange
         if exchange is None:
-            self._share.report(0, self._unread_bytes(), 0)
+            self._connection_memory.report(0, self._unread_bytes(), 0)
         else:
-            self._share.report(self._exchange_bytes, self._unread_bytes(), self._answer_bytes)
+            self._connection_memory.report(self._exchange_bytes, self._unread_bytes(), self._answer_bytes)
 
     def _unread_bytes(self) -> int:
         held_bytes = self._exchange.held_bytes if self._exchange is not None else 0
-        return held_bytes if self._is_switched else held_bytes + len(self._http.trailing_data[0])
+        return held_bytes if self._is_upgraded else held_bytes + len(self._http.trailing_data[0])
 
     # Called by the exchange.
 
@@ -242,8 +246,8 @@ class HttpConnection(asyncio.Protocol):
         """Send the headers of an answer, and the first data.  With ``is_whole``, nothing follows."""
         if self._http.they_are_waiting_for_100_continue:
             # The client may or may not send the body now, so no other request can follow.
-            self._is_last = True
-        if self._is_last:
+            self._is_last_request = True
+        if self._is_last_request:
             headers.append(("Connection", "close"))
         reason = REASONS.get(status, b"")
         events: list[h11.Event] = [h11.Response(status_code=status, headers=headers, reason=reason)]
@@ -255,7 +259,7 @@ class HttpConnection(asyncio.Protocol):
 
     def send_data(self, data: bytes) -> None:
         """Send a piece of an answer's body."""
-        if not self._is_switched:
+        if not self._is_upgraded:
             self._write(h11.Data(data=data))
         elif data and self._transport is not None:
             self._transport.write(data)
@@ -264,14 +268,14 @@ class HttpConnection(asyncio.Protocol):
     def switch(self, headers: Headers) -> None:
         """Send the answer that switches this connection to another protocol."""
         self._write(h11.InformationalResponse(status_code=101, headers=list(headers), reason=REASONS[101]))
-        self._is_switched = True
+        self._is_upgraded = True
         early = self._http.trailing_data[0]
         if early and self._exchange is not None:
             self._exchange.feed(early)
 
     # Requests.
 
-    def _proceed(self) -> None:
+    def _process_events(self) -> None:
         """Process received data until clients have used up their time in this turn of the event loop."""
         while self._transport is not None and not self._is_postponed:
             if self._turn.is_over():
@@ -288,7 +292,7 @@ class HttpConnection(asyncio.Protocol):
                 self.apply_backpressure()
                 return
             if isinstance(event, h11.Request):
-                if {name for name, _ in event.headers} >= _FRAMINGS:
+                if {name for name, _ in event.headers} >= _FRAMING_HEADERS:
                     # With both Content-Length and Transfer-Encoding, a proxy may disagree with this server
                     # about where the body ends (request smuggling).
                     self._refuse(400)
@@ -297,9 +301,9 @@ class HttpConnection(asyncio.Protocol):
                     # The certificate was revoked after the connection was made.
                     self._refuse(403)
                     return
-                self._unwanted_bytes = 0
+                self._discarded_bytes = 0
                 target, headers = _origin_form(event)
-                self._has_listed = is_list(target)
+                self._is_list_request = is_list(target)
                 self._exchange = Exchange(self, event.method.decode("ascii"), target.decode("ascii"), headers)
                 self._exchange_bytes = EXCHANGE_BYTES + headers_bytes(self._exchange.headers)
                 self._answer_bytes = 0
@@ -308,8 +312,8 @@ class HttpConnection(asyncio.Protocol):
                 if self._exchange is not None:
                     self._exchange.feed(bytes(event.data))
                 else:
-                    self._unwanted_bytes += len(event.data)
-                    if self._unwanted_bytes > UNWANTED_BYTES:
+                    self._discarded_bytes += len(event.data)
+                    if self._discarded_bytes > UNWANTED_BYTES:
                         self.close()
                         return
             elif isinstance(event, h11.EndOfMessage):
@@ -324,7 +328,7 @@ class HttpConnection(asyncio.Protocol):
     def _resume(self) -> None:
         self._is_postponed = False
         try:
-            self._proceed()
+            self._process_events()
             self._report_memory()
         except Exception as error:
             unexpected(error, "a connection")
@@ -344,7 +348,7 @@ class HttpConnection(asyncio.Protocol):
             return
         if not exchange.has_begun:
             exchange.respond(500, b"Internal Server Error\n", "text/plain; charset=utf-8")
-        elif is_broken or self._is_switched:
+        elif is_broken or self._is_upgraded:
             # A normal end would tell the client that the broken answer is complete.
             self.close()
             return
@@ -353,11 +357,15 @@ class HttpConnection(asyncio.Protocol):
         self._task = None
         self._exchange = None
         self._report_memory()
-        if self._is_last or self._http.our_state is h11.MUST_CLOSE or self._http.their_state is h11.ERROR:
+        if (
+            self._is_last_request
+            or self._http.our_state is h11.MUST_CLOSE
+            or self._http.their_state is h11.ERROR
+        ):
             self.close()
         elif self._http.their_state is h11.DONE:
             if self._begin_next():
-                self._proceed()
+                self._process_events()
         else:
             # The client is still sending the body: read it and discard it.
             self.apply_backpressure()
@@ -380,17 +388,17 @@ class HttpConnection(asyncio.Protocol):
         self._restart_idle_timer()
         return True
 
-    def _refuse(self, status: int, shortage: str = "") -> None:
-        """Answer with an error, and close.  ``shortage`` is the message for a RESOURCE_EXHAUSTED body."""
-        self._is_last = True
+    def _refuse(self, status: int, memory_error: str = "") -> None:
+        """Answer with an error, and close.  ``memory_error`` is the message for a RESOURCE_EXHAUSTED body."""
+        self._is_last_request = True
         if self._task is not None:
             self._task.cancel()
             self._task = None
         if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             body, kind = REASONS[status] + b"\n", "text/plain; charset=utf-8"
-            if shortage:
+            if memory_error:
                 body, kind = (
-                    write_status(StatusCode.RESOURCE_EXHAUSTED, shortage).encode(),
+                    write_status(StatusCode.RESOURCE_EXHAUSTED, memory_error).encode(),
                     "application/json",
                 )
             headers = [("Content-Type", kind), ("Content-Length", str(len(body)))]
@@ -410,13 +418,13 @@ class HttpConnection(asyncio.Protocol):
             self._wrote(sum(map(len, parts)))
 
     def _wrote(self, size_bytes: int) -> None:
-        if self._share is not None:
-            self._share.wrote(size_bytes)
+        if self._connection_memory is not None:
+            self._connection_memory.wrote(size_bytes)
 
     def _restart_idle_timer(self) -> None:
-        if self._idle is not None:
-            self._idle.cancel()
-        self._idle = asyncio.get_running_loop().call_later(IDLE_TIMEOUT_S, self._close_if_idle)
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+        self._idle_timer = asyncio.get_running_loop().call_later(IDLE_TIMEOUT_S, self._close_if_idle)
 
     def _close_if_idle(self) -> None:
         if self._task is None:

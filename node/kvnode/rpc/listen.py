@@ -105,8 +105,8 @@ def raise_descriptor_limit() -> None:
     """Raise the soft limit on open files, which is often only 1024, to the hard limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     # macOS reports no hard limit, but may refuse more than its OPEN_MAX.
-    wanted = max(soft, 10_240) if hard == resource.RLIM_INFINITY else hard
-    resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+    new_soft = max(soft, 10_240) if hard == resource.RLIM_INFINITY else hard
+    resource.setrlimit(resource.RLIMIT_NOFILE, (new_soft, hard))
 
 
 class _ConnectionLimit:
@@ -133,7 +133,7 @@ class _ConnectionLimit:
         return False
 
 
-class _Accepted(asyncio.Protocol):
+class _LimitOnAccept(asyncio.Protocol):
     """A connection that was just accepted."""
 
     def __init__(self, limit: _ConnectionLimit, connect: Callable[[], Any]) -> None:
@@ -168,7 +168,7 @@ async def serve_on(
         ListenError: The server can't listen on this address.
     """
     loop = asyncio.get_running_loop()
-    accept = partial(_Accepted, _ConnectionLimit(), connect)
+    accept = partial(_LimitOnAccept, _ConnectionLimit(), connect)
     try:
         if url.is_unix:
             remove_stale_socket(url.host)

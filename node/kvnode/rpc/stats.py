@@ -44,7 +44,7 @@ class MethodStats:
         #: ``unary``, ``server_stream`` or ``bidi_stream``.
         self.kind = kind
         self.started = 0
-        #: Messages of streams.  Unary calls have one in each direction, which needs no count of its own.
+        #: Messages of streams.  Unary calls have one in each direction, which needs no separate counter.
         self.received = 0
         self.sent = 0
         #: By status code.
@@ -68,7 +68,7 @@ class RpcStats:
     def __init__(self, slow_s: float = 0.0) -> None:
         #: Unary calls that take longer than this are logged.  0 turns that off.
         self.slow_s = slow_s
-        self._warned_second = self._warnings = self._unlogged = 0
+        self._warned_second = self._warnings = self._suppressed_warnings = 0
         self.methods: dict[str, MethodStats] = {}
         #: By version.
         self.clients: dict[str, ClientStats] = {}
@@ -96,7 +96,7 @@ class RpcStats:
         path: str,
         client_of: Callable[[Call], str] | None,
         call: Call,
-        beginning: bytes,
+        request_prefix: bytes,
         size_bytes: int,
         took_s: float,
     ) -> None:
@@ -105,7 +105,7 @@ class RpcStats:
         self._warnings = self._warnings + 1 if second == self._warned_second else 1
         self._warned_second = second
         if self._warnings > WARNINGS_PER_S:
-            self._unlogged += 1
+            self._suppressed_warnings += 1
             return
         fields = {
             "method": path,
@@ -114,10 +114,10 @@ class RpcStats:
             "request_bytes": size_bytes,
             "peer": call.peer,
             "client": client_of(call) if client_of else "",
-            "keys": keys_in(path, beginning[:LOGGED_BYTES]),
+            "keys": keys_in(path, request_prefix[:LOGGED_BYTES]),
         }
-        if self._unlogged:
-            fields["unlogged_before"], self._unlogged = self._unlogged, 0
+        if self._suppressed_warnings:
+            fields["unlogged_before"], self._suppressed_warnings = self._suppressed_warnings, 0
         logger.warning("slow request", extra=fields)
 
     def all_methods(self) -> Iterable[MethodStats]:

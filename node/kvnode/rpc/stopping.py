@@ -1,4 +1,4 @@
-"""Lets the calls of a stopping member finish; lists get more time than other calls."""
+"""Lets the calls of a stopping member finish; calls that may return many keys get more time."""
 
 from collections.abc import Collection
 from typing import Final, Protocol

@@ -40,47 +40,50 @@ class CallerCheck:
 
     def __init__(self, config: TlsConfig) -> None:
         self._check = CertificateCheck(config)
-        self._refuses = bool(config.crl_file or config.allowed_hostnames or config.allowed_common_names)
-        #: Each version of the CA file, newest first.  Connections outlast the version that admitted them.
-        self._trusted: tuple[frozenset[bytes], ...] = ()
+        self._has_restrictions = bool(
+            config.crl_file or config.allowed_hostnames or config.allowed_common_names
+        )
+        #: Each version of the CA file, newest first.  Open connections may have been verified with an older
+        #: version.
+        self._ca_file_versions: tuple[frozenset[bytes], ...] = ()
 
     def trust(self, content: bytes) -> None:
         """Record the CAs that gRPC's core verifies new connections with.  Also called from gRPC's threads."""
         newest = frozenset(pem.certificates_in(content))
-        self._trusted = (newest, *(older for older in self._trusted if older != newest))
+        self._ca_file_versions = (newest, *(older for older in self._ca_file_versions if older != newest))
 
-    def refusal(self, security: Mapping[str, Iterable[bytes]]) -> str:
+    def refusal(self, auth_context: Mapping[str, Iterable[bytes]]) -> str:
         """Return why a caller is refused, or an empty string.
 
         Args:
-            security: the call's ``auth_context()``, with the verified certificate if there is one.
+            auth_context: the call's ``auth_context()``, with the verified certificate if there is one.
         """
-        if not self._refuses:
+        if not self._has_restrictions:
             return ""
-        if b"ssl" not in security.get("transport_security_type", ()):
+        if b"ssl" not in auth_context.get("transport_security_type", ()):
             return ""  # an http URL, where nobody has a certificate
         try:
-            return self._check.refusal(self._caller(security))
+            return self._check.refusal(self._caller(auth_context))
         except ChainError as error:
             return f"--rpc=grpcio can't check the client's CAs against the revocation list: {error}"
         except ValueError as error:
             return f"the client's certificate can't be read: {error}"
 
     async def while_trusted(
-        self, security: Mapping[str, Iterable[bytes]], address: str, serving: Awaitable[AnswerT]
+        self, auth_context: Mapping[str, Iterable[bytes]], address: str, serving: Awaitable[AnswerT]
     ) -> AnswerT:
         """Await a call that ``refusal`` has just admitted.
 
         Raises:
             RpcError: The call was cancelled, because its certificate was revoked or its CA removed.
         """
-        if not security.get("x509_pem_cert"):
+        if not auth_context.get("x509_pem_cert"):
             return await serving
         revoked, trusted = self._check.revoked, self._check.trusted
-        call = _WatchedCall(security, address, self._trusted)
+        call = _WatchedCall(auth_context, address, self._ca_file_versions)
         try:
             async with call.limit:
-                if revoked is not None and (certificate := self._caller(security)):
+                if revoked is not None and (certificate := self._caller(auth_context)):
                     revoked.watch(call, certificate, partial(call.cut_off, code=StatusCode.UNAUTHENTICATED))
                 if trusted is not None:
                     trusted.watch(call, is_peer=False)
@@ -94,30 +97,35 @@ class CallerCheck:
                 if watcher is not None:
                     watcher.forget(call)
 
-    def _caller(self, security: Mapping[str, Iterable[bytes]]) -> Mapping[str, Any] | None:
-        if self._check.revoked and (content := b"".join(security.get("x509_pem_cert", ()))):
-            return _with_issuers(content, b"".join(security.get("x509_pem_cert_chain", ())), self._trusted)
-        return _certificate(security)
+    def _caller(self, auth_context: Mapping[str, Iterable[bytes]]) -> Mapping[str, Any] | None:
+        if self._check.revoked and (content := b"".join(auth_context.get("x509_pem_cert", ()))):
+            return _with_issuers(
+                content, b"".join(auth_context.get("x509_pem_cert_chain", ())), self._ca_file_versions
+            )
+        return _certificate(auth_context)
 
 
 class _WatchedCall:
     """Lets the certificate checks end a call in place of its connection, which gRPC's core can't close."""
 
     def __init__(
-        self, security: Mapping[str, Iterable[bytes]], address: str, versions: tuple[frozenset[bytes], ...]
+        self,
+        auth_context: Mapping[str, Iterable[bytes]],
+        address: str,
+        versions: tuple[frozenset[bytes], ...],
     ) -> None:
-        self._security = security
+        self._auth_context = auth_context
         self._address = address
         self._versions = versions
         self.limit = asyncio.timeout(None)
         self.error: RpcError | None = None
 
     def is_anchored_in(self, trusted: frozenset[bytes]) -> bool:
-        own = pem.certificates_in(b"".join(self._security["x509_pem_cert"]))[0]
-        sent = frozenset(pem.certificates_in(b"".join(self._security.get("x509_pem_cert_chain", ()))))
+        leaf = pem.certificates_in(b"".join(self._auth_context["x509_pem_cert"]))[0]
+        sent = frozenset(pem.certificates_in(b"".join(self._auth_context.get("x509_pem_cert_chain", ()))))
         for version in self._versions:
             with suppress(ChainError):
-                if chain := traced_chain(own, sent, version):
+                if chain := traced_chain(leaf, sent, version):
                     return is_anchored(chain, trusted)
         # The chain is unknown, so any CA that was ever trusted may be its issuer.  All must still be trusted.
         return all(is_anchored([ca], trusted) for version in self._versions for ca in version)
@@ -134,7 +142,7 @@ class _WatchedCall:
 
 @lru_cache(maxsize=1000)
 def _with_issuers(content: bytes, chain: bytes, versions: tuple[frozenset[bytes], ...]) -> Mapping[str, Any]:
-    """Describe a certificate and its CAs.  gRPC's core tells what the client sent, not what it verified."""
+    """Describe a certificate and its CAs.  gRPC's core reports what the client sent, not what it verified."""
     certificate, sent = pem.certificates_in(content)[0], frozenset(pem.certificates_in(chain))
     for trusted in versions:
         if (issuers := traced_issuers(certificate, sent, trusted)) is not None:
@@ -142,16 +150,16 @@ def _with_issuers(content: bytes, chain: bytes, versions: tuple[frozenset[bytes]
     raise ChainError("a CA in its chain is missing or can't be read; use --rpc=http2")
 
 
-def caller_name(security: Mapping[str, Iterable[bytes]]) -> str | None:
+def caller_name(auth_context: Mapping[str, Iterable[bytes]]) -> str | None:
     """Return the last common name in a caller's verified certificate. gRPC's core would use the first."""
     try:
-        return common_name(_certificate(security))
+        return common_name(_certificate(auth_context))
     except ValueError:
         return None
 
 
-def _certificate(security: Mapping[str, Iterable[bytes]]) -> Mapping[str, Any] | None:
-    content = next(iter(security.get("x509_pem_cert", ())), b"")
+def _certificate(auth_context: Mapping[str, Iterable[bytes]]) -> Mapping[str, Any] | None:
+    content = next(iter(auth_context.get("x509_pem_cert", ())), b"")
     return _describe(content) if content else None
 
 

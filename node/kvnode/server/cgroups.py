@@ -30,14 +30,14 @@ def groups_of(controller: str, root: Path = Path("/")) -> Iterator[tuple[Path, P
         if not controllers or controller in controllers.split(","):
             groups["cgroup" if controllers else "cgroup2"] = PurePosixPath(path)
     for line in read_setting(root / "proc/self/mountinfo").split("\n"):
-        mounted, _, described = (part.split(" ") for part in line.partition(" - "))
-        kind = described[0]
-        if kind in groups and (kind == "cgroup2" or controller in described[-1].split(",")):
-            top = _unescaped(mounted[3])
-            mount = root / _unescaped(mounted[4]).lstrip("/")
+        mount_fields, _, filesystem_fields = (part.split(" ") for part in line.partition(" - "))
+        kind = filesystem_fields[0]
+        if kind in groups and (kind == "cgroup2" or controller in filesystem_fields[-1].split(",")):
+            mount_root = _unescaped(mount_fields[3])
+            mount = root / _unescaped(mount_fields[4]).lstrip("/")
             # A container may have only its own group mounted, under a path that it doesn't know.
-            is_below = groups[kind].is_relative_to(top) and ".." not in groups[kind].parts
-            yield mount, mount / groups[kind].relative_to(top) if is_below else mount
+            is_below = groups[kind].is_relative_to(mount_root) and ".." not in groups[kind].parts
+            yield mount, mount / groups[kind].relative_to(mount_root) if is_below else mount
 
 
 def _unescaped(path: str) -> str:

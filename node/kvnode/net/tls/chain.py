@@ -49,14 +49,14 @@ def checked_issuers(connection: ssl.SSLObject) -> Issuers:
     issuers = [ca.get_info() for ca in chain[1:]]
     if len(issuers) > MAX_INTERMEDIATES + 1:
         raise ChainError(f"the chain has more than {MAX_INTERMEDIATES} intermediate CAs")
-    if issuers and not _may_end_a_chain(chain[-1]):
+    if issuers and not _is_valid_anchor(chain[-1]):
         name = common_name(issuers[-1]) or ""
         raise ChainError(f"invalid CA certificate; it has no basic constraints (subject /CN={name})")
     return tuple((info["serialNumber"], info["issuer"]) for info in issuers)
 
 
 def issuers_above(connection: ssl.SSLObject) -> Issuers:
-    """Return the trusted CAs above the other side's chain, which OpenSSL ends at the first trusted one."""
+    """Return the trusted CAs above the other side's chain, which OpenSSL ends at the first trusted CA."""
     last = verified_chain(connection)[-1]
     trusted = frozenset(connection.context.get_ca_certs(binary_form=True))
     return traced_issuers(last, frozenset(), trusted) or ()
@@ -82,15 +82,15 @@ def traced_chain(certificate: bytes, sent: frozenset[bytes], trusted: frozenset[
     if len(sent - trusted - {certificate}) > MAX_INTERMEDIATES + 1:
         raise ChainError(f"the chain has more than {MAX_INTERMEDIATES} intermediate CAs")
     chain = [certificate]
-    for below in chain:
-        if not has_issued(below, below):
-            candidates = trusted if below in trusted else trusted | sent
-            chain += [ca for ca in candidates.difference(chain) if has_issued(ca, below)]
+    for child in chain:
+        if not has_issued(child, child):
+            candidates = trusted if child in trusted else trusted | sent
+            chain += [ca for ca in candidates.difference(chain) if has_issued(ca, child)]
     return [] if trusted.isdisjoint(chain) else chain
 
 
 def verified_chain(connection: ssl.SSLObject) -> list[bytes]:
-    """Return the other side's certificate and its CAs up to the trusted one, as DER."""
+    """Return the other side's certificate and its CAs up to the trust anchor, as DER."""
     return [ssl.PEM_cert_to_DER_cert(link.public_bytes()) for link in _verified_chain(connection)]
 
 
@@ -136,7 +136,7 @@ def _verified_chain(connection: ssl.SSLObject) -> Sequence[Any]:
 
 
 @lru_cache(maxsize=256)
-def _may_end_a_chain(trusted: Any) -> bool:
+def _is_valid_anchor(trusted: Any) -> bool:
     """Return whether a trusted certificate, which OpenSSL has taken as an issuer, is a CA or a root.
 
     OpenSSL has checked the basic constraints, if there are any.  Without them it relies on the key usage or

@@ -123,11 +123,11 @@ def client_context(config: TlsConfig | None) -> ssl.SSLContext:
     _load_chain(
         context, config.client_cert_file or config.cert_file, config.client_key_file or config.key_file
     )
-    context.check = CertificateCheck(config if _allows_own_names(config) else _with_any_names(config))
+    context.check = CertificateCheck(config if _checks_server_names(config) else _without_name_checks(config))
     return context
 
 
-def _allows_own_names(config: TlsConfig) -> bool:
+def _checks_server_names(config: TlsConfig) -> bool:
     """Return whether the allowed names also apply to the server certificates of the peers that we dial.
 
     In etcd they always do.  Released kvnode versions check only client certificates, which may be separate
@@ -141,7 +141,7 @@ def _allows_own_names(config: TlsConfig) -> bool:
         return True
 
 
-def _with_any_names(config: TlsConfig) -> TlsConfig:
+def _without_name_checks(config: TlsConfig) -> TlsConfig:
     return replace(config, allowed_common_names=(), allowed_hostnames=())
 
 
@@ -159,13 +159,14 @@ def _configure(context: ssl.SSLContext, config: TlsConfig) -> None:
     if config.max_version is not None:
         context.maximum_version = _VERSIONS[config.max_version]
     if config.cipher_suites:
-        of_tls_1_2 = [name for name in config.cipher_suites if not name.startswith("TLS_")]
-        if of_tls_1_2:
+        # Only TLS 1.3 suites have names that begin with "TLS_", and ``set_ciphers`` doesn't configure them.
+        tls_1_2_suites = [name for name in config.cipher_suites if not name.startswith("TLS_")]
+        if tls_1_2_suites:
             try:
-                context.set_ciphers(":".join(of_tls_1_2))
+                context.set_ciphers(":".join(tls_1_2_suites))
             except ssl.SSLError as error:
                 raise CertificateError(
-                    f"none of the cipher suites {', '.join(of_tls_1_2)} is known to {ssl.OPENSSL_VERSION}"
+                    f"none of the cipher suites {', '.join(tls_1_2_suites)} is known to {ssl.OPENSSL_VERSION}"
                 ) from error
         else:
             context.minimum_version = ssl.TLSVersion.TLSv1_3

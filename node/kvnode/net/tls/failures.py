@@ -103,7 +103,7 @@ def log_dial_failure(address: str, error: str) -> None:
 
 
 def explain(error: Exception, certificate: str = "") -> str:
-    """Return the reason for a failure in plain words; ``certificate`` names the one that was refused."""
+    """Return the reason for a failure in plain words; ``certificate`` names the refused certificate."""
     if isinstance(error, ssl.SSLCertVerificationError) and hasattr(error, "verify_code"):
         advice = _ADVICE.get(error.verify_code)
         text = f"certificate verify failed: {error.verify_message}" + (f"; {advice}" if advice else "")

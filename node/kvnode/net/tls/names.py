@@ -11,7 +11,7 @@ __all__ = ["address_of", "addresses", "common_name", "describe", "dns_names", "i
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 #: Host names that OpenSSL can match with a wildcard.  Group 1 is the parent domain, of at least two labels.
-_BELOW_A_WILDCARD = re.compile(r"[a-z0-9-]+((?:\.[a-z0-9-]+){2,})")
+_WILDCARD_HOST = re.compile(r"[a-z0-9-]+((?:\.[a-z0-9-]+){2,})")
 
 
 def common_name(certificate: Mapping[str, Any] | None) -> str | None:
@@ -46,10 +46,10 @@ def serves(certificate: Mapping[str, Any], host: str) -> bool:
     host = host.lower()
     if names := dns_names(certificate):
         return any(name.lower() == host if name.endswith(".") else _matches(name, host) for name in names)
-    # Go ignores common names.  Version 0.1.0 accepts them by OpenSSL's rules, and clusters may rely on that.
-    below = _BELOW_A_WILDCARD.fullmatch(host)
-    fitting = (host, f"*{below[1]}") if below else (host,)
-    return any(name.isascii() and name.lower() in fitting for name in _common_names(certificate))
+    # Go ignores common names.  kvnode 0.1.0 accepts them by OpenSSL's rules, and clusters may rely on that.
+    wildcard_match = _WILDCARD_HOST.fullmatch(host)
+    accepted_names = (host, f"*{wildcard_match[1]}") if wildcard_match else (host,)
+    return any(name.isascii() and name.lower() in accepted_names for name in _common_names(certificate))
 
 
 def _matches(pattern: str, host: str) -> bool:

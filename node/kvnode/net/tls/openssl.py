@@ -60,7 +60,7 @@ _INVALID_PURPOSE = 26
 _SERVER_AUTH, _CLIENT_AUTH, _ANY_USAGE = 0x1, 0x2, 0x100
 _SET_SESSION_CACHE_MODE = 44
 
-_refused = threading.local()
+_last_refusal = threading.local()
 
 
 def accept_like_go(context: ssl.SSLContext) -> None:
@@ -82,7 +82,7 @@ def accept_like_go(context: ssl.SSLContext) -> None:
 
 def take_refused() -> str:
     """Return subject and issuer of the certificate that made a handshake fail just now, if any."""
-    return str(vars(_refused).pop("names", ""))
+    return str(vars(_last_refusal).pop("names", ""))
 
 
 @cache
@@ -113,26 +113,26 @@ def _warn(reason: str) -> None:
     )
 
 
-def _accepts(usage: int, is_valid: int, verification: int) -> bool:
+def _accepts(usage: int, is_valid: int, store_ctx: int) -> bool:
     """OpenSSL's verify callback: return whether to go on.  Records a refusal for ``take_refused``."""
     if is_valid:
         return True
     openssl = _library()
-    certificate = openssl.X509_STORE_CTX_get_current_cert(verification)
+    certificate = openssl.X509_STORE_CTX_get_current_cert(store_ctx)
     if not certificate:
         return False
-    is_leaf = openssl.X509_STORE_CTX_get_error_depth(verification) == 0
+    is_leaf = openssl.X509_STORE_CTX_get_error_depth(store_ctx) == 0
     if (
-        openssl.X509_STORE_CTX_get_error(verification) == _INVALID_PURPOSE
+        openssl.X509_STORE_CTX_get_error(store_ctx) == _INVALID_PURPOSE
         # X509_check_ca returns 1 if the basic constraints say "CA".
         and (is_leaf or openssl.X509_check_ca(certificate) == 1)
         # Without the extension, all bits are set.
         and openssl.X509_get_extended_key_usage(certificate) & (usage | _ANY_USAGE)
     ):
-        openssl.X509_STORE_CTX_set_error(verification, 0)
+        openssl.X509_STORE_CTX_set_error(store_ctx, 0)
         return True
     subject, issuer = openssl.X509_get_subject_name(certificate), openssl.X509_get_issuer_name(certificate)
-    _refused.names = f"subject {_text(subject)}, issuer {_text(issuer)}"
+    _last_refusal.names = f"subject {_text(subject)}, issuer {_text(issuer)}"
     return False
 
 
@@ -142,9 +142,9 @@ def _text(name: int) -> str:
     return text.value.decode("ascii", "replace") or "empty"
 
 
-def _has_issued(verification: int, certificate: int, issuer: int) -> bool:
+def _has_issued(store_ctx: int, certificate: int, issuer: int) -> bool:
     openssl = _library()
-    received = openssl.X509_STORE_CTX_get0_untrusted(verification)
+    received = openssl.X509_STORE_CTX_get0_untrusted(store_ctx)
     if certificate == issuer or openssl.OPENSSL_sk_find(received, issuer) >= 0:
         # Keep OpenSSL's rule for issuers that the other side sent.  It could send hundreds of them, with keys
         # that make signature checks slow.

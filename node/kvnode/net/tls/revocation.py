@@ -20,7 +20,7 @@ class RevocationList:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._stamp = file_stamp((path,))
-        self._issuers = read_revoked(path)
+        self._issuers_by_serial = read_revoked(path)
         self._watched: dict[object, tuple[Mapping[str, Any], Callable[[str], None]]] = {}
         #: The keys in ``_watched`` that haven't been checked since the list was reloaded.
         self._unchecked: set[object] = set()
@@ -31,7 +31,7 @@ class RevocationList:
         try:
             stamp = file_stamp((self._path,))
             if stamp != self._stamp:
-                self._issuers = read_revoked(self._path)
+                self._issuers_by_serial = read_revoked(self._path)
                 self._stamp = stamp
                 self._unchecked = set(self._watched)
         except CertificateError as error:
@@ -42,7 +42,7 @@ class RevocationList:
 
     def refusal(self, certificate: Mapping[str, Any]) -> str:
         """Return a reason if the list that was last read names the certificate or a CA in its chain."""
-        serial = self._find(certificate)
+        serial = self._find_revoked_serial(certificate)
         return f"certificate serial {serial} revoked" if serial else ""
 
     def watch(self, key: object, certificate: Mapping[str, Any], end: Callable[[str], None]) -> None:
@@ -65,13 +65,13 @@ class RevocationList:
                 self.forget(key)
                 end(reason)
 
-    def _find(self, certificate: Mapping[str, Any]) -> str:
+    def _find_revoked_serial(self, certificate: Mapping[str, Any]) -> str:
         serial: str = certificate.get("serialNumber", "0")
-        if int(serial, 16) in self._issuers:
+        if int(serial, 16) in self._issuers_by_serial:
             return serial
         for serial, issuer in certificate.get("issuers", ()):
             # Different issuers may use the same serial numbers, so only its own issuer's list revokes a CA.
-            revokers = self._issuers.get(int(serial, 16))
-            if revokers and {value for part in issuer for _, value in part} in revokers:
+            crl_issuers = self._issuers_by_serial.get(int(serial, 16))
+            if crl_issuers and {value for part in issuer for _, value in part} in crl_issuers:
                 return serial
         return ""

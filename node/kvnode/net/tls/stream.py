@@ -26,9 +26,9 @@ HANDSHAKE_TIMEOUT_S: Final = 10.0
 #: More than a TLS record can contain (RFC 8446 section 5.1), so that no read leaves data in OpenSSL's memory.
 READ_BYTES: Final = 17 * 1024
 #: Maximum number of bytes to pass through OpenSSL at once, because its buffers never shrink again.
-PORTION_BYTES: Final = 64 * 1024
+CHUNK_BYTES: Final = 64 * 1024
 
-_CLOSED: Final = (
+_CLOSED_IN_HANDSHAKE: Final = (
     "the other side closed the connection during the TLS handshake;"
     " it may not use TLS, or not accept this member's certificate"
 )
@@ -64,14 +64,14 @@ class TlsStream:
         """
         if isinstance(context, DiallingContext):
             check = context.check
-        self._revoked = check.revoked if check is not None else None
-        self._trusted = check.trusted if check is not None else None
+        self._revocation_list = check.revoked if check is not None else None
+        self._trusted_cas = check.trusted if check is not None else None
         self._context = context
         self._server_name = server_name
         self._endpoint = endpoint
         self._peer: Any = None
         #: Whether a handshake is under way.  Port scans and TCP probes never begin one, and aren't logged.
-        self._has_begun = server_name is not None
+        self._handshake_started = server_name is not None
         self._protocol = protocol
         self._established = established
         self._incoming = ssl.MemoryBIO()
@@ -106,11 +106,11 @@ class TlsStream:
 
     def connection_lost(self, error: Exception | None) -> None:
         if error is not None:
-            self._log_unfinished(_CLOSED)
+            self._log_failed_handshake(_CLOSED_IN_HANDSHAKE)
         self._is_closing = True
         self._stop_timer()
         self._forget_certificate()
-        self._fail(error or ConnectionResetError("connection lost during the TLS handshake"))
+        self._fail_handshake(error or ConnectionResetError("connection lost during the TLS handshake"))
         if self._is_open:
             self._is_open = False
             self._protocol.connection_lost(error)
@@ -118,15 +118,15 @@ class TlsStream:
     def data_received(self, data: bytes) -> None:
         if self._is_closing:
             return
-        self._has_begun = True
-        if len(data) <= PORTION_BYTES:
+        self._handshake_started = True
+        if len(data) <= CHUNK_BYTES:
             self._incoming.write(data)
             self._receive()
             return
         parts: list[bytes] = []
         with memoryview(data) as view:
-            for start in range(0, len(data), PORTION_BYTES):
-                self._incoming.write(view[start : start + PORTION_BYTES])
+            for start in range(0, len(data), CHUNK_BYTES):
+                self._incoming.write(view[start : start + CHUNK_BYTES])
                 if not self._decrypt(parts):
                     break
         self._deliver(parts)
@@ -135,7 +135,7 @@ class TlsStream:
         """Pass EOF on.  The transport below then closes, whether or not TLS was closed properly."""
         if self._is_open and not self._is_closing:
             self._protocol.eof_received()
-        self._log_unfinished(_CLOSED)
+        self._log_failed_handshake(_CLOSED_IN_HANDSHAKE)
         return None
 
     def pause_writing(self) -> None:
@@ -154,7 +154,7 @@ class TlsStream:
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
-            self._send()
+            self._flush_outgoing()
             return
         except ssl.SSLError as error:
             self._close_with_alert(error)
@@ -164,7 +164,7 @@ class TlsStream:
             self._close_with_alert(ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, refusal))
             return
         self._stop_timer()
-        self._send()
+        self._flush_outgoing()
         self._is_open = True
         self._watch_certificate()
         established = self._established
@@ -180,10 +180,10 @@ class TlsStream:
             certificate: Any = self._tls.getpeercert()
             if certificate:
                 certificate["issuers"] = checked_issuers(self._tls)
-                if self._revoked is not None:
+                if self._revocation_list is not None:
                     certificate["issuers"] += issuers_above(self._tls)
                     # A caller that is revoked already stays connected, so that the protocol can tell it why.
-                    self._revoked.refresh()
+                    self._revocation_list.refresh()
         except ChainError as refused:
             return f"certificate verify failed: {refused}"
         except (ValueError, ssl.SSLError) as error:
@@ -195,7 +195,7 @@ class TlsStream:
             return context.refusal(certificate or {}, name)
         return ""
 
-    def _log(self, reason: str) -> None:
+    def _log_failure(self, reason: str) -> None:
         name = self._server_name
         peer = self._peer
         if name is None:
@@ -203,13 +203,13 @@ class TlsStream:
         else:
             log_dial_failure(f"{name}:{peer[1]}" if isinstance(peer, tuple) else str(peer), reason)
 
-    def _log_unfinished(self, reason: str) -> None:
-        if self._has_begun and not self._is_open and not self._is_closing:
-            self._log(reason)
+    def _log_failed_handshake(self, reason: str) -> None:
+        if self._handshake_started and not self._is_open and not self._is_closing:
+            self._log_failure(reason)
 
     def _timed_out(self) -> None:
-        self._log_unfinished("the TLS handshake took too long")
-        self._fail(TimeoutError("TLS handshake took too long"))
+        self._log_failed_handshake("the TLS handshake took too long")
+        self._fail_handshake(TimeoutError("TLS handshake took too long"))
         self.abort()
 
     def _stop_timer(self) -> None:
@@ -217,7 +217,7 @@ class TlsStream:
             self._timer.cancel()
             self._timer = None
 
-    def _fail(self, error: Exception) -> None:
+    def _fail_handshake(self, error: Exception) -> None:
         """Tell the coroutine that awaits the handshake that it has failed."""
         established = self._established
         if established is not None and not established.done():
@@ -226,16 +226,16 @@ class TlsStream:
     # Revoked certificates and removed CAs.
 
     def _watch_certificate(self) -> None:
-        if self._revoked is not None and self._certificate:
-            self._revoked.watch(self, self._certificate, self.cut_off)
-        if self._trusted is not None and self._certificate:
-            self._trusted.watch(self, is_peer=self._endpoint == "peer" or self._server_name is not None)
+        if self._revocation_list is not None and self._certificate:
+            self._revocation_list.watch(self, self._certificate, self.cut_off)
+        if self._trusted_cas is not None and self._certificate:
+            self._trusted_cas.watch(self, is_peer=self._endpoint == "peer" or self._server_name is not None)
 
     def _forget_certificate(self) -> None:
-        if self._revoked is not None:
-            self._revoked.forget(self)
-        if self._trusted is not None:
-            self._trusted.forget(self)
+        if self._revocation_list is not None:
+            self._revocation_list.forget(self)
+        if self._trusted_cas is not None:
+            self._trusted_cas.forget(self)
 
     def is_anchored_in(self, trusted: frozenset[bytes]) -> bool:
         return is_anchored(verified_chain(self._tls), trusted)
@@ -246,7 +246,7 @@ class TlsStream:
             self._protocol.retire()
 
     def cut_off(self, reason: str) -> None:
-        self._log(reason)
+        self._log_failure(reason)
         # An orderly close would wait for the other side to read.
         self.abort()
 
@@ -284,7 +284,7 @@ class TlsStream:
             parts.clear()
             self._close_with_alert(error)
             return False
-        self._send()
+        self._flush_outgoing()
         return True
 
     def _deliver(self, parts: list[bytes]) -> None:
@@ -301,17 +301,17 @@ class TlsStream:
 
     # Sending.
 
-    def _send(self) -> None:
+    def _flush_outgoing(self) -> None:
         if self._outgoing.pending:
             self._transport.write(self._outgoing.read())
 
     def _close_with_alert(self, error: ssl.SSLError) -> None:
         """Close the connection because of a TLS error, after sending the alert."""
         # Also after the handshake: in TLS 1.3, a client learns only then that its certificate is refused.
-        self._log(explain(error, take_refused()))
+        self._log_failure(explain(error, take_refused()))
         self._is_closing = True
-        self._send()
-        self._fail(error)
+        self._flush_outgoing()
+        self._fail_handshake(error)
         self._transport.close()
 
     # The methods of a transport.
@@ -330,7 +330,7 @@ class TlsStream:
                 with memoryview(data) as view:
                     while sent_bytes < size_bytes:
                         sent_bytes += self._write(view[sent_bytes:])
-                        if outgoing.pending >= PORTION_BYTES:
+                        if outgoing.pending >= CHUNK_BYTES:
                             parts.append(outgoing.read())
         except ssl.SSLError as error:
             self._close_with_alert(error)
@@ -357,7 +357,7 @@ class TlsStream:
         self.detach().close()
 
     def detach(self) -> Any:
-        """Send a close_notify, and return the transport below.  The caller must close that."""
+        """Send a close_notify, and return the transport below.  The caller must close it."""
         self._forget_certificate()
         self._is_closing = True
         try:
@@ -365,7 +365,7 @@ class TlsStream:
         except ssl.SSLError:
             # The other side has not closed yet; don't wait for it.
             pass
-        self._send()
+        self._flush_outgoing()
         return self._transport
 
     def abort(self) -> None:

@@ -26,7 +26,7 @@ CLIENT_GRACE_S = 10.0
 #: Members may get a new CA at different times: a kubelet takes up to two minutes to update a Secret.
 PEER_GRACE_S = 180.0
 
-_UNFINISHED = re.compile(rb"^-----BEGIN(?!.*-----END [A-Z0-9 ]+-----)", re.M | re.S)
+_INCOMPLETE_PEM = re.compile(rb"^-----BEGIN(?!.*-----END [A-Z0-9 ]+-----)", re.M | re.S)
 
 
 class Connection(Protocol):
@@ -42,8 +42,8 @@ class TrustedCas:
         self._path = path
         self._content = b""
         self._trusted: frozenset[bytes] = frozenset()
-        #: Each connection's grace period.  ``_unchecked`` has those that are still to be compared with the
-        #: file.
+        #: Each connection's grace period.  ``_unchecked`` has the connections that are still to be compared
+        #: with the file.
         self._watched: dict[Connection, float] = {}
         self._unchecked: dict[Connection, float] = {}
         self._deadlines_s: dict[Connection, float] = {}
@@ -55,8 +55,8 @@ class TrustedCas:
         self._poller.start(POLL_INTERVAL_S, self._poll)
 
     def forget(self, connection: Connection) -> None:
-        for known in self._watched, self._unchecked, self._deadlines_s:
-            known.pop(connection, None)
+        for table in self._watched, self._unchecked, self._deadlines_s:
+            table.pop(connection, None)
         if not self._watched:
             self._poller.stop()
 
@@ -89,7 +89,7 @@ class TrustedCas:
             content = b""
         if content != self._content:
             self._content = content
-            self._trusted = frozenset(() if _UNFINISHED.search(content) else pem.certificates_in(content))
+            self._trusted = frozenset(() if _INCOMPLETE_PEM.search(content) else pem.certificates_in(content))
             self._unchecked |= self._watched
             return False
         if not self._trusted:

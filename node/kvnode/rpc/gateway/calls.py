@@ -143,7 +143,7 @@ async def read_requests(
     splitter = JsonSplitter()
     read = partial(read_payload, types)
     is_end = False
-    last_bytes = 0
+    last_request_bytes = 0
     try:
         while not is_end:
             data = await wire.read()
@@ -154,15 +154,15 @@ async def read_requests(
                     payload = await in_thread_if_large(len(value), read, value)
                     limits.check(len(payload))
                     # The last request stays in memory: as JSON, serialized, and parsed.
-                    last_bytes = 3 * len(value)
-                    wire.keep(len(data) + last_bytes)
+                    last_request_bytes = 3 * len(value)
+                    wire.keep(len(data) + last_request_bytes)
                     yield payload
                     # Let other tasks run: one piece may hold thousands of requests.
                     await turn.next()
                 if splitter.held_bytes > limits.body_bytes:
                     raise limits.error(splitter.held_bytes)
                 await turn.next()
-            wire.keep(splitter.held_bytes + len(data) + last_bytes)
+            wire.keep(splitter.held_bytes + len(data) + last_request_bytes)
     except JsonError as error:
         raise RpcError(StatusCode.INVALID_ARGUMENT, f"Failed to decode request: {error}") from error
 

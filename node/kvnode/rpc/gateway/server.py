@@ -1,7 +1,7 @@
 """The JSON gateway: the services' methods for clients that speak HTTP and JSON.
 
-Paths, names and errors are those of etcd's gateway.  It converts between JSON and protobuf messages, and
-calls the methods like any other transport.
+Paths, names and errors match etcd's gateway.  This module converts between JSON and protobuf messages,
+and calls the methods like any other transport.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ JSON: Final = "application/json"
 #: Requests must arrive completely within this time.  Streams have no limit.
 BODY_TIMEOUT_S: Final = 300.0
 #: An answer above this size is sent in chunks, as fast as the client reads it.
-WHOLE_BYTES: Final = 4 * PIECE_BYTES
+MAX_UNCHUNKED_BYTES: Final = 4 * PIECE_BYTES
 
 _METADATA_PREFIX: Final = b"grpc-metadata-"
 _TIMEOUT_UNITS_S: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
@@ -94,7 +94,7 @@ class Gateway:
         """
         Args:
             methods: What can be called.
-            stats: Counts the calls, together with those of the gRPC side.
+            stats: Counts the calls, together with the gRPC calls.
             max_request_bytes: The value of ``--max-request-bytes``.
             refusal_of: Returns why a caller is not accepted; its large requests get this error.  Small ones
                 still reach the method, because some methods are open to anybody.  None accepts all.
@@ -119,12 +119,12 @@ class Gateway:
         if method_path is None:
             _fail(exchange, StatusCode.NOT_FOUND, "Not Found")
             return
-        is_socket = _wants_socket(exchange)
-        if exchange.method != "POST" and not is_socket:
+        is_websocket = _wants_websocket(exchange)
+        if exchange.method != "POST" and not is_websocket:
             _fail(exchange, StatusCode.UNIMPLEMENTED, "Method Not Allowed")
             return
         try:
-            caller = await self._caller(exchange, is_socket=is_socket)
+            caller = await self._caller(exchange, is_websocket=is_websocket)
         except KvError as error:
             _fail(exchange, error.code, error.without_frames().message)
             return
@@ -132,8 +132,8 @@ class Gateway:
         if method is None:
             service, _, name = method_path[1:].partition("/")
             _fail(exchange, StatusCode.UNIMPLEMENTED, f"unknown method {name} for service {service}")
-        elif is_socket:
-            await self._serve_socket(exchange, method, caller)
+        elif is_websocket:
+            await self._serve_websocket(exchange, method, caller)
         elif isinstance(method, UnaryMethod):
             await self._serve_unary(exchange, method, caller)
         else:
@@ -142,17 +142,17 @@ class Gateway:
     async def _serve_unary(self, exchange: Exchange, method: UnaryMethod, caller: _Caller) -> None:
         types = message_types(method.path)
         try:
-            answer = await self._unary(method, types, await self._body(exchange, caller), caller)
+            answer = await self._call_unary(method, types, await self._read_body(exchange, caller), caller)
         except KvError as error:
             _fail(exchange, error.code, error.without_frames().message)
             return
         size_bytes = answer.held_bytes
         if size_bytes <= LARGE_BYTES:
-            exchange.respond(200, _json(types, answer.take(size_bytes)), JSON)
+            exchange.respond(200, _to_json(types, answer.take(size_bytes)), JSON)
             return
         exchange.hold_answer(size_bytes)
-        if size_bytes <= WHOLE_BYTES:
-            text = await in_thread_if_large(size_bytes, partial(_json, types), answer.take(size_bytes))
+        if size_bytes <= MAX_UNCHUNKED_BYTES:
+            text = await in_thread_if_large(size_bytes, partial(_to_json, types), answer.take(size_bytes))
             exchange.respond(200, text, JSON)
             return
         exchange.begin(200, JSON)
@@ -168,19 +168,19 @@ class Gateway:
         requests = read_requests(wire, types, caller.limits, this_scheduler().turn)
         if method.kind == "server_stream":
             try:
-                requests = _once(await self._payload(types, await self._body(exchange, caller), caller))
+                requests = _once(await self._payload(types, await self._read_body(exchange, caller), caller))
             except KvError as error:
                 _fail(exchange, error.code, error.without_frames().message)
                 return
         try:
-            await self._stream(method, types, requests, wire, caller)
+            await self._call_stream(method, types, requests, wire, caller)
         except KvError as error:
             wire.begin(_STATUS_OF_CODE[error.code])
             await exchange.write(_error_line(error))
         else:
             wire.begin(200, content_type="")
 
-    async def _serve_socket(self, exchange: Exchange, method: Method, caller: _Caller) -> None:
+    async def _serve_websocket(self, exchange: Exchange, method: Method, caller: _Caller) -> None:
         # Imported only when needed: few clients use WebSockets, and the import would slow down startup.
         from kvnode.rpc.gateway.web_socket import WebSocket
 
@@ -188,13 +188,13 @@ class Gateway:
         socket = WebSocket(exchange, caller.limits.body_bytes, this_scheduler().turn)
         try:
             if isinstance(method, UnaryMethod):
-                answer = await self._unary(method, types, await socket.read(), caller)
-                await self._converter.send(socket, partial(_json, types), answer.take_all())
+                answer = await self._call_unary(method, types, await socket.read(), caller)
+                await self._converter.send(socket, partial(_to_json, types), answer.take_all())
             else:
                 requests = read_requests(socket, types, caller.limits, this_scheduler().turn)
                 if method.kind == "server_stream":
                     requests = _once(await self._payload(types, await socket.read(), caller))
-                await self._stream(method, types, requests, socket, caller)
+                await self._call_stream(method, types, requests, socket, caller)
         except KvError as error:
             if isinstance(method, UnaryMethod):
                 await socket.write(write_status(error.code, error.without_frames().message).encode())
@@ -202,7 +202,9 @@ class Gateway:
                 await socket.write(_error_line(error))
         socket.close()
 
-    async def _unary(self, method: UnaryMethod, types: MessageTypes, body: bytes, caller: _Caller) -> Parts:
+    async def _call_unary(
+        self, method: UnaryMethod, types: MessageTypes, body: bytes, caller: _Caller
+    ) -> Parts:
         """Make a call with the JSON ``body`` as its request; return the serialized answer."""
         payload = await self._payload(types, body, caller)
         stats = self._stats.of(method.path, "unary")
@@ -211,7 +213,7 @@ class Gateway:
         now_s = asyncio.get_running_loop().time
         begun_s = now_s()
         try:
-            await counted(stats, _within(caller.timeout_s, call.invoke(method.handler, payload)))
+            await counted(stats, _with_timeout(caller.timeout_s, call.invoke(method.handler, payload)))
         finally:
             if (took_s := now_s() - begun_s) > self._stats.slow_s > 0:
                 self._stats.log_slow(method.path, method.client_of, call, payload, len(payload), took_s)
@@ -220,7 +222,7 @@ class Gateway:
         parts, call.parts = call.parts, Parts(())  # the call itself lives until the cycle collector runs
         return parts
 
-    async def _stream(
+    async def _call_stream(
         self,
         method: StreamMethod,
         types: MessageTypes,
@@ -243,12 +245,12 @@ class Gateway:
             stats=stats,
         )
         try:
-            await counted(stats, _within(caller.timeout_s, method.handler(call)))
+            await counted(stats, _with_timeout(caller.timeout_s, method.handler(call)))
         except asyncio.CancelledError:
             call.is_cancelled = True
             raise
 
-    async def _body(self, exchange: Exchange, caller: _Caller) -> bytes:
+    async def _read_body(self, exchange: Exchange, caller: _Caller) -> bytes:
         try:
             async with asyncio.timeout(BODY_TIMEOUT_S):
                 return await exchange.read_all(caller.limits.body_bytes)
@@ -266,7 +268,7 @@ class Gateway:
         caller.limits.check(len(payload))
         return payload
 
-    async def _caller(self, exchange: Exchange, *, is_socket: bool) -> _Caller:
+    async def _caller(self, exchange: Exchange, *, is_websocket: bool) -> _Caller:
         """Return the caller; raises ``KvError`` if the timeout is malformed."""
         metadata: dict[str, str] = {}
         timeout_s: float | None = None
@@ -277,7 +279,7 @@ class Gateway:
                 metadata["authorization"] = value.decode("latin-1")
             elif name == b"grpc-timeout":
                 timeout_s = _timeout_s(value.decode("latin-1"))
-        if is_socket:
+        if is_websocket:
             # Imported only when needed: few clients use WebSockets, and the import would slow down startup.
             from kvnode.rpc.gateway.web_socket import web_socket_token
 
@@ -334,11 +336,11 @@ async def _once(payload: bytes) -> AsyncIterator[bytes]:
     yield payload
 
 
-def _json(types: MessageTypes, payload: bytes) -> bytes:
+def _to_json(types: MessageTypes, payload: bytes) -> bytes:
     return write_message(types.response.FromString(payload)).encode()
 
 
-async def _within(timeout_s: float | None, serving: Awaitable[ResultT]) -> ResultT:
+async def _with_timeout(timeout_s: float | None, serving: Awaitable[ResultT]) -> ResultT:
     """Await the result, but no longer than the client waits."""
     try:
         async with asyncio.timeout(timeout_s) as limit:
@@ -361,7 +363,7 @@ def _fail(exchange: Exchange, code: StatusCode, message: str) -> None:
     exchange.respond(_STATUS_OF_CODE[code], write_status(code, message).encode(), JSON, headers)
 
 
-def _wants_socket(exchange: Exchange) -> bool:
+def _wants_websocket(exchange: Exchange) -> bool:
     """Whether a request opens a WebSocket (RFC 6455 section 4.2.1)."""
     return (
         exchange.method == "GET"

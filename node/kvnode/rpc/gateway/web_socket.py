@@ -45,8 +45,8 @@ class WebSocket:
         self._exchange = exchange
         self._limit = limit
         self._frames = Connection(ConnectionType.SERVER)
-        self._parts: list[bytes] = []
-        self._size = 0
+        self._fragments: list[bytes] = []
+        self._fragment_bytes = 0
         self._kept_bytes = 0
         self._messages: list[bytes] = []
         self._is_closed = False
@@ -63,7 +63,7 @@ class WebSocket:
     async def read(self) -> bytes:
         """Return a message; empty once the client has closed."""
         while not self._messages and not self._is_closed:
-            self._exchange.keep(self._size + self._kept_bytes)
+            self._exchange.keep(self._fragment_bytes + self._kept_bytes)
             data = await self._exchange.read()
             if not data:
                 self._is_closed = True
@@ -75,15 +75,15 @@ class WebSocket:
                     self._take_events()
             except RemoteProtocolError as error:
                 hint = error.event_hint
-                self._end(hint if isinstance(hint, CloseConnection) else _PROTOCOL_ERROR)
-        self._exchange.keep(self._size + self._kept_bytes + sum(map(len, self._messages[:1])))
+                self._close_with(hint if isinstance(hint, CloseConnection) else _PROTOCOL_ERROR)
+        self._exchange.keep(self._fragment_bytes + self._kept_bytes + sum(map(len, self._messages[:1])))
         # Append a newline, or the JSON splitter would not know that a bare number is complete.
         return self._messages.pop(0) + b"\n" if self._messages else b""
 
     def keep(self, size_bytes: int) -> None:
         """Keep charging for ``size_bytes`` of data that was read but is still in memory."""
         self._kept_bytes = size_bytes
-        self._exchange.keep(self._size + size_bytes)
+        self._exchange.keep(self._fragment_bytes + size_bytes)
 
     def hold_answer(self, size_bytes: int) -> None:
         """Set how much memory is charged for an answer.  Replaces the previous amount."""
@@ -100,7 +100,7 @@ class WebSocket:
     def close(self) -> None:
         """Tell the client that there will be no more messages."""
         if not self._is_closed:
-            self._end(CloseConnection(CloseReason.NORMAL_CLOSURE))
+            self._close_with(CloseConnection(CloseReason.NORMAL_CLOSURE))
 
     def _encoded(self, chunk: bytes) -> bytes:
         if self._is_closed:
@@ -110,26 +110,26 @@ class WebSocket:
     def _take_events(self) -> None:
         for event in self._frames.events():
             if isinstance(event, TextMessage | BytesMessage):
-                self._take(event)
+                self._add_fragment(event)
             elif isinstance(event, Ping):
                 self._exchange.try_write(self._frames.send(event.response()))
             elif isinstance(event, CloseConnection):
-                self._end(event.response())
+                self._close_with(event.response())
 
-    def _take(self, message: TextMessage | BytesMessage) -> None:
+    def _add_fragment(self, message: TextMessage | BytesMessage) -> None:
         part = message.data.encode() if isinstance(message, TextMessage) else bytes(message.data)
-        if self._parts:
-            add_piece(self._parts, part)
+        if self._fragments:
+            add_piece(self._fragments, part)
         else:
-            self._parts.append(part)
-        self._size += len(part)
-        if self._size > self._limit:
-            self._end(CloseConnection(CloseReason.MESSAGE_TOO_BIG))
+            self._fragments.append(part)
+        self._fragment_bytes += len(part)
+        if self._fragment_bytes > self._limit:
+            self._close_with(CloseConnection(CloseReason.MESSAGE_TOO_BIG))
         elif message.message_finished:
-            self._messages.append(b"".join(self._parts))
-            self._parts, self._size = [], 0
+            self._messages.append(b"".join(self._fragments))
+            self._fragments, self._fragment_bytes = [], 0
 
-    def _end(self, event: CloseConnection) -> None:
+    def _close_with(self, event: CloseConnection) -> None:
         """Send the last frame and close the connection, which cancels the call."""
         self._is_closed = True
         with contextlib.suppress(LocalProtocolError):

@@ -17,7 +17,7 @@ class Allowance:
     answer and over time.  The clock is read only when the bucket is empty.
     """
 
-    __slots__ = ("_at_s", "_now_s", "left")
+    __slots__ = ("_now_s", "_refilled_s", "left")
 
     LIMIT: Final = 10_000
     PER_SECOND: Final = 1000
@@ -34,7 +34,7 @@ class Allowance:
     def __init__(self, now_s: Callable[[], float]) -> None:
         self.left = self.LIMIT
         self._now_s = now_s
-        self._at_s = now_s()
+        self._refilled_s = now_s()
 
     def charge(self, cost: int) -> None:
         """Charge the client for a frame without a request or data."""
@@ -42,8 +42,8 @@ class Allowance:
         if self.left > 0:
             return
         now_s = self._now_s()
-        earned = int((now_s - self._at_s) * self.PER_SECOND)
-        self._at_s = now_s
+        earned = int((now_s - self._refilled_s) * self.PER_SECOND)
+        self._refilled_s = now_s
         self.left = min(self.LIMIT, self.left + earned)
         if self.left <= 0:
             raise Http2ConnectionError(

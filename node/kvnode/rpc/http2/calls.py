@@ -55,7 +55,7 @@ MESSAGE_BYTES: Final = 48
 TASK_BYTES: Final = 10 * 1024
 
 #: Below this size, the parts of a message are joined: that costs less than sending them one by one.
-JOINED_BYTES: Final = 4096
+JOIN_BELOW_BYTES: Final = 4096
 #: A server compresses at most this much in each period, which takes up to 15 ms.  It sends other messages
 #: uncompressed, as gRPC allows.
 COMPRESSED_BYTES: Final = 512 * 1024
@@ -133,12 +133,12 @@ class Call(Stream):
     """Base of all kinds of gRPC calls."""
 
     __slots__ = (
+        "_buffered_bytes",
         "_deadline_s",
         "_encoding",
-        "_held_bytes",
+        "_needed_bytes",
         "_pieces",
         "_prefix",
-        "_wanted_bytes",
         "connection",
         "is_cancelled",
         "is_over",
@@ -157,8 +157,8 @@ class Call(Stream):
         #: The bytes received after the prefix or, while the prefix is incomplete, of the prefix itself.
         self._pieces: list[bytes] = []
         #: How many of those bytes there are, and how many are needed.
-        self._held_bytes = 0
-        self._wanted_bytes = 0
+        self._buffered_bytes = 0
+        self._needed_bytes = 0
         self._deadline_s: float | None = None
         self._encoding = head.encoding
 
@@ -208,15 +208,15 @@ class Call(Stream):
         """
         pieces = self._pieces
         if pieces:
-            self._held_bytes += stop - start
-            if self._held_bytes < self._wanted_bytes:
+            self._buffered_bytes += stop - start
+            if self._buffered_bytes < self._needed_bytes:
                 # A message may be larger than the flow-control window, so widen the window for the rest.
-                self.connection.receiver.allow(self, self._wanted_bytes - self._held_bytes)
+                self.connection.receiver.allow(self, self._needed_bytes - self._buffered_bytes)
                 add_piece(pieces, data[start:stop])
                 return
             pieces.append(data[start:stop])
             prefix, self._prefix, self._pieces = self._prefix, b"", []
-            if prefix and self._held_bytes == self._wanted_bytes:
+            if prefix and self._buffered_bytes == self._needed_bytes:
                 yield prefix[0], b"".join(pieces)
                 return
             data = prefix + b"".join(pieces)
@@ -232,15 +232,15 @@ class Call(Stream):
                 self.connection.receiver.allow(self, end - stop)
                 self._prefix = data[start:body]
                 self._pieces = [data[body:stop]]
-                self._held_bytes = stop - body
-                self._wanted_bytes = size_bytes
+                self._buffered_bytes = stop - body
+                self._needed_bytes = size_bytes
                 return
             yield data[start], data[body:end]
             start = end
         if start < stop:
             self._pieces = [data[start:stop]]
-            self._held_bytes = stop - start
-            self._wanted_bytes = PREFIX_BYTES
+            self._buffered_bytes = stop - start
+            self._needed_bytes = PREFIX_BYTES
 
     def _payload(self, flag: int, message: bytes) -> bytes:
         """Return a message's payload, decompressed if necessary.
@@ -254,9 +254,9 @@ class Call(Stream):
             raise RpcError(StatusCode.INTERNAL, f"grpc: received unexpected payload format {flag}")
         if self._encoding in _IDENTITY:
             raise RpcError(StatusCode.INTERNAL, "grpc: compressed flag set with identity or empty encoding")
-        refused = self._refuse_encoding()
-        if refused is not None:
-            raise refused
+        encoding_error = self._refuse_encoding()
+        if encoding_error is not None:
+            raise encoding_error
         limit_bytes = self.connection.limits.max_message_bytes
         inflate = zlib.decompressobj(wbits=31)
         try:
@@ -282,12 +282,12 @@ class Call(Stream):
         )
 
     def _send_message(self, host: CallHost, parts: list[bytes], size_bytes: int) -> None:
-        """Send a message, perhaps compressed if the client compresses its own."""
+        """Send a message, perhaps compressed if the client compresses its requests."""
         sender = self.connection.sender
         if self._answers_gzip and host.may_compress(size_bytes):
-            packed = gzip.compress(b"".join(parts), 1, mtime=0)
-            sender.send_data(self, _prefix_of(b"\1", len(packed)) + packed)
-        elif size_bytes < JOINED_BYTES:
+            compressed = gzip.compress(b"".join(parts), 1, mtime=0)
+            sender.send_data(self, _prefix_of(b"\1", len(compressed)) + compressed)
+        elif size_bytes < JOIN_BELOW_BYTES:
             size = size_bytes.to_bytes(4, "big")
             if len(parts) == 2:  # an event for a watcher; compiled, this is faster than a join
                 sender.send_data(self, b"\0%b%b%b" % (size, parts[0], parts[1]))
@@ -338,7 +338,7 @@ class Call(Stream):
 class UnaryStream(Call):
     """A unary call."""
 
-    __slots__ = ("_beginning", "_begun_s", "_is_served", "_on_cancel", "_request_bytes", "_route")
+    __slots__ = ("_begun_s", "_is_started", "_on_cancel", "_request_bytes", "_request_prefix", "_route")
 
     def __init__(
         self, connection: Connection, stream_id: int, head: RequestHead, route: Route[UnaryHandler]
@@ -346,16 +346,16 @@ class UnaryStream(Call):
         super().__init__(connection, stream_id, head)
         self._route = route
         self._on_cancel: Callable[[], object] | None = None
-        self._is_served = False
+        self._is_started = False
         self._begun_s = 0.0
         self._request_bytes = 0
         #: The first bytes of the request, for the warning about a slow request.
-        self._beginning = b""
+        self._request_prefix = b""
 
     # The request.
 
     def receive(self, data: bytes, start: int, stop: int, is_last: bool) -> None:
-        if self._is_served or self.is_over:
+        if self._is_started or self.is_over:
             self.connection.receiver.give_back(self, stop - start)
             return
         if is_last and stop - start > HELD_BYTES:
@@ -379,24 +379,24 @@ class UnaryStream(Call):
                 self._serve(payload)
                 return
         except RpcError as error:
-            self._begin_stats()
+            self._record_start()
             self.fail(error.code, error.message)
             return
         if is_last:
             self.receive_end()
 
     def receive_end(self) -> None:
-        if not self._is_served and not self.is_over:
-            self._begin_stats()
+        if not self._is_started and not self.is_over:
+            self._record_start()
             self.fail(StatusCode.INTERNAL, "grpc: the stream ended without a request message")
 
     def refuse(self, reason: str) -> None:
-        if not self._is_served:
-            self._begin_stats()
+        if not self._is_started:
+            self._record_start()
             self.fail(StatusCode.RESOURCE_EXHAUSTED, reason)
 
-    def _begin_stats(self) -> None:
-        self._is_served = True
+    def _record_start(self) -> None:
+        self._is_started = True
         self._route.stats.started += 1
         self.head.client(self._route.host.stats).unary += 1
         self._begun_s = self._route.host.now_s()
@@ -404,21 +404,21 @@ class UnaryStream(Call):
     def _serve(self, payload: bytes) -> None:
         route = self._route
         host = route.host
-        self._is_served = True
+        self._is_started = True
         route.stats.started += 1
         self.head.client(host.stats).unary += 1
         host.stats.received_bytes += len(payload)
         self._request_bytes = len(payload)
-        self._beginning = payload if len(payload) <= LOGGED_BYTES else payload[:LOGGED_BYTES]
+        self._request_prefix = payload if len(payload) <= LOGGED_BYTES else payload[:LOGGED_BYTES]
         self._begun_s = host.now_s()
         head = self.head
         is_watched = self._deadline_s is not None
         if head.timeout_s is not None and not is_watched:
             self._deadline_s = self._begun_s + head.timeout_s
         if head.encoding:
-            refused = self._refuse_encoding()
-            if refused is not None:
-                self.fail(refused.code, refused.message)
+            encoding_error = self._refuse_encoding()
+            if encoding_error is not None:
+                self.fail(encoding_error.code, encoding_error.message)
                 return
         try:
             route.handler(payload, self)
@@ -443,7 +443,7 @@ class UnaryStream(Call):
             self._send_head()
             self._send_message(self._route.host, [payload, *rest], size_bytes)
             sender.finish(self, sender.answer_headers.next_ok)
-        self._ended(_OK)
+        self._record_end(_OK)
 
     async def send_in_parts(self, head: bytes, size_bytes: int, rest: AsyncIterator[bytes]) -> None:
         await self._send_parts(head, size_bytes, rest)
@@ -452,14 +452,14 @@ class UnaryStream(Call):
             self._route.host.stats.sent_bytes += size_bytes
             sender = self.connection.sender
             sender.finish(self, sender.answer_headers.next_ok)
-            self._ended(StatusCode.OK)
+            self._record_end(StatusCode.OK)
 
     def fail(self, code: StatusCode, message: str) -> None:
         if self.is_over:
             return
         self.is_over = True
         self._send_status(code, message)
-        self._ended(code)
+        self._record_end(code)
 
     def on_cancel(self, callback: Callable[[], object]) -> None:
         if self.is_cancelled:
@@ -472,8 +472,8 @@ class UnaryStream(Call):
         if self.is_over:
             return
         self.is_over = True
-        if self._is_served:
-            self._ended(StatusCode.CANCELLED)
+        if self._is_started:
+            self._record_end(StatusCode.CANCELLED)
             # Drop the callback: it may refer to a task, whose traceback would form a cycle with this call.
             on_cancel, self._on_cancel = self._on_cancel, None
             if on_cancel is not None:
@@ -484,7 +484,7 @@ class UnaryStream(Call):
                     # Don't raise: the caller has other calls to cancel.
                     unexpected(error, self._route.path)
 
-    def _ended(self, code: StatusCode) -> None:
+    def _record_end(self, code: StatusCode) -> None:
         route = self._route
         stats = route.stats
         stats.handled[code] += 1
@@ -492,23 +492,23 @@ class UnaryStream(Call):
         stats.duration_s.observe(took_s)
         if took_s > route.host.stats.slow_s > 0:
             route.host.stats.log_slow(
-                route.path, route.client_of, self, self._beginning, self._request_bytes, took_s
+                route.path, route.client_of, self, self._request_prefix, self._request_bytes, took_s
             )
-        self._beginning = b""  # the deadline heap may keep this call alive for a long time
+        self._request_prefix = b""  # the deadline heap may keep this call alive for a long time
 
 
 class MessageStream(Call):
     """A call that streams requests, answers or both; a task serves it."""
 
     __slots__ = (
-        "_has_ended",
-        "_is_served",
+        "_is_started",
         "_kept_bytes",
         "_messages",
+        "_read_error",
         "_readable",
+        "_request_ended",
         "_route",
         "_task",
-        "_unreadable",
     )
 
     def __init__(
@@ -523,29 +523,29 @@ class MessageStream(Call):
         #: because tuples cost memory.
         self._messages: deque[bytes | tuple[int, bytes]] = deque()
         #: Set if the data after the queued messages is invalid.  Raised once the handler has read them.
-        self._unreadable: RpcError | None = None
-        self._has_ended = False
+        self._read_error: RpcError | None = None
+        self._request_ended = False
         self._readable: asyncio.Future[None] | None = None
         route.stats.started += 1
         head.client(route.host.stats).streams += 1
         self._task: asyncio.Task[None] | None = None
         #: Whether the task has started.  A task that is cancelled before it starts runs none of its code.
-        self._is_served = False
+        self._is_started = False
         self._watch_deadline(route.host.deadlines)
         if route.stats.kind == "bidi_stream":
-            self._begin()  # otherwise the request is a single message, which must arrive first
+            self._start_task()  # otherwise the request is a single message, which must arrive first
 
-    def _begin(self) -> None:
+    def _start_task(self) -> None:
         self._task = self.connection.loop.create_task(self._run())
 
     async def _run(self) -> None:
-        self._is_served = True
+        self._is_started = True
         route = self._route
         code, message = StatusCode.OK, ""
         try:
-            refused = self._refuse_encoding()
-            if refused is not None:
-                raise refused
+            encoding_error = self._refuse_encoding()
+            if encoding_error is not None:
+                raise encoding_error
             await route.handler(self)
         except asyncio.CancelledError:
             if not self.is_cancelled:
@@ -571,10 +571,10 @@ class MessageStream(Call):
 
     def receive(self, data: bytes, start: int, stop: int, is_last: bool) -> None:
         size = stop - start
-        if self.is_over or self._unreadable is not None:
+        if self.is_over or self._read_error is not None:
             self.connection.receiver.give_back(self, size)
             return
-        waiting = len(self._messages)
+        queued_before = len(self._messages)
         # Fast path: the frame holds exactly one uncompressed message.
         if (
             not self._pieces
@@ -589,15 +589,15 @@ class MessageStream(Call):
                 for flag, message in self._take_messages(data, start, stop):
                     self._messages.append((flag, message) if flag else message)
             except RpcError as error:
-                self._unreadable = error
-        self.connection.receiver.hold(self, MESSAGE_BYTES * (len(self._messages) - waiting))
+                self._read_error = error
+        self.connection.receiver.hold(self, MESSAGE_BYTES * (len(self._messages) - queued_before))
         if is_last:
-            self._has_ended = True
+            self._request_ended = True
             self.connection.receiver.hold(self, size)
         self._wake()
 
     def receive_end(self) -> None:
-        self._has_ended = True
+        self._request_ended = True
         self._wake()
 
     def discard(self) -> None:
@@ -607,8 +607,8 @@ class MessageStream(Call):
 
     def _wake(self) -> None:
         if self._task is None:
-            if self._messages or self._has_ended or self._unreadable is not None:
-                self._begin()
+            if self._messages or self._request_ended or self._read_error is not None:
+                self._start_task()
             return
         if self._readable is not None and not self._readable.done():
             self._readable.set_result(None)
@@ -620,7 +620,7 @@ class MessageStream(Call):
         if self._task is not None:
             self.connection.host.turn.charge(CANCEL_S)
             self._task.cancel()
-        if not self._is_served:
+        if not self._is_started:
             self.is_over = True
             self._route.stats.handled[StatusCode.CANCELLED] += 1
 
@@ -632,20 +632,20 @@ class MessageStream(Call):
     async def __anext__(self) -> bytes:
         messages = self._messages
         while not messages:
-            if self._unreadable is not None:
-                raise self._unreadable
-            if self._has_ended:
+            if self._read_error is not None:
+                raise self._read_error
+            if self._request_ended:
                 raise StopAsyncIteration
             self._readable = self.connection.loop.create_future()
             try:
                 await self._readable
             finally:
                 self._readable = None
-        waiting = messages.popleft()
+        item = messages.popleft()
         # Let other tasks run: thousands of messages may have arrived at once.
         if self.connection.host.turn.is_over():
             await self.connection.host.turn.next()
-        flag, message = waiting if isinstance(waiting, tuple) else (0, waiting)
+        flag, message = item if isinstance(item, tuple) else (0, item)
         self.connection.receiver.give_back(self, PREFIX_BYTES + len(message) + MESSAGE_BYTES)
         # Decompress only now: a small message may become a large one.
         payload = self._payload(flag, message)

@@ -122,7 +122,7 @@ class Connection:
             + window_update(0, limits.connection_window_bytes - DEFAULT_WINDOW_BYTES)
         )
         sender.share = share = self.host.memory.share_of(transport)
-        share.shed = self._shed
+        share.shed = self._free_memory
         share.report(0, 0, 0)
 
     def data_received(self, data: bytes) -> None:
@@ -152,13 +152,13 @@ class Connection:
         sender = self.sender
         if not self._deferred:
             sender.transport.pause_reading()
-            self.host.turn.postpone(self._take_deferred)
+            self.host.turn.postpone(self._process_deferred)
         self._deferred.append(data)
         self._deferred_bytes += len(data)
         sender.held_bytes += len(data)
         sender.report_memory()
 
-    def _take_deferred(self) -> None:
+    def _process_deferred(self) -> None:
         """Process the data that ``_defer`` has kept."""
         data = b"".join(self._deferred)
         self._drop_deferred()
@@ -251,7 +251,7 @@ class Connection:
         transport.abort()
         self.loop.call_soon(self.connection_lost, None)
 
-    def _shed(self, kind: int, size_bytes: int, reason: str) -> None:
+    def _free_memory(self, kind: int, size_bytes: int, reason: str) -> None:
         """Free memory.  Requests are refused one by one, so that a burst doesn't end a client's watches."""
         sender = self.sender
         if kind == REQUESTS:
@@ -321,7 +321,7 @@ class Connection:
 
     @property
     def is_listing(self) -> bool:
-        """Whether the client has asked for a list, and some of it is still to be written."""
+        """Whether the client has made a call that may return many keys, and its answer is unfinished."""
         return any(
             (stream.is_remote_closed or stream.has_begun) and is_list(stream.head.path)
             for stream in self.sender.streams.values()

@@ -37,12 +37,12 @@ class Deadlines:
         self._order = count()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0
-        self._limit = 1024
+        self._prune_above = 1024
 
-    def add(self, waiting: Waiting, deadline_s: float) -> None:
+    def add(self, call: Waiting, deadline_s: float) -> None:
         """Watch a call's deadline, given on the event loop's clock."""
-        heappush(self._heap, (deadline_s, next(self._order), waiting))
-        if len(self._heap) > self._limit:
+        heappush(self._heap, (deadline_s, next(self._order), call))
+        if len(self._heap) > self._prune_above:
             self._drop_finished()
         if self._timer is None or deadline_s < self._timer_s:
             self._arm(deadline_s)
@@ -57,7 +57,7 @@ class Deadlines:
     def _drop_finished(self) -> None:
         self._heap = [entry for entry in self._heap if not entry[2].is_over]
         heapify(self._heap)
-        self._limit = max(1024, 2 * len(self._heap))
+        self._prune_above = max(1024, 2 * len(self._heap))
 
     def _arm(self, deadline_s: float) -> None:
         if self._timer is not None:
@@ -75,8 +75,8 @@ class Deadlines:
             if self._turn.is_over():
                 self._turn.postpone(self._check)
                 return
-            waiting = heappop(heap)[2]
-            if not waiting.is_over:
-                waiting.deadline_passed()
+            call = heappop(heap)[2]
+            if not call.is_over:
+                call.deadline_passed()
         if heap:
             self._arm(heap[0][0])

@@ -26,11 +26,11 @@ class HttpStream(Stream):
     """One request, served by a coroutine; it carries an ``Exchange``."""
 
     __slots__ = (
+        "_discarded_bytes",
         "_ends_after_body",
         "_exchange",
         "_held_answer_bytes",
         "_task",
-        "_unwanted_bytes",
         "connection",
     )
 
@@ -49,7 +49,7 @@ class HttpStream(Stream):
         self._held_answer_bytes = 0
         #: The answer is complete; the stream ends as soon as the request does.
         self._ends_after_body = False
-        self._unwanted_bytes = 0
+        self._discarded_bytes = 0
         headers = list(head.fields)
         if head.authority and not any(name == b"host" for name, _ in headers):
             headers.append((b"host", head.authority))
@@ -75,6 +75,7 @@ class HttpStream(Stream):
         if not exchange.has_begun:
             exchange.respond(500, b"Internal Server Error\n", "text/plain; charset=utf-8")
         elif self.ends_with is None and not self._ends_after_body:
+            # ``bytes()`` is empty, so no trailers are sent.
             self.connection.sender.finish(self, bytes)
 
     def _finish(self) -> None:
@@ -88,8 +89,8 @@ class HttpStream(Stream):
     def receive(self, data: bytes, start: int, stop: int, is_last: bool) -> None:
         exchange = self._exchange
         if self._ends_after_body:
-            self._unwanted_bytes += stop - start
-            if self._unwanted_bytes > SMALL_BODY_BYTES and not is_last:
+            self._discarded_bytes += stop - start
+            if self._discarded_bytes > SMALL_BODY_BYTES and not is_last:
                 self.connection.sender.finish(self, bytes)
                 return
             self.connection.receiver.give_back(self, stop - start)

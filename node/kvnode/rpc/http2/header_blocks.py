@@ -53,7 +53,7 @@ class BlockReader:
         """Return the fields of a block, in order.
 
         Raises:
-            Http2ConnectionError: The block is too large or unreadable; no later one could be read either.
+            Http2ConnectionError: The block is too large or unreadable; no later block could be read either.
         """
         fields: list[Field] = []
         position, end = 0, len(block)
@@ -61,32 +61,34 @@ class BlockReader:
         try:
             while position < end:
                 octet = block[position]
+                # The leading bits give the representation (RFC 7541 section 6): 1 indexed, 01 literal with
+                # indexing, 001 table size update, 000 literal without indexing.
                 if octet >= 0x80:
                     index = octet & 0x7F
                     position += 1
                     if index == 0x7F:
-                        index, position = _integer(block, position, 0x7F)
+                        index, position = _decode_integer(block, position, 0x7F)
                     if index > _STATIC_COUNT:
                         fields.append(table[index - _STATIC_COUNT - 1])
                     elif index:
                         fields.append(_STATIC[index - 1])
                     else:
-                        raise _unreadable("field with index 0")
+                        raise _compression_error("field with index 0")
                 elif octet >= 0x40:
-                    field, position = self._literal(block, position, 0x3F)
+                    field, position = self._decode_literal(block, position, 0x3F)
                     self._insert(field)
                     fields.append(field)
                 elif octet >= 0x20:
                     if fields:
-                        raise _unreadable("table size update after a field")
+                        raise _compression_error("table size update after a field")
                     position = self._resize(block, position)
                 else:
-                    field, position = self._literal(block, position, 0x0F)
+                    field, position = self._decode_literal(block, position, 0x0F)
                     fields.append(field)
         except IndexError as error:
-            raise _unreadable("incomplete field, or index outside the table") from error
+            raise _compression_error("incomplete field, or index outside the table") from error
         except HPACKError as error:
-            raise _unreadable("invalid Huffman code") from error
+            raise _compression_error("invalid Huffman code") from error
         # Check a cheap upper bound first, so that most blocks skip the exact count.  Twice the block's size
         # covers its literals, because Huffman coding shrinks them to 5/8 at best.
         if len(fields) * (self._largest_bytes + ENTRY_OVERHEAD_BYTES) + 2 * end > self._limit_bytes:
@@ -97,18 +99,18 @@ class BlockReader:
                 )
         return fields
 
-    def _literal(self, block: bytes, position: int, mask: int) -> tuple[Field, int]:
+    def _decode_literal(self, block: bytes, position: int, mask: int) -> tuple[Field, int]:
         index = block[position] & mask
         position += 1
         if index == mask:
-            index, position = _integer(block, position, mask)
+            index, position = _decode_integer(block, position, mask)
         if index > _STATIC_COUNT:
             name = self._table[index - _STATIC_COUNT - 1][0]
         elif index:
             name = _STATIC[index - 1][0]
         else:
-            name, position = _text(block, position)
-        value, position = _text(block, position)
+            name, position = _decode_string(block, position)
+        value, position = _decode_string(block, position)
         return (name, value), position
 
     def _insert(self, field: Field) -> None:
@@ -132,9 +134,9 @@ class BlockReader:
         size_bytes = block[position] & 0x1F
         position += 1
         if size_bytes == 0x1F:
-            size_bytes, position = _integer(block, position, 0x1F)
+            size_bytes, position = _decode_integer(block, position, 0x1F)
         if size_bytes > DEFAULT_TABLE_BYTES:
-            raise _unreadable(f"table size {size_bytes} is larger than {DEFAULT_TABLE_BYTES} bytes")
+            raise _compression_error(f"table size {size_bytes} is larger than {DEFAULT_TABLE_BYTES} bytes")
         self.changes += 1
         self._max_table_bytes = size_bytes
         self._evict(size_bytes)
@@ -171,7 +173,7 @@ class BlockCache(Generic[ValueT]):
             self.values[block] = value
 
 
-def _integer(block: bytes, position: int, value: int) -> tuple[int, int]:
+def _decode_integer(block: bytes, position: int, value: int) -> tuple[int, int]:
     """Read the rest of an integer whose prefix was full (RFC 7541 section 5.1)."""
     shift = 0
     while True:
@@ -182,56 +184,56 @@ def _integer(block: bytes, position: int, value: int) -> tuple[int, int]:
             return value, position
         shift += 7
         if shift > 28:
-            raise _unreadable("integer too large")
+            raise _compression_error("integer too large")
 
 
 #: Cache of Huffman-decoded strings: paths, tokens, and timeouts, which clients resend with each request.
-_decoded: dict[bytes, bytes] = {}
+_huffman_cache: dict[bytes, bytes] = {}
 _DECODED_LIMIT_COUNT: Final = 4096
 _DECODED_LIMIT_BYTES: Final = 128
 
 
-def _text(block: bytes, position: int) -> tuple[bytes, int]:
+def _decode_string(block: bytes, position: int) -> tuple[bytes, int]:
     octet = block[position]
     size_bytes = octet & 0x7F
     position += 1
     if size_bytes == 0x7F:
-        size_bytes, position = _integer(block, position, 0x7F)
+        size_bytes, position = _decode_integer(block, position, 0x7F)
     stop = position + size_bytes
     if stop > len(block):
-        raise _unreadable("incomplete string")
+        raise _compression_error("incomplete string")
     text = block[position:stop]
     if octet < 0x80:
         return text, stop
-    decoded = _decoded.get(text)
+    decoded = _huffman_cache.get(text)
     if decoded is None:
         decoded = decode_huffman(text)
         if size_bytes <= _DECODED_LIMIT_BYTES:
-            if len(_decoded) >= _DECODED_LIMIT_COUNT:
-                _decoded.clear()
-            _decoded[text] = decoded
+            if len(_huffman_cache) >= _DECODED_LIMIT_COUNT:
+                _huffman_cache.clear()
+            _huffman_cache[text] = decoded
     return decoded, stop
 
 
-def _unreadable(reason: str) -> Http2ConnectionError:
+def _compression_error(reason: str) -> Http2ConnectionError:
     return Http2ConnectionError(ErrorCode.COMPRESSION_ERROR, f"invalid header block: {reason}")
 
 
 def literal(name: bytes, value: bytes) -> bytes:
     """Encode a field as a literal without indexing, which leaves the dynamic table unchanged."""
-    return b"\x00" + _length(len(name)) + name + _length(len(value)) + value
+    return b"\x00" + _encode_length(len(name)) + name + _encode_length(len(value)) + value
 
 
-def _length(size_bytes: int) -> bytes:
-    return _prefixed(0, 0x7F, size_bytes)
+def _encode_length(size_bytes: int) -> bytes:
+    return _encode_integer(0, 0x7F, size_bytes)
 
 
 def _size_update(table_bytes: int) -> bytes:
     """Return an update of the table's size (RFC 7541 section 6.3)."""
-    return _prefixed(0x20, 0x1F, table_bytes)
+    return _encode_integer(0x20, 0x1F, table_bytes)
 
 
-def _prefixed(pattern: int, mask: int, value: int) -> bytes:
+def _encode_integer(pattern: int, mask: int, value: int) -> bytes:
     """Return an encoded integer whose first byte begins with a pattern (RFC 7541 section 5.1)."""
     if value < mask:
         return bytes((pattern | value,))
@@ -267,14 +269,23 @@ class AnswerHeaders:
     Blocks must be sent in the order in which they were requested here.
     """
 
-    __slots__ = ("_entries", "_prefix", "_table_bytes", "head", "head_start", "is_settled", "ok", "ok_start")
+    __slots__ = (
+        "_entry_count",
+        "_pending_size_update",
+        "_table_bytes",
+        "head",
+        "head_start",
+        "is_settled",
+        "ok",
+        "ok_start",
+    )
 
     def __init__(self) -> None:
         #: The smallest table size that the client has asked for.
         self._table_bytes = DEFAULT_TABLE_BYTES
-        self._entries = 0
+        self._entry_count = 0
         #: A pending update of the table's size, which must be sent in front of the next block.
-        self._prefix = b""
+        self._pending_size_update = b""
         #: Whether every successful answer can use ``head`` and ``ok`` as they are.
         self.is_settled = False
         self.head = b""
@@ -288,48 +299,48 @@ class AnswerHeaders:
         if table_bytes < self._table_bytes:
             # The client must be told about the new size (RFC 9113 section 4.3.1).  A larger one isn't used.
             self._table_bytes = table_bytes
-            self._prefix = _size_update(table_bytes)
+            self._pending_size_update = _size_update(table_bytes)
             self.is_settled = False
             if table_bytes < _TABLE_BYTES:
-                self._entries = 0
+                self._entry_count = 0
 
     def next_head(self) -> bytes:
         """Return the block of status 200 with gRPC's content type."""
         if self._table_bytes < _TABLE_BYTES:
             block = _STATUS_200 + _PLAIN_CONTENT_TYPE
-        elif self._entries == 0:
-            self._entries = 1
+        elif self._entry_count == 0:
+            self._entry_count = 1
             block = _STATUS_200 + _NEW_CONTENT_TYPE
         else:
-            block = _STATUS_200 + (_FIRST if self._entries == 1 else _SECOND)
+            block = _STATUS_200 + (_FIRST if self._entry_count == 1 else _SECOND)
         block = self.plain(block)
-        self._settle()
+        self._cache_blocks()
         return block
 
     def next_ok(self) -> bytes:
         """Return the trailers of a successful call."""
-        if self._table_bytes < _TABLE_BYTES or self._entries == 0:
+        if self._table_bytes < _TABLE_BYTES or self._entry_count == 0:
             block = _PLAIN_OK
-        elif self._entries == 1:
-            self._entries = 2
+        elif self._entry_count == 1:
+            self._entry_count = 2
             block = _NEW_OK
         else:
             block = _FIRST
         block = self.plain(block)
-        self._settle()
+        self._cache_blocks()
         return block
 
-    def _settle(self) -> None:
+    def _cache_blocks(self) -> None:
         if self._table_bytes < _TABLE_BYTES:
             self.head, self.ok, self.is_settled = _STATUS_200 + _PLAIN_CONTENT_TYPE, _PLAIN_OK, True
-        elif self._entries == 2:
+        elif self._entry_count == 2:
             self.head, self.ok, self.is_settled = _STATUS_200 + _SECOND, _FIRST, True
         self.head_start = len(self.head).to_bytes(3, "big") + b"\x01\x04"  # HEADERS, END_HEADERS
         self.ok_start = len(self.ok).to_bytes(3, "big") + b"\x01\x05"  # also END_STREAM
 
     def plain(self, block: bytes) -> bytes:
         """Return ``block``, preceded by the table size update if one is pending."""
-        if not self._prefix:
+        if not self._pending_size_update:
             return block
-        block, self._prefix = self._prefix + block, b""
+        block, self._pending_size_update = self._pending_size_update + block, b""
         return block

@@ -1,4 +1,9 @@
-"""Parses the frames that a client sends, in one pass (RFC 9113 section 4)."""
+"""Parses the frames that a client sends, in one pass (RFC 9113 section 4).
+
+Frames that carry no request or data are charged to the connection's ``Allowance``, a token bucket against
+floods.  A *head* is a request's parsed headers.  Clients may open only streams with odd IDs, hence the tests
+of ``stream_id & 1``.
+"""
 
 from __future__ import annotations
 
@@ -82,9 +87,9 @@ class Receiver:
         self._goaway_acknowledged = goaway_acknowledged
         self._allowance = sender.allowance
         #: The beginning of a frame that is still arriving.
-        self._rest = b""
-        self._wants_preface = True
-        self._wants_settings = True
+        self._partial_frame = b""
+        self._expects_preface = True
+        self._expects_settings = True
         self._receive_window = limits.connection_window_bytes
         self.last_stream_id = 0
         #: The last stream that is served, once a GOAWAY has named it.
@@ -95,8 +100,8 @@ class Receiver:
         self._block: list[bytes] = []
         self._block_bytes = 0
         self._reader = BlockReader(limits.max_header_list_bytes)
-        self._cache: BlockCache[RequestHead] = BlockCache()
-        self._heads = HeadCache()
+        self._block_cache: BlockCache[RequestHead] = BlockCache()
+        self._head_cache = HeadCache()
         self._ping_limit = PingLimit(limits)
 
     def receive(self, data: bytes, turn: Turn, shares: float) -> bytes:
@@ -109,20 +114,20 @@ class Receiver:
         Raises:
             Http2ConnectionError: The client breaks the protocol, and the connection must be closed.
         """
-        if self._rest:
-            data = self._rest + data
-            self._rest = b""
+        if self._partial_frame:
+            data = self._partial_frame + data
+            self._partial_frame = b""
         position = 0
         end = len(data)
-        if self._wants_preface:
+        if self._expects_preface:
             if not data.startswith(PREFACE):
                 if end >= len(PREFACE) or not PREFACE.startswith(data):
                     raise Http2ConnectionError(
                         ErrorCode.PROTOCOL_ERROR, "the connection does not start with the HTTP/2 preface"
                     )
-                self._rest = data
+                self._partial_frame = data
                 return b""
-            self._wants_preface = False
+            self._expects_preface = False
             position = len(PREFACE)
         sender = self._sender
         streams = sender.streams
@@ -139,7 +144,7 @@ class Receiver:
             stream_id = uint32_at(data, position + 5) & MAX_STREAM_ID
             position = stop
             if kind == DATA and length and not self._block_stream and not flags & PADDED:
-                # The fast path for nearly all data; `_take_data` handles the rest.
+                # The fast path for nearly all data; `_handle_data` handles the rest.
                 stream = streams.get(stream_id)
                 if (
                     stream is not None
@@ -160,7 +165,7 @@ class Receiver:
                         stream.receive(data, start, stop, False)
                     is_turn_over = turn.is_over(shares)
                     continue
-            self._take(kind, flags, stream_id, data, start, stop)
+            self._handle_frame(kind, flags, stream_id, data, start, stop)
             if sender.transport is None:
                 return b""
             # One look at the clock is enough for a request's headers and its data.
@@ -172,22 +177,22 @@ class Receiver:
         if is_turn_over:
             return data[position:]
         if position < end:
-            self._rest = data[position:]
+            self._partial_frame = data[position:]
         return b""
 
     def clear(self) -> None:
         """Release incomplete frames, cached headers, and all references to the connection."""
-        self._rest = b""
+        self._partial_frame = b""
         self._block = []
-        self._heads.clear()
-        self._cache.values.clear()
+        self._head_cache.clear()
+        self._block_cache.values.clear()
         # Break these reference cycles, or only the cycle collector could free the connection.
         self._open_stream = self._goaway_acknowledged = _closed
 
     @property
     def partial_bytes(self) -> int:
         """The memory of an incomplete frame and an incomplete header block."""
-        return len(self._rest) + (self._block_bytes if self._block_stream else 0)
+        return len(self._partial_frame) + (self._block_bytes if self._block_stream else 0)
 
     # Flow control of incoming data.
 
@@ -220,31 +225,33 @@ class Receiver:
 
     # Frames.
 
-    def _take(self, kind: int, flags: int, stream_id: int, data: bytes, start: int, stop: int) -> None:
+    def _handle_frame(
+        self, kind: int, flags: int, stream_id: int, data: bytes, start: int, stop: int
+    ) -> None:
         """Process a frame of any type."""
         if self._block_stream and (kind != CONTINUATION or stream_id != self._block_stream):
             raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "another frame inside a header block")
-        if self._wants_settings:
+        if self._expects_settings:
             if kind != SETTINGS or flags & ACK:
                 raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "no SETTINGS after the preface")
-            self._wants_settings = False
+            self._expects_settings = False
         try:
             if kind == HEADERS:
-                self._take_headers(flags, stream_id, data, start, stop)
+                self._handle_headers(flags, stream_id, data, start, stop)
             elif kind == DATA:
-                self._take_data(flags, stream_id, data, start, stop)
+                self._handle_data(flags, stream_id, data, start, stop)
             elif kind == WINDOW_UPDATE:
-                self._take_window_update(stream_id, data, start, stop)
+                self._handle_window_update(stream_id, data, start, stop)
             elif kind == RST_STREAM:
-                self._take_reset(stream_id, stop - start)
+                self._handle_reset(stream_id, stop - start)
             elif kind == PING:
-                self._take_ping(flags, stream_id, data[start:stop])
+                self._handle_ping(flags, stream_id, data[start:stop])
             elif kind == SETTINGS:
-                self._take_settings(flags, stream_id, data[start:stop])
+                self._handle_settings(flags, stream_id, data[start:stop])
             elif kind == CONTINUATION:
-                self._take_continuation(flags, stream_id, data[start:stop])
+                self._handle_continuation(flags, stream_id, data[start:stop])
             elif kind == PRIORITY:
-                self._take_priority(stream_id, data, start, stop)
+                self._handle_priority(stream_id, data, start, stop)
             elif kind == GOAWAY:
                 if stream_id:
                     raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "GOAWAY on a stream")
@@ -271,7 +278,7 @@ class Receiver:
 
     # Header blocks.
 
-    def _take_headers(self, flags: int, stream_id: int, data: bytes, start: int, stop: int) -> None:
+    def _handle_headers(self, flags: int, stream_id: int, data: bytes, start: int, stop: int) -> None:
         if flags & (PADDED | PRIORITY_FIELDS):
             if flags & PADDED:
                 start, stop = _without_padding(data, start, stop)
@@ -285,13 +292,13 @@ class Receiver:
                 if depends_on == stream_id:
                     raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "stream that depends on itself")
         if flags & END_HEADERS:
-            self._take_block(flags, stream_id, data[start:stop])
+            self._handle_header_block(flags, stream_id, data[start:stop])
             return
         self._check_headers(stream_id)
         self._block_stream, self._block_flags = stream_id, flags
         self._block, self._block_bytes = [data[start:stop]], stop - start
 
-    def _take_continuation(self, flags: int, stream_id: int, piece: bytes) -> None:
+    def _handle_continuation(self, flags: int, stream_id: int, piece: bytes) -> None:
         if not self._block_stream:
             raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without a header block")
         self._allowance.charge(1)
@@ -305,7 +312,7 @@ class Receiver:
             self._block_stream = 0
             block = b"".join(self._block)
             self._block = []
-            self._take_block(self._block_flags, stream_id, block)
+            self._handle_header_block(self._block_flags, stream_id, block)
 
     def _check_headers(self, stream_id: int) -> Stream | None:
         """Return a header block's open stream, or None if it begins a stream or its stream was just reset."""
@@ -318,13 +325,13 @@ class Receiver:
             raise Http2ConnectionError(ErrorCode.STREAM_CLOSED, f"HEADERS on closed stream {stream_id}")
         return None
 
-    def _take_block(self, flags: int, stream_id: int, block: bytes) -> None:
+    def _handle_header_block(self, flags: int, stream_id: int, block: bytes) -> None:
         streams = self._sender.streams
         if stream_id in streams or stream_id <= self.last_stream_id or not stream_id & 1:
-            self._take_trailers(flags, stream_id, block)
+            self._handle_trailers(flags, stream_id, block)
             return
         self.last_stream_id = stream_id
-        head = self._cache.values.get(block)
+        head = self._block_cache.values.get(block)
         if head is None:
             head = self._read_head(stream_id, block)
         if stream_id > self.last_served_id or len(streams) >= self._limits.max_concurrent_streams:
@@ -347,8 +354,8 @@ class Receiver:
         fields = reader.read(block)
         # Do this before checking the head: the table has changed even if the head is invalid.
         if reader.changes != changes:
-            self._cache.values.clear()
-        heads = self._heads
+            self._block_cache.values.clear()
+        heads = self._head_cache
         before_bytes = heads.held_bytes
         try:
             head = heads.head(fields)
@@ -357,17 +364,17 @@ class Receiver:
         finally:
             self._sender.open_bytes += heads.held_bytes - before_bytes
             if heads.held_bytes < before_bytes:
-                self._cache.values.clear()  # it would keep heads that are no longer counted
+                self._block_cache.values.clear()  # it would keep heads that are no longer counted
         if head.size_bytes <= HeadCache.LIMIT_BYTES:
-            self._cache.put(block, head, changes, reader.changes)
+            self._block_cache.put(block, head, changes, reader.changes)
         return head
 
-    def _take_trailers(self, flags: int, stream_id: int, block: bytes) -> None:
+    def _handle_trailers(self, flags: int, stream_id: int, block: bytes) -> None:
         stream = self._check_headers(stream_id)
         changes = self._reader.changes
         fields = self._reader.read(block)
         if self._reader.changes != changes:
-            self._cache.values.clear()
+            self._block_cache.values.clear()
         if stream is not None and stream.is_remote_closed:
             raise Http2StreamError(stream_id, ErrorCode.STREAM_CLOSED)
         if not flags & END_STREAM:
@@ -386,7 +393,7 @@ class Receiver:
 
     # Other frames.
 
-    def _take_data(self, flags: int, stream_id: int, data: bytes, start: int, stop: int) -> None:
+    def _handle_data(self, flags: int, stream_id: int, data: bytes, start: int, stop: int) -> None:
         """Process data that the fast path in ``receive`` leaves out, such as padded, empty or late data."""
         length = stop - start
         self._receive_window -= length
@@ -424,7 +431,7 @@ class Receiver:
         elif is_last:
             stream.receive_end()
 
-    def _take_window_update(self, stream_id: int, data: bytes, start: int, stop: int) -> None:
+    def _handle_window_update(self, stream_id: int, data: bytes, start: int, stop: int) -> None:
         if stop - start != 4:
             raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "WINDOW_UPDATE with an invalid size")
         self._allowance.charge(1)
@@ -448,7 +455,7 @@ class Receiver:
         if stream_id > self.last_stream_id or not stream_id & 1:
             raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, f"frame on idle stream {stream_id}")
 
-    def _take_reset(self, stream_id: int, length: int) -> None:
+    def _handle_reset(self, stream_id: int, length: int) -> None:
         if length != 4:
             raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "RST_STREAM with an invalid size")
         stream = self._sender.streams.get(stream_id)
@@ -465,7 +472,7 @@ class Receiver:
         stream.is_local_closed = stream.is_remote_closed = True
         stream.cancelled()
 
-    def _take_ping(self, flags: int, stream_id: int, payload: bytes) -> None:
+    def _handle_ping(self, flags: int, stream_id: int, payload: bytes) -> None:
         if len(payload) != 8:
             raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "PING with an invalid size")
         if stream_id:
@@ -485,7 +492,7 @@ class Receiver:
         self._ping_limit.check(self._now_s(), has_sent=self._sender.has_sent_since_ping)
         self._sender.has_sent_since_ping = False
 
-    def _take_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
+    def _handle_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
         if stream_id:
             raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "SETTINGS on a stream")
         if flags & ACK:
@@ -508,14 +515,14 @@ class Receiver:
                     )
                 window_bytes = value
             else:
-                self._take_setting(name, value)
+                self._apply_setting(name, value)
         if window_bytes != self._sender.initial_send_window:
             # Apply it only once, even if the frame repeats the setting: there may be many streams.
             self._allowance.charge(len(self._sender.streams) // STREAMS_PER_CHARGE)
             self._sender.change_windows(window_bytes)
         self._sender.send(_EMPTY_ACK)
 
-    def _take_setting(self, name: int, value: int) -> None:
+    def _apply_setting(self, name: int, value: int) -> None:
         if name == Setting.HEADER_TABLE_SIZE:
             self._sender.answer_headers.resize(min(value, DEFAULT_TABLE_BYTES))
         elif name == Setting.ENABLE_PUSH:
@@ -528,7 +535,7 @@ class Receiver:
                 )
             self._sender.max_frame_bytes = min(value, MAX_FRAME_BYTES)
 
-    def _take_priority(self, stream_id: int, data: bytes, start: int, stop: int) -> None:
+    def _handle_priority(self, stream_id: int, data: bytes, start: int, stop: int) -> None:
         """Check a priority, and ignore it (RFC 9113 section 5.3.2)."""
         if not stream_id:
             raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "PRIORITY on stream 0")

@@ -52,6 +52,7 @@ class RequestHead:
         #: Why a gRPC call can't be served; if set, ``is_grpc`` is False.
         self.fault = ""
         self.timeout_s: float | None = None
+        #: The head from which ``with_timeout`` copied this one.
         self._base: RequestHead | None = None
         self._client: ClientStats | None = None
         self._metadata: Mapping[str, str] | None = None
@@ -67,7 +68,7 @@ class RequestHead:
         pseudo: dict[bytes, bytes] = {}
         regular: list[Field] = []
         content_type = timeout = host = b""
-        accepted: bytes | None = None
+        accept_encoding: bytes | None = None
         for field in fields:
             name, value = field
             if _VALUE.fullmatch(value) is None:
@@ -88,7 +89,7 @@ class RequestHead:
             elif name == b"grpc-encoding":
                 head.encoding = value
             elif name == b"grpc-accept-encoding":
-                accepted = value
+                accept_encoding = value
             elif name == b"content-length":
                 if not value.isdigit() or len(value) > 18:
                     raise MalformedRequestError(name)
@@ -106,7 +107,7 @@ class RequestHead:
         head.authority = pseudo.get(b":authority", host)
         head.fields = regular
         head.size_bytes = headers_bytes(fields)
-        head.accepts_gzip = accepted is None or b"gzip" in accepted
+        head.accepts_gzip = accept_encoding is None or b"gzip" in accept_encoding
         head.is_grpc = head.method == b"POST" and (
             content_type == _GRPC or content_type.startswith((_GRPC + b"+", _GRPC + b";"))
         )

@@ -1,4 +1,9 @@
-"""The sending half of an HTTP/2 connection: collects frames, and writes them once per event loop turn."""
+"""The sending half of an HTTP/2 connection: collects frames, and writes them once per event loop turn.
+
+Small answers go straight into the output buffer.  Large answers, and data that flow control blocks, are
+queued on their stream and sent round robin.  Answers also refill the ``Allowance``, the token bucket that
+limits the client's control frames.
+"""
 
 from __future__ import annotations
 
@@ -49,10 +54,10 @@ DEFAULT_WINDOW_BYTES: Final = 65535
 #: lists took a tenth longer.
 PORTION_BYTES: Final = 512 * 1024
 #: A portion below this size is concatenated before it is written, which is faster than a vectored write.
-UNJOINED_BYTES: Final = 128 * 1024
+MIN_VECTORED_BYTES: Final = 128 * 1024
 #: Data up to this size is sent at once, even if it needs several frames.  Larger data is queued and sent
 #: round robin.  If all events were queued, a watch could send only a few in each turn of the event loop.
-DIRECT_BYTES: Final = 64 * 1024
+MAX_UNQUEUED_BYTES: Final = 64 * 1024
 #: Frames are never larger, even if the client accepts that, so that its streams take turns.
 MAX_FRAME_BYTES: Final = 128 * 1024
 #: A connection writes at most this many portions in a turn.  Otherwise a client that reads fast enough would
@@ -127,21 +132,22 @@ class Sender:
         self._frame_bytes = 0
         #: Bytes written since the last report to ``share``.
         self._written_bytes = 0
-        self._is_dirty = False
+        self._is_flush_scheduled = False
         #: Whether the client is too slow to take more at the moment.
         self.is_paused = False
         #: Whether reading of requests is paused; see ``STALLED_BYTES``.
         self.is_stalled = False
         #: Called when the last stream has ended.  None while more may come.
         self.when_empty: Callable[[], None] | None = None
-        #: Streams whose data wait for their turn or for the connection's window, the next one first.  Those
+        #: Streams whose data wait for their turn or for the connection's window, the next one first.  Streams
         #: that wait for their own window are not included.
         self._ready: OrderedDict[Stream, None] = OrderedDict()
         #: Streams that were reset recently.  The client may still send frames for them until it knows.
         self.reset_ids: deque[int] = deque(maxlen=RESETS_REMEMBERED)
         self.allowance = Allowance(host.now_s)
         self.has_sent_since_ping = False
-        #: When large or delayed data were last written, and whether any such data belonged to a list.
+        #: When large or delayed data were last written, and whether any such data answered a call that may
+        #: return many keys.
         self.large_sent_s = 0.0
         self.has_listed = False
 
@@ -154,8 +160,8 @@ class Sender:
             self._schedule_flush()
 
     def _schedule_flush(self) -> None:
-        if not self._is_dirty:
-            self._is_dirty = True
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
             self._host.flush_later(self)
 
     def send_head(self, stream: Stream, block: bytes) -> None:
@@ -233,6 +239,7 @@ class Sender:
         self.send_window -= size_bytes
         self._out_bytes += size_bytes
         id_bytes = stream.id_bytes
+        # Three frames: HEADERS, DATA with the message, and HEADERS with the trailers.
         self._out.append(
             b"%b%b%b%b\x00\x00%b\x00%b%b%b%b%b"
             % (
@@ -249,9 +256,9 @@ class Sender:
             )
         )
         self.has_sent_since_ping = True
-        self._close(stream)
-        if not self._is_dirty:
-            self._is_dirty = True
+        self._close_stream(stream)
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
             self._host.flush_later(self)
 
     def send_data(self, stream: Stream, data: bytes) -> None:
@@ -263,7 +270,7 @@ class Sender:
             stream.pending is None
             and size_bytes <= stream.send_window
             and size_bytes <= self.send_window
-            and size_bytes <= max(self.max_frame_bytes, DIRECT_BYTES)
+            and size_bytes <= max(self.max_frame_bytes, MAX_UNQUEUED_BYTES)
             and self._out_bytes <= PORTION_BYTES
             and not self.is_paused
         ):
@@ -331,18 +338,18 @@ class Sender:
             return
         stream.ends_with = trailers
         if stream.pending is None:
-            self._end(stream)
+            self._send_trailers(stream)
 
-    def _end(self, stream: Stream) -> None:
+    def _send_trailers(self, stream: Stream) -> None:
         assert stream.ends_with is not None
         block = stream.ends_with()
         if block:
             self._send_block(stream.id, END_STREAM, block)
         else:
             self.send(frame(DATA, END_STREAM, stream.id, b""))
-        self._close(stream)
+        self._close_stream(stream)
 
-    def _close(self, stream: Stream) -> None:
+    def _close_stream(self, stream: Stream) -> None:
         """Close the stream after its answer, even if the client is still sending the request."""
         stream.is_local_closed = True
         if not stream.is_remote_closed:
@@ -410,7 +417,7 @@ class Sender:
 
     def flush(self) -> None:
         """Write what this turn has produced."""
-        self._is_dirty = False
+        self._is_flush_scheduled = False
         transport = self.transport
         if transport is None:
             self._out.clear()
@@ -422,7 +429,7 @@ class Sender:
                 self._schedule_flush()  # go on in the next turn
                 break
             portions += 1
-            self.write(self._pump() >= UNJOINED_BYTES)
+            self.write(self._dequeue_data() >= MIN_VECTORED_BYTES)
         if (
             self.is_paused
             and not self.is_stalled
@@ -450,7 +457,7 @@ class Sender:
             out.clear()
             self._written_bytes += len(data)
 
-    def _pump(self) -> int:
+    def _dequeue_data(self) -> int:
         """Move a portion of the queued data to ``_out``, a frame of each stream in turn; return its size."""
         portion_bytes = 0
         ready = self._ready
@@ -482,7 +489,7 @@ class Sender:
                 continue
             stream.pending = None
             if stream.ends_with is not None:
-                self._end(stream)
+                self._send_trailers(stream)
             else:
                 stream.writable()
         return portion_bytes

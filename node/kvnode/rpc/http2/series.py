@@ -1,4 +1,8 @@
-"""Streams whose messages are answered one by one, such as lease renewals (``api.port.SeriesHandler``)."""
+"""Streams whose messages are answered one by one, such as lease renewals (``api.port.SeriesHandler``).
+
+Each message goes to a unary handler, so the stream needs no task.  A *turn* is one iteration of the event
+loop, in which clients get a limited time.
+"""
 
 from __future__ import annotations
 
@@ -74,12 +78,12 @@ class SeriesStream(Call):
     __slots__ = (
         "_deferred",
         "_handler",
-        "_has_ended",
+        "_has_read_error",
         "_is_stopping",
-        "_is_unreadable",
-        "_owed_bytes",
+        "_request_ended",
         "_route",
-        "_waiting",
+        "_unanswered",
+        "_withheld_window_bytes",
     )
 
     def __init__(
@@ -91,17 +95,17 @@ class SeriesStream(Call):
         self._handler: UnaryHandler | None = None
         #: Size of processed messages whose answers the client has not read yet.  Until it does, they count
         #: against its window.
-        self._owed_bytes = 0
-        self._is_unreadable = False
+        self._withheld_window_bytes = 0
+        self._has_read_error = False
         #: The client will send no more messages.
-        self._has_ended = False
+        self._request_ended = False
         #: The server is stopping, so the stream ends once the messages received so far are answered.
         self._is_stopping = False
         #: Messages, errors and the end of the request that are processed in a later turn.  A compressed
         #: message stays compressed until then, and comes with its flag.
         self._deferred: deque[bytes | tuple[int, bytes] | RpcError | None] = deque()
         #: Messages whose answers were not sent yet.
-        self._waiting: deque[_Message] = deque()
+        self._unanswered: deque[_Message] = deque()
 
     def opened(self) -> None:
         route = self._route
@@ -109,9 +113,9 @@ class SeriesStream(Call):
         self.head.client(route.host.stats).streams += 1
         self._watch_deadline(route.host.deadlines)
         try:
-            refused = self._refuse_encoding()
-            if refused is not None:
-                raise refused
+            encoding_error = self._refuse_encoding()
+            if encoding_error is not None:
+                raise encoding_error
             self._handler = route.handler(self)
         except Exception as error:
             self._fail(refusal_for(error, route.path))
@@ -120,7 +124,7 @@ class SeriesStream(Call):
 
     def receive(self, data: bytes, start: int, stop: int, is_last: bool) -> None:
         size = stop - start
-        if self.is_over or self._is_unreadable:
+        if self.is_over or self._has_read_error:
             self.connection.receiver.give_back(self, size)
             return
         # Fast path: the frame holds exactly one uncompressed message.
@@ -139,34 +143,34 @@ class SeriesStream(Call):
                 self._process(message)
         else:
             try:
-                for flag, packed in self._take_messages(data, start, stop):
+                for flag, body in self._take_messages(data, start, stop):
                     if self.is_local_closed:
                         return
                     self.connection.receiver.hold(self, WAITING_BYTES)
-                    self._enqueue((flag, packed) if flag else packed)
+                    self._enqueue((flag, body) if flag else body)
             except RpcError as error:
-                self._is_unreadable = True
+                self._has_read_error = True
                 self._enqueue(error)
         if is_last:
             self.receive_end()
 
     def receive_end(self) -> None:
-        if not self._is_unreadable:
+        if not self._has_read_error:
             self._enqueue(None)
 
     def _enqueue(self, item: bytes | tuple[int, bytes] | RpcError | None) -> None:
         """Process a message, an error, or the end of the request (None), in order."""
         self._deferred.append(item)
         if len(self._deferred) == 1:
-            self._resume()
+            self._process_deferred()
 
-    def _resume(self) -> None:
+    def _process_deferred(self) -> None:
         """Process queued items, over several event loop turns: one frame may hold thousands of messages."""
         deferred = self._deferred
         turn = self.connection.host.turn
         while deferred:
             if turn.is_over(URGENT_SHARES):
-                turn.postpone(self._resume)
+                turn.postpone(self._process_deferred)
                 return
             self._process(deferred.popleft())
 
@@ -175,12 +179,12 @@ class SeriesStream(Call):
         if self.is_over or handler is None:
             return
         if item is None:
-            self._has_ended = True
+            self._request_ended = True
             self.send_answers()
             return
         size_bytes = 0 if isinstance(item, RpcError) else len(item[1] if isinstance(item, tuple) else item)
         message = _Message(self, size_bytes + PREFIX_BYTES + WAITING_BYTES)
-        self._waiting.append(message)
+        self._unanswered.append(message)
         if isinstance(item, RpcError):
             message.fail(item.code, item.message)
             return
@@ -200,26 +204,26 @@ class SeriesStream(Call):
 
     def send_answers(self) -> None:
         """Send the answers that are known, in the order of their messages; an error ends the stream."""
-        waiting = self._waiting
-        while waiting and not self.is_over:
-            message = waiting[0]
+        unanswered = self._unanswered
+        while unanswered and not self.is_over:
+            message = unanswered[0]
             if message.error is not None:
                 self._fail(message.error)
                 return
             answer = message.answer
             if answer is None:
                 return
-            waiting.popleft()
+            unanswered.popleft()
             self._route.stats.sent += 1
             self._route.host.stats.sent_bytes += len(answer)
             if not self.has_begun:
                 self._send_head()
             self._send_message(self._route.host, [answer], len(answer))
             if self.pending is not None:
-                self._owed_bytes += message.size_bytes
+                self._withheld_window_bytes += message.size_bytes
             else:
                 self.connection.receiver.give_back(self, message.size_bytes)
-        if self._has_ended and self._mark_over(StatusCode.OK):
+        if self._request_ended and self._mark_over(StatusCode.OK):
             if not self.has_begun:
                 self._send_head()
             self.connection.sender.finish(self, self.connection.sender.answer_headers.next_ok)
@@ -227,8 +231,8 @@ class SeriesStream(Call):
             self._fail(StoppedError())
 
     def writable(self) -> None:
-        owed_bytes, self._owed_bytes = self._owed_bytes, 0
-        self.connection.receiver.give_back(self, owed_bytes)
+        withheld_bytes, self._withheld_window_bytes = self._withheld_window_bytes, 0
+        self.connection.receiver.give_back(self, withheld_bytes)
 
     def discard(self) -> None:
         self._pieces = []
@@ -241,10 +245,10 @@ class SeriesStream(Call):
     def cancelled(self) -> None:
         self.is_cancelled = True
         if self._mark_over(StatusCode.CANCELLED):
-            for message in self._waiting:
+            for message in self._unanswered:
                 if message.on_cancelled is not None:
                     message.on_cancelled()
-        self._waiting.clear()  # they refer to this stream
+        self._unanswered.clear()  # they refer to this stream
 
     def _fail(self, error: KvError) -> None:
         if self._mark_over(error.code):

@@ -101,17 +101,17 @@ class Http2Server(ConnectionHost):
         self.now_s = loop.time
         self._deadlines = Deadlines(self.turn)
         self._calls = CallHost(self.stats, self._deadlines, loop.time)
-        self._unary: dict[bytes, Route[UnaryHandler]] = {}
-        self._streams: dict[bytes, Route[StreamHandler]] = {}
+        self._unary_routes: dict[bytes, Route[UnaryHandler]] = {}
+        self._stream_routes: dict[bytes, Route[StreamHandler]] = {}
         self._series: dict[bytes, Route[SeriesHandler]] = {}
         self._services: set[str] = set()
-        self._opened = dict(opened or {})
+        self._opened_sockets = dict(opened or {})
         self._listeners: list[asyncio.Server] = []
         self._connections: set[Connection] = set()
         self._closing: set[LingeringClose] = set()
         self.undecided: set[_UndecidedConnection] = set()
-        self._dirty: list[Sender] = []
-        self._waiting: set[Sender] = set()
+        self._senders_to_flush: list[Sender] = []
+        self._lazy_senders: set[Sender] = set()
         self._tls: ReloadingContext | None = None
         #: Whether calls are served.
         self.is_started = False
@@ -149,7 +149,11 @@ class Http2Server(ConnectionHost):
         connect = accepting(partial(_UndecidedConnection, self, call_check), context, plain, check)
         connect = charged(connect, self.memory, is_tls=context is not None)
         return await serve_on(
-            url, connect, self._listeners, opened=self._opened, reuse_port=self._config.socket_reuse_port
+            url,
+            connect,
+            self._listeners,
+            opened=self._opened_sockets,
+            reuse_port=self._config.socket_reuse_port,
         )
 
     async def start(self, methods: Iterable[Method]) -> None:
@@ -158,11 +162,13 @@ class Http2Server(ConnectionHost):
             path = method.path.encode("ascii")
             self._services.add(method.path.split("/")[1])
             if isinstance(method, UnaryMethod):
-                self._unary[path] = Route(method.path, "unary", method.handler, self._calls, method.client_of)
+                self._unary_routes[path] = Route(
+                    method.path, "unary", method.handler, self._calls, method.client_of
+                )
             elif method.series is not None:
                 self._series[path] = Route(method.path, method.kind, method.series, self._calls)
             else:
-                self._streams[path] = Route(method.path, method.kind, method.handler, self._calls)
+                self._stream_routes[path] = Route(method.path, method.kind, method.handler, self._calls)
         self.is_started = True
         for connection in list(self.undecided):
             connection.decide()
@@ -176,7 +182,7 @@ class Http2Server(ConnectionHost):
     async def stop(self, grace_s: float, lists_s: float = 0.0) -> None:
         """Take no new calls, let running ones finish, then close all connections.
 
-        Calls get ``grace_s`` seconds, and lists ``lists_s``.
+        Calls get ``grace_s`` seconds, or ``lists_s`` if they may return many keys.
         """
         self._is_stopping = True
         for listener in self._listeners:
@@ -210,31 +216,31 @@ class Http2Server(ConnectionHost):
         LingeringClose(transport, self.memory, self._closing, active_s=active_s, has_listed=has_listed)
 
     def flush_later(self, sender: Sender) -> None:
-        dirty = self._dirty
-        if not dirty:
+        senders = self._senders_to_flush
+        if not senders:
             self._loop.call_soon(self._flush)
-        dirty.append(sender)
+        senders.append(sender)
 
     def flush_lazily(self, sender: Sender) -> None:
-        if not self._waiting:
-            self._loop.call_later(self._ping_answer_s, self._flush_waiting)
-        self._waiting.add(sender)
+        if not self._lazy_senders:
+            self._loop.call_later(self._ping_answer_s, self._flush_lazy_senders)
+        self._lazy_senders.add(sender)
 
-    def _flush_waiting(self) -> None:
-        waiting, self._waiting = self._waiting, set()
+    def _flush_lazy_senders(self) -> None:
+        waiting, self._lazy_senders = self._lazy_senders, set()
         for sender in waiting:
             self._flush_one(sender)
 
     def _flush(self) -> None:
-        dirty, self._dirty = self._dirty, []
+        senders, self._senders_to_flush = self._senders_to_flush, []
         ends_s = time.perf_counter() + self._flush_s
-        for number, sender in enumerate(dirty, 1):
+        for number, sender in enumerate(senders, 1):
             self._flush_one(sender)
-            if number < len(dirty) and time.perf_counter() >= ends_s:
+            if number < len(senders) and time.perf_counter() >= ends_s:
                 # One large event for thousands of watches takes seconds, and heartbeats can't wait for that.
-                if not self._dirty:
+                if not self._senders_to_flush:
                     self._loop.call_soon(self._flush)
-                self._dirty[:0] = dirty[number:]
+                self._senders_to_flush[:0] = senders[number:]
                 return
 
     def _flush_one(self, sender: Sender) -> None:
@@ -273,14 +279,15 @@ class Http2Server(ConnectionHost):
             if head.fault:
                 return RefusedStream(connection, stream_id, head, StatusCode.INTERNAL, head.fault)
             return HttpStream(connection, stream_id, head, self._serve_http)
-        unary = self._unary.get(head.path)
+        unary = self._unary_routes.get(head.path)
         if unary is not None:
             return UnaryStream(connection, stream_id, head, unary)
         series = self._series.get(head.path)
         if series is not None:
+            # These streams renew leases, so their connection gets more time in each event loop iteration.
             connection.is_urgent = True
             return SeriesStream(connection, stream_id, head, series)
-        route = self._streams.get(head.path)
+        route = self._stream_routes.get(head.path)
         if route is not None:
             return MessageStream(connection, stream_id, head, route)
         text = unknown_method(head.path.decode("utf-8", "replace"), self._services)

@@ -105,8 +105,8 @@ class Stream:
 
     def check_length(self, size_bytes: int, is_last: bool) -> None:
         """Compare the body's size with the ``content-length`` (RFC 9113 section 8.1.1)."""
-        announced = self.head.content_length
-        if announced is not None:
+        content_length = self.head.content_length
+        if content_length is not None:
             self.received_bytes += size_bytes
-            if self.received_bytes > announced or (is_last and self.received_bytes != announced):
+            if self.received_bytes > content_length or (is_last and self.received_bytes != content_length):
                 raise Http2StreamError(self.id, ErrorCode.PROTOCOL_ERROR)

@@ -26,13 +26,13 @@ class Parts:
 
     def __init__(self, parts: Iterable[bytes]) -> None:
         self._parts = deque(part for part in parts if part)
-        self._at = 0
+        self._offset = 0
         #: The size of the parts that are left.
         self.held_bytes = sum(map(len, self._parts))
 
     @property
     def left_bytes(self) -> int:
-        return self.held_bytes - self._at
+        return self.held_bytes - self._offset
 
     def take_all(self) -> list[bytes]:
         """Remove and return all parts.  Call it only before anything has been read."""
@@ -44,12 +44,12 @@ class Parts:
         taken = []
         while size_bytes:
             part = self._parts[0]
-            taken.append(part[self._at : self._at + size_bytes])
+            taken.append(part[self._offset : self._offset + size_bytes])
             size_bytes -= len(taken[-1])
-            self._at += len(taken[-1])
-            if self._at == len(part):
+            self._offset += len(taken[-1])
+            if self._offset == len(part):
                 self.held_bytes -= len(self._parts.popleft())
-                self._at = 0
+                self._offset = 0
         return b"".join(taken)
 
     def take_number(self) -> int:
@@ -67,8 +67,9 @@ def json_pieces(descriptor: Descriptor, parts: Parts, size_bytes: int) -> Iterat
     The items of a repeated field must follow each other, as every serializer writes them.
     """
     end_bytes = parts.left_bytes - size_bytes
-    fields = _Fields(descriptor)
+    fields = _ObjectWriter(descriptor)
     while parts.left_bytes > end_bytes:
+        # ``number`` is the value of a varint field, or the length of any other field.
         tag, number = parts.take_number(), parts.take_number()
         field = descriptor.fields_by_number[tag >> 3]
         inner = field.message_type
@@ -84,21 +85,21 @@ def json_pieces(descriptor: Descriptor, parts: Parts, size_bytes: int) -> Iterat
     yield fields.flush() + fields.end()
 
 
-class _Fields:
+class _ObjectWriter:
     """Writes the fields of one object, and the punctuation between them."""
 
     def __init__(self, descriptor: Descriptor) -> None:
         self._type = GetMessageClass(descriptor)
         #: Serialized fields for the next ``flush``.
         self.unwritten = bytearray()
-        self._last = ""
+        self._last_name = ""
         self._is_in_list = False
 
     def flush(self) -> bytes:
         message = self._type.FromString(bytes(self.unwritten))
         self.unwritten = bytearray()
         # An open JSON array must be continued before any other field is written.
-        found = sorted(message.ListFields(), key=lambda item: item[0].name != self._last)
+        found = sorted(message.ListFields(), key=lambda item: item[0].name != self._last_name)
         return b"".join(
             self.begin(field.name, is_list=is_repeated(field)) + write_field(field, value).encode()
             for field, value in found
@@ -106,11 +107,11 @@ class _Fields:
 
     def begin(self, name: str, *, is_list: bool) -> bytes:
         """Return what comes before the next value of a field."""
-        if name == self._last:
+        if name == self._last_name:
             return b","
-        before = "{" if not self._last else "]," if self._is_in_list else ","
-        self._last, self._is_in_list = name, is_list
+        before = "{" if not self._last_name else "]," if self._is_in_list else ","
+        self._last_name, self._is_in_list = name, is_list
         return f'{before}"{name}":{"[" if is_list else ""}'.encode()
 
     def end(self) -> bytes:
-        return b"{}" if not self._last else b"]}" if self._is_in_list else b"}"
+        return b"{}" if not self._last_name else b"]}" if self._is_in_list else b"}"

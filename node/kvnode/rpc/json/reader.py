@@ -104,8 +104,8 @@ class _Field:
 def _fields_of(descriptor: Descriptor) -> dict[str, _Field]:
     fields = _known_fields.get(descriptor.full_name)
     if fields is None:
-        made = [_Field(field) for field in descriptor.fields]
-        fields = {field.name: field for field in made} | {field.json_name: field for field in made}
+        declared = [_Field(field) for field in descriptor.fields]
+        fields = {field.name: field for field in declared} | {field.json_name: field for field in declared}
         _known_fields[descriptor.full_name] = fields
     return fields
 
@@ -142,8 +142,8 @@ class _Reader:
         if depth >= MAX_DEPTH:
             raise _MismatchError("exceeded max recursion depth")
         text = self._text
-        self._open("{")
-        if self._closes("}"):
+        self._expect_opener("{")
+        if self._accept_closer("}"):
             return
         fields = _fields_of(message.DESCRIPTOR)
         seen: set[int | str] = set()
@@ -164,7 +164,7 @@ class _Reader:
                     self._scalar()
                 else:
                     self._field(message, field, raw, at, seen, depth)
-            if self._ends("}"):
+            if self._ends_container("}"):
                 return
 
     def _field(
@@ -188,8 +188,8 @@ class _Reader:
                 setattr(message, name, value)
 
     def _list(self, items: Any, field: _Field, depth: int) -> None:
-        self._open("[")
-        if self._closes("]"):
+        self._expect_opener("[")
+        if self._accept_closer("]"):
             return
         while True:
             if field.kind == _MESSAGE:
@@ -198,7 +198,7 @@ class _Reader:
                 value = self._value(field)
                 if value is not None:
                     items.append(value)
-            if self._ends("]"):
+            if self._ends_container("]"):
                 return
 
     def _value(self, field: _Field) -> bytes | str | int | bool | None:
@@ -215,7 +215,7 @@ class _Reader:
         if string is not None:
             text = self._unquoted(string, at)
             if kind == _BYTES:
-                value = _bytes(text)
+                value = _decode_base64(text)
             elif kind == _TEXT:
                 value = text
             elif kind == _ENUM:
@@ -223,12 +223,12 @@ class _Reader:
                 known = field.enum.values_by_name.get(text)
                 return known.number if known is not None else None
             elif kind in _BOUNDS:
-                value = _integer(text, *_BOUNDS[kind])
+                value = _parse_integer(text, *_BOUNDS[kind])
         elif number is not None:
             if kind == _ENUM:
-                value = _integer(number, *_BOUNDS[FieldDescriptor.TYPE_INT32])
+                value = _parse_integer(number, *_BOUNDS[FieldDescriptor.TYPE_INT32])
             elif kind in _BOUNDS:
-                value = _integer(number, *_BOUNDS[kind])
+                value = _parse_integer(number, *_BOUNDS[kind])
         elif literal in ("true", "false") and kind == _BOOL:
             value = literal == "true"
         if value is None:
@@ -261,7 +261,7 @@ class _Reader:
             if char in ("{", "[") and char:
                 self._position = _skip_space(text, self._position + 1)
                 closer = "}" if char == "{" else "]"
-                if not self._closes(closer):
+                if not self._accept_closer(closer):
                     closers.append(closer)
                     self._skip_name(closer)
                     continue
@@ -270,7 +270,7 @@ class _Reader:
                 string, _, _ = self._scalar()
                 if string is not None:
                     self._check_text(string, at)
-            while closers and self._ends(closers[-1]):
+            while closers and self._ends_container(closers[-1]):
                 closers.pop()
             if not closers:
                 return
@@ -284,21 +284,21 @@ class _Reader:
             self._check_text(match[1], self._position)
             self._position = match.end()
 
-    def _open(self, bracket: str) -> None:
+    def _expect_opener(self, bracket: str) -> None:
         if self._text[self._position : self._position + 1] != bracket:
             raise self._unexpected()
         self._position = _skip_space(self._text, self._position + 1)
 
-    def _closes(self, bracket: str) -> bool:
+    def _accept_closer(self, bracket: str) -> bool:
         """Skip a closing bracket.  Return False if something else comes next."""
         if self._text[self._position : self._position + 1] != bracket:
             return False
         self._position = _skip_space(self._text, self._position + 1)
         return True
 
-    def _ends(self, bracket: str) -> bool:
+    def _ends_container(self, bracket: str) -> bool:
         """Skip what follows an element.  Return whether it was the last one."""
-        if self._closes(bracket):
+        if self._accept_closer(bracket):
             return True
         if self._text[self._position : self._position + 1] != ",":
             raise _MismatchError("no comma")
@@ -314,14 +314,14 @@ class _Reader:
         if raw.isascii() and "\\u" not in raw:
             return
         if _INVALID_UTF8.search(raw):
-            raise _MismatchError(f"syntax error {self._place(at)}: invalid UTF-8 in string")
+            raise _MismatchError(f"syntax error {self._line_and_column(at)}: invalid UTF-8 in string")
         pair_end = 0
         for match in _ESCAPE.finditer(raw):
             if match.start() >= pair_end and match[1] and 0xD800 <= int(match[1], 16) < 0xE000:
-                self._check_pair(int(match[1], 16), at + match.end(), at)
+                self._check_surrogate_pair(int(match[1], 16), at + match.end(), at)
                 pair_end = match.end() + len(_HALF_ESCAPE)
 
-    def _check_pair(self, first: int, position: int, at: int) -> None:
+    def _check_surrogate_pair(self, first: int, position: int, at: int) -> None:
         """Refuse half of a surrogate pair; ``position`` is where the other half should be."""
         following = self._text[position : position + len(_HALF_ESCAPE)]
         if len(following.encode("utf-8", "surrogateescape")) < len(_HALF_ESCAPE):
@@ -330,7 +330,9 @@ class _Reader:
         second = int(match[1], 16) if match is not None and match[1] else 0
         if first >= 0xDC00 or not 0xDC00 <= second < 0xE000:
             quoted = json.dumps(following, ensure_ascii=False)
-            raise _MismatchError(f"syntax error {self._place(at)}: invalid escape code {quoted} in string")
+            raise _MismatchError(
+                f"syntax error {self._line_and_column(at)}: invalid escape code {quoted} in string"
+            )
 
     def _unexpected(self) -> _MismatchError:
         at = self._position
@@ -338,12 +340,12 @@ class _Reader:
         if match and match[1]:
             self._check_text(match[1], at)
         token = match[0] if match else self._text[at : at + 1]
-        return _MismatchError(f"syntax error {self._place(at)}: unexpected token {token}")
+        return _MismatchError(f"syntax error {self._line_and_column(at)}: unexpected token {token}")
 
     def _error(self, at: int, text: str) -> _MismatchError:
-        return _MismatchError(f"{self._place(at)}: {text}")
+        return _MismatchError(f"{self._line_and_column(at)}: {text}")
 
-    def _place(self, at: int) -> str:
+    def _line_and_column(self, at: int) -> str:
         before = self._text[self._start : at]
         line = before.count("\n") + 1
         return f"(line {line}:{len(before) - before.rfind(chr(10))})"
@@ -354,7 +356,7 @@ _ESCAPE: Final = re.compile(r"\\(?:u([0-9a-fA-F]{4})|.)")
 _HALF_ESCAPE: Final = "\\ud800"
 
 
-def _bytes(text: str) -> bytes | None:
+def _decode_base64(text: str) -> bytes | None:
     """Decode base64.  Return None if the text is not valid."""
     if "-" in text or "_" in text:
         if "+" in text or "/" in text:
@@ -384,7 +386,7 @@ def _bytes(text: str) -> bytes | None:
 _EXPONENT_DIGITS: Final = 18
 
 
-def _integer(text: str, low: int, high: int) -> int | None:
+def _parse_integer(text: str, low: int, high: int) -> int | None:
     """Parse an integer in any of JSON's notations.  Return None if it is not one, or out of bounds."""
     match = _INTEGER.match(text)
     if match is None:

@@ -13,8 +13,8 @@ __all__ = ["JsonSplitter"]
 #: Patterns for bytes as they arrive: the start of a value, a change of depth, the end of a word or number,
 #: and the content of a string.  The bytes need no decoding: JSON's syntax is ASCII, and in UTF-8 an ASCII
 #: byte is never part of another character.
-_BEGINNING: Final = re.compile(rb"[^ \t\r\n]")
-_MARK: Final = re.compile(rb"[\[{\]}\"]")
+_VALUE_START: Final = re.compile(rb"[^ \t\r\n]")
+_BRACKET_OR_QUOTE: Final = re.compile(rb"[\[{\]}\"]")
 _DELIMITER: Final = re.compile(rb"[^-+._a-zA-Z0-9]")
 _IN_STRING: Final = re.compile(rb'(?:[^"\\]++|\\.)*+', re.DOTALL)
 _BACKSLASH: Final = 0x5C
@@ -30,9 +30,9 @@ class JsonSplitter:
         self._pieces: list[bytes] = []
         self.held_bytes = 0
         #: A backslash at the end of a piece: it escapes the first character of the next piece.
-        self._rest = b""
+        self._pending_backslash = b""
         #: The pattern to search for next.  None between two values.
-        self._next: re.Pattern[bytes] | None = None
+        self._pattern: re.Pattern[bytes] | None = None
         self._depth = 0
         self._checked_bytes = 0
 
@@ -45,50 +45,50 @@ class JsonSplitter:
             JsonError: The data are not JSON, or end within a value.
         """
         if not data:
-            if self._next is _DELIMITER:
-                yield self._whole(b"")
+            if self._pattern is _DELIMITER:
+                yield self._finish_value(b"")
             elif self._pieces:
-                raise JsonError(syntax_error(as_text(self._whole(b""))) or UNEXPECTED_END)
+                raise JsonError(syntax_error(as_text(self._finish_value(b""))) or UNEXPECTED_END)
             return
-        data, self._rest = self._rest + data, b""
+        data, self._pending_backslash = self._pending_backslash + data, b""
         start = position = 0
         while position < len(data):
-            if self._next is None:
-                match = _BEGINNING.search(data, position)
+            if self._pattern is None:
+                match = _VALUE_START.search(data, position)
                 if match is None:
                     return
                 start = position = match.start()
-                self._next = _MARK if match[0] in b'{["' else _DELIMITER
-            if self._next is _IN_STRING:
+                self._pattern = _BRACKET_OR_QUOTE if match[0] in b'{["' else _DELIMITER
+            if self._pattern is _IN_STRING:
                 position = _IN_STRING.match(data, position).end()  # type: ignore[union-attr]  # always matches
                 if position == len(data):
                     break
                 if data[position] == _BACKSLASH:
-                    self._rest, data = data[position:], data[:position]
+                    self._pending_backslash, data = data[position:], data[:position]
                     break
                 position += 1
-                self._next = _MARK
+                self._pattern = _BRACKET_OR_QUOTE
             else:
-                match = self._next.search(data, position)
+                match = self._pattern.search(data, position)
                 if match is None:
                     break
                 position = match.end()
-                if match[0] == b'"' and self._next is _MARK:
-                    self._next = _IN_STRING
+                if match[0] == b'"' and self._pattern is _BRACKET_OR_QUOTE:
+                    self._pattern = _IN_STRING
                     continue
-                if self._next is _DELIMITER:
+                if self._pattern is _DELIMITER:
                     # A bare word or number is never a valid request.  Include the text after it, which the
                     # error message needs.
                     position = len(data)
                 else:
                     self._depth += 1 if match[0] in b"{[" else -1
             if self._depth <= 0:
-                yield self._whole(data[start:position])
+                yield self._finish_value(data[start:position])
                 start = position
         if start < len(data):
-            self._keep(data[start:])
+            self._buffer_piece(data[start:])
 
-    def _keep(self, piece: bytes) -> None:
+    def _buffer_piece(self, piece: bytes) -> None:
         self.held_bytes += len(piece)
         if self._pieces:
             add_piece(self._pieces, piece)
@@ -97,13 +97,13 @@ class JsonSplitter:
         # Report syntax errors early: the client may be waiting.  Check again only when the size has doubled.
         if 2 * self._checked_bytes <= self.held_bytes <= _CHECKED_BYTES:
             self._checked_bytes = self.held_bytes
-            fault = syntax_error(as_text(b"".join(self._pieces)))
-            if fault is not None and fault != UNEXPECTED_END:
-                raise JsonError(fault)
+            error = syntax_error(as_text(b"".join(self._pieces)))
+            if error is not None and error != UNEXPECTED_END:
+                raise JsonError(error)
 
-    def _whole(self, piece: bytes) -> bytes:
+    def _finish_value(self, piece: bytes) -> bytes:
         value = b"".join((*self._pieces, piece))
         self._pieces = []
         self.held_bytes = self._checked_bytes = self._depth = 0
-        self._next = None
+        self._pattern = None
         return value

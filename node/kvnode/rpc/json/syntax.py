@@ -16,7 +16,7 @@ _DIGITS: Final = "0123456789"
 #: Valid text that is skipped in one step.
 _SPACES: Final = re.compile(r"[ \t\r\n]*+")
 _MORE_DIGITS: Final = re.compile(r"[0-9]*+")
-_GOOD_TEXT: Final = re.compile(r'(?:[^"\\\x00-\x1f]++|\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4}))*+')
+_STRING_CONTENT: Final = re.compile(r'(?:[^"\\\x00-\x1f]++|\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4}))*+')
 _HEX: Final = "0123456789abcdefABCDEF"
 
 
@@ -31,8 +31,8 @@ def syntax_error(text: str, position: int = 0) -> str | None:
     """
     try:
         _Scanner(text, position).value()
-    except _SyntaxError as fault:
-        return str(fault)
+    except _SyntaxError as error:
+        return str(error)
     return None
 
 
@@ -78,7 +78,7 @@ class _Scanner:
             self._key(self._next_token())
             self._begin_value(open_brackets)
         else:
-            raise self._fault(char, "after object key:value pair")
+            raise self._invalid_character(char, "after object key:value pair")
 
     def _continue_array(self, open_brackets: list[str]) -> None:
         char = self._next_token()
@@ -87,15 +87,15 @@ class _Scanner:
         elif char == ",":
             self._begin_value(open_brackets)
         else:
-            raise self._fault(char, "after array element")
+            raise self._invalid_character(char, "after array element")
 
     def _key(self, char: str) -> None:
         if char != '"':
-            raise self._fault(char, "looking for beginning of object key string")
+            raise self._invalid_character(char, "looking for beginning of object key string")
         self._string()
         char = self._next_token()
         if char != ":":
-            raise self._fault(char, "after object key")
+            raise self._invalid_character(char, "after object key")
 
     def _scalar(self, char: str) -> None:
         if char == '"':
@@ -107,12 +107,12 @@ class _Scanner:
                 found = self._next()
                 if found != expected:
                     word = {"t": "true", "f": "false", "n": "null"}[char]
-                    raise self._fault(found, f"in literal {word} (expecting {_quoted(expected)})")
+                    raise self._invalid_character(found, f"in literal {word} (expecting {_quoted(expected)})")
         else:
-            raise self._fault(char, "looking for beginning of value")
+            raise self._invalid_character(char, "looking for beginning of value")
 
     def _string(self) -> None:
-        self._skip(_GOOD_TEXT)
+        self._skip(_STRING_CONTENT)
         while (char := self._next()) != '"':
             if char == "\\":
                 char = self._next()
@@ -120,24 +120,24 @@ class _Scanner:
                     for _ in range(4):
                         char = self._next()
                         if char not in _HEX:
-                            raise self._fault(char, "in \\u hexadecimal character escape")
+                            raise self._invalid_character(char, "in \\u hexadecimal character escape")
                 elif char not in 'bfnrt\\/"':
-                    raise self._fault(char, "in string escape code")
+                    raise self._invalid_character(char, "in string escape code")
             elif char < " ":
-                raise self._fault(char, "in string literal")
+                raise self._invalid_character(char, "in string literal")
 
     def _number(self, char: str) -> None:
         if char == "-":
             char = self._next()
             if char not in _DIGITS:
-                raise self._fault(char, "in numeric literal")
+                raise self._invalid_character(char, "in numeric literal")
         if char != "0":
             self._digits()
         if self._peek() == ".":
             self._position += 1
             char = self._next()
             if char not in _DIGITS:
-                raise self._fault(char, "after decimal point in numeric literal")
+                raise self._invalid_character(char, "after decimal point in numeric literal")
             self._digits()
         if self._peek() in ("e", "E"):
             self._position += 1
@@ -145,7 +145,7 @@ class _Scanner:
             if char in "+-":
                 char = self._next()
             if char not in _DIGITS:
-                raise self._fault(char, "in exponent of numeric literal")
+                raise self._invalid_character(char, "in exponent of numeric literal")
             self._digits()
 
     def _digits(self) -> None:
@@ -174,7 +174,7 @@ class _Scanner:
         self._peek_token()
         return self._next()
 
-    def _fault(self, char: str, context: str) -> _SyntaxError:
+    def _invalid_character(self, char: str, context: str) -> _SyntaxError:
         return _SyntaxError(f"invalid character {_quoted(char)} {context}")
 
 

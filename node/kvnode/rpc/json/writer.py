@@ -35,7 +35,7 @@ def write_message(message: Message) -> str:
 
 
 def write_field(field: FieldDescriptor, value: Any) -> str:
-    """Return the JSON of a field's value; for a repeated field, that of its items without the brackets."""
+    """Return the JSON of a field's value; for a repeated field, its items without the brackets."""
     _, write, is_list = _field_writers.get(field.full_name) or _add_field_writer(field)
     return ",".join([write(item) for item in value]) if is_list else write(value)
 
@@ -58,7 +58,7 @@ def _bytes(value: bytes) -> str:
     return '"' + b2a_base64(value, newline=False).decode("ascii") + '"'
 
 
-def _long(value: int) -> str:
+def _int64(value: int) -> str:
     return f'"{value}"'
 
 
@@ -81,8 +81,8 @@ _WRITERS: Final[dict[int, _Writer]] = {
     FieldDescriptor.TYPE_BOOL: _bool,
     FieldDescriptor.TYPE_INT32: str,
     FieldDescriptor.TYPE_UINT32: str,
-    FieldDescriptor.TYPE_INT64: _long,
-    FieldDescriptor.TYPE_UINT64: _long,
+    FieldDescriptor.TYPE_INT64: _int64,
+    FieldDescriptor.TYPE_UINT64: _int64,
     FieldDescriptor.TYPE_MESSAGE: write_message,
 }
 

@@ -11,7 +11,7 @@ from kvnode.rpc.metrics.text import Family, Labels, labelled
 
 __all__ = ["load_metrics"]
 
-#: How many of the heaviest clients or prefixes get a sample of their own.  The others are summed as "rest".
+#: How many of the heaviest clients or prefixes get a separate sample.  The others are summed as "rest".
 RANKS: Final = 3
 
 

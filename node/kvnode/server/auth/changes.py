@@ -28,11 +28,11 @@ class AuthChanges:
         self._revision = auth.revision
         self._is_enabled = auth.is_enabled
         # Take the deletions from the events: the same entries may have created a new user of that name.
-        return self._tell(
+        return self._call_listeners(
             {event.user for event in events if type(event) is UserInvalidated and event.is_deleted}
         )
 
-    def _tell(self, deleted: set[str]) -> Steps[None]:
+    def _call_listeners(self, deleted: set[str]) -> Steps[None]:
         checks = (check for listener in list(self.listeners) for check in listener(deleted))
         for count, _ in enumerate(checks, 1):
             if count % RECORDS_PER_STEP == 0:

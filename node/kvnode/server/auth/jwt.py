@@ -33,7 +33,7 @@ __all__ = ["JwtTokens", "VerifyOnlyError"]
 
 logger = logging.getLogger(__name__)
 
-#: Cap on a token's auth revision: above any real one, and below the special value that marks a member as
+#: Cap on a token's auth revision: above any real revision, and below the special value that marks a member as
 #: caller.
 _HIGHEST_REVISION: Final = 2**63 - 1
 
@@ -67,11 +67,11 @@ class VerifyOnlyError(KvError):
     text = "auth: token signing attempted with verify-only key"
 
 
-class _Verified(NamedTuple):
+class _VerifiedToken(NamedTuple):
     caller: Caller
     #: Seconds since the epoch, or None for never.
     expires_s: float | None
-    #: None in the tokens of etcd, of version 0.2.0 and of other issuers.
+    #: None in the tokens of etcd, of kvnode 0.2.0 and of other issuers.
     password_id: object
 
 
@@ -85,8 +85,8 @@ class JwtTokens:
         self._method = config.sign_method
         self._ttl_s = config.ttl_s
         self._wall_s = wall_s
-        self._signing_key, self._checking_key = _keys(config)
-        self._verified: OrderedDict[str, _Verified] = OrderedDict()
+        self._signing_key, self._verification_key = _keys(config)
+        self._token_cache: OrderedDict[str, _VerifiedToken] = OrderedDict()
         self._try_keys()
 
     def _try_keys(self) -> None:
@@ -95,9 +95,9 @@ class JwtTokens:
             return
         try:
             token = jwt.encode({}, self._signing_key, algorithm=self._method)
-            jwt.decode(token, self._checking_key, algorithms=[self._method])
+            jwt.decode(token, self._verification_key, algorithms=[self._method])
         except (jwt.PyJWTError, ValueError, TypeError) as error:
-            raise _unusable(str(error)) from error
+            raise _config_error(str(error)) from error
 
     def has_room(self, user: str, share_bytes: int) -> bool:
         return True
@@ -117,37 +117,37 @@ class JwtTokens:
         return jwt.encode(claims, self._signing_key, algorithm=self._method)
 
     def caller(self, token: str, auth_revision: int) -> Caller | None:
-        found = self._verified.get(token) or self._remember(token)
-        if found is None:
+        verified = self._token_cache.get(token) or self._verify_and_cache(token)
+        if verified is None:
             return None
-        if found.expires_s is not None and found.expires_s <= self._wall_s():
-            del self._verified[token]
+        if verified.expires_s is not None and verified.expires_s <= self._wall_s():
+            del self._token_cache[token]
             return None
-        return found.caller
+        return verified.caller
 
     def is_revoked(self, token: str, auth: AuthStore) -> bool:
-        found = self._verified.get(token) or self._remember(token)
-        if found is None:
+        verified = self._token_cache.get(token) or self._verify_and_cache(token)
+        if verified is None:
             return False
-        if found.password_id is None:
-            return not auth.has_same_password(found.caller)
-        return found.password_id != auth.password_id(found.caller.user)
+        if verified.password_id is None:
+            return not auth.has_same_password(verified.caller)
+        return verified.password_id != auth.password_id(verified.caller.user)
 
-    def _remember(self, token: str) -> _Verified | None:
-        found = self._verify(token)
-        if found is not None:
-            self._verified[token] = found
-            if len(self._verified) > _CACHE_COUNT:
-                self._verified.popitem(last=False)
-        return found
+    def _verify_and_cache(self, token: str) -> _VerifiedToken | None:
+        verified = self._verify(token)
+        if verified is not None:
+            self._token_cache[token] = verified
+            if len(self._token_cache) > _CACHE_COUNT:
+                self._token_cache.popitem(last=False)
+        return verified
 
-    def _verify(self, token: str) -> _Verified | None:
+    def _verify(self, token: str) -> _VerifiedToken | None:
         try:
             # Accept only the configured method: a token must not choose its own.  ``caller`` checks the
             # expiry at every use, always by the same clock.
             claims: dict[str, Any] = jwt.decode(
                 token,
-                self._checking_key,
+                self._verification_key,
                 algorithms=[self._method],
                 # etcd ignores these claims, and tokens issued elsewhere may use them in their own way.
                 options={
@@ -172,7 +172,9 @@ class JwtTokens:
             # Raises if the name can't be encoded as UTF-8 or a number is infinite.
             user.encode()
             caller = Caller(user, min(max(0, int(revision)), _HIGHEST_REVISION))
-            return _Verified(caller, None if expires is None else float(expires), claims.get(_PASSWORD_CLAIM))
+            return _VerifiedToken(
+                caller, None if expires is None else float(expires), claims.get(_PASSWORD_CLAIM)
+            )
         except (ValueError, OverflowError):
             return None
 
@@ -195,10 +197,10 @@ def _keys(config: JwtConfig) -> tuple[Any, Any]:
     if config.sign_method.startswith("HS"):
         # One secret for both; like etcd, read it from the private key's file, whatever its format.
         if config.private_key is None:
-            raise _unusable("auth: missing key data")
+            raise _config_error("auth: missing key data")
         secret = _read(config.private_key)
         if not secret:
-            raise _unusable("auth: missing key data")
+            raise _config_error("auth: missing key data")
         if len(secret) < _SECRET_BYTES:
             logger.warning("the secret that signs tokens is too short: it can be guessed from a token")
             # One warning is enough; the library would repeat it for every token.
@@ -212,12 +214,12 @@ def _keys(config: JwtConfig) -> tuple[Any, Any]:
         public = _load(config.public_key, _public_key, _PUBLIC_KEYS[family], config.sign_method)
     if private is None:
         if public is None:
-            raise _unusable("auth: missing key data")
+            raise _config_error("auth: missing key data")
         return None, public
-    own_public = private.public_key()
-    if public is not None and _encoded(public) != _encoded(own_public):
-        raise _unusable("auth: public and private keys don't match")
-    return private, own_public
+    derived_public = private.public_key()
+    if public is not None and _encoded(public) != _encoded(derived_public):
+        raise _config_error("auth: public and private keys don't match")
+    return private, derived_public
 
 
 def _load(path: Path, parse: Callable[[bytes], Any], kinds: tuple[type, ...], method: str) -> Any:
@@ -225,9 +227,9 @@ def _load(path: Path, parse: Callable[[bytes], Any], kinds: tuple[type, ...], me
     try:
         key = parse(data)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
-        raise _unusable(f"{path} has no readable key: {error}") from error
+        raise _config_error(f"{path} has no readable key: {error}") from error
     if not isinstance(key, kinds):
-        raise _unusable(f"the key in {path} can't be used with {method}")
+        raise _config_error(f"the key in {path} can't be used with {method}")
     return key
 
 
@@ -252,8 +254,8 @@ def _read(path: Path) -> bytes:
     try:
         return path.read_bytes()
     except OSError as error:
-        raise _unusable(f"{path}: {error.strerror}") from error
+        raise _config_error(f"{path}: {error.strerror}") from error
 
 
-def _unusable(reason: str) -> StartError:
+def _config_error(reason: str) -> StartError:
     return StartError(f"--auth-token can't be used: {reason}", exit_code=ExitCode.CONFIG)

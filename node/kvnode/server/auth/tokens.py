@@ -55,7 +55,7 @@ class Tokens(Protocol):
     def caller(self, token: str, auth_revision: int) -> Caller | None:
         """Return the caller that a token stands for, or None if it is unknown, forged or expired.
 
-        ``auth_revision`` is the current one, for tokens that don't contain theirs.
+        ``auth_revision`` is the current auth revision, which is used if the token contains none.
         """
         ...
 

@@ -32,10 +32,10 @@ __all__ = [
 ]
 
 #: How long a founding member waits for the others to say whether they already know it.
-FOUND_TIMEOUT_S = 1.0
+FOUNDING_TIMEOUT_S = 1.0
 #: How long a joining member waits for any member to answer (FIND), and to appear in the member list (JOIN).
-#: The latter is long, because the operator starts several new members at once, but adds each only when those
-#: before it have copied the data.
+#: The latter is long, because the operator starts several new members at once, but adds each only when the
+#: earlier members have copied the data.
 FIND_TIMEOUT_S = 30.0
 JOIN_TIMEOUT_S = 600.0
 JOIN_ATTEMPT_S = 2.0
@@ -80,12 +80,12 @@ async def found_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
         )
     await _check_own_urls(config)
     ids = founding_member_ids(config.initial_cluster, config.initial_cluster_token)
-    own = ids[config.name]
+    own_id = ids[config.name]
     cluster = cluster_id(ids.values(), config.initial_cluster_token)
     if len(set(map(normalized, config.initial_cluster.values()))) != len(ids):
         raise StartError("--initial-cluster names one peer URL twice", exit_code=ExitCode.CONFIG)
-    others = [url for name, urls in config.initial_cluster.items() if name != config.name for url in urls]
-    answers = await _ask_all(others, ask, FOUND_TIMEOUT_S)
+    other_urls = [url for name, urls in config.initial_cluster.items() if name != config.name for url in urls]
+    answers = await _ask_all(other_urls, ask, FOUNDING_TIMEOUT_S)
     if foreign := _other_clusters(answers, cluster):
         raise StartError(
             "the members that --initial-cluster names have formed another cluster already"
@@ -98,16 +98,18 @@ async def found_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
     for answer in sorted(answers, key=lambda a: int(a["applied"]), reverse=True):
         if int(answer["cluster_id"]) != cluster:
             continue
-        if own in (int(m) for m in answer["removed"]):
+        if own_id in (int(m) for m in answer["removed"]):
             # If the member was added again under a new ID, join.  Its compose file or unit file may still
             # have the flags with which it founded the cluster.
-            if any(int(m["id"]) != own and own_urls & normalized(m["peer_urls"]) for m in answer["members"]):
+            if any(
+                int(m["id"]) != own_id and own_urls & normalized(m["peer_urls"]) for m in answer["members"]
+            ):
                 return await join_cluster(config, ask)
-            raise _removed_error(config, own)
-        if own in (int(m) for m in answer["started"]):
-            raise _lost_disk_error(config, own, cluster)
+            raise _removed_error(config, own_id)
+        if own_id in (int(m) for m in answer["started"]):
+            raise _lost_disk_error(config, own_id, cluster)
     founders = {name: (ids[name], tuple(urls)) for name, urls in config.initial_cluster.items()}
-    return NewMember(cluster, own, founders)
+    return NewMember(cluster, own_id, founders)
 
 
 async def join_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
@@ -128,7 +130,7 @@ async def join_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
             exit_code=ExitCode.LOST,
         )
     awaits_founder = config.initial_cluster_state is InitialClusterState.NEW and not config.may_found
-    logged = ""
+    logged_problem = ""
     while True:
         answers = await _ask_all(others, ask, JOIN_ATTEMPT_S)
         clusters = {int(answer["cluster_id"]) for answer in answers}
@@ -153,9 +155,9 @@ async def join_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
             if answers
             else f"no member answers at {', '.join(others)}"
         )
-        if problem != logged:
+        if problem != logged_problem:
             log.warning("waiting to be added to the cluster: %s", problem)
-            logged = problem
+            logged_problem = problem
         if loop.time() - begun_s >= (JOIN_TIMEOUT_S if answers or awaits_founder else FIND_TIMEOUT_S):
             raise StartError(
                 f"{problem}; add this member to the cluster first (member add --peer-urls)"
@@ -254,15 +256,15 @@ async def find_mismatch(
         ask: Asks one of them.
         has_leader: Whether a leader is known.
     """
-    others = _other_urls(config)
-    count = 0
-    while others and count < MISMATCH_ANSWERS:
+    other_urls = _other_urls(config)
+    mismatches = 0
+    while other_urls and mismatches < MISMATCH_ANSWERS:
         await asyncio.sleep(MISMATCH_RETRY_S)
-        foreign = _other_clusters(await _ask_all(others, ask, FOUND_TIMEOUT_S), cluster)
+        foreign = _other_clusters(await _ask_all(other_urls, ask, FOUNDING_TIMEOUT_S), cluster)
         if has_leader():
             return None
-        count = count + 1 if foreign else 0
-    if not others:
+        mismatches = mismatches + 1 if foreign else 0
+    if not other_urls:
         return None
     return StartError(
         f"the data directory {config.data_dir} has data of cluster {cluster:x}, but the members that"

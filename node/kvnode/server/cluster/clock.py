@@ -19,9 +19,9 @@ __all__ = ["ClusterClock", "agreed_offset"]
 
 #: Clocks agree if they differ by at most this much.  A measurement with a longer round trip is too inexact,
 #: and is ignored.
-AGREE_S: Final = 0.4
+TOLERANCE_S: Final = 0.4
 #: Clocks are compared this often, and also whenever the local clock is set or the connected voters change.
-COMPARE_S: Final = 30.0
+COMPARE_INTERVAL_S: Final = 30.0
 CHECK_S: Final = 0.5
 _METHOD: Final = "clock"
 
@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 def agreed_offset(offsets_s: Sequence[float], voters: int) -> float | None:
     """Return the smallest offset with which a majority of the voters agrees, or None."""
     for offset_s in sorted((0.0, *offsets_s), key=abs):
-        if sum(abs(other_s - offset_s) <= AGREE_S for other_s in offsets_s) >= majority(voters):
+        if sum(abs(other_s - offset_s) <= TOLERANCE_S for other_s in offsets_s) >= majority(voters):
             return offset_s
     return None
 
@@ -50,16 +50,17 @@ class ClusterClock:
         return time_ms if 0 < time_ms < MAX_TIME_MS else 1
 
     async def keep_synchronized(self) -> None:
-        compared: list[int] = []
+        compared_voters: list[int] = []
         due_s = boot_s = 0.0
         while True:
+            # The difference between the two clocks jumps when the wall clock is set.
             former_boot_s, boot_s = boot_s, time.time() - time.monotonic()
-            if abs(boot_s - former_boot_s) > AGREE_S:
+            if abs(boot_s - former_boot_s) > TOLERANCE_S:
                 self._offset_s = due_s = 0.0  # somebody has set the clock, perhaps to correct it
             voters = self._reachable_voters()
-            if (voters != compared or time.monotonic() >= due_s) and await self._compare(voters):
-                compared = voters
-                due_s = time.monotonic() + COMPARE_S
+            if (voters != compared_voters or time.monotonic() >= due_s) and await self._compare(voters):
+                compared_voters = voters
+                due_s = time.monotonic() + COMPARE_INTERVAL_S
             await asyncio.sleep(on_beat(CHECK_S))
 
     def _reachable_voters(self) -> list[int]:
@@ -76,7 +77,7 @@ class ClusterClock:
         offset_s = agreed_offset(offsets_s, len(self._node.conf_state.voters))
         if offset_s is None:
             return len(offsets_s) == len(voters)
-        if offset_s and abs(offset_s - self._offset_s) > AGREE_S:
+        if offset_s and abs(offset_s - self._offset_s) > TOLERANCE_S:
             log.warning(
                 "this machine's clock is %.1f s %s most members' clocks; revisions get their time",
                 abs(offset_s),
@@ -91,12 +92,12 @@ class ClusterClock:
             return 0.0
         asked_s = time.time()
         try:
-            answer = await self._transport.call(voter, _METHOD, b"", AGREE_S)
+            answer = await self._transport.call(voter, _METHOD, b"", TOLERANCE_S)
         except KvError:
             return None
         took_s = time.time() - asked_s
         remote_s = int.from_bytes(answer[:8], "big", signed=True) / 1000
-        return remote_s - asked_s - took_s / 2 if 0 <= took_s <= AGREE_S else None
+        return remote_s - asked_s - took_s / 2 if 0 <= took_s <= TOLERANCE_S else None
 
     async def _answer(self, payload: bytes) -> bytes:
         return int(time.time() * 1000).to_bytes(8, "big", signed=True)

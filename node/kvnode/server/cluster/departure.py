@@ -19,7 +19,7 @@ __all__ = ["Departure"]
 log = logging.getLogger(__name__)
 
 #: Running calls get this long at most.  The whole removal must fit into the 5 s for which etcdctl waits.
-DEPARTURE_S: Final = 2.0
+DRAIN_TIMEOUT_S: Final = 2.0
 _ROUND_TRIP_S: Final = 0.5
 _METHOD: Final = "member_depart"
 
@@ -32,20 +32,20 @@ class Departure:
         self._transport = transport
         #: Set by the code that serves the clients.  Drains their connections, with a timeout in seconds.
         self.send_clients_away: Callable[[float], Awaitable[None]] | None = None
-        calls.serve(_METHOD, self._depart, needs_leader=False)
+        calls.serve(_METHOD, self._handle_notice, needs_leader=False)
 
     async def announce(self, member_id: MemberId) -> None:
         """Wait until the member has drained its clients.  Give up if it is down or its version is too old."""
         if member_id == self._consensus.node.member_id:
-            await self._depart(b"")
+            await self._handle_notice(b"")
         elif self._transport.connected(member_id):
             try:
-                await self._transport.call(member_id, _METHOD, b"", DEPARTURE_S + _ROUND_TRIP_S)
+                await self._transport.call(member_id, _METHOD, b"", DRAIN_TIMEOUT_S + _ROUND_TRIP_S)
             except KvError as error:
                 log.info("member %x has not sent its clients away before its removal: %s", member_id, error)
 
-    async def _depart(self, _payload: bytes) -> bytes:
+    async def _handle_notice(self, _payload: bytes) -> bytes:
         if self.send_clients_away is not None:
             log.info("this member is about to be removed: sending its clients away")
-            await self.send_clients_away(DEPARTURE_S)
+            await self.send_clients_away(DRAIN_TIMEOUT_S)
         return b""

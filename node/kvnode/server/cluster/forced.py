@@ -2,8 +2,8 @@
 
 It appends entries to its own log that remove the other members, and then treats the whole log as committed.
 Entries that may never have been committed thus become part of the state.  Some of them may have been
-acknowledged, and none contradicts one that was.  Writes that this member lacks are lost, so the cluster gets
-a new history ID, by which clients can detect that.
+acknowledged, and none contradicts an acknowledged write.  Writes that this member lacks are lost, so the
+cluster gets a new history ID, by which clients can detect the loss.
 """
 
 import logging
@@ -55,20 +55,20 @@ def force_alone(opened: OpenData, member_id: int, data: DataDirectory, requested
 
 def _remove_others(opened: OpenData, member_id: int) -> None:
     membership = membership_at_log_end(opened)
-    own = membership.get(member_id)
-    if own is None:
+    own_record = membership.get(member_id)
+    if own_record is None:
         raise StartError(f"member {member_id:x} was removed from its cluster, so it can't continue alone")
     changes = [
         MemberChange(0, ConfChangeKind.REMOVE, other.id)
         for other in membership.sorted()
         if other.id != member_id
     ]
-    if own.is_learner:
+    if own_record.is_learner:
         promotion = MemberChange(0, ConfChangeKind.ADD_VOTER, MemberId(member_id), is_promotion=True)
-        changes.insert(0, promotion._replace(is_reader=own.is_reader))
-    store = opened.log
-    first = store.last_index() + 1
-    hard_state = store.hard_state
+        changes.insert(0, promotion._replace(is_reader=own_record.is_reader))
+    raft_log = opened.log
+    first = raft_log.last_index() + 1
+    hard_state = raft_log.hard_state
     entries = [
         Entry(
             hard_state.term,
@@ -80,9 +80,9 @@ def _remove_others(opened: OpenData, member_id: int) -> None:
     ]
     # Safe at any feature level: if the level is too low for history IDs, members of all versions refuse this
     # command alike.
-    ending = encode_command(CommandKind.END_HISTORY, 0, b"")
-    entries.append(Entry(hard_state.term, first + len(entries), EntryKind.NORMAL, ending))
-    store.save(HardState(hard_state.term, hard_state.vote, entries[-1].index), entries)
+    end_history = encode_command(CommandKind.END_HISTORY, 0, b"")
+    entries.append(Entry(hard_state.term, first + len(entries), EntryKind.NORMAL, end_history))
+    raft_log.save(HardState(hard_state.term, hard_state.vote, entries[-1].index), entries)
     log.warning(
         "--force-new-cluster: this member continues as the only one, with a new history; remove the flag now",
         extra={
@@ -97,10 +97,10 @@ def membership_at_log_end(opened: OpenData) -> Membership:
     """Return the membership as of the end of the log, without changing the state."""
     membership = Membership.open(opened.state_engine)
     discarded_batch = opened.state_engine.batch()
-    store = opened.log
-    index = max(read_applied(opened.state_engine).index + 1, store.first_index())
-    while index <= store.last_index():
-        for entry in store.entries(index, store.last_index() + 1, _PAGE_BYTES):
+    raft_log = opened.log
+    index = max(read_applied(opened.state_engine).index + 1, raft_log.first_index())
+    while index <= raft_log.last_index():
+        for entry in raft_log.entries(index, raft_log.last_index() + 1, _PAGE_BYTES):
             index = entry.index + 1
             if entry.kind is not EntryKind.CONF_CHANGE:
                 continue

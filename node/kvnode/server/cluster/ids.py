@@ -28,7 +28,7 @@ def founding_member_ids(initial_cluster: Mapping[str, Sequence[str]], token: str
 
 
 def added_member_id(peer_urls: Sequence[str], token: str, entropy: bytes) -> int:
-    """Return an ID for a new member; ``entropy`` makes it differ from those of earlier members."""
+    """Return an ID for a new member; ``entropy`` makes it differ from earlier members' IDs."""
     return _id([b"added", token.encode(), entropy, *(url.encode() for url in sorted(peer_urls))])
 
 

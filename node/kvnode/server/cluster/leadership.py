@@ -85,7 +85,7 @@ class Leadership:
             consensus.campaign()
 
     def _rank(self, member_id: MemberId) -> tuple[str, int]:
-        """Return a voter's rank for ``elect_first``; all members compute the same one."""
+        """Return a voter's rank for ``elect_first``; all members compute the same rank."""
         record = self._state.applier.membership.members.get(member_id)
         return (min(record.peer_urls, default="") if record is not None else "", member_id)
 
@@ -123,7 +123,7 @@ class Leadership:
         """Transfer leadership to another voter.
 
         Raises:
-            KvError: Not leader, bad leader transferee, timed out, or unhealthy cluster.  The last means that
+            KvError: Not leader, bad leader transferee, timed out, or unhealthy cluster.  "Unhealthy" means
                 the target is not connected or its connection broke.  Waiting for it would block writes.
         """
         consensus = self._consensus

@@ -2,6 +2,8 @@
 
 A new cluster gets the highest level before it serves.  After an upgrade, the level is raised only once all
 members have run for a while: a bad version may take time to show, and raising the level rules out a rollback.
+
+A member's *cap* is its ``--max-feature-level``.  A *reader* is a member that serves clients, but never votes.
 """
 
 import asyncio
@@ -65,7 +67,7 @@ class LevelRaiser:
         return applier.features.level < FEATURE_LEVEL and not has_served
 
     async def raise_after_delay(self) -> None:
-        """As leader, raise the level to the highest as soon as nothing is in the way."""
+        """As leader, raise the level to the highest as soon as all members and the delay allow it."""
         while self._state.applier.features.level < FEATURE_LEVEL <= self._max_level:
             await asyncio.sleep(on_beat(CHECK_S))
             if self._consensus.node.is_leader:
@@ -113,7 +115,7 @@ class LevelRaiser:
         if self._max_level < level:
             return self._cap_text(self._consensus.node.member_id, self._max_level)
         for member_id in self._peer_ids():
-            if (self._transport.feature_level(member_id) or 0) >= HISTORY_LEVEL:  # older ones lack the flag
+            if (self._transport.feature_level(member_id) or 0) >= HISTORY_LEVEL:  # older peers lack the flag
                 max_level = int(await self._transport.call(member_id, _METHOD, b"", ASK_TIMEOUT_S))
                 if max_level < level:
                     return self._cap_text(member_id, max_level)
@@ -134,24 +136,24 @@ class LevelRaiser:
     def _known_obstacle(self, level: int, *, waits: bool) -> str:
         if self._max_level < level:
             return self._cap_text(self._consensus.node.member_id, self._max_level)
-        newest_s = self._started_s
+        last_connected_s = self._started_s
         for record in self._state.applier.membership.members.values():
-            understood: int | None = FEATURE_LEVEL
+            supported_level: int | None = FEATURE_LEVEL
             since_s: float | None = self._started_s
             if record.id != self._consensus.node.member_id:
                 # A member can't change its version without a new connection.
-                understood = self._transport.feature_level(record.id)
+                supported_level = self._transport.feature_level(record.id)
                 since_s = self._transport.connected_since_s(record.id)
             name = record.name or f"{record.id:x}"
-            if understood is None or since_s is None:
+            if supported_level is None or since_s is None:
                 if record.is_reader:
                     return f"reader {name} is not connected; start it or remove it"
                 return f"member {name} is not connected"
-            if understood < level:
-                return f"member {name} has level {understood}; upgrade it first"
+            if supported_level < level:
+                return f"member {name} has level {supported_level}; upgrade it first"
             if not record.is_reader:  # a reader that keeps restarting would begin the delay again each time
-                newest_s = max(newest_s, since_s)
-        left_s = newest_s + self._delay_s - self._loop.time()
+                last_connected_s = max(last_connected_s, since_s)
+        left_s = last_connected_s + self._delay_s - self._loop.time()
         if left_s <= 0 or not waits:
             return ""
         return (

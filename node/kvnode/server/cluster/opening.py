@@ -64,10 +64,10 @@ async def open_databases(
         opened = data.open(identity)
         try:
             membership = Membership.open(opened.state_engine)
-            own = membership.get(identity.member_id)
+            record = membership.get(identity.member_id)
             check_members(config.peer_domain, opened)
-            is_unclaimed = own is not None and not own.client_urls and len(membership.members) == 1
-            check_owner(config, identity.cluster_id, own, is_unclaimed=is_unclaimed)
+            is_unclaimed = record is not None and not record.client_urls and len(membership.members) == 1
+            check_owner(config, identity.cluster_id, record, is_unclaimed=is_unclaimed)
             if config.force_new_cluster or forced:
                 force_alone(opened, identity.member_id, data, config.force_new_cluster_time)
         except BaseException:
@@ -79,6 +79,7 @@ async def open_databases(
 
     _warn_of_other_files(config, data)
     new_member = await begin(config, ask_cluster)
+    # ``unprotected`` says why Bitnami's variables can't be honoured.  Only an old cluster starts anyway.
     if new_member.is_new_cluster and config.unprotected:
         raise StartError(config.unprotected, exit_code=ExitCode.CONFIG)
     identity = Identity(cluster_id=new_member.cluster_id, member_id=new_member.member_id)
@@ -91,10 +92,12 @@ async def open_databases(
 
 def _warn_of_other_files(config: NodeConfig, data: DataDirectory) -> None:
     """Warn about unexpected files in the data directory, which may mean that ``--data-dir`` is wrong."""
-    given = (config.wal_dir, config.audit_log, *config.log_outputs)
-    own = [Path(realpath(path)) for path in given if path]
+    configured_paths = (config.wal_dir, config.audit_log, *config.log_outputs)
+    own_paths = [Path(realpath(path)) for path in configured_paths if path]
     others = [
-        file.name for file in data.other_files() if not any(p.is_relative_to(realpath(file)) for p in own)
+        file.name
+        for file in data.other_files()
+        if not any(p.is_relative_to(realpath(file)) for p in own_paths)
     ]
     if others:
         log.warning(
