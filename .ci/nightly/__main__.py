@@ -77,6 +77,7 @@ class Runner:
 
 def _variables(slice_: Slice, seed: int) -> dict[str, str]:
     return {
+        "E2E_GROUPS": ",".join(slice_.part.groups),
         "SEED": str(seed * slice_.part.slices + slice_.number),
         "SLICE": str(slice_.number),
         "SLICES": str(slice_.part.slices),

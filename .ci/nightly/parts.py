@@ -12,7 +12,7 @@ ROOT = Path(__file__).resolve().parents[2]
 _PYTEST = "$VENV_PYTHON -m pytest -q --numprocesses ${JOBS:-3} --dist worksteal --slice $SLICE/$SLICES"
 #: `make compiled` only warns if the compiler fails.
 _COMPILE = "make compiled\n.venv/bin/kvnode --version | grep -x 'Compiled: yes'"
-_E2E = 'set -- $TESTS; export E2E_TESTS=$1; shift; PYTHON=$VENV_PYTHON tests/system/e2e/run "$@"'
+_E2E = 'set -- $TESTS; export E2E_TESTS=$1; shift; PYTHON=$VENV_PYTHON tests/system/e2e/run "$@" -m nightly'
 
 
 @dataclass(frozen=True)
@@ -21,6 +21,7 @@ class Part:
 
     name: str
     files: Sequence[str] = ()
+    groups: Sequence[str] = ()
     run: str = ""
     slices: int = 1
     prepare: str = ""
@@ -39,7 +40,9 @@ class Part:
 
     @property
     def command(self) -> str:
-        return self.run or (_E2E if self.is_on_kubernetes else f"{_PYTEST} -m nightly $TESTS")
+        if self.is_on_kubernetes:
+            return f"{_E2E} --numprocesses {len(self.groups)} --dist loadgroup"
+        return self.run or f"{_PYTEST} -m nightly $TESTS"
 
     @property
     def preparation(self) -> str:
@@ -66,7 +69,8 @@ def read_parts(table: Path) -> list[Part]:
     left = {str(path.relative_to(ROOT)) for path in ROOT.glob("tests/**/test_*.py")}
     parts = []
     for name, fields in tomllib.loads(table.read_text()).items():
-        patterns = fields.pop("tests", ())
+        subjects = " ".join(fields.get("groups", ())).split()
+        patterns = [*fields.pop("tests", ()), *(f"system/e2e/test_{subject}.py" for subject in subjects)]
         files = {file for pattern in patterns for file in left if fnmatch(file, f"tests/{pattern}")}
         left -= files
         parts.append(Part(name, sorted(files), **fields))

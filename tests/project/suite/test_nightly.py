@@ -36,6 +36,7 @@ def test_every_test_file_is_in_one_part_that_can_run_it(pytestconfig: pytest.Con
     for each in PARTS:
         assert each.files or each.run, f"{each.name} has no tests"
         assert all(("/e2e/" in file) == each.is_on_kubernetes for file in each.files)
+        assert not each.groups or len(" ".join(each.groups).split()) == len(each.files)
         is_filtered = re.search(r"pytest.* -(k|m(?! nightly )) ", each.command)
         assert not (each.files and is_filtered), "that would leave out tests that CI doesn't run"
         assert not each.deterministic or not (each.prepare or each.packages or each.is_on_kubernetes)

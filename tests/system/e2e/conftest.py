@@ -29,11 +29,11 @@ from xdist.workermanage import WorkerController
 
 OPERATOR = Kubernetes(namespace="kvcluster-system")
 WORKLOAD = Kubernetes(namespace=f"e2e-{os.environ.get('PYTEST_XDIST_WORKER', 'main')}")
-GROUPS = (
-    ("members", "operators", "namespaced", "own_store"),
-    ("bad_input", "causes", "mistakes", "copy", "disasters", "rollouts", "snapshot_pods", "snapshots"),
+CI_GROUPS = (
+    "members operators namespaced own_store,bad_input causes mistakes rollouts snapshot_pods snapshots"
 )
-"""The files that one process runs, in their order. A third process runs all others, by name."""
+GROUPS = [group.split() for group in os.environ.get("E2E_GROUPS", CI_GROUPS).split(",")]
+"""The files that one process runs, in their order. A further process runs all others, by name."""
 STEP_TIMEOUT_S = 600
 SAFE_NODE = "node-1"
 """In the lab, the node of the writer and of etcdctl. The tests do not stop it."""

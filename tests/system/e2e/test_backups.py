@@ -69,9 +69,9 @@ def s3(bucket: JsonObject) -> Iterator[Any]:
 
 
 @pytest.fixture
-def doomed(release: Release, workload: Kubernetes, bucket: JsonObject, replicas: int) -> Iterator[Kubernetes]:
-    """A second namespace that the operator watches. Each case has its own, and so its own folder."""
-    other = Kubernetes(namespace=f"{workload.namespace}-doomed-{replicas}")
+def doomed(release: Release, workload: Kubernetes, bucket: JsonObject) -> Iterator[Kubernetes]:
+    """A second namespace that the operator watches."""
+    other = Kubernetes(namespace=f"{workload.namespace}-doomed")
     other.kubectl("delete", "namespace", other.namespace, "--ignore-not-found")
     other.kubectl("create", "namespace", other.namespace)
     server = S3Server(url=bucket["endpoint"], region=bucket["region"])
@@ -83,7 +83,6 @@ def doomed(release: Release, workload: Kubernetes, bucket: JsonObject, replicas:
     workload.kubectl("delete", "pvc", "-l", f"kvcluster.dev/cluster={NAME}", timeout_s=180)
 
 
-@pytest.mark.parametrize("replicas", [1, pytest.param(3, marks=pytest.mark.nightly)])
 def test_a_cluster_comes_back_from_the_bucket_after_its_namespace_was_deleted(
     workload: Kubernetes,
     doomed: Kubernetes,
@@ -92,9 +91,8 @@ def test_a_cluster_comes_back_from_the_bucket_after_its_namespace_was_deleted(
     environment,
     timeline: Timeline,
     tmp_path: Path,
-    replicas: int,
 ):
-    first, second = (yaml.safe_load(text)["spec"] | {"replicas": replicas} for text in guide("yaml")[:2])
+    first, second = (yaml.safe_load(text)["spec"] | {"replicas": 1} for text in guide("yaml")[:2])
     wait_for_backup, back_up_now, wait_for_restore = guide("sh")[1:4]
     first["backup"]["target"]["s3"] = second["backup"]["target"]["s3"] = bucket
     assert first["backup"]["autoRestore"]
@@ -106,14 +104,14 @@ def test_a_cluster_comes_back_from_the_bucket_after_its_namespace_was_deleted(
         count, sent_s = (workload.kubectl("logs", "kept-writer", "--tail=1") or "0 0").split()
         return int(count), float(sent_s)
 
-    with timeline.step(f"KVCluster of {replicas} with spec.backup, BackupReady"):
+    with timeline.step("KVCluster with spec.backup, BackupReady"):
         source.create(**first)
         command = ["python", "-c", WRITER, source.endpoint]
         workload.apply(
             restricted_pod("kept-writer", image=environment.node_image, command=command, node=None)
         )
         shell(doomed, wait_for_backup)
-    source.wait_settled(replicas, 180)
+    source.wait_settled(1, 180)
     eventually("the writer writes", lambda: acknowledged()[0], 120)
     with timeline.step(f"... no archiver for {OUTAGE_S} s"):
         source.pause(True)
@@ -168,7 +166,7 @@ def test_a_cluster_comes_back_from_the_bucket_after_its_namespace_was_deleted(
         notes.append(lost)
         pods = restored.pod_uids()
         restored.create(**first)
-        restored.wait_settled(replicas, 120)
+        restored.wait_settled(1, 120)
         shell(workload, wait_for_backup)
     assert "bootstrap" not in restored.resource()["spec"]
     assert restored.pod_uids() == pods

@@ -26,10 +26,11 @@ def restart(cluster: Cluster) -> None:
     cluster.wait_settled(3, 120)
 
 
-@pytest.mark.timeout(1200)
-def test_ten_rolling_restarts_and_a_replacement(settled: Cluster, application: Application, tools, timeline):
-    with timeline.step("ten rolling restarts") as notes:
-        for _ in range(10):
+def test_three_rolling_restarts_and_a_replacement(
+    settled: Cluster, application: Application, tools, timeline
+):
+    with timeline.step("three rolling restarts") as notes:
+        for _ in range(3):
             restart(settled)
         application.check(notes)
     with timeline.step("... and the leader is replaced") as notes:

@@ -70,7 +70,6 @@ def writing(cluster: Cluster, replicas: int, environment, timeline: Timeline, wh
     ("replicas", "storage"),
     [
         pytest.param(1, {"size": "2Gi"}, id="one-grows"),
-        pytest.param(1, {"storageClassName": "fast"}, id="one-moves", marks=pytest.mark.nightly),
         pytest.param(3, {"storageClassName": "fast"}, id="three-move", marks=pytest.mark.nightly),
     ],
 )

@@ -15,10 +15,9 @@ SECOND = "kvcluster-second"
 
 
 def build_image(lab: str, source: Path, target: str) -> str:
-    """Build an image of an unpacked release, outside the lab's network. Return its name."""
+    """Build an uncompiled image of an unpacked release, outside the lab's network. Return its name."""
     image = f"localhost/kvcluster-{target}:{source.name}"
-    compiler = "CC=none" if os.environ.get("KVNODE_PURE") else "MYPYC_OPT_LEVEL=0"
-    build = (lab, "image", str(source), image, "--target", target, "--build-arg", compiler)
+    build = (lab, "image", str(source), image, "--target", target, "--build-arg", "CC=none")
     run(("nsenter", "--target", os.environ["E2E_RUNNER_PID"], "--net", "--mount", *build), timeout_s=1800)
     return image
 

@@ -878,15 +878,15 @@ def main() -> int:
     parser.add_argument(
         "--only", default="", metavar="TEXT", help="only operations whose name contains this text"
     )
-    parser.add_argument("--slice", type=parse_slice, default="1/1", help="K/N: every Nth one, from the Kth")
+    parser.add_argument("--slice", type=parse_slice, default="1/1", help="K/N: every Nth point, from the Kth")
     options = parser.parse_args()
     number, count = options.slice
-    chosen = [one for one in OPERATIONS if options.only in one.name][number - 1 :: count]
+    chosen = [one for one in OPERATIONS if options.only in one.name]
     failed: list[tuple[Operation, Outcome]] = []
     print("| operation | effects | points | survived |\n|---|---|---|---|", flush=True)
     with ProcessPoolExecutor(initializer=logging.disable) as pool:
         for operation in chosen:
-            undisturbed, outcomes = _survive_all(operation, pool)
+            undisturbed, outcomes = _survive_all(operation, pool, slice(number - 1, None, count))
             bad = [(operation, one) for one in (undisturbed, *outcomes) if one.trouble]
             effects, points = len(undisturbed.life.effects), len(outcomes)
             survived = sum(not one.trouble for one in outcomes)
@@ -898,14 +898,16 @@ def main() -> int:
     return 1 if failed or not chosen else 0
 
 
-def _survive_all(operation: Operation, pool: ProcessPoolExecutor) -> tuple[Outcome, list[Outcome]]:
-    """Run the operation without a failure. If that succeeds, run it with a failure at each point."""
+def _survive_all(
+    operation: Operation, pool: ProcessPoolExecutor, sample: slice
+) -> tuple[Outcome, list[Outcome]]:
+    """Run the operation without a failure. If that succeeds, run it with a failure at each sampled point."""
     number = OPERATIONS.index(operation)
     undisturbed = pool.submit(_live, number, None, None).result()
     if undisturbed.trouble:
         return undisturbed, []
-    points = points_of(undisturbed.life)
-    lives = pool.map(_live, repeat(number), points, repeat(undisturbed.life), chunksize=8)
+    points = points_of(undisturbed.life)[sample]
+    lives = pool.map(_live, repeat(number), points, repeat(undisturbed.life))
     return undisturbed, list(lives)
 
 

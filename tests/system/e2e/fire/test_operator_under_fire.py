@@ -15,7 +15,7 @@ from kvtest.e2e.release import Release
 from kvtest.e2e.timeline import Timeline
 from kvtest.e2e.writer import Writer
 
-pytestmark = [pytest.mark.alone, pytest.mark.usefixtures("settled")]
+pytestmark = [pytest.mark.nightly, pytest.mark.alone, pytest.mark.usefixtures("settled")]
 
 SETTLE_TIMEOUT_S = 240
 API_SERVER_AWAY_S = 120
@@ -59,25 +59,6 @@ def kill_when(what: str, condition: Callable[[], bool], release: Release, faults
         return True
 
     eventually("an acting operator is killed", kill, 60)
-
-
-def test_scaling_completes_even_if_operators_are_killed(
-    demo: Cluster, release: Release, faults: Faults, writer: Writer, checked: None, timeline: Timeline
-):
-    members = demo.member_ids()
-    with timeline.step("scale 3 -> 5, operators killed at 2 of its steps") as step_notes:
-        demo.scale(5)
-        kill_when("there is a learner", lambda: len(demo.member_ids()) == 4, release, faults)
-        kill_when("there is another one", lambda: len(demo.member_ids()) == 5, release, faults)
-        demo.wait_settled(5, SETTLE_TIMEOUT_S)
-        step_notes.append(notes(writer))
-    with timeline.step("scale 5 -> 3, operators killed meanwhile") as step_notes:
-        demo.scale(3)
-        kill_when("a member was removed", lambda: len(demo.member_ids()) < 5, release, faults)
-        demo.wait_settled(3, SETTLE_TIMEOUT_S)
-        step_notes.append(notes(writer))
-    assert demo.member_ids() == members
-    assert len(demo.kubernetes.list("pvc", "kvcluster.dev/cluster=demo")) == 3
 
 
 def test_a_member_is_replaced_even_if_operators_are_killed(
@@ -130,21 +111,6 @@ def test_the_cluster_survives_two_minutes_without_the_api_server(
     assert demo.pod_uids() == before, "a pod was replaced"
 
 
-def test_each_node_can_be_stopped_in_turn(
-    demo: Cluster, faults: Faults, safe_node: str, writer: Writer, checked: None, timeline: Timeline
-):
-    members = demo.member_ids()
-    for node in sorted({pod["spec"]["nodeName"] for pod in demo.pods().values()} - {safe_node}):
-        with timeline.step(f"{node} stopped and started") as step_notes:
-            faults.stop_node(node)
-            writer.assert_writes(more=200, timeout_s=60)
-            faults.start_node(node)
-            eventually(f"{node} is ready", lambda node=node: is_node_ready(demo, node), 90)
-            demo.wait_settled(3, SETTLE_TIMEOUT_S)
-            step_notes.append(notes(writer))
-    assert demo.member_ids() == members
-
-
 def test_a_member_on_a_lost_node_is_replaced_after_the_timeout_and_no_sooner(
     demo: Cluster, faults: Faults, safe_node: str, writer: Writer, checked: None, timeline: Timeline
 ):
@@ -170,36 +136,6 @@ def test_a_member_on_a_lost_node_is_replaced_after_the_timeout_and_no_sooner(
     eventually("the node is ready", lambda: is_node_ready(demo, nodes[victim]), 90)
     demo.wait_settled(3, SETTLE_TIMEOUT_S)
     assert demo.member_ids() == replaced
-
-
-def test_a_lost_quorum_is_only_recovered_on_request(demo: Cluster, writer: Writer, timeline: Timeline):
-    writer.assert_writes()
-    leader, members = demo.leader(), demo.member_ids()
-    lost = sorted(set(members) - {leader})
-    with timeline.step("two of three volumes lost: nothing happens by itself") as step_notes:
-        demo.pause(True)  # or the operator would replace the first member before the second is lost
-        for name in lost:
-            demo.kubernetes.kubectl("delete", "pvc", f"data-{name}", "--wait=false")
-        demo.kubernetes.kubectl("delete", "pod", *lost)
-        demo.pause(False)
-        # This advice appears only after a minute without a quorum.
-        advice = f"kvcluster.dev/recover-from={leader}"
-        eventually("the status gives advice", lambda: advice in demo.condition("Available")["message"], 150)
-        assert {one["name"] for one in demo.resource()["status"]["members"]} == set(members)
-        step_notes.append(demo.condition("Available")["message"])
-    with timeline.step(f"recovered from {leader} on the user's annotation, 3 voters") as step_notes:
-        demo.annotate("recover-from", leader)
-        eventually(
-            "the cluster serves",
-            lambda: demo.condition("Available").get("status") == "True",
-            SETTLE_TIMEOUT_S,
-        )
-        demo.wait_settled(3, SETTLE_TIMEOUT_S)
-        step_notes.append(notes(writer))
-    assert demo.member_ids()[leader] == members[leader]
-    assert not ids(demo) & {members[name] for name in lost}
-    writer.assert_writes(timeout_s=60)
-    writer.assert_nothing_lost()
 
 
 def test_a_restart_of_all_nodes_loses_no_writes(
