@@ -18,7 +18,7 @@ from kvtest.waiting import DEADLINE_S, wait_until
 
 @pytest.fixture(autouse=True)
 def stays_open(monkeypatch):
-    monkeypatch.setattr("kvclient._transport.blocking._OPEN_S", 3600)
+    monkeypatch.setattr("kvclient._transport.blocking._ENABLED_FOR_S", 3600)
 
 
 def warm_up(kv):

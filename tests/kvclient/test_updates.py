@@ -222,7 +222,7 @@ def test_a_deleted_receipt_does_not_double_an_update(single, kv, space):
 
 
 async def test_slow_functions_that_change_nothing_run_together(client, space, long_turns, monkeypatch):
-    monkeypatch.setattr("kvclient._recipes.update._SLOW_SHARE", 0)
+    monkeypatch.setattr("kvclient._recipes.update._SLOW_FRACTION", 0)
     rest = asyncio.Barrier(3)
 
     async def meet(_):

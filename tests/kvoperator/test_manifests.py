@@ -13,7 +13,7 @@ import yaml
 from kvoperator.manifests.access import service_account
 from kvoperator.manifests.agent import storage_of
 from kvoperator.manifests.disruption import disruption_budget
-from kvoperator.manifests.metadata import drift, stamped
+from kvoperator.manifests.metadata import drift, with_applied_hash
 from kvoperator.manifests.network import network_policy
 from kvoperator.manifests.services import client_service, headless_service
 from kvoperator.manifests.workload import WorkloadInputs, spec_hash, stateful_set
@@ -266,8 +266,8 @@ def test_drift_names_a_wanted_field_that_is_missing_or_different(
 
 def test_a_field_that_is_no_longer_wanted_is_drift() -> None:
     base: dict[str, Any] = {"metadata": {"name": "x"}, "spec": {"a": 1}}
-    live = stamped({**base, "spec": {"a": 1, "b": 2}})
-    assert drift(stamped(base), live) is not None
+    live = with_applied_hash({**base, "spec": {"a": 1, "b": 2}})
+    assert drift(with_applied_hash(base), live) is not None
 
 
 def test_a_prefix_cannot_read_the_agents_credentials() -> None:

@@ -80,9 +80,9 @@ class Member:
                     sent += effect.messages
                 elif isinstance(effect, Apply):
                     finish(self.requests.apply(effect, self.applied))
-                    self.replica.begin_lease_clocks(100.0)
+                    self.replica.start_lease_clocks(100.0)
                 elif isinstance(effect, Report):
-                    self.replica.keep_lease_clocks(effect.events, 100.0, 1.0)
+                    self.replica.update_lease_clocks(effect.events, 100.0, 1.0)
                 elif isinstance(effect, Write):
                     save = self.replica.begin_write(effect.persist, state_generation="2")
                     save.write()

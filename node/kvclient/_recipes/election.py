@@ -89,14 +89,14 @@ class Election(Tenure):
         response = await self._replace_value(place, value)
         if not response.succeeded:
             self._place = None
-            if self._held:
+            if self._held_place:
                 self._lose()
             raise NotElectedError("election: not leader")
         return response
 
     async def resign(self) -> None:
         """Let the next candidate lead.  Also ends a candidacy that hasn't been elected."""
-        place, self._place = self._place or self._held, None
+        place, self._place = self._place or self._held_place, None
         while self._campaign_timeouts:
             if not (wait := self._campaign_timeouts.pop()).expired():
                 wait.reschedule(0)

@@ -76,7 +76,7 @@ class Leased(ABC):
         me = self._caller()
         return min(reversed(self._holders), key=lambda h: (h.is_inherited, h.owner() is not me), default=None)
 
-    def _own(self) -> Holder | None:
+    def _own_holder(self) -> Holder | None:
         """Like `_current`, but never a holder that was inherited through a fork."""
         holder = self._current()
         return None if holder is None or holder.is_inherited else holder
@@ -94,32 +94,32 @@ class BaseLease(Leased):
     _id = 0
     #: The PID of the process that granted the lease outside a block, or 0.  Its next ``with`` block reuses
     #: the lease instead of granting a new one.
-    _granted_by = 0
+    _granting_pid = 0
 
     def _id_to_enter(self) -> int:
-        return self._id if self._granted_by == os.getpid() else 0
+        return self._id if self._granting_pid == os.getpid() else 0
 
-    def _entered(self, holder: Holder) -> None:
+    def _on_enter(self, holder: Holder) -> None:
         self._id = holder.session.lease_id
-        self._granted_by = 0
+        self._granting_pid = 0
         self._holders.append(holder)
 
     async def _grant(self) -> int:
         granted = await self._client.lease.grant(self._ttl_s)
         if not self._id:  # Otherwise another caller was faster, and this lease expires unused.
-            self._id, self._granted_by = granted.ID, os.getpid()
+            self._id, self._granting_pid = granted.ID, os.getpid()
         return self._id
 
     async def _revoke(self) -> None:
         for holder in self._holders.copy():
             if holder.session.lease_id == self._id:
                 # The revocation is deliberate, so suppress the session's warning about a lost lease.
-                holder.session._reporters += 1
+                holder.session._loss_reporters += 1
         try:
             await self._client._connections.releases.run(self._client.lease.revoke(self._id))
         except LeaseNotFoundError:
             pass
-        self._granted_by = 0
+        self._granting_pid = 0
 
     async def _keys(self, lease_id: int) -> list[str]:
         return sorted(map(as_text, (await self._client.lease.time_to_live(lease_id, keys=True)).keys))
@@ -197,8 +197,8 @@ class BaseLock(Leased):
                 return holder
         return current
 
-    def _acquired(self) -> Holder:
-        if holder := self._own():
+    def _require_holder(self) -> Holder:
+        if holder := self._own_holder():
             return holder
         raise RuntimeError("the lock is not held")
 
@@ -215,7 +215,7 @@ class BaseLock(Leased):
 
     async def _lock(self, holder: Holder, timeout_s: float | None) -> None:
         # The mutex reports a lost lease, so the session need not log it.
-        holder.session._reporters += 1
+        holder.session._loss_reporters += 1
         holder.tenure = Mutex(holder.session, self._name, on_lost=self._on_lost)
         await holder.tenure.lock(timeout_s=timeout_s)
 
@@ -247,7 +247,7 @@ class BaseElection(Leased):
     @property
     def is_leader(self) -> bool:
         """Whether this candidate was elected, has not resigned, and has not lost its lease."""
-        return self._is_elected and self._own() is not None and not self.is_lost
+        return self._is_elected and self._own_holder() is not None and not self.is_lost
 
     @property
     def revision(self) -> int:
@@ -261,18 +261,18 @@ class BaseElection(Leased):
         Raises:
             NotElectedError: It was not elected, or has resigned.
         """
-        if not (self._is_elected and self._own()):
+        if not (self._is_elected and self._own_holder()):
             raise NotElectedError("election: not leader")
         return self._election.held_condition
 
-    def _joined(self, holder: Holder) -> None:
+    def _on_join(self, holder: Holder) -> None:
         self._is_elected = False
         # The election reports a lost lease, so the session need not log it.
-        holder.session._reporters += 1
+        holder.session._loss_reporters += 1
         holder.tenure = self._election = Election(holder.session, self._name, on_lost=self._on_lost)
         self._holders.append(holder)
 
-    def _leading(self) -> Election:
+    def _require_leader(self) -> Election:
         if not self.is_leader:
             raise NotElectedError("election: not leader")
         return self._election

@@ -135,7 +135,7 @@ class Registration:
     def _new_session(self, lease_id: int = 0) -> Session:
         session = Session(self._client, ttl_s=self._ttl_s, lease_id=lease_id)
         # Suppress the session's own warning: ``_note_loss`` warns, and the lease may outlast an outage.
-        session._reporters += 1
+        session._loss_reporters += 1
         return session
 
     async def _keep_registered(self, session: Session) -> None:

@@ -49,7 +49,7 @@ class Session(LeaseKeeper):
         #: `Task.cancelling()` count at the start.
         self._attempts: dict[bytes, dict[asyncio.Task[object], int]] = {}
         #: Maps each `Mutex` or `Election` that is held to its name.
-        self._tenures: dict[object, bytes] = {}
+        self._held_names: dict[object, bytes] = {}
         #: By name, the tasks that delete a key which an unanswered request may have left in the queue.
         self._sweeps: WeakValueDictionary[bytes, asyncio.Task[None]] = WeakValueDictionary()
 

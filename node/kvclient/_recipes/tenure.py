@@ -56,7 +56,7 @@ class Tenure:
         self._session = session
         self._name = name
         self._on_lost = on_lost
-        self._held: Place | None = None
+        self._held_place: Place | None = None
         self._was_lost = False
         #: The task that watches the key, and then the session's renewal task.
         self._monitors: list[asyncio.Task[None]] = []
@@ -64,7 +64,7 @@ class Tenure:
     @property
     def is_lost(self) -> bool:
         """Whether the session has ended, or the key was deleted.  It stays true after the release."""
-        return self._was_lost or (self._held is not None and self._session.is_lost)
+        return self._was_lost or (self._held_place is not None and self._session.is_lost)
 
     @property
     def held_condition(self) -> rpc_pb2.Compare:
@@ -73,17 +73,17 @@ class Tenure:
         Raises:
             RuntimeError: It was not acquired, or was released.
         """
-        if (place := self._held) is None:
+        if (place := self._held_place) is None:
             raise RuntimeError("the lock is not held")
         return compare_create(place.key, "=", place.create_revision)
 
     async def owned(self) -> bool:
         """Ask the cluster whether this session holds the lock, or leads."""
-        place = self._held
+        place = self._held_place
         if place is None or self.is_lost:
             return False
         is_there = await find(self._session.client, place) is not None
-        if not is_there and place is self._held:
+        if not is_there and place is self._held_place:
             self._lose()
         return is_there
 
@@ -154,7 +154,7 @@ class Tenure:
         while reads < _SWEEP_READS and not renewal_task.done():
             with suppress(KvClientError):
                 found = await session.client.get(key_in(name, session.lease_id))
-                is_in_use = name in session._attempts or name in session._tenures.values()
+                is_in_use = name in session._attempts or name in session._held_names.values()
                 if found and not is_in_use and session._task is renewal_task:
                     await delete_place(session.client, found.key, found.create_revision)
                 reads += 1
@@ -162,8 +162,8 @@ class Tenure:
 
     def _begin(self, place: Place, *, was_lost: bool = False) -> None:
         self._stop_monitoring()
-        self._held, self._was_lost = place, was_lost
-        self._session._tenures[self] = self._name
+        self._held_place, self._was_lost = place, was_lost
+        self._session._held_names[self] = self._name
         self._monitors = [in_background(self._watch_key(place)), *filter(None, [self._session._task])]
         for monitor in self._monitors:
             monitor.add_done_callback(self._on_monitor_done)
@@ -171,12 +171,12 @@ class Tenure:
     async def _leave(self, place: Place) -> bool:
         """Delete the key, and return whether it was still there.  After an error, it counts as held."""
         was_lost = self.is_lost
-        held, self._held = self._held, None
+        held, self._held_place = self._held_place, None
         self._stop_monitoring()
         try:
             was_there = await self._delete(place)
         except KvClientError:
-            if held and not self._held:
+            if held and not self._held_place:
                 self._begin(held, was_lost=self._was_lost)
             raise
         if was_there is None:
@@ -200,10 +200,10 @@ class Tenure:
         try:
             # If the check fails, rely on the last renewal, which shows that the lease is alive.
             with suppress(KvClientError):
-                if self._held and not await self.owned():
+                if self._held_place and not await self.owned():
                     self._lose()
         finally:
-            self._held = None
+            self._held_place = None
 
     async def _watch_key(self, place: Place) -> None:
         while True:
@@ -232,7 +232,7 @@ class Tenure:
         self._stop_monitoring()
 
     def _stop_monitoring(self) -> None:
-        self._session._tenures.pop(self, None)
+        self._session._held_names.pop(self, None)
         monitors, self._monitors = self._monitors, []
         for monitor in monitors:
             monitor.remove_done_callback(self._on_monitor_done)

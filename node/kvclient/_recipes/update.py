@@ -56,7 +56,7 @@ Writes: TypeAlias = Mapping[str, bytes | None]
 # same key.
 _MAX_TURN_S: Final = 1.0
 # A function counts as slow if it takes more than this fraction of `_MAX_TURN_S`.
-_SLOW_SHARE: Final = 0.01
+_SLOW_FRACTION: Final = 0.01
 # The backoff grows by this many round trips.  With fixed pauses, 50 processes on one key flood a slow
 # cluster, as the test with Celery shows.
 _PAUSE_ROUND_TRIPS: Final = 64
@@ -166,7 +166,7 @@ class Update:
             self._turn_timer.cancel()
             # The timer is still set, so nothing was written.  Slow functions that only read can't conflict,
             # so let the waiting updates run concurrently.
-            if monotonic() - self._read_at_s > _MAX_TURN_S * _SLOW_SHARE:
+            if monotonic() - self._read_at_s > _MAX_TURN_S * _SLOW_FRACTION:
                 self._turn.wake_all()
         self._turn.leave()
         if self._receipt:

@@ -159,7 +159,7 @@ class LeaseKeeper:
         self._task: asyncio.Task[None] | None = None
         self._expires_s = inf
         #: How many callers report a loss themselves.  The keeper logs it only if there is none.
-        self._reporters = 0
+        self._loss_reporters = 0
 
     @property
     def is_lost(self) -> bool:
@@ -173,11 +173,11 @@ class LeaseKeeper:
         task = self._task
         if task is None:
             raise RuntimeError("the lease is not being renewed")
-        self._reporters += 1
+        self._loss_reporters += 1
         try:
             await asyncio.wait([task])
         finally:
-            self._reporters -= 1
+            self._loss_reporters -= 1
         error = None if task.cancelled() else task.exception()
         if isinstance(error, KvClientError):
             return error
@@ -207,7 +207,7 @@ class LeaseKeeper:
             raise
 
     def _warn_of_loss(self, reason: str) -> None:
-        if not self._reporters:
+        if not self._loss_reporters:
             logger.warning("the lease %x was lost, and its keys with it: %s", self.lease_id, reason)
 
     def _on_renewal(self, remaining_s: float) -> None:

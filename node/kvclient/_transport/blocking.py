@@ -26,7 +26,7 @@ from kvclient.tokens import token_metadata
 
 __all__ = ["BlockingCalls"]
 
-_OPEN_S: Final = 1.0
+_ENABLED_FOR_S: Final = 1.0
 # A blocking read can't be hedged (also sent to a second member).  So it falls back to `Connections` after
 # this time, or after a tenth of the timeout if that is shorter.
 _QUICK_S: Final = 0.25
@@ -90,7 +90,7 @@ class BlockingCalls:
         """Count a call that went through `Connections`.  Enable the fast path only if the call was quick."""
         now_s = monotonic()
         self._quick_calls = self._quick_calls + 1 if sent_s < self._enabled_until_s else 1
-        self._enabled_until_s = now_s + _OPEN_S if now_s - sent_s < self._quick_s else -inf
+        self._enabled_until_s = now_s + _ENABLED_FOR_S if now_s - sent_s < self._quick_s else -inf
 
     def call(self, method: Method[Req, Resp], request: Req, now_s: float) -> Resp | None:
         """Return the answer, or None if the request must go through `Connections`."""

@@ -76,11 +76,11 @@ class Lease(_AsyncLeased, BaseLease):
             await self._revoke()
 
     async def __aenter__(self) -> Self:
-        self._entered(await self._begin(self._id_to_enter()))
+        self._on_enter(await self._begin(self._id_to_enter()))
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if holder := self._own():
+        if holder := self._own_holder():
             await self._end(holder)
 
 
@@ -111,27 +111,32 @@ class Lock(_AsyncLeased, BaseLock):
         return True
 
     async def release(self) -> None:
-        if not await self._end(self._acquired()):
+        if not await self._end(self._require_holder()):
             raise LockLostError("the lock was lost before it was released")
 
     async def locked(self) -> bool:
         return bool((await first_in(self._client, self._name)).kvs)
 
     async def owned(self) -> bool:
-        holder = self._own()
+        holder = self._own_holder()
         return bool(holder and holder.tenure and await holder.tenure.owned())
 
     is_acquired = owned
 
     async def refresh(self) -> None:
-        await self._refresh(self._own())
+        await self._refresh(self._own_holder())
 
     async def __aenter__(self) -> Self:
         await self._acquire(self._timeout_s)
         return self
 
     async def __aexit__(self, failure: object = None, *_: object) -> None:
-        if (holder := self._own()) and not await self._end(holder) and self._raise_if_lost and not failure:
+        if (
+            (holder := self._own_holder())
+            and not await self._end(holder)
+            and self._raise_if_lost
+            and not failure
+        ):
             raise LockLostError("the lock was lost before it was released")
 
     async def _acquire(self, timeout_s: float | None) -> None:
@@ -168,11 +173,11 @@ class Candidate(_AsyncLeased, BaseElection):
         return self._is_elected
 
     async def proclaim(self, value: str | bytes) -> None:
-        await self._leading().proclaim(value)
+        await self._require_leader().proclaim(value)
 
     async def resign(self) -> None:
         self._is_elected = False
-        if self._own():
+        if self._own_holder():
             try:
                 await self._election.resign()
             finally:
@@ -195,10 +200,10 @@ class Candidate(_AsyncLeased, BaseElection):
         async with self._join_lock:
             if self.is_lost:
                 await self._leave()
-            if self._own() is None:
-                self._joined(await self._begin())
+            if self._own_holder() is None:
+                self._on_join(await self._begin())
 
     async def _leave(self) -> None:
         self._is_elected = False
-        if holder := self._own():
+        if holder := self._own_holder():
             await self._end(holder)

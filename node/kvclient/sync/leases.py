@@ -70,9 +70,9 @@ class Lease(_InThread, BaseLease):
     @property
     def is_lost(self) -> bool:
         """Whether the lease has expired.  Without ``with``, this asks the cluster."""
-        if holder := self._own():
+        if holder := self._own_holder():
             return holder.is_lost
-        return bool(self._granted_by or self._holders) and self.remaining_ttl < 0
+        return bool(self._granting_pid or self._holders) and self.remaining_ttl < 0
 
     @property
     def remaining_ttl(self) -> int:
@@ -98,7 +98,7 @@ class Lease(_InThread, BaseLease):
             self._runner.run(self._revoke())
 
     def __enter__(self) -> Self:
-        self._entered(self._begin(self._id_to_enter()))
+        self._on_enter(self._begin(self._id_to_enter()))
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -149,7 +149,7 @@ class Lock(_InThread, BaseLock):
             RuntimeError: It was not acquired.
             LockLostError: It had expired or its key was deleted, so somebody else may have held it.
         """
-        if not self._end(self._acquired()):
+        if not self._end(self._require_holder()):
             raise LockLostError("the lock was lost before it was released")
 
     def locked(self) -> bool:
@@ -158,7 +158,7 @@ class Lock(_InThread, BaseLock):
 
     def owned(self) -> bool:
         """Return whether this object holds the lock.  Unlike ``is_lost``, this asks the cluster."""
-        holder = self._own()
+        holder = self._own_holder()
         return bool(
             holder and holder.tenure and not holder.is_lost and self._runner.run(holder.tenure.owned())
         )
@@ -171,7 +171,7 @@ class Lock(_InThread, BaseLock):
         Raises:
             LockLostError: The lock is not held.
         """
-        self._runner.run(self._refresh(self._own()))
+        self._runner.run(self._refresh(self._own_holder()))
 
     def __enter__(self) -> Self:
         self._acquire(self._timeout_s)
@@ -239,12 +239,12 @@ class Election(_InThread, BaseElection):
         Raises:
             NotElectedError: This candidate doesn't lead.
         """
-        self._runner.run(self._leading().proclaim(value))
+        self._runner.run(self._require_leader().proclaim(value))
 
     def resign(self) -> None:
         """Let the next candidate lead."""
         self._is_elected = False
-        if self._own():
+        if self._own_holder():
             try:
                 self._runner.run(self._election.resign())
             finally:
@@ -269,8 +269,8 @@ class Election(_InThread, BaseElection):
         self._leave()
 
     def _join(self) -> None:
-        if self._own() is None:
-            self._joined(self._begin())
+        if self._own_holder() is None:
+            self._on_join(self._begin())
 
     def _leave(self) -> None:
         self._is_elected = False

@@ -18,7 +18,7 @@ from kvnode.api.load.sizing import MAX_US, MIN_US, Sizing, has_one_client
 from kvnode.api.load.usage import Meter
 from kvnode.api.load.window import Ticket, Window
 from kvnode.api.quotas.guard import QuotaGuard
-from kvnode.base.beat import on_beat
+from kvnode.base.beat import align_to_tick
 
 if TYPE_CHECKING:
     from kvnode.server.member import Member
@@ -79,8 +79,8 @@ class Admission:
         self.flows: dict[str, Flow] = {}
         self.quotas = QuotaGuard(member, meter)
         #: Cached from ``quotas`` for this period, so that most writes need not call it.
-        self.awaits_count = self.quotas.awaits_count()
-        self.crowded_bytes = 0
+        self.is_recounting = self.quotas.is_recounting()
+        self.history_check_bytes = 0
         #: The writes that have succeeded in this period, their cost, and the revision at its beginning.
         self.own_writes = 0
         self.own_cost_us = 0
@@ -93,7 +93,7 @@ class Admission:
         self._has_timer = False
         #: The watchers of the last written key that had many watchers; see ``shares_messages``.
         self._last_watchers: object = None
-        member.memory.keep_sized(self._resize)
+        member.memory.register_resizer(self._resize)
 
     def _resize(self) -> None:
         size_bytes = self._member.memory.writes_bytes
@@ -115,7 +115,7 @@ class Admission:
         Such writes are cheaper, because a watcher gets one message per batch.  This also remembers the
         watchers.
         """
-        former, self._last_watchers = self._last_watchers, self._member.hub.audience_of(key)
+        former, self._last_watchers = self._last_watchers, self._member.hub.watcher_groups_of(key)
         return self.writes.used_us > 0 and former == self._last_watchers
 
     def correction(self, client: bytes, kind: object) -> Correction:
@@ -137,12 +137,12 @@ class Admission:
 
     def _begin_period(self, length_s: float) -> None:
         self._has_timer = True
-        self._loop.call_later(on_beat(length_s), self.end_period)
+        self._loop.call_later(align_to_tick(length_s), self.end_period)
         self.own_writes = self.own_cost_us = 0
         self._revision = self._member.applier.store.current_revision
         self._changes_us = self._meter.changes_us
-        self.awaits_count = self.quotas.awaits_count()
-        self.crowded_bytes = self.quotas.crowded_bytes()
+        self.is_recounting = self.quotas.is_recounting()
+        self.history_check_bytes = self.quotas.history_check_bytes()
         self._begun_s = time.monotonic()
         self._cpu_s = time.thread_time()
 
@@ -152,12 +152,12 @@ class Admission:
         windows = self._windows_with_timeout
         sizing = self._sizing
         peak_us = max(math.ceil(self.writes.peak_us * sizing.slowness), self.reads.peak_us)
-        foreign_writes = member.applier.store.current_revision - self._revision - self.own_writes
-        sizing.calibrate(self.own_cost_us, self.own_writes / (self.own_writes + max(foreign_writes, 1)))
+        remote_writes = member.applier.store.current_revision - self._revision - self.own_writes
+        sizing.calibrate(self.own_cost_us, self.own_writes / (self.own_writes + max(remote_writes, 1)))
         limit_us = sizing.limit_us(
             peak_us,
             is_alone=has_one_client(
-                self.flows.values(), foreign_writes, self._meter.changes_us - self._changes_us
+                self.flows.values(), remote_writes, self._meter.changes_us - self._changes_us
             ),
             has_idled=time.thread_time() - self._cpu_s < BUSY_FRACTION * (time.monotonic() - self._begun_s),
         )
@@ -166,7 +166,7 @@ class Admission:
             limit_us = MAX_US
         self.flows.clear()
         self._corrections = {
-            name: correction for name, correction in self._corrections.items() if correction.age()
+            name: correction for name, correction in self._corrections.items() if correction.decay()
         }
         is_applying = member.applier.store.is_open
         self.writes.begin_period(min(sizing.corrected_us(limit_us), self._memory_us), is_applying)

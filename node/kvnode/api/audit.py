@@ -11,8 +11,8 @@ from kvnode.api.gate import Gate, token_of
 from kvnode.api.port import (
     Call,
     Method,
+    PerMessageHandler,
     SendInParts,
-    SeriesHandler,
     StreamCall,
     StreamHandler,
     StreamMethod,
@@ -39,8 +39,8 @@ def audited(gate: Gate, log: AuditLog, method: Method) -> Method:
     """Return the method, wrapped so that ``log`` records each call."""
     if isinstance(method, UnaryMethod):
         return method._replace(handler=_unary(gate, log, method.path, method.handler))
-    if method.series is not None:
-        method = method._replace(series=_series(gate, log, method.path, method.series))
+    if method.per_message is not None:
+        method = method._replace(per_message=_per_message(gate, log, method.path, method.per_message))
     return method._replace(handler=_stream(gate, log, method))
 
 
@@ -93,8 +93,8 @@ def _stream(gate: Gate, log: AuditLog, method: StreamMethod) -> StreamHandler:
             raise AuditLogFullError
         _record_opening(gate, log, path, call)
         try:
-            # A series is a stream of unary requests, such as lease renewals.  Only its opening is recorded.
-            await method.handler(call if method.series else _AuditedStream(gate, log, path, call))
+            # This is a stream of unary requests, such as lease renewals.  Only its opening is recorded.
+            await method.handler(call if method.per_message else _AuditedStream(gate, log, path, call))
         except KvError as error:
             log.put(_record(gate, path, call, "stream", code=error.code))
             raise
@@ -102,12 +102,14 @@ def _stream(gate: Gate, log: AuditLog, method: StreamMethod) -> StreamHandler:
     return serve
 
 
-def _series(gate: Gate, log: AuditLog, path: str, open_series: SeriesHandler) -> SeriesHandler:
+def _per_message(
+    gate: Gate, log: AuditLog, path: str, open_per_message: PerMessageHandler
+) -> PerMessageHandler:
     def open_audited(call: Call) -> UnaryHandler:
         if not log.admits():
             raise AuditLogFullError
         try:
-            handler = open_series(call)
+            handler = open_per_message(call)
         except KvError as error:
             log.put(_record(gate, path, call, "stream", code=error.code))
             raise

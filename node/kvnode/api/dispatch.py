@@ -31,11 +31,11 @@ def dispatched(gate: Gate, method: Method, token: Token) -> Method:
         return method._replace(handler=_unary(gate, token, method.handler), client_of=gate.client_of)
     if token is not Token.LOCAL:
         raise ValueError(f"{method.path} is a stream, whose token can't be confirmed")
-    series = method.series
-    if series is not None:
+    per_message = method.per_message
+    if per_message is not None:
         # Cached, because all streams share one handler.  A wrapper per stream would leave a reference cycle.
         wrap = lru_cache(maxsize=1)(partial(_unary, gate, token))
-        method = method._replace(series=lambda call: wrap(series(call)))
+        method = method._replace(per_message=lambda call: wrap(per_message(call)))
     return method._replace(handler=_stream(gate, method.handler))
 
 

@@ -116,7 +116,7 @@ class Gate:
         if self._replica.node.leader_id == 0 and call.metadata.get("hasleader") == "true":
             raise NoLeaderError
 
-    def check_filled(self) -> None:
+    def check_data_complete(self) -> None:
         """Raise ``KvError`` if the data from a snapshot or from the cluster's source is incomplete."""
         applier = self.applier
         if applier.store.is_unloaded:
@@ -152,7 +152,7 @@ class Gate:
             confirmed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self.linearizable(resolver(confirmed))
             await confirmed
-        self.check_filled()
+        self.check_data_complete()
 
     def caller(self, call: Call) -> Caller | None:
         """Return the user who makes a call; None while auth is off.
@@ -250,7 +250,7 @@ class Gate:
         slot.note_cost(CALL_US // 2)  # for its task; the caller adds the rest
         return correction
 
-    def reader(self, call: Call) -> Caller | None:
+    def read_caller(self, call: Call) -> Caller | None:
         """Like ``caller``, but for reads, which this member checks against its own users and roles.
 
         Raises:

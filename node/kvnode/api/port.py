@@ -19,9 +19,9 @@ __all__ = [
     "REQUEST_OVERHEAD_BYTES",
     "Call",
     "Method",
+    "PerMessageHandler",
     "RpcError",
     "SendInParts",
-    "SeriesHandler",
     "StreamCall",
     "StreamHandler",
     "StreamMethod",
@@ -134,7 +134,7 @@ StreamHandler = Callable[[StreamCall], Awaitable[None]]
 
 #: Opens a stream whose messages are answered one by one, like unary calls; returns the handler for them.  It
 #: may raise ``KvError`` to refuse the stream.
-SeriesHandler = Callable[[Call], UnaryHandler]
+PerMessageHandler = Callable[[Call], UnaryHandler]
 
 
 class UnaryMethod(NamedTuple):
@@ -155,7 +155,7 @@ class StreamMethod(NamedTuple):
     kind: str
     #: Serves the same method without a task, for transports that support it.  Some clients open a stream for
     #: each renewal of a lease, and this makes such a stream take 35 us instead of 70.
-    series: SeriesHandler | None = None
+    per_message: PerMessageHandler | None = None
 
 
 Method = UnaryMethod | StreamMethod

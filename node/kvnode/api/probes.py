@@ -189,7 +189,7 @@ class Probes:
             read_task.cancel()
 
     async def _data_corruption(self) -> None:
-        if self._member.applier.is_corrupt or self._member.applier.is_suspect:
+        if self._member.applier.is_corrupt or self._member.applier.has_corrupt_data:
             raise _FailedCheckError("alarm activated: CORRUPT")
 
     async def _disk_io(self) -> None:

@@ -80,7 +80,7 @@ class Streams:
         async def serve(call: StreamCall) -> None:
             self._check(call, allowed_on_learner=allowed_on_learner, is_finite=is_finite)
             if needs_data:
-                self._gate.check_filled()
+                self._gate.check_data_complete()
             self._gate.admit(call, policy.access)
             task = asyncio.current_task()
             assert task is not None
@@ -108,10 +108,10 @@ class Streams:
         kind = "bidi_stream" if takes_stream(descriptor_of(path)) else "server_stream"
         return Rpc(StreamMethod(path, serve, kind), policy)
 
-    def series(self, path: str, handler: UnaryHandler, policy: Policy) -> Rpc:
+    def per_message(self, path: str, handler: UnaryHandler, policy: Policy) -> Rpc:
         """Return a streaming method that answers each message with the unary ``handler``, in order."""
 
-        def open_series(call: Call) -> UnaryHandler:
+        def open_per_message(call: Call) -> UnaryHandler:
             self._check(call)
             self._gate.admit(call, policy.access)
             return handler
@@ -121,9 +121,9 @@ class Streams:
                 await call.write(await AwaitedCall(call).invoke(handler, payload))
 
         method = cast(StreamMethod, self.rpc(path, serve, policy).method)
-        return Rpc(method._replace(series=open_series), policy)
+        return Rpc(method._replace(per_message=open_per_message), policy)
 
-    def ending(self) -> Callable[[KvError], None]:
+    def end_callback(self) -> Callable[[KvError], None]:
         """Return a function that ends the current task's stream from outside that task."""
         task = asyncio.current_task()
         assert task is not None

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from google.protobuf.message import Message
 
-from kvnode.apply.auth_commands import CHANGING_USERS, REVOKING_ACCESS, AuthCommands, AuthEvent
+from kvnode.apply.auth_commands import AUTH_CHANGE_KINDS, REVOCATION_KINDS, AuthCommands, AuthEvent
 from kvnode.apply.cluster_commands import ClusterCommands
 from kvnode.apply.commands import (
     AS_USER_KIND_OFFSET,
@@ -35,7 +35,7 @@ from kvnode.apply.key_commands import ApplyResult, KeyCommands
 from kvnode.apply.levels import COMMAND_LEVELS, ClusterLevel, LevelTooLowError
 from kvnode.apply.permissions import Permissions
 from kvnode.apply.position import read_applied
-from kvnode.apply.quotas.commands import CHANGING_QUOTAS, QuotaCommands, QuotaHandler
+from kvnode.apply.quotas.commands import QUOTA_CHANGE_KINDS, QuotaCommands, QuotaHandler
 from kvnode.apply.quotas.ledger import Ledger
 from kvnode.apply.written import Written
 from kvnode.auth.store import AuthStore
@@ -451,7 +451,7 @@ class Applier:
         self, kind: int, handler: Callable[[bytes, bool], ApplyResult | None]
     ) -> Callable[[bytes, bool], ApplyResult | None]:
         """Wrap a handler in ``_run_if_allowed`` if its command needs a feature level or changes users."""
-        is_gated = kind in COMMAND_LEVELS or kind in CHANGING_USERS
+        is_gated = kind in COMMAND_LEVELS or kind in AUTH_CHANGE_KINDS
         return partial(self._run_if_allowed, kind, handler) if is_gated else handler
 
     def _run_if_allowed(
@@ -468,9 +468,9 @@ class Applier:
         """
         if not self.features.allows(kind):
             return LevelTooLowError()
-        if kind not in CHANGING_USERS and kind not in CHANGING_QUOTAS:
+        if kind not in AUTH_CHANGE_KINDS and kind not in QUOTA_CHANGE_KINDS:
             return handler(payload, wants_answer)
-        is_exempt = kind in REVOKING_ACCESS and self.following.writer_is_fenced
+        is_exempt = kind in REVOCATION_KINDS and self.following.writer_is_fenced
         if self._cluster.is_following_or_fenced and not is_exempt:
             return self.following.refusal()
         auth_revision = self.auth.revision
@@ -490,7 +490,7 @@ class Applier:
         return self._cluster.has_no_space and not self._cluster.refuses_writes
 
     @property
-    def is_suspect(self) -> bool:
+    def has_corrupt_data(self) -> bool:
         """Whether this member's data is wrong, while a majority has the right data."""
         return not self._cluster.is_corrupt and self._member_id in self.alarms.corrupt_members
 

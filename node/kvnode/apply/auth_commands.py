@@ -11,10 +11,10 @@ from typing import Final, NamedTuple, TypeAlias, cast
 from google.protobuf.message import Message
 
 from kvnode.apply.commands import CommandKind, decode_as_user, decode_authenticate, parse
+from kvnode.apply.deferred_ranges import DeferredRanges
 from kvnode.apply.errors import MalformedCommandError
-from kvnode.apply.late_ranges import LateRanges
 from kvnode.apply.permissions import Permissions
-from kvnode.apply.quotas.commands import CHANGING_QUOTAS
+from kvnode.apply.quotas.commands import QUOTA_CHANGE_KINDS
 from kvnode.apply.written import Written
 from kvnode.auth.caller import ANONYMOUS, MEMBER, Caller
 from kvnode.auth.errors import (
@@ -30,8 +30,8 @@ from kvnode.status import KvError
 from kvnode.storage.engine import WriteBatch
 
 __all__ = [
-    "CHANGING_USERS",
-    "REVOKING_ACCESS",
+    "AUTH_CHANGE_KINDS",
+    "REVOCATION_KINDS",
     "AuthCommands",
     "AuthDisabled",
     "AuthEvent",
@@ -39,16 +39,16 @@ __all__ = [
     "UserInvalidated",
 ]
 
-_Result: TypeAlias = Message | Written | LateRanges | KvError | None
+_Result: TypeAlias = Message | Written | DeferredRanges | KvError | None
 _Handler: TypeAlias = Callable[[bytes, bool], _Result]
 
 #: The kinds of commands that change users and roles, or turn auth on or off.
-CHANGING_USERS: Final = frozenset(
+AUTH_CHANGE_KINDS: Final = frozenset(
     kind for kind in CommandKind if kind.name.startswith(("AUTH_", "USER_", "ROLE_"))
 )
 #: The commands that only revoke access.  A fenced cluster, whose writes are blocked so that a standby can
 #: take over, still accepts them, because its data can still be read.
-REVOKING_ACCESS: Final = frozenset(
+REVOCATION_KINDS: Final = frozenset(
     (
         CommandKind.USER_DELETE,
         CommandKind.USER_REVOKE_ROLE,
@@ -138,7 +138,7 @@ class AuthCommands:
                 caller, parse(pb.LeaseRevokeRequest, payload).ID
             ),
         }
-        for kind in (*admin, *CHANGING_QUOTAS, CommandKind.COMPACT, CommandKind.ALARM, CommandKind.FOLLOW):
+        for kind in (*admin, *QUOTA_CHANGE_KINDS, CommandKind.COMPACT, CommandKind.ALARM, CommandKind.FOLLOW):
             self._checks[kind] = self._check_root
         ungated: dict[int, _Handler] = handlers | admin | {CommandKind.AUTHENTICATE: self._authenticate}
         #: The handlers without permission checks.

@@ -144,7 +144,7 @@ class Following:
         return self.is_empty or is_attaching
 
     @property
-    def is_whole(self) -> bool:
+    def has_complete_data(self) -> bool:
         """False during a fill, when a backup would look complete but lack data."""
         return not self.is_filling and self.writer_phase != FollowState.FILLING
 

@@ -97,7 +97,7 @@ def estimate_bytes(engine: Engine) -> int:
     revision = read_seal(engine).revision
     total_bytes = sum(LEASE_BYTES for _ in engine.iterate(LEASE_PREFIX, prefix_end(LEASE_PREFIX)))
     sampled_bytes: dict[int, int] = {}
-    for db_key, record, _ in engine.outlines(REVISION_PREFIX, REVISIONS_END):
+    for db_key, record, _ in engine.stubs(REVISION_PREFIX, REVISIONS_END):
         if is_seal_key(db_key):
             continue
         total_bytes += version_bytes(revision)

@@ -96,7 +96,7 @@ class History:
             self.times.end_run(revision, batch)
             self._save(batch)
 
-    def name_term(self, term_id: int, batch: Writes) -> None:
+    def set_term_id(self, term_id: int, batch: Writes) -> None:
         self._record.lineage.terms[-1].id = term_id
         self._save(batch)
 

@@ -65,7 +65,7 @@ class HistoryCommands:
             if not history.is_open:
                 history.begin(stamp, self._cluster_id, revision, self._auth.revision, batch)
             elif not history.is_stamped:
-                history.name_term(stamp.term_id, batch)
+                history.set_term_id(stamp.term_id, batch)
         return ResponseHeader(revision=revision)
 
     def end(self, batch: WriteBatch) -> Message:

@@ -25,13 +25,13 @@ from kvnode.apply.commands import (
     decode_lease_ids,
     parse,
 )
+from kvnode.apply.deferred_ranges import DeferredRanges
 from kvnode.apply.errors import (
     CorruptClusterError,
     NoSpaceError,
 )
 from kvnode.apply.following import Following
 from kvnode.apply.history import History
-from kvnode.apply.late_ranges import LateRanges
 from kvnode.apply.quotas.ledger import Ledger
 from kvnode.apply.quotas.limits import Limits
 from kvnode.apply.txn import execute_branch, write_branch
@@ -65,9 +65,10 @@ from kvnode.storage.values.files import LARGE_BYTES
 
 __all__ = ["ApplyResult", "KeyCommands"]
 
-ApplyResult: TypeAlias = Message | Written | LateRanges | KvError
+ApplyResult: TypeAlias = Message | Written | DeferredRanges | KvError
 #: Responses stay in memory until their batch ends.  Once a batch has used up its memory for responses, each
-#: further transaction reads only this many bytes while it is applied.  ``LateRanges`` reads the rest later.
+#: further transaction reads only this many bytes while it is applied.  ``DeferredRanges`` reads the rest
+#: later.
 MIN_RESPONSE_BYTES: Final = 32 * 1024
 
 
@@ -226,7 +227,7 @@ class KeyCommands:
             operations.txns += operations.total - operations_before > 1
             store.commit()
             return None
-        ranges = LateRanges(store, max(self._response_room_bytes, MIN_RESPONSE_BYTES))
+        ranges = DeferredRanges(store, max(self._response_room_bytes, MIN_RESPONSE_BYTES))
         yield from execute_branch(store, branch, ranges, self._writer, ranges.response)
         self._response_room_bytes -= ranges.held_bytes
         operations.txns += operations.total - operations_before + len(ranges.missing) > 1

@@ -5,7 +5,7 @@ from typing import NamedTuple
 from kvnode.apply.membership import (
     Membership,
 )
-from kvnode.mvcc.compaction import COMPACT_KEY, read_mark
+from kvnode.mvcc.compaction import COMPACT_KEY, read_compact_revision
 from kvnode.raft.types import (
     Index,
     SnapshotMetadata,
@@ -49,5 +49,5 @@ def read_snapshot_header(view: ReadView, member_id: int) -> SnapshotHeader:
         member_id=member_id,
         metadata=SnapshotMetadata(seal.index, seal.term, membership.conf_state),
         revision=seal.revision,
-        compact_revision=read_mark(view, COMPACT_KEY),
+        compact_revision=read_compact_revision(view, COMPACT_KEY),
     )

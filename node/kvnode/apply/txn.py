@@ -4,13 +4,13 @@ All comparisons, even those of nested transactions, see the state before the tra
 fail is checked before the first write, so a transaction is applied as a whole or not at all, and all members
 decide alike.
 
-Comparisons of many keys and long deletions run in steps.  Long ranges are left to ``late_ranges``.
+Comparisons of many keys and long deletions run in steps.  Long ranges are left to ``deferred_ranges``.
 """
 
 from typing import Final
 
+from kvnode.apply.deferred_ranges import DeferredRanges
 from kvnode.apply.errors import TooManyOpsError
-from kvnode.apply.late_ranges import LateRanges
 from kvnode.apply.writes import KeyWriter
 from kvnode.base.steps import Steps
 from kvnode.mvcc.store import Store
@@ -39,7 +39,7 @@ def check_comparisons(store: Store, request: TxnRequest) -> None:
 
 
 def execute_branch(
-    store: Store, branch: Branch, ranges: LateRanges, writer: KeyWriter, response: TxnResponse
+    store: Store, branch: Branch, ranges: DeferredRanges, writer: KeyWriter, response: TxnResponse
 ) -> Steps[None]:
     """Run a checked branch in the open transaction and fill in ``response``, except for its own header.
 

@@ -108,8 +108,9 @@ class KeyWriter:
                 versions = [(start, packed)] if packed else []
             if response is not None and request.prev_kv:
                 for _, packed in versions:
-                    # If memory is short or the record isn't cached, the pair is a stub without a key, which
-                    # is filled in when the response is sent.  All pairs after a stub must be stubs too.
+                    # If memory is short or the record isn't cached, the pair is a placeholder without a key,
+                    # which is filled in when the response is sent.  All pairs after a placeholder must be
+                    # placeholders too.
                     pair = store.previous_pair(packed, has_stub)
                     has_stub = not pair.key
                     response.prev_kvs.append(pair)

@@ -6,7 +6,7 @@ of a put's time, and more for a transaction.
 
 from google.protobuf.message import Message
 
-from kvnode.apply.late_ranges import LateRanges
+from kvnode.apply.deferred_ranges import DeferredRanges
 from kvnode.base.steps import finish
 from kvnode.mvcc.records import varint
 from kvnode.mvcc.wire import SUCCEEDED, encode_header
@@ -45,9 +45,9 @@ class Written:
         return b"%b%b%b" % (header, SUCCEEDED, op * self.txn_puts)
 
 
-def as_message(response: Message | Written | LateRanges) -> Message:
+def as_message(response: Message | Written | DeferredRanges) -> Message:
     """Return any response as a message, reading deferred ranges now.  The header has only the revision."""
-    if isinstance(response, LateRanges):
+    if isinstance(response, DeferredRanges):
         finish(response.steps())
         return response.response
     if not isinstance(response, Written):

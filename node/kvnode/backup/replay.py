@@ -34,7 +34,7 @@ from kvnode.storage.keyspace import (
 from kvnode.storage.seal import seal_record
 from kvnode.storage.snapshots import SnapshotHeader, SnapshotReader, SnapshotWriter
 
-__all__ = ["Replay", "auth_state", "is_about_users", "records_of"]
+__all__ = ["Replay", "auth_state", "is_auth_record", "records_of"]
 
 Record = tuple[bytes, bytes]
 
@@ -56,7 +56,7 @@ def records_of(change: Change) -> Iterator[Record]:
             yield revision_key(change.revision, sub), event.kv.SerializeToString()
 
 
-def is_about_users(key: bytes) -> bool:
+def is_auth_record(key: bytes) -> bool:
     """Return whether a record of the state belongs to users, roles or authentication."""
     return key[:1] in (USER_PREFIX, ROLE_PREFIX) or key in (ENABLED_KEY, REVISION_KEY)
 
@@ -124,12 +124,12 @@ class Replay:
     @property
     def users(self) -> dict[bytes, bytes]:
         """The records about users, roles and authentication."""
-        return {key: value for key, value in self._metadata_records.items() if is_about_users(key)}
+        return {key: value for key, value in self._metadata_records.items() if is_auth_record(key)}
 
     def replace_users(self, records: dict[bytes, bytes]) -> None:
         """Replace the records of users and roles, unless the new ones have a lower auth revision."""
         if auth_state(records)[0] >= auth_state(self._metadata_records)[0]:
-            self._drop_records(is_about_users)
+            self._drop_records(is_auth_record)
             self._metadata_records.update(records)
 
     def replace_quotas(self, data: bytes) -> None:

@@ -176,7 +176,7 @@ def _create_directory(
             with closing(directory.create(identity, genesis(voters), fill)) as opened:
                 if ClusterLevel(opened.state_engine).level:
                     # Keep version 0.1.0 out: it would skip the commands of higher feature levels.
-                    directory.shut_out_level_0()
+                    directory.lock_out_version_0_1()
             directory.end_restore()
         except BaseException:
             directory.delete_databases()

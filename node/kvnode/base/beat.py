@@ -7,7 +7,7 @@ to wake up for each tick anyway, and other work costs little at that moment.
 import asyncio
 from typing import Final
 
-__all__ = ["Beat", "on_beat"]
+__all__ = ["Beat", "align_to_tick"]
 
 #: A tick that is late by more than this fraction of its interval moves all later ones.
 LATE_FRACTION: Final = 0.1
@@ -18,7 +18,7 @@ _ATTRIBUTE: Final = "kvnode_beat"
 
 
 class Beat:
-    """The schedule of one member's ticks.  ``on_beat`` uses the event loop's newest ``Beat``."""
+    """The schedule of one member's ticks.  ``align_to_tick`` uses the event loop's newest ``Beat``."""
 
     def __init__(self, interval_s: float) -> None:
         loop = asyncio.get_running_loop()
@@ -37,7 +37,7 @@ class Beat:
         self.due_s += self.interval_s
 
 
-def on_beat(delay_s: float) -> float:
+def align_to_tick(delay_s: float) -> float:
     """Return a delay that ends on a tick, and differs from ``delay_s`` by at most half a tick or 5 %.
 
     A delay that is shorter than a tick stays as it is.

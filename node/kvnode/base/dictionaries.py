@@ -3,7 +3,7 @@
 import sys
 from typing import Final, TypeVar
 
-__all__ = ["shrunk"]
+__all__ = ["shrink_if_sparse"]
 
 KeyT = TypeVar("KeyT")
 ValueT = TypeVar("ValueT")
@@ -13,7 +13,7 @@ _SPARSE_BYTES: Final = 200
 _SMALL_BYTES: Final = 2**16
 
 
-def shrunk(items: dict[KeyT, ValueT]) -> dict[KeyT, ValueT]:
+def shrink_if_sparse(items: dict[KeyT, ValueT]) -> dict[KeyT, ValueT]:
     """Return a smaller copy if most slots are unused, or else the dictionary itself."""
     is_sparse = sys.getsizeof(items) > _SMALL_BYTES + _SPARSE_BYTES * len(items)
     return dict(items) if is_sparse else items

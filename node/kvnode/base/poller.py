@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-from kvnode.base.beat import on_beat
+from kvnode.base.beat import align_to_tick
 
 __all__ = ["Poller"]
 
@@ -16,7 +16,7 @@ class Poller:
         """Start polling, unless it has started already."""
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(
-                on_beat(interval_s), self._run, interval_s, poll
+                align_to_tick(interval_s), self._run, interval_s, poll
             )
 
     def stop(self) -> None:

@@ -16,7 +16,7 @@ __all__ = [
     "StepTimer",
     "Steps",
     "finish",
-    "one_by_one",
+    "releasing_gil",
     "slices_of",
     "sort_in_steps",
 ]
@@ -83,7 +83,7 @@ def slices_of(keys: Iterable[bytes], limit: int) -> Iterator[list[bytes]]:
         yield batch
 
 
-def one_by_one(items: Iterable[ResultT]) -> Iterator[ResultT]:
+def releasing_gil(items: Iterable[ResultT]) -> Iterator[ResultT]:
     """Wrap items in an interpreted generator, so that a long compiled loop over them releases the GIL."""
     return (item for item in items)
 

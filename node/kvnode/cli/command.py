@@ -76,7 +76,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
             message = f"cannot write the log file {error.filename}: {error.strerror} (--log-outputs)"
             return _fail(message + permission_advice(error), ExitCode.CONFIG, environment)
     log_start(config, line)
-    if volumes is not None and not volumes.keep(config.data_dir):
+    if volumes is not None and not volumes.is_persistent(config.data_dir):
         logger.warning("%s is not on a volume, so the data will go with the container", config.data_dir)
     return _run_member(config, environment, interactive=interactive)
 

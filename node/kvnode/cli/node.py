@@ -154,12 +154,12 @@ class RpcServer(Protocol):
         """Begin to accept calls."""
         ...
 
-    async def send_clients_away(self, grace_s: float, lists_s: float, closed_s: float) -> None:
+    async def drain_clients(self, grace_s: float, list_grace_s: float, closed_s: float) -> None:
         """Let running calls finish, and accept no connection for ``closed_s`` seconds."""
         ...
 
-    async def stop(self, grace_s: float, lists_s: float = 0.0) -> None:
-        """Take no new calls; close all connections after ``grace_s`` seconds, or ``lists_s`` for lists."""
+    async def stop(self, grace_s: float, list_grace_s: float = 0.0) -> None:
+        """Take no new calls; close all connections after ``grace_s``, or ``list_grace_s`` for lists."""
         ...
 
 
@@ -218,7 +218,7 @@ async def _serve(
     render_metrics = _metrics_renderer(member, grpc.stats, services)
     gateway = _gateway(member, grpc.stats, services) if member.config.enable_grpc_gateway else None
     http.member_started(services.probes, render_metrics, gateway)
-    member.reconfiguration.departure.send_clients_away = partial(
+    member.reconfiguration.departure.drain_clients = partial(
         _disconnect_clients, member, services, grpc, http
     )
     serving = asyncio.ensure_future(_serve_when_ready(member, grpc, services))
@@ -257,8 +257,8 @@ async def _disconnect_clients(
     """Disconnect clients before this member is removed.  If it stays, serve them again after a timeout."""
     services.end_long_calls()
     await asyncio.gather(
-        grpc.send_clients_away(within_s / 2, within_s, member.config.request_timeout_s),
-        http.send_clients_away(within_s / 2, within_s),
+        grpc.drain_clients(within_s / 2, within_s, member.config.request_timeout_s),
+        http.drain_clients(within_s / 2, within_s),
     )
 
 

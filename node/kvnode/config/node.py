@@ -395,12 +395,12 @@ class NodeConfig:
         _ = self.auto_compaction  # raises, if the retention doesn't fit the mode
 
     @property
-    def is_operated(self) -> bool:
+    def is_run_by_operator(self) -> bool:
         """Whether the operator runs this member.  It sets --peer-domain to the members' Service."""
         return self.peer_domain.endswith(".svc") and not self.runs_as_etcd
 
     @property
-    def may_found(self) -> bool:
+    def may_create_cluster(self) -> bool:
         """Whether this member creates a cluster if it has no data."""
         return self.initial_cluster_state is InitialClusterState.NEW and self.founder in ("", self.name)
 
@@ -510,7 +510,7 @@ class NodeConfig:
         ):
             if not getattr(self, field):
                 raise ConfigError("must be at least one URL", field, "")
-        if self.may_found and self.name not in self.initial_cluster:
+        if self.may_create_cluster and self.name not in self.initial_cluster:
             given = ",".join(sorted(self.initial_cluster))
             raise ConfigError(
                 f"must be a list that names this member, {self.name!r}", "initial_cluster", given

@@ -14,7 +14,7 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-__all__ = ["FirstLog", "read_first_log"]
+__all__ = ["RestoreWal", "read_restore_wal"]
 
 _METADATA, _ENTRY, _STATE, _CRC, _SNAPSHOT = range(1, 6)
 _FIRST_FILE: Final = f"{0:016x}-{0:016x}.wal"
@@ -22,7 +22,7 @@ _FIRST_FILE: Final = f"{0:016x}-{0:016x}.wal"
 _READ_BYTES: Final = 1 << 20
 
 
-class FirstLog(NamedTuple):
+class RestoreWal(NamedTuple):
     """The cluster that a restore has described."""
 
     cluster_id: int
@@ -30,7 +30,7 @@ class FirstLog(NamedTuple):
     peer_urls: dict[str, list[str]]
 
 
-def read_first_log(folder: Path) -> FirstLog | None:
+def read_restore_wal(folder: Path) -> RestoreWal | None:
     """Return None if the log is missing or damaged, or holds anything but the records of a restore."""
     if [file.name for file in folder.glob("*.wal")] != [_FIRST_FILE]:
         return None
@@ -47,7 +47,7 @@ def read_first_log(folder: Path) -> FirstLog | None:
         _, metadata = records[1]
         # Field 1 of the metadata is the member ID, and field 2 the cluster ID.
         own_name = {member["id"]: member["name"] for member in members}[metadata[1]]
-        return FirstLog(metadata[2], own_name, {member["name"]: member["peerURLs"] for member in members})
+        return RestoreWal(metadata[2], own_name, {member["name"]: member["peerURLs"] for member in members})
     except (DecodeError, LookupError, TypeError, ValueError):
         return None
 

@@ -23,11 +23,16 @@ from kvnode.storage.snapshots import (
     verify,
 )
 
-__all__ = ["PACKED", "EtcdSnapshot", "OwnSnapshot", "open_snapshot"]
+__all__ = ["COMPRESSION_MAGICS", "EtcdSnapshot", "OwnSnapshot", "open_snapshot"]
 
 _READ_BYTES: Final = 1 << 20
 #: The magic numbers of formats in which backup scripts and Kubernetes distributions compress snapshots.
-PACKED: Final = {b"\x1f\x8b": "gzip", b"PK\3\4": "zip", b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zXZ": "xz"}
+COMPRESSION_MAGICS: Final = {
+    b"\x1f\x8b": "gzip",
+    b"PK\3\4": "zip",
+    b"\x28\xb5\x2f\xfd": "zstd",
+    b"\xfd7zXZ": "xz",
+}
 
 
 class OwnSnapshot:
@@ -100,7 +105,7 @@ def open_snapshot(
         yield OwnSnapshot(source, start, rest)
         return
     if not has_magic(start):
-        compressions = [kind for magic, kind in PACKED.items() if start.startswith(magic)]
+        compressions = [kind for magic, kind in COMPRESSION_MAGICS.items() if start.startswith(magic)]
         hint = f"; it is packed with {compressions[0]}, so unpack it first" if compressions else ""
         raise SnapshotError(name, f"this is not a kvcluster snapshot, nor one of etcd{hint}")
     with ExitStack() as stack:

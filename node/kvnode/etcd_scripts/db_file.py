@@ -20,7 +20,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvnode.backoff import Backoff
-from kvnode.base.beat import on_beat
+from kvnode.base.beat import align_to_tick
 from kvnode.etcd_scripts.feed import CompactionNeededError, Feed
 from kvnode.etcd_scripts.folder import is_old_placeholder, mark_pending, remove_database
 from kvnode.etcd_scripts.mirror import NO_SPACE, Mirror, needed_bytes, spare_bytes
@@ -134,7 +134,7 @@ class DbFileJob:
                 self._set_state(FileState.BEHIND, str(error), error if is_bug else None)
                 self._finish_catch_up(False)
                 pause_s = POLL_INTERVAL_S if isinstance(error, _BlockedError) else self._backoff.take_s()
-            await wait_for_event(self._catch_up_requested, on_beat(pause_s))
+            await wait_for_event(self._catch_up_requested, align_to_tick(pause_s))
 
     async def _open(self) -> Feed:
         """At startup, resume the file.  After an error, which the file may have caused, prefer a new one."""
@@ -209,7 +209,7 @@ class DbFileJob:
         if request is self._catch_up_result:
             self._finish_catch_up(True)
         await wait_for_event(self._catch_up_requested, PAUSE_S)
-        await wait_for_event(self._wakeup, on_beat(POLL_INTERVAL_S))
+        await wait_for_event(self._wakeup, align_to_tick(POLL_INTERVAL_S))
 
     async def _write(self, feed: Feed) -> bool:
         """Write the latest changes.  Return whether that was fast enough for the file to be current."""
@@ -237,7 +237,7 @@ class DbFileJob:
         return feed.mirror.garbage_exceeds(limit_bytes, self._member.applier.store.retained_bytes)
 
     def _require_data(self) -> None:
-        if self._member.snapshots.is_receiving or not self._member.applier.following.is_whole:
+        if self._member.snapshots.is_receiving or not self._member.applier.following.has_complete_data:
             raise _BlockedError("this member is receiving its data")
 
     def _new_feed(self) -> Feed:

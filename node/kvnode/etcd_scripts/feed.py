@@ -18,7 +18,7 @@ from kvnode.mvcc.compaction import Hold
 from kvnode.server.core.state import State
 from kvnode.server.core.storage_thread import StorageThread
 from kvnode.server.memory.data import StateBudget
-from kvnode.server.upkeep.disk import QUOTA_FREE_PART
+from kvnode.server.upkeep.disk import DISARM_QUOTA_FRACTION
 from kvnode.storage.errors import StorageClosedError
 
 __all__ = ["CompactionNeededError", "Feed"]
@@ -74,7 +74,9 @@ class Feed:
 
     async def resume(self) -> bool:
         """Open the existing file.  Return whether updates can continue it."""
-        return await self._thread.run(self.mirror.resume) and self.mirror.is_past_of(self._store.engine)
+        return await self._thread.run(self.mirror.resume) and self.mirror.is_earlier_state_of(
+            self._store.engine
+        )
 
     async def build(self) -> None:
         """Write a new file, and then the changes made meanwhile."""
@@ -92,7 +94,10 @@ class Feed:
     async def update(self, *, is_forced: bool = False) -> None:
         """Write what has changed, as one transaction."""
         await self._state.written()
-        if self._state.applier.store is not self._store or not self._state.applier.following.is_whole:
+        if (
+            self._state.applier.store is not self._store
+            or not self._state.applier.following.has_complete_data
+        ):
             raise StorageClosedError("the state", "is being replaced")
         previous_version, self._written_version = self._written_version, self._version()
         if previous_version == self._written_version and not self._changed_leases and not is_forced:
@@ -130,7 +135,7 @@ class Feed:
         quota_bytes = state.quota_bytes or sys.maxsize
         # Meanwhile, the data may take a third of the remaining quota, but must stay below the size at which
         # a NOSPACE alarm is cleared.
-        max_bytes = min((2 * state.db_size_bytes + quota_bytes) / 3, quota_bytes * QUOTA_FREE_PART)
+        max_bytes = min((2 * state.db_size_bytes + quota_bytes) / 3, quota_bytes * DISARM_QUOTA_FRACTION)
 
         def check() -> None:
             nonlocal unblocked_s

@@ -17,7 +17,7 @@ from kvnode.storage.directory.member_folder import (
 from kvnode.storage.durable import make_directory, sync_directory, write_file
 
 __all__ = [
-    "IMPORT_NOTE",
+    "IMPORT_MARKER",
     "is_old_placeholder",
     "is_own_folder",
     "keeps_database",
@@ -30,7 +30,7 @@ __all__ = [
 
 #: The marker file of ``importing``.  While it exists, every version of kvnode treats an unknown write-ahead
 #: log as a sign that etcd has written here.
-IMPORT_NOTE: Final = "member/imported-by-kvnode"
+IMPORT_MARKER: Final = "member/imported-by-kvnode"
 #: An empty file beside a missing database, so that ``--etcd-db-file=auto`` still writes one after a restart.
 _PENDING_MARKER: Final = "db.pending"
 #: The content of the placeholder for etcd's write-ahead log.  Version 0.5.0 also created links with this name
@@ -41,7 +41,7 @@ _PLACEHOLDER_TEXT: Final = "no-backup-use-snapshot-save"
 def is_own_folder(paths: DataPaths) -> bool:
     """Whether a member has made the folder.  Otherwise it is missing, or has etcd's files."""
     root = paths.root
-    if os.path.exists(root / IMPORT_NOTE):
+    if os.path.exists(root / IMPORT_MARKER):
         return False
     had_placeholder = os.path.exists(root / RUN_COUNT) and not has_etcd_log(root)
     return paths.is_nested or has_log_placeholder(root) or had_placeholder
@@ -51,7 +51,7 @@ def make_member_folder(paths: DataPaths) -> None:
     """Create the folders and the log's placeholder, unless etcd's files are there."""
     wal = paths.root / FIRST_WAL
     database = paths.root / DATABASE
-    if (paths.root / IMPORT_NOTE).exists() or (has_content(database) and not is_own_folder(paths)):
+    if (paths.root / IMPORT_MARKER).exists() or (has_content(database) and not is_own_folder(paths)):
         return
     if not database.parent.exists():
         make_directory(database.parent)
@@ -65,7 +65,7 @@ def set_imported_aside(data_dir: Path, wal_dir: Path | None) -> None:
 
     Version 0.4.0 can still use the directory after each step.
     """
-    if not (marker := data_dir / IMPORT_NOTE).exists():
+    if not (marker := data_dir / IMPORT_MARKER).exists():
         return
     if (database := data_dir / DATABASE).exists():
         mark_pending(database)

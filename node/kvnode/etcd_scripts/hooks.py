@@ -78,9 +78,11 @@ class EtcdScripts:
             )
             raise StorageFullError(error.path, error.detail + advice) from error
         except (StorageCorruptError, DataDirectoryLostError) as error:
-            if self._config.is_operated:
+            if self._config.is_run_by_operator:
                 raise
-            if has_content(self._database) and not os.path.exists(self._config.data_dir / folder.IMPORT_NOTE):
+            if has_content(self._database) and not os.path.exists(
+                self._config.data_dir / folder.IMPORT_MARKER
+            ):
                 remedy = (
                     f"unless its cluster still runs, use `kvctl snapshot restore {self._database}` with a new"
                     " --data-dir. That file may lack the latest writes, so keep this directory"
@@ -102,7 +104,7 @@ class EtcdScripts:
         config = self._config
         is_requested = config.etcd_db_file is DbFileMode.ALWAYS or config.runs_as_etcd
         keeps_database = not self._is_disabled and (is_requested or folder.keeps_database(self._database))
-        if config.is_operated and not keeps_database:
+        if config.is_run_by_operator and not keeps_database:
             return
         self._member = member
         try:

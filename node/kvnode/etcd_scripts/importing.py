@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Final
 
 from kvnode.backup.restore import restore
-from kvnode.etcd_files.first_log import FirstLog, read_first_log
+from kvnode.etcd_files.first_log import RestoreWal, read_restore_wal
 from kvnode.etcd_files.importing import EtcdSnapshot
-from kvnode.etcd_scripts.folder import IMPORT_NOTE
+from kvnode.etcd_scripts.folder import IMPORT_MARKER
 from kvnode.storage.directory.data_dir import DataDirectory
 from kvnode.storage.directory.identity import read_identity
 from kvnode.storage.directory.layout import IDENTITY, RUN_COUNT, is_own_link
@@ -73,8 +73,8 @@ def import_restored(data_dir: Path, wal_dir: Path | None) -> None:
         StorageError: etcd's database is damaged, or the directory can't be written.
     """
     logs = wal_dir if wal_dir and any(wal_dir.glob("*.wal")) else data_dir / "member/wal"
-    first_log = read_first_log(logs)
-    marker = data_dir / IMPORT_NOTE
+    first_log = read_restore_wal(logs)
+    marker = data_dir / IMPORT_MARKER
     staging_dir = data_dir / _STAGING_DIR
     database = data_dir / DATABASE
     has_etcd_run = first_log is None and any(logs.glob("*.wal"))
@@ -130,7 +130,7 @@ def _time_line(path: Path) -> bytes:
     return b"modified: %d\n" % int(path.stat().st_mtime)
 
 
-def _build(staging_dir: Path, database: Path, first_log: FirstLog) -> None:
+def _build(staging_dir: Path, database: Path, first_log: RestoreWal) -> None:
     with database.open("rb") as file:
         try:
             lock_file(file.fileno(), shared=True)

@@ -29,7 +29,7 @@ from kvnode.etcd_files.schema import BUCKETS, OWN_BUCKET
 from kvnode.etcd_scripts.folder import put_database
 from kvnode.etcd_scripts.ownership import SIGNATURE, Position, read_position
 from kvnode.etcd_scripts.run_count import Run
-from kvnode.mvcc.compaction import COMPACT_KEY, COMPACTED_KEY, read_mark
+from kvnode.mvcc.compaction import COMPACT_KEY, COMPACTED_KEY, read_compact_revision
 from kvnode.storage.directory.identity import Identity
 from kvnode.storage.directory.member_folder import has_content
 from kvnode.storage.durable import TEMPORARY_SUFFIX
@@ -133,11 +133,11 @@ class Mirror:
         self._written_bytes = self._synced_bytes = self._meta.size_bytes
         return True
 
-    def is_past_of(self, view: ReadView) -> bool:
+    def is_earlier_state_of(self, view: ReadView) -> bool:
         """Whether this file is an earlier state of ``view``, and no revision since then was compacted."""
         position = self.position
         seal = seal_at(view, position.revision)
-        if seal is None or read_mark(view, COMPACT_KEY) > position.revision:
+        if seal is None or read_compact_revision(view, COMPACT_KEY) > position.revision:
             return False
         return (seal.hashed_since, seal.rolling_hash) == (position.hashed_since, position.rolling_hash)
 
@@ -215,7 +215,7 @@ class Mirror:
             roots[b"auth"] = yield from writer.tree(auth_pairs(view.get))
             for name, prefix in (b"authUsers", USER_PREFIX), (b"authRoles", ROLE_PREFIX):
                 roots[name] = yield from writer.tree(named_pairs(view.iterate(prefix, prefix_end(prefix))))
-        revisions = Revisions(seal.revision, read_mark(view, COMPACT_KEY), position.last_revision)
+        revisions = Revisions(seal.revision, read_compact_revision(view, COMPACT_KEY), position.last_revision)
         if seal.revision > position.revision:
             records = view.iterate(revision_key(position.revision + 1, 0), revision_key(seal.revision + 1, 0))
             pairs = self._counted(revisions.pairs(records)) if is_new else revisions.pairs(records)
@@ -223,7 +223,7 @@ class Mirror:
             roots[b"key"] = yield from writer.tree(chain(last_leaf, pairs), edge)
         if is_new:
             position = position._replace(
-                compacted_revision=read_mark(view, COMPACTED_KEY),
+                compacted_revision=read_compact_revision(view, COMPACTED_KEY),
                 overhead_bytes=writer.page_count * PAGE_BYTES - self._revision_bytes,
             )
         self.position = position._replace(

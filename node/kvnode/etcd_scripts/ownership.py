@@ -13,11 +13,11 @@ from typing import Final, NamedTuple
 
 from kvnode.etcd_files.bbolt_reader import BboltReader
 from kvnode.etcd_files.bbolt_writer import PAGE_BYTES
-from kvnode.etcd_files.opening import PACKED
+from kvnode.etcd_files.opening import COMPRESSION_MAGICS
 from kvnode.etcd_files.pages import START_BYTES, newest_meta
 from kvnode.etcd_files.schema import OWN_BUCKET
 from kvnode.etcd_scripts.folder import is_own_folder
-from kvnode.etcd_scripts.run_count import Run, refuse_other_folder, refuse_other_run
+from kvnode.etcd_scripts.run_count import Run, refuse_stale_copy, refuse_stale_folder
 from kvnode.mvcc.compaction import NEVER_COMPACTED
 from kvnode.storage.directory.identity import Identity
 from kvnode.storage.directory.layout import DataPaths
@@ -91,7 +91,7 @@ def check_folder(paths: DataPaths, identity: Identity) -> None:
             "has a log of etcd beside this member's data. Restore a snapshot into an empty directory."
             " To go on with the member's data, empty the files *.wal in it",
         )
-    refuse_other_folder(paths)
+    refuse_stale_folder(paths)
     if is_own:
         check_database(paths, identity)
 
@@ -124,11 +124,13 @@ def check_database(paths: DataPaths, identity: Identity) -> bool:
             " snapshot restore`. To go on with the member's data, move it away, and put a file that holds one"
             " word in its place",
         )
-    refuse_other_run(paths, DATABASE, position.run)
+    refuse_stale_copy(paths, DATABASE, position.run)
     return True
 
 
 def _is_backup(start: bytes) -> bool:
     """Whether a file begins like a snapshot, an archive, or a database that no member has written."""
     is_database = len(start) > 2 * PAGE_BYTES and newest_meta(start) is not None
-    return start.startswith((MAGIC, *PACKED)) or (is_database and SIGNATURE not in start[: 2 * PAGE_BYTES])
+    return start.startswith((MAGIC, *COMPRESSION_MAGICS)) or (
+        is_database and SIGNATURE not in start[: 2 * PAGE_BYTES]
+    )

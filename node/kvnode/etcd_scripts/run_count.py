@@ -14,13 +14,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kvnode.etcd_scripts.folder import IMPORT_NOTE
+from kvnode.etcd_scripts.folder import IMPORT_MARKER
 from kvnode.storage.directory.layout import RUN_COUNT, DataPaths
 from kvnode.storage.directory.member_folder import DATABASE
 from kvnode.storage.durable import write_file
 from kvnode.storage.errors import DataDirectoryForeignError
 
-__all__ = ["Run", "next_run", "record_run", "refuse_other_folder", "refuse_other_run"]
+__all__ = ["Run", "next_run", "record_run", "refuse_stale_copy", "refuse_stale_folder"]
 
 _FOLDER_COUNT_FILE: Final = f"member/wal/{RUN_COUNT}"
 
@@ -41,7 +41,7 @@ def next_run(paths: DataPaths) -> Run:
 def record_run(paths: DataPaths, run: Run) -> None:
     """Write the counter files.  If ``member/snap/db`` exists, ``run`` must already be synced to it."""
     with suppress(OSError, DataDirectoryForeignError):  # The disk is full, or the folder was replaced.
-        refuse_other_folder(paths)
+        refuse_stale_folder(paths)
         if paths.is_nested:  # the real data are inside ``member``
             (paths.root / _FOLDER_COUNT_FILE).unlink(missing_ok=True)
         else:
@@ -49,14 +49,14 @@ def record_run(paths: DataPaths, run: Run) -> None:
         write_file(paths.entry(RUN_COUNT), b"%d %d\n" % run)
 
 
-def refuse_other_folder(paths: DataPaths) -> None:
+def refuse_stale_folder(paths: DataPaths) -> None:
     found_run = _read(paths.root / _FOLDER_COUNT_FILE)
     # A folder without a count is new, unless 0.4.0 has imported it.
-    if found_run or os.path.exists(paths.root / IMPORT_NOTE):
-        refuse_other_run(paths, "member", found_run or Run())
+    if found_run or os.path.exists(paths.root / IMPORT_MARKER):
+        refuse_stale_copy(paths, "member", found_run or Run())
 
 
-def refuse_other_run(paths: DataPaths, name: str, found_run: Run) -> None:
+def refuse_stale_copy(paths: DataPaths, name: str, found_run: Run) -> None:
     """Raise if the file or folder ``name`` is an old copy, or comes from another data directory."""
     current_run = _read(count_file := paths.entry(RUN_COUNT))
     if current_run and (

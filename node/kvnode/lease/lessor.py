@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
-from kvnode.base.dictionaries import shrunk
+from kvnode.base.dictionaries import shrink_if_sparse
 from kvnode.base.steps import ITEMS_PER_STEP, Steps, finish, sort_in_steps
 from kvnode.lease.deadlines import Deadlines
 from kvnode.lease.errors import (
@@ -209,7 +209,7 @@ class Lessor:
         if max(len(self._expiries), len(self._checkpoints)) > len(self._leases) * 9 // 8 + ITEMS_PER_STEP:
             self._expiries.keep_only(_has_clock)
             self._checkpoints.keep_only(_has_clock)
-        self._leases = shrunk(self._leases)
+        self._leases = shrink_if_sparse(self._leases)
         return keys
 
     def attach(self, key: bytes, lease_id: int) -> None:

@@ -6,13 +6,13 @@ list of recent writes, and reads from the engine only where the journal has gaps
 
 It also deletes the *trailers* of old revisions: seals, which end a write batch, and stamps with the time.
 
-A *packed* revision is main revision, sub-revision and a deletion bit in one integer.  An *outline* is a
+A *packed* revision is main revision, sub-revision and a deletion bit in one integer.  A *stub* is a
 record without its value, if that is large and stored outside LevelDB.
 """
 
 from typing import Final
 
-from kvnode.mvcc.journal import NEW_KEY, SEAL, STAMP, Journal, Page, outline_bytes_of, record_bytes_of
+from kvnode.mvcc.journal import NEW_KEY, SEAL, STAMP, Journal, Page, record_bytes_of, stub_bytes_of
 from kvnode.mvcc.key_index import KeyIndex
 from kvnode.mvcc.operations import Operations
 from kvnode.mvcc.records import key_of_record
@@ -35,9 +35,9 @@ __all__ = [
     "NEVER_COMPACTED",
     "Compactor",
     "Hold",
-    "encode_mark",
+    "encode_compact_revision",
+    "read_compact_revision",
     "read_dropped_bytes",
-    "read_mark",
 ]
 
 #: Both values are signed 64-bit big-endian: the compact revision, and the compact revision up to which all
@@ -91,9 +91,9 @@ class Compactor:
         self._journal = journal
         self._operations = operations
         #: The compact revision whose deletions are done.
-        self.compacted_revision = read_mark(engine, COMPACTED_KEY)
+        self.compacted_revision = read_compact_revision(engine, COMPACTED_KEY)
         #: The compact revision of the running or last compaction.  Records of older revisions may be gone.
-        self.intact_revision = read_mark(engine, COMPACT_KEY)
+        self.intact_revision = read_compact_revision(engine, COMPACT_KEY)
         self.held: set[Hold] = set()
         #: The next target, which waits for older holds to be released.  New holds can't be older, so the
         #: compaction never starves.
@@ -134,7 +134,7 @@ class Compactor:
             self._drop_earlier(work.batch, sorted(work.earlier_versions))
         is_done = cursor >= stop
         if is_done:
-            work.batch.put(COMPACTED_KEY, encode_mark(target))
+            work.batch.put(COMPACTED_KEY, encode_compact_revision(target))
             # The next compaction starts at the target, not after it, to remove the tombstones kept there.
             cursor = max(target, 0) << MAIN_SHIFT
         work.batch.put(DROPPED_KEY, self.dropped_bytes.to_bytes(8, "big"))
@@ -147,7 +147,7 @@ class Compactor:
 
     def _walk_engine(self, work: _StepWork, start: int, stop: int) -> int:
         """Check the stored records between two packed revisions.  Return where to continue."""
-        for db_key, outline, size in self._engine.outlines(key_of(start), key_of(stop)):
+        for db_key, stub, size in self._engine.stubs(key_of(start), key_of(stop)):
             if is_stamp_key(db_key):
                 self._check_trailer(work, STAMP, split_stamp_key(db_key))
             elif is_seal_key(db_key):
@@ -155,7 +155,7 @@ class Compactor:
             elif work.records_left <= 0:
                 return parse_key(db_key)
             else:
-                self._check_record(work, key_of_record(outline), parse_key(db_key), len(outline), size, 0)
+                self._check_record(work, key_of_record(stub), parse_key(db_key), len(stub), size, 0)
         return stop
 
     def _walk_page(self, work: _StepWork, page: Page, stop: int) -> int:
@@ -168,7 +168,7 @@ class Compactor:
             sizes, replaced_sizes, trailers = page.entry()
             page.cursor += 1
             self._check_record(
-                work, key, packed, outline_bytes_of(sizes), record_bytes_of(sizes), replaced_sizes
+                work, key, packed, stub_bytes_of(sizes), record_bytes_of(sizes), replaced_sizes
             )
             if trailers & STAMP:
                 self._check_trailer(work, STAMP, packed >> MAIN_SHIFT)
@@ -184,17 +184,17 @@ class Compactor:
             work.batch.delete_record(db_key, revision, _TRAILER_BYTES, _TRAILER_BYTES)
 
     def _check_record(
-        self, work: _StepWork, key: bytes, packed: int, outline_bytes: int, size: int, replaced_sizes: int
+        self, work: _StepWork, key: bytes, packed: int, stub_bytes: int, size: int, replaced_sizes: int
     ) -> None:
         """Delete a change's record if it is unreadable.  ``replaced_sizes`` is 0 if it is unknown."""
-        work.records_left -= 1 + outline_bytes // STEP_RECORD_BYTES
+        work.records_left -= 1 + stub_bytes // STEP_RECORD_BYTES
         # A key's history is pruned at its first record.  Its other unreadable records skip ``_prune``.
         is_retained = replaced_sizes == NEW_KEY or self._index.retains(key, packed)
         if is_retained and self._prune(work, key, packed, replaced_sizes) < packed:
             return
         # A deletion at the target stays on disk, for watches that start there (etcd issue 19179).
         if not (packed & 1 and packed >> MAIN_SHIFT == self.intact_revision):
-            self._drop(work.batch, packed, outline_bytes, size)
+            self._drop(work.batch, packed, stub_bytes, size)
 
     def _choose_target(self, compact_revision: int) -> bool:
         """Raise ``intact_revision`` as far as holds allow.  Return whether there is work up to it."""
@@ -222,9 +222,7 @@ class Compactor:
                 break
             is_replaced = at + 1 == count or unreadable[at + 1] == change
             if is_replaced and replaced_sizes and packed >> MAIN_SHIFT > work.moved_revision:
-                self._drop(
-                    work.batch, packed, outline_bytes_of(replaced_sizes), record_bytes_of(replaced_sizes)
-                )
+                self._drop(work.batch, packed, stub_bytes_of(replaced_sizes), record_bytes_of(replaced_sizes))
             else:
                 work.earlier_versions.append(packed)
         return unreadable[-1] if count else 0
@@ -232,24 +230,24 @@ class Compactor:
     def _drop_earlier(self, batch: WriteBatch, earlier_versions: list[int]) -> None:
         engine = self._engine
         keys = [key_of(packed) for packed in earlier_versions]
-        found = [engine.outline(key) for key in keys] if self._is_resumed else engine.outlines_at(keys)
-        for packed, (outline, size) in zip(earlier_versions, found, strict=True):
-            self._drop(batch, packed, len(outline), size)
+        found = [engine.stub(key) for key in keys] if self._is_resumed else engine.stubs_at(keys)
+        for packed, (stub, size) in zip(earlier_versions, found, strict=True):
+            self._drop(batch, packed, len(stub), size)
 
-    def _drop(self, batch: WriteBatch, packed: int, outline_bytes: int, size: int) -> None:
+    def _drop(self, batch: WriteBatch, packed: int, stub_bytes: int, size: int) -> None:
         db_key = key_of(packed)
-        batch.delete_record(db_key, packed >> MAIN_SHIFT, outline_bytes, size)
+        batch.delete_record(db_key, packed >> MAIN_SHIFT, stub_bytes, size)
         self._operations.compacted += 1
         if size:
             self.dropped_bytes += size + len(db_key)
 
 
-def encode_mark(revision: int) -> bytes:
+def encode_compact_revision(revision: int) -> bytes:
     """Return the value for ``COMPACT_KEY`` or ``COMPACTED_KEY``."""
     return revision.to_bytes(8, "big", signed=True)
 
 
-def read_mark(engine: ReadView, key: bytes) -> int:
+def read_compact_revision(engine: ReadView, key: bytes) -> int:
     """Return the revision under ``COMPACT_KEY`` or ``COMPACTED_KEY``."""
     value = engine.get(key)
     return NEVER_COMPACTED if value is None else int.from_bytes(value, "big", signed=True)

@@ -42,7 +42,7 @@ class Change:
         self.record = record
         #: Packed revision of the replaced version; 0 if the key was created.
         self.previous = previous
-        #: That version's record from the cache (see ``busy_keys``); empty if it wasn't cached.
+        #: That version's record from the cache (see ``record_cache``); empty if it wasn't cached.
         self.replaced = replaced
 
     @property

@@ -18,7 +18,7 @@ from typing import Final
 
 from kvnode.mvcc.revision import MAIN_SHIFT, WIDE_REVISION
 
-__all__ = ["NEW_KEY", "SEAL", "STAMP", "Journal", "Page", "outline_bytes_of", "pack_sizes", "record_bytes_of"]
+__all__ = ["NEW_KEY", "SEAL", "STAMP", "Journal", "Page", "pack_sizes", "record_bytes_of", "stub_bytes_of"]
 
 #: The trailers, as bits below ``_TRAILER_LIMIT``.  A seal ends a write batch; a stamp has the leader's time.
 SEAL: Final = 1
@@ -33,28 +33,28 @@ PAGE_ENTRIES = 256
 _ENTRY_BYTES: Final = 33
 _KEY_BYTES: Final = 48
 _PAGE_BYTES: Final = 300
-#: ``pack_sizes`` fits records and outlines below these sizes into 32 bits.
+#: ``pack_sizes`` fits records and stubs below these sizes into 32 bits.
 _RECORD_LIMIT: Final = 1 << 22
-_OUTLINE_LIMIT: Final = 1 << 10
+_STUB_LIMIT: Final = 1 << 10
 
 
-def pack_sizes(record_bytes: int, outline_bytes: int) -> int:
+def pack_sizes(record_bytes: int, stub_bytes: int) -> int:
     """Pack two sizes into one number.  Return 0, for unknown, if they don't fit.
 
-    The *outline* is the record without a large value that is kept outside LevelDB, or else the whole record.
+    The *stub* is the record without a large value that is kept outside LevelDB, or else the whole record.
     """
-    is_whole = outline_bytes == record_bytes
-    if record_bytes >= _RECORD_LIMIT or not (is_whole or outline_bytes < _OUTLINE_LIMIT):
+    is_whole = stub_bytes == record_bytes
+    if record_bytes >= _RECORD_LIMIT or not (is_whole or stub_bytes < _STUB_LIMIT):
         return 0
-    return record_bytes * _OUTLINE_LIMIT + (0 if is_whole else outline_bytes)
+    return record_bytes * _STUB_LIMIT + (0 if is_whole else stub_bytes)
 
 
 def record_bytes_of(sizes: int) -> int:
-    return sizes // _OUTLINE_LIMIT
+    return sizes // _STUB_LIMIT
 
 
-def outline_bytes_of(sizes: int) -> int:
-    return sizes % _OUTLINE_LIMIT or sizes // _OUTLINE_LIMIT
+def stub_bytes_of(sizes: int) -> int:
+    return sizes % _STUB_LIMIT or sizes // _STUB_LIMIT
 
 
 class Page:

@@ -25,8 +25,15 @@ from itertools import chain
 from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
-from kvnode.base.dictionaries import shrunk
-from kvnode.base.steps import RECORDS_PER_STEP, STEP_KEY_BYTES, finish, one_by_one, slices_of, sort_in_steps
+from kvnode.base.dictionaries import shrink_if_sparse
+from kvnode.base.steps import (
+    RECORDS_PER_STEP,
+    STEP_KEY_BYTES,
+    finish,
+    releasing_gil,
+    slices_of,
+    sort_in_steps,
+)
 from kvnode.mvcc.index_copy import KeysPiece
 from kvnode.mvcc.key_blocks import BLOCK_KEYS, KeyBlocks, KeyMeta, UnloadedBlocks, items_of
 from kvnode.mvcc.revision import (
@@ -423,7 +430,7 @@ class KeyIndex:
 
     def shrink(self) -> None:
         """Free the dictionary's slots of pruned histories."""
-        self._histories = shrunk(self._histories)
+        self._histories = shrink_if_sparse(self._histories)
 
     def unload(self) -> None:
         """Free all keys.  Reads then raise ``UnloadedError``."""
@@ -537,7 +544,7 @@ class KeyIndex:
         """``adopt`` changes into an empty index, and clear the list.  Sorting their keys first is faster."""
         first_changes: dict[bytes, KeyMeta] = {}
         sorted_count = max(0, len(changes) - _UNSORTED_CHANGES)
-        for key, meta in one_by_one(changes[:sorted_count]):
+        for key, meta in releasing_gil(changes[:sorted_count]):
             first_changes.setdefault(key, meta)
         for chunk in slices_of(finish(sort_in_steps(first_changes)), 100 * BLOCK_KEYS):
             plain = [key for key in chunk if _fits_live_block(first_changes[key])]
@@ -545,7 +552,7 @@ class KeyIndex:
         if sorted_count:
             self.restored((), max(self._flips_complete_since, changes[sorted_count - 1][1][0] >> MAIN_SHIFT))
         loader = BatchLoader(self)
-        for key, meta in one_by_one(changes):
+        for key, meta in releasing_gil(changes):
             if first_changes.pop(key, None) is None or not _fits_live_block(meta):
                 loader.add(key, meta)
         loader.flush()

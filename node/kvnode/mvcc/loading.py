@@ -8,7 +8,7 @@ import struct
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from kvnode.mvcc.compaction import COMPACTED_KEY, read_dropped_bytes, read_mark
+from kvnode.mvcc.compaction import COMPACTED_KEY, read_compact_revision, read_dropped_bytes
 from kvnode.mvcc.index_copy import FirstPiece, decode_first, decode_keys
 from kvnode.mvcc.key_blocks import KeyMeta
 from kvnode.mvcc.key_index import BatchLoader, KeyIndex
@@ -63,7 +63,7 @@ class Loaded:
         collected_changes: list[tuple[bytes, KeyMeta]] | None = [] if saved is None else None
         leases = self.leases
         loader = BatchLoader(index)
-        for db_key, record, size in engine.outlines(start, REVISIONS_END):
+        for db_key, record, size in engine.stubs(start, REVISIONS_END):
             if is_seal_key(db_key):
                 continue
             packed = parse_key(db_key)
@@ -120,7 +120,7 @@ class Loaded:
             # of its revision still exists.
             if compact_revision > saved.revision and engine.get(seal_key(saved.revision)) is None:
                 return None
-            compacted_revision = read_mark(engine, COMPACTED_KEY)
+            compacted_revision = read_compact_revision(engine, COMPACTED_KEY)
             for data in pieces:
                 self._check_memory(0)
                 piece = decode_keys(data, saved.revision)

@@ -84,11 +84,11 @@ def value_offset(record: bytes, value: bytes, lease: int) -> int:
     return len(record) - len(value) - (1 + len(varint(lease)) if lease else 0)
 
 
-def value_size(outline: bytes, whole_bytes: int) -> int:
-    """Return the size of a record's value.  ``outline`` is the record, perhaps without its large value."""
-    missing_bytes = whole_bytes - len(outline)
+def value_size(stub: bytes, whole_bytes: int) -> int:
+    """Return the size of a record's value.  ``stub`` is the record, perhaps without its large value."""
+    missing_bytes = whole_bytes - len(stub)
     if not missing_bytes:
-        start, stop = find_field(outline, 0, whole_bytes, 0x2A)
+        start, stop = find_field(stub, 0, whole_bytes, 0x2A)
         return stop - start
     size = missing_bytes - 2  # the tag and the length are missing too
     while 1 + len(varint(size)) + size > missing_bytes:

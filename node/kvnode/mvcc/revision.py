@@ -25,13 +25,13 @@ __all__ = [
     "REVISIONS_END",
     "WIDE_REVISION",
     "Versions",
+    "dict_key_of",
     "extended",
     "is_tombstone",
     "key_of",
     "keys_of",
     "pack",
     "parse_key",
-    "scattered",
     "tombstone_keys",
     "version_bytes",
     "versions_bytes",
@@ -80,7 +80,7 @@ def is_tombstone(packed: int) -> bool:
     return bool(packed & 1)
 
 
-def scattered(packed: int) -> int:
+def dict_key_of(packed: int) -> int:
     """Return a dictionary key for a change.  Packed revisions would collide: most have the same low bits."""
     return packed ^ packed >> MAIN_SHIFT
 

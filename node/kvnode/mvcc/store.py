@@ -20,16 +20,16 @@ from functools import partial
 from itertools import chain
 from typing import Final, NoReturn
 
-from kvnode.base.dictionaries import shrunk
+from kvnode.base.dictionaries import shrink_if_sparse
 from kvnode.base.steps import Step
-from kvnode.mvcc.busy_keys import BusyKeys
-from kvnode.mvcc.compaction import COMPACT_KEY, Compactor, encode_mark, read_mark
+from kvnode.mvcc.compaction import COMPACT_KEY, Compactor, encode_compact_revision, read_compact_revision
 from kvnode.mvcc.errors import CompactedError, FutureRevisionError
 from kvnode.mvcc.events import Change, RevisionChanges, StoredChanges
 from kvnode.mvcc.index_copy import FirstPiece, encode_first, encode_keys
 from kvnode.mvcc.journal import SEAL, STAMP
 from kvnode.mvcc.loading import RECORD_COST_BYTES, Loaded
 from kvnode.mvcc.operations import Operations
+from kvnode.mvcc.record_cache import RecordCache
 from kvnode.mvcc.records import (
     encode_record,
     encode_tombstone,
@@ -91,7 +91,7 @@ class Store:
         #: The hash over all changes.
         self.rolling = RollingHash(seal.hashed_since, seal.rolling_hash)
         #: Reads below this revision fail.
-        self.compact_revision = read_mark(engine, COMPACT_KEY)
+        self.compact_revision = read_compact_revision(engine, COMPACT_KEY)
         if self.compact_revision > self.current_revision:
             detail = f"compacted to {self.compact_revision}, but at revision {self.current_revision}"
             raise StorageCorruptError("state database", detail)
@@ -99,7 +99,7 @@ class Store:
         self.index = loaded.index
         #: Lease of each live key that has one.
         self.leases = loaded.leases
-        self.cache = BusyKeys()
+        self.cache = RecordCache()
         self.compactor = Compactor(engine, self.index, self.cache.journal, self.operations)
         #: Index memory that the running compaction has freed.  A restart would need this memory again to load
         #: the saved index.
@@ -238,26 +238,26 @@ class Store:
                 break
         return records
 
-    def outline(self, packed: int) -> bytes:
+    def stub(self, packed: int) -> bytes:
         """Return the record of a change like ``scanned_record``, but perhaps without a large value."""
-        return self._outline(packed)[0]
+        return self._stub(packed)[0]
 
     def record_size(self, packed: int) -> int:
         """Return the size of a version's record, without reading a large value."""
-        return self._outline(packed)[1]
+        return self._stub(packed)[1]
 
     def value_size(self, packed: int) -> int:
         """Return the size of a version's value, without reading a large one."""
-        outline, whole_bytes = self._outline(packed)
-        return value_size(outline, whole_bytes)
+        stub, whole_bytes = self._stub(packed)
+        return value_size(stub, whole_bytes)
 
-    def _outline(self, packed: int) -> tuple[bytes, int]:
+    def _stub(self, packed: int) -> tuple[bytes, int]:
         cached = self.cache.get(packed)
         if cached:
             return (cached, len(cached)) if _is_full_record(cached) else without_value(cached)
-        outline, whole_bytes = self.engine.outline(key_of(packed))
+        stub, whole_bytes = self.engine.stub(key_of(packed))
         if whole_bytes:
-            return outline, whole_bytes
+            return stub, whole_bytes
         record = self.scanned_record(packed)  # raises, because the record is missing
         return record, len(record)
 
@@ -479,7 +479,7 @@ class Store:
         if revision > self.writer_revision:
             raise FutureRevisionError
         self.writer_compact_revision = revision
-        self._put_record(COMPACT_KEY, encode_mark(revision))
+        self._put_record(COMPACT_KEY, encode_compact_revision(revision))
 
     def record_stamp(self) -> None:
         """Tell the compaction that a timestamp record may follow ``writer_revision`` in the open batch."""
@@ -517,7 +517,7 @@ class Store:
         self._put_record = self._put_value = _no_batch
         if self._early_write_at_bytes:
             self._early_write_at_bytes = 0
-            self.leases = shrunk(self.leases)
+            self.leases = shrink_if_sparse(self.leases)
         self.cache.trim()
 
     def resize_cache(self, limit_bytes: int) -> None:

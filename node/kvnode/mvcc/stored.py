@@ -100,7 +100,7 @@ class Records:
 
         A large value is read only if a compaction has deleted the record since the snapshot.
         """
-        pair = parse_record(self.engine.outline(key_of(packed))[0] or self.read(packed))
+        pair = parse_record(self.engine.stub(key_of(packed))[0] or self.read(packed))
         pair.ClearField("value")
         return pair.SerializeToString()
 

@@ -56,7 +56,7 @@ CHANGE_BYTES: Final = 1024
 CATCH_UP_WATCHERS: Final = 5000
 #: A step of ``notify_batch`` or ``catch_up`` handles about this many changes, or this many watchers.
 #: Not ``Final``, so that tests can have short steps.
-STEP_COUNT = 2000
+WORK_PER_STEP = 2000
 #: Once a write batch has caused this many watch messages, revisions with at least ``MANY_WATCHERS`` watchers
 #: are left to ``catch_up``.  Other members admit writes without knowing about these watchers, so this member
 #: would otherwise fall ever further behind.  This member's admission control allows about this many messages.
@@ -65,7 +65,7 @@ BATCH_MESSAGES = 100_000
 MANY_WATCHERS: Final = 16
 #: Revisions are merged into one message only up to this size, including previous pairs.  That is far below
 #: the 4 MiB that gRPC clients accept by default.  Not ``Final``, so that tests can lower it.
-TOGETHER_BYTES = 512 * 1024
+MAX_MERGED_BYTES = 512 * 1024
 _MAX_MERGED_CHANGES: Final = 200
 #: Sending this many bytes to a watcher takes as long as serving one more watcher.
 _BYTES_PER_WATCHER: Final = 16 * 1024
@@ -133,7 +133,7 @@ class WatchHub:
         return bool(self._unsynced or self._blocked)
 
     @property
-    def next_behind(self) -> Watcher | None:
+    def next_unsynced(self) -> Watcher | None:
         """The watcher for which ``catch_up`` works next."""
         return next(iter(self._unsynced or self._blocked), None)
 
@@ -145,7 +145,7 @@ class WatchHub:
                 count += len(group.members)
         return count
 
-    def audience_of(self, key: bytes) -> object:
+    def watcher_groups_of(self, key: bytes) -> object:
         """Return a value that is equal for keys with the same synced watchers."""
         return self._synced.matches(key)
 
@@ -207,13 +207,13 @@ class WatchHub:
                 yield from timer.pause()
             revision_bytes = self._event_bytes(revision, changes)
             if merged and (
-                size_bytes + revision_bytes > TOGETHER_BYTES or len(merged) >= _MAX_MERGED_CHANGES
+                size_bytes + revision_bytes > MAX_MERGED_BYTES or len(merged) >= _MAX_MERGED_CHANGES
             ):
                 yield from self._deliver(merged[-1].main, merged)
                 for change in merged:
                     change.replaced = b""  # ``_event_bytes`` may have read it
                 merged, size_bytes = [], 0
-            if revision_bytes > TOGETHER_BYTES:
+            if revision_bytes > MAX_MERGED_BYTES:
                 yield from self._deliver(revision, changes)
                 if not isinstance(changes, StoredChanges):
                     for change in changes:
@@ -225,11 +225,11 @@ class WatchHub:
             yield from self._deliver(merged[-1].main, merged)
 
     def _event_bytes(self, revision: int, changes: list[Change] | StoredChanges) -> int:
-        """Return the size of a revision's events, or more than ``TOGETHER_BYTES`` to prevent merging.
+        """Return the size of a revision's events, or more than ``MAX_MERGED_BYTES`` to prevent merging.
 
         Also loads the previous pairs that watchers want into ``Change.replaced``, if no disk read is needed.
         """
-        unmergeable_bytes = TOGETHER_BYTES + 1
+        unmergeable_bytes = MAX_MERGED_BYTES + 1
         # At a compacted revision, only ``EventFactory`` can tell which previous pairs are left.  Beyond
         # ``BATCH_MESSAGES``, merging could postpone a key's few watchers just because another key has many.
         if (
@@ -241,7 +241,7 @@ class WatchHub:
             return unmergeable_bytes
         size_bytes = 0
         for change in changes:
-            if size_bytes > TOGETHER_BYTES or change.previous >> MAIN_SHIFT == revision:
+            if size_bytes > MAX_MERGED_BYTES or change.previous >> MAIN_SHIFT == revision:
                 return unmergeable_bytes
             if change.previous and not change.replaced and self._synced.wants_previous(change.key):
                 change.replaced = self._store.scanned_record(change.previous, may_wait=False)
@@ -257,7 +257,7 @@ class WatchHub:
     def _deliver(self, revision: int, changes: list[Change] | StoredChanges) -> Iterable[Step]:
         """Deliver the changes of whole revisions, of which ``revision`` is the last."""
         self.revision = revision
-        if isinstance(changes, StoredChanges) or len(changes) > STEP_COUNT:
+        if isinstance(changes, StoredChanges) or len(changes) > WORK_PER_STEP:
             return self._notify_large(revision, changes)
         self.on_changes(changes)
         if not len(self._synced) or (len(changes) == 1 and not self._synced.matches(changes[0].key)):
@@ -277,10 +277,10 @@ class WatchHub:
         work = 0
         # For a large revision, feed ``on_changes`` from this loop.  A separate pass might have to read the
         # changes from disk again.
-        is_large = is_stored or len(changes) > STEP_COUNT
+        is_large = is_stored or len(changes) > WORK_PER_STEP
         uncounted: list[Change] = []
         for change in changes:
-            if work >= STEP_COUNT or len(uncounted) >= RECORDS_PER_STEP:
+            if work >= WORK_PER_STEP or len(uncounted) >= RECORDS_PER_STEP:
                 if uncounted:
                     self.on_changes(uncounted)
                 work, uncounted = 0, []
@@ -294,7 +294,7 @@ class WatchHub:
                 matched.add(group, change, is_stored)
         if uncounted:
             self.on_changes(uncounted)
-        factory = EventFactory(self._store, self.encoded_limit_bytes, STEP_COUNT, _NOTIFY_PREFETCHES)
+        factory = EventFactory(self._store, self.encoded_limit_bytes, WORK_PER_STEP, _NOTIFY_PREFETCHES)
         is_postponed = self._should_postpone(matched)
         slow_watchers: list[Watcher] = []
         delivery_work = 0
@@ -310,7 +310,7 @@ class WatchHub:
             options = batch_start = weight = -1
             for watcher in members:
                 delivery_work += 1
-                if delivery_work >= STEP_COUNT:
+                if delivery_work >= WORK_PER_STEP:
                     delivery_work = 0
                     yield None
                 start = max(watcher.next_revision, first_revision)
@@ -332,7 +332,7 @@ class WatchHub:
                 watcher.next_revision = start
                 slow_watchers.append(watcher)
         for number, watcher in enumerate(slow_watchers, 1):
-            if number % STEP_COUNT == 0:
+            if number % WORK_PER_STEP == 0:
                 yield None
             if watcher.state != SYNCED:
                 continue
@@ -377,12 +377,12 @@ class WatchHub:
         compacted = self._store.compact_revision
         last = self.revision
         unreadable = [w for w in self._unsynced if not compacted <= w.next_revision <= last]
-        for watcher in unreadable[:STEP_COUNT]:
+        for watcher in unreadable[:WORK_PER_STEP]:
             if watcher.next_revision < compacted:
                 self._end_compacted(watcher)
             else:
                 self._set_synced(watcher)  # it waits for a future revision
-        if len(unreadable) > STEP_COUNT:
+        if len(unreadable) > WORK_PER_STEP:
             return True  # after a snapshot, there may be 100,000
         if self._slice_compact_revision != self._store.compact_revision:
             # What the slice has read so far may refer to versions that are no longer there.
@@ -466,12 +466,12 @@ class WatchHub:
         matched = MatchedChanges()
         with_previous = any(watcher.spec.prev_kv for watcher in watchers)
         end = yield from self._read_slice(start, max_revisions, index, matched, with_previous)
-        factory = EventFactory(self._store, self.encoded_limit_bytes, STEP_COUNT, sys.maxsize)
+        factory = EventFactory(self._store, self.encoded_limit_bytes, WORK_PER_STEP, sys.maxsize)
         batches = {group: matched.batches(group, factory) for group in matched.changes}
         groups = {watcher: group for group in batches for watcher in group.members}
         work = 0
         for watcher in watchers:
-            if work >= STEP_COUNT:
+            if work >= WORK_PER_STEP:
                 work = 0
                 yield None
             group = groups.get(watcher)
@@ -534,7 +534,7 @@ class WatchHub:
                 matched.add(group, change, size > 2 * CATCH_UP_BYTES)
             if with_previous and groups and change.previous and size <= CATCH_UP_BYTES:
                 size += self._store.record_size(change.previous)
-            if work >= STEP_COUNT or timer.is_over():
+            if work >= WORK_PER_STEP or timer.is_over():
                 work = 0
                 yield from timer.pause()
         return last + 1

@@ -14,7 +14,7 @@ from typing import Final
 from kvnode.base.steps import STEP_KEY_BYTES, Steps, StepTimer
 from kvnode.mvcc.event_list import EventList
 from kvnode.mvcc.events import EVENT_BYTES, Change, Event, EventBatch, joined, on_disk
-from kvnode.mvcc.revision import MAIN_SHIFT, scattered
+from kvnode.mvcc.revision import MAIN_SHIFT, dict_key_of
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.watchers import Group, Watcher
 from kvnode.storage.engine import PREFETCH_RECORDS, Prefetch
@@ -49,9 +49,9 @@ class EventFactory:
 
     def event_for(self, change: Change, with_previous: bool, may_wait: bool) -> Event | None:
         """Return the event of a change, or None if the previous pair must first be read from disk."""
-        event = self._cache.get(scattered(change.packed))
+        event = self._cache.get(dict_key_of(change.packed))
         if event is None:
-            event = self._cache[scattered(change.packed)] = Event(change, None)
+            event = self._cache[dict_key_of(change.packed)] = Event(change, None)
         if with_previous and event.previous is None and change.previous:
             event.previous_at = self.previous_of(change)
             if not event.previous_at:

@@ -12,8 +12,8 @@ from kvnode.storage.values.references import Record, SplitRecord
 __all__ = [
     "KVS",
     "SUCCEEDED",
-    "encode_ending",
     "encode_header",
+    "encode_more_and_count",
     "encode_repeated",
     "range_op_prefix",
     "repeated_size",
@@ -53,7 +53,7 @@ def repeated_size(sizes: list[int]) -> int:
     return sum(1 + len(varint(size)) + size for size in sizes)
 
 
-def encode_ending(has_more: bool, count: int) -> bytes:
+def encode_more_and_count(has_more: bool, count: int) -> bytes:
     """Return the fields ``more`` and ``count`` of a RangeResponse."""
     return (b"\x18\x01" if has_more else b"") + (b"\x20" + varint(count) if count else b"")
 

@@ -23,7 +23,7 @@ _SCAN_BYTES = 1024 * 1024
 #: A follower whose leader has gone campaigns after a random number of ticks in this range.  The wait gives
 #: other members time to notice too, because they refuse a vote while they still have a leader.  It is random,
 #: so that not all campaign at once.
-GONE_TICKS = (2, 4)
+LEADER_GONE_TICKS = (2, 4)
 
 
 def campaign(state: RaftState, *, is_transfer: bool = False) -> None:
@@ -91,8 +91,8 @@ def leader_gone(state: RaftState, member_id: MemberId) -> None:
 
 
 def campaign_soon(state: RaftState) -> None:
-    """Campaign after ``GONE_TICKS`` at the latest, unless a leader is heard from."""
-    remaining_ticks = state.config.random_ticks(*GONE_TICKS)
+    """Campaign after ``LEADER_GONE_TICKS`` at the latest, unless a leader is heard from."""
+    remaining_ticks = state.config.random_ticks(*LEADER_GONE_TICKS)
     state.election_elapsed_ticks = max(
         state.election_elapsed_ticks, state.election_deadline_ticks - remaining_ticks
     )

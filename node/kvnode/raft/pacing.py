@@ -45,10 +45,10 @@ __all__ = ["MAX_DELAYED_ENTRIES", "Pacer", "spare_members"]
 #: Delayed entries are sent to a member once this many are waiting.
 MAX_DELAYED_ENTRIES: Final = 8
 
-#: If new entries came within NOTICE_WAIT_S after each of the last FOLLOWED_COUNT commits, the leader expects
-#: more, and delays notices for up to NOTICE_WAIT_S.
+#: If new entries came within NOTICE_WAIT_S after each of the last BACK_TO_BACK_COMMITS commits, the leader
+#: expects more, and delays notices for up to NOTICE_WAIT_S.
 NOTICE_WAIT_S: Final = 0.002
-FOLLOWED_COUNT: Final = 8
+BACK_TO_BACK_COMMITS: Final = 8
 #: While notices are delayed and all older entries are committed, up to this many new entries may be sent to
 #: just a quorum.
 MAX_QUORUM_ONLY_ENTRIES: Final = 2
@@ -118,7 +118,7 @@ class Pacer:
         self._back_to_back_count = (
             self._back_to_back_count + 1 if now_s - self._last_commit_s <= NOTICE_WAIT_S else 0
         )
-        is_back_to_back = self._back_to_back_count >= FOLLOWED_COUNT
+        is_back_to_back = self._back_to_back_count >= BACK_TO_BACK_COMMITS
         self.delay_notices(on=is_back_to_back)
         delays = (
             is_back_to_back
@@ -212,10 +212,10 @@ class Pacer:
 # --- which members may wait
 
 
-def spare_members(state: RaftState, *, of_entries: bool) -> list[MemberId]:
+def spare_members(state: RaftState, *, for_entries: bool) -> list[MemberId]:
     """Return the members that a quorum doesn't need.  The voters that are furthest ahead form the quorum.
 
-    If ``of_entries`` is true, members whose clients wait for the new entries are never returned.
+    If ``for_entries`` is true, members whose clients wait for the new entries are never returned.
     """
     voters = state.tracker.conf_state.voters
     needed = majority(len(voters)) - (1 if state.member_id in voters else 0)
@@ -224,7 +224,7 @@ def spare_members(state: RaftState, *, of_entries: bool) -> list[MemberId]:
     for to_id, progress in state.tracker.peers:
         if progress.state is not ProgressState.REPLICATE or to_id == state.lead_transferee:
             continue
-        if of_entries and (progress.awaits_commits or progress.awaited_index >= progress.next_index):
+        if for_entries and (progress.awaits_commits or progress.awaited_index >= progress.next_index):
             needed -= 0 if progress.is_learner else 1  # a client of the member waits for these entries
         elif progress.is_learner:
             spare.append(to_id)

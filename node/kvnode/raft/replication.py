@@ -54,7 +54,7 @@ def flush(state: RaftState) -> None:
         ):
             if state.delays_entries and last_index - progress.next_index + 1 < MAX_DELAYED_ENTRIES:
                 if spare is None:
-                    spare = spare_members(state, of_entries=True)
+                    spare = spare_members(state, for_entries=True)
                 if to_id in spare:
                     state.has_delayed = True
                     continue
@@ -100,7 +100,7 @@ def _send_read_round(state: RaftState) -> None:
     if not reads.has_unsent() and not reads.oldest_round:
         reads.is_delayed = False  # the voters that were asked have confirmed
         return
-    spare = spare_members(state, of_entries=False) if state.delays_reads else []
+    spare = spare_members(state, for_entries=False) if state.delays_reads else []
     _send_heartbeats(state, [i for i, p in state.tracker.peers if not p.is_learner and i not in spare])
     reads.is_delayed = bool(spare)
 

@@ -24,7 +24,7 @@ from kvnode.mvcc.revision import MAIN_SHIFT, extended, pack, versions_bytes
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.stored import BatchReader, StoredPairs
 from kvnode.mvcc.view import StoreView
-from kvnode.mvcc.wire import KVS, encode_ending, encode_repeated
+from kvnode.mvcc.wire import KVS, encode_more_and_count, encode_repeated
 from kvnode.pb.rpc_pb2 import RangeRequest, RangeResponse
 from kvnode.read.ranges import stop_of
 from kvnode.status import KvError
@@ -85,7 +85,7 @@ def encode_key(
     begun_s = store.operations.clock()
     revision = view.revision if request is None else _choose_revision(view, request)
     packed = store.index.latest(key) if store.is_latest(revision) else store.index.at(key, revision)
-    answer = encode_ending(False, 1 if packed else 0)
+    answer = encode_more_and_count(False, 1 if packed else 0)
     if packed and (request is None or not request.count_only):
         has_value = request is None or not request.keys_only
         record = store.record(packed, may_wait) if has_value else _without_value(store, key, packed)
@@ -169,7 +169,7 @@ class RangeRead:
 
     def parts(self) -> list[bytes]:
         """Return the serialized response in parts of whole fields, without its header."""
-        return [*self.fields, encode_ending(self.has_more, self.count)]
+        return [*self.fields, encode_more_and_count(self.has_more, self.count)]
 
     def steps(self, short_bytes: int = 0) -> Steps[None]:
         """Read the range.  Values are read without a pause while the response stays within ``short_bytes``.
@@ -361,7 +361,7 @@ def key_meta_at(store: Store, key: bytes, packed: int) -> tuple[int, int, int]:
     latest, create_revision, version = store.index.meta(key)
     if latest == packed:
         return create_revision, version, store.leases.get(key, 0)
-    message = parse_record(store.outline(packed))
+    message = parse_record(store.stub(packed))
     return message.create_revision, message.version, message.lease
 
 

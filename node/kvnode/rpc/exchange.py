@@ -67,7 +67,7 @@ class Carrier(Protocol):
         ...
 
     def apply_backpressure(self) -> None:
-        """Pause the client while the buffered body exceeds ``wanted_bytes``, or else resume it."""
+        """Pause the client while the buffered body exceeds ``max_body_buffer_bytes``, or else resume it."""
         ...
 
     def hold_answer(self, size_bytes: int) -> None:
@@ -101,12 +101,12 @@ class Exchange:
         "_kept_bytes",
         "_pieces",
         "_unread_bytes",
-        "has_begun",
         "headers",
+        "headers_sent",
+        "max_body_buffer_bytes",
         "method",
         "more_headers",
         "target",
-        "wanted_bytes",
     )
 
     def __init__(
@@ -120,7 +120,7 @@ class Exchange:
         #: Added to the headers of any answer.
         self.more_headers: Headers = ()
         #: Whether the answer's headers were sent.
-        self.has_begun = False
+        self.headers_sent = False
         self._pieces: deque[bytes] = deque()
         self._unread_bytes = 0
         self._is_complete = False
@@ -128,7 +128,7 @@ class Exchange:
         #: Bytes of the body that the handler has read, but still keeps in memory.
         self._kept_bytes = 0
         #: Bytes of the body that may be held before the client must wait.
-        self.wanted_bytes = BUFFER_BYTES
+        self.max_body_buffer_bytes = BUFFER_BYTES
 
     def header(self, name: bytes) -> str | None:
         """Return a header's first value; ``name`` is in lower case."""
@@ -175,12 +175,12 @@ class Exchange:
         if content_length is not None and int(content_length) > limit:
             raise BodyTooLargeError(int(content_length))
         # The pieces stay here until all have arrived, so that ``held_bytes`` includes them.
-        self.wanted_bytes = limit
+        self.max_body_buffer_bytes = limit
         self._connection.apply_backpressure()
         while self._unread_bytes <= limit and not self._is_complete:
             await self._wait_for_data()
         if self._unread_bytes > limit:
-            self.wanted_bytes = BUFFER_BYTES
+            self.max_body_buffer_bytes = BUFFER_BYTES
             raise BodyTooLargeError(self._unread_bytes)
         body = self._pieces[0] if len(self._pieces) == 1 else b"".join(self._pieces)
         self._pieces.clear()
@@ -192,7 +192,7 @@ class Exchange:
     def keep(self, size_bytes: int) -> None:
         """Include in ``held_bytes`` this many bytes that the handler has read, but still keeps in memory."""
         self._kept_bytes = size_bytes
-        self.wanted_bytes = BUFFER_BYTES + size_bytes
+        self.max_body_buffer_bytes = BUFFER_BYTES + size_bytes
         self._connection.apply_backpressure()
 
     async def _wait_for_data(self) -> None:
@@ -208,7 +208,7 @@ class Exchange:
 
     def respond(self, status: int, body: bytes, content_type: str, headers: Headers = ()) -> None:
         """Send a complete answer."""
-        self.has_begun = True
+        self.headers_sent = True
         all_headers = [("Content-Length", str(len(body))), *headers, *self.more_headers]
         if content_type:
             all_headers.append(("Content-Type", content_type))
@@ -217,7 +217,7 @@ class Exchange:
 
     def begin(self, status: int, content_type: str, headers: Headers = ()) -> None:
         """Send the headers of a streamed answer.  The answer ends when the handler returns."""
-        self.has_begun = True
+        self.headers_sent = True
         all_headers = [*headers, *self.more_headers]
         if content_type:
             all_headers.append(("Content-Type", content_type))
@@ -235,7 +235,7 @@ class Exchange:
 
     def switch(self, headers: Headers) -> None:
         """Switch to another protocol; ``read`` and ``write`` then transfer plain bytes."""
-        self.has_begun = True
+        self.headers_sent = True
         self._is_complete = False
         self._connection.switch(headers)
 

@@ -84,16 +84,16 @@ class GrpcServer:
         self._server.add_generic_rpc_handlers((_Router(handlers, services),))
         await self._server.start()
 
-    async def send_clients_away(self, grace_s: float, lists_s: float, closed_s: float) -> None:
+    async def drain_clients(self, grace_s: float, list_grace_s: float, closed_s: float) -> None:
         """Do nothing: grpc.aio can't resume serving after a drain, and this member's removal may fail."""
 
-    async def stop(self, grace_s: float, lists_s: float = 0.0) -> None:
+    async def stop(self, grace_s: float, list_grace_s: float = 0.0) -> None:
         """Take no new calls, let running ones finish, then close all connections.
 
         All calls get the longer of the two timeouts, because grpc.aio doesn't tell which answers are still
         unsent.
         """
-        await self._server.stop(max(grace_s, lists_s))
+        await self._server.stop(max(grace_s, list_grace_s))
 
     def _unary(
         self, method: UnaryMethod

@@ -197,7 +197,7 @@ class HeldMemory:
         self._logged_s = -LOG_INTERVAL_S
         self._to_remeasure: set[ConnectionMemory] = set()
         self._checks = Poller()
-        budget.keep_sized(self._resize)
+        budget.register_resizer(self._resize)
 
     def _resize(self) -> None:
         streams, requests, answers = self.accounts

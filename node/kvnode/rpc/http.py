@@ -26,7 +26,7 @@ from kvnode.rpc.exchange import Exchange
 from kvnode.rpc.held import HeldMemory
 from kvnode.rpc.json.writer import write_status
 from kvnode.rpc.listen import serve_on
-from kvnode.rpc.stopping import finish_calls, send_away
+from kvnode.rpc.stopping import drain_connections, finish_calls
 from kvnode.server.memory.clients import MemoryBudget
 from kvnode.status import StatusCode
 
@@ -161,20 +161,20 @@ class HttpServer:
         connect = charged(connect, self.memory, is_tls=context is not None)
         return await serve_on(url, connect, self._servers, opened=self._opened, reuse_port=self._reuse_port)
 
-    async def send_clients_away(self, grace_s: float, lists_s: float) -> None:
+    async def drain_clients(self, grace_s: float, list_grace_s: float) -> None:
         """Close each connection after its answer, and wait for that."""
-        await send_away(self._connections, grace_s, lists_s)
+        await drain_connections(self._connections, grace_s, list_grace_s)
 
-    async def finish_requests(self, grace_s: float, lists_s: float) -> None:
+    async def finish_requests(self, grace_s: float, list_grace_s: float) -> None:
         """Close each connection after its answer, and wait for that.
 
-        Requests get ``grace_s`` seconds, or ``lists_s`` if they may return many keys.
+        Requests get ``grace_s`` seconds, or ``list_grace_s`` if they may return many keys.
 
         New connections are still served, so that probes learn that the member stops.
         """
         for connection in list(self._connections):
             connection.stop()
-        await finish_calls(self._connections, self._closing, grace_s, lists_s)
+        await finish_calls(self._connections, self._closing, grace_s, list_grace_s)
 
     async def close(self) -> None:
         """Stop serving and close every connection."""

@@ -31,7 +31,7 @@ __all__ = ["REASONS", "HttpConnection"]
 IDLE_TIMEOUT_S: Final = 120.0
 #: How much of an unneeded body is read and discarded.  Some clients don't read the answer until they have
 #: sent the whole body.
-UNWANTED_BYTES: Final = 16 * 2**20
+MAX_DISCARDED_BYTES: Final = 16 * 2**20
 #: Each of these headers says where a body ends.
 _FRAMING_HEADERS: Final = {b"content-length", b"transfer-encoding"}
 _ABSOLUTE_URL: Final = re.compile(rb"https?://(?:[^/?#]*@)?(?P<host>[^/?#]+)/?(?P<rest>.*)", re.IGNORECASE)
@@ -227,7 +227,7 @@ class HttpConnection(asyncio.Protocol):
         exchange = self._exchange
         held = self._unread_bytes()
         wants_more = not self._is_postponed and held <= (
-            exchange.wanted_bytes if exchange is not None else BUFFER_BYTES
+            exchange.max_body_buffer_bytes if exchange is not None else BUFFER_BYTES
         )
         if self._transport is not None and wants_more is not self._is_reading:
             self._is_reading = wants_more
@@ -313,7 +313,7 @@ class HttpConnection(asyncio.Protocol):
                     self._exchange.feed(bytes(event.data))
                 else:
                     self._discarded_bytes += len(event.data)
-                    if self._discarded_bytes > UNWANTED_BYTES:
+                    if self._discarded_bytes > MAX_DISCARDED_BYTES:
                         self.close()
                         return
             elif isinstance(event, h11.EndOfMessage):
@@ -343,10 +343,10 @@ class HttpConnection(asyncio.Protocol):
             return  # re-raising would create a reference cycle between the task and its traceback
         except Exception as error:
             unexpected(error, exchange.target)
-            is_broken = exchange.has_begun
+            is_broken = exchange.headers_sent
         if self._transport is None:
             return
-        if not exchange.has_begun:
+        if not exchange.headers_sent:
             exchange.respond(500, b"Internal Server Error\n", "text/plain; charset=utf-8")
         elif is_broken or self._is_upgraded:
             # A normal end would tell the client that the broken answer is complete.

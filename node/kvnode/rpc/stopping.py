@@ -6,7 +6,7 @@ from typing import Final, Protocol
 from kvnode.rpc.closing import LingeringClose
 from kvnode.server.polling import wait_until
 
-__all__ = ["finish_calls", "is_list", "send_away"]
+__all__ = ["drain_connections", "finish_calls", "is_list"]
 
 #: These calls count as *lists*.  They may return any number of keys, and a client whose call is cut off must
 #: begin its whole list again.
@@ -44,9 +44,12 @@ class Stopping(Protocol):
 
 
 async def finish_calls(
-    connections: Collection[Stopping], closing: Collection[LingeringClose], grace_s: float, lists_s: float
+    connections: Collection[Stopping],
+    closing: Collection[LingeringClose],
+    grace_s: float,
+    list_grace_s: float,
 ) -> None:
-    """Wait until clients have their answers: at most ``grace_s``, or ``lists_s`` in total for lists."""
+    """Wait until clients have their answers: at most ``grace_s``, or ``list_grace_s`` in total for lists."""
     earlier = list(connections)  # later connections are health probes, which are still answered
 
     def is_idle() -> bool:
@@ -64,10 +67,10 @@ async def finish_calls(
         )
 
     if not await wait_until(is_idle, grace_s):
-        await wait_until(has_no_lists, lists_s - grace_s)
+        await wait_until(has_no_lists, list_grace_s - grace_s)
 
 
-async def send_away(connections: Collection[Stopping], grace_s: float, lists_s: float) -> None:
+async def drain_connections(connections: Collection[Stopping], grace_s: float, list_grace_s: float) -> None:
     """Drain the connections, and wait like ``finish_calls``.
 
     This cuts off no call: one of them may be the request to remove this member.
@@ -76,5 +79,5 @@ async def send_away(connections: Collection[Stopping], grace_s: float, lists_s: 
         connection.stop()
     if not await wait_until(lambda: not any(connection.is_busy for connection in connections), grace_s):
         await wait_until(
-            lambda: not any(connection.is_listing for connection in connections), lists_s - grace_s
+            lambda: not any(connection.is_listing for connection in connections), list_grace_s - grace_s
         )

@@ -122,8 +122,8 @@ class Leases:
             body = await self._calls.ask_leader(
                 "lease_renew",
                 _encode_numbers([lease_id for lease_id, _ in batch]),
-                may_ask_again=is_unavailable,
-                follows_leader=True,
+                should_retry=is_unavailable,
+                retries_on_leader_change=True,
             )
         except BaseException as error:
             for _, done in batch:
@@ -145,8 +145,8 @@ class Leases:
         body = await self._calls.ask_leader(
             "lease_time_to_live",
             _TTL.pack(lease_id, keys),
-            may_ask_again=is_unavailable,
-            follows_leader=True,
+            should_retry=is_unavailable,
+            retries_on_leader_change=True,
         )
         return LeaseTimeToLiveResponse.FromString(body)
 

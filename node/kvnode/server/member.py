@@ -147,7 +147,7 @@ class Member:
         self._corruption = CorruptionChecks(config, consensus, state, transport, calls)
         self._joining = Joining(config, consensus, state, self._corruption, self.leveling)
         self._early_reads = EarlyReads(consensus, transport, calls, lambda: self.is_published)
-        memory.keep_sized(self._resize)
+        memory.register_resizer(self._resize)
 
     # Shortcuts for the services.
 
@@ -321,7 +321,7 @@ class Member:
         """
         applier = self.applier
         if applier.features.level:
-            self._data.shut_out_level_0()
+            self._data.lock_out_version_0_1()
         for record in applier.membership.members.values():
             if record.id != self.member_id and record.peer_urls:
                 self._transport.set_peer(record.id, record.peer_urls)
@@ -333,7 +333,7 @@ class Member:
         self.memory.has_changed.set()
         if self.state.is_reader:
             self._jobs.start("measuring this reader's lag", self.readers.measure_lag)
-        if applier.is_suspect and not self.consensus.failure.is_reported:
+        if applier.has_corrupt_data and not self.consensus.failure.is_reported:
             # In the next turn, so that this one can finish its work, such as the answer to the alarm request.
             self._loop.call_soon(
                 self.consensus.failure.report,

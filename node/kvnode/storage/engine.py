@@ -4,7 +4,7 @@ There are only protocols here.  So the pure layers don't depend on LevelDB, and 
 an engine in memory.  Keys and values are bytes; keys are in bytewise order.
 
 Large values are kept in files outside the database (``values``).  Their records are stored with a *reference*
-in place of the value.  A record's *outline* is the record without such a value.
+in place of the value.  A record's *stub* is the record without such a value.
 
 Durability: when ``write`` returns, readers in this process see the write, and it survives if the process is
 killed.  It survives a power failure once it was made with ``sync=True``, or once a later synced write or call
@@ -23,7 +23,7 @@ from collections.abc import Iterable, Iterator
 from typing import Protocol
 
 from kvnode.base.steps import Steps
-from kvnode.storage.values.located import LocatedRecords
+from kvnode.storage.values.located import ReferenceCache
 from kvnode.storage.values.references import Record
 from kvnode.storage.values.types import PREFETCH_RECORDS, Prefetch
 
@@ -60,10 +60,10 @@ class WriteBatch(Protocol):
     def delete(self, key: bytes, /) -> None:
         """Remove ``key``, if it exists."""
 
-    def delete_record(self, key: bytes, revision: int, outline_bytes: int, size: int, /) -> None:
+    def delete_record(self, key: bytes, revision: int, stub_bytes: int, size: int, /) -> None:
         """Like ``delete``, for a record of ``revision`` whose space ``Engine.free_space`` should free.
 
-        ``outline_bytes`` and ``size`` are the outline's length and the full size from ``Engine.outline``.
+        ``stub_bytes`` and ``size`` are the stub's length and the full size from ``Engine.stub``.
         """
 
     def __len__(self) -> int:
@@ -124,7 +124,7 @@ class RevisionsView(ReadView, Protocol):
 class Snapshot(RevisionsView, Protocol):
     """The data at one moment.  While it is open, overwritten data keep using disk space."""
 
-    def sketch(self) -> Iterator[tuple[bytes, bytes]]:
+    def iterate_with_placeholders(self) -> Iterator[tuple[bytes, bytes]]:
         """Like ``iterate``, but a record with a large value may be replaced by as many zero bytes."""
 
     def close(self) -> None:
@@ -164,17 +164,17 @@ class Engine(RevisionsView, Protocol):
     def snapshot(self) -> Snapshot:
         """Return a view of the current data."""
 
-    def outlines(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes, int]]:
-        """Like ``iterate``, but yield (key, outline, size of the full record).
+    def stubs(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes, int]]:
+        """Like ``iterate``, but yield (key, stub, size of the full record).
 
         At startup, everything written since the last ``sync`` is read this way.
         """
 
-    def outline(self, key: bytes) -> tuple[bytes, int]:
-        """Return a record's outline and its full size; ``(b"", 0)`` if there is no such record."""
+    def stub(self, key: bytes) -> tuple[bytes, int]:
+        """Return a record's stub and its full size; ``(b"", 0)`` if there is no such record."""
 
-    def outlines_at(self, keys: list[bytes]) -> list[tuple[bytes, int]]:
-        """Return the ``outline`` of records that are about to be deleted.
+    def stubs_at(self, keys: list[bytes]) -> list[tuple[bytes, int]]:
+        """Return the ``stub`` of records that are about to be deleted.
 
         Sorted keys are the fastest.  A key without a record can take long.
         """
@@ -187,7 +187,7 @@ class Engine(RevisionsView, Protocol):
         """
 
     @property
-    def located(self) -> LocatedRecords:
+    def located(self) -> ReferenceCache:
         """The cache of the references that ``locate`` and earlier lists have looked up."""
 
     def warm_cache(self, room_bytes: int) -> Steps[None]:

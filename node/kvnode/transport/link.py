@@ -15,7 +15,7 @@ import ssl
 import time
 from collections.abc import Callable, Sequence
 
-from kvnode.base.beat import on_beat
+from kvnode.base.beat import align_to_tick
 from kvnode.net.tls.failures import log_dial_failure
 from kvnode.server.jobs import supervised
 from kvnode.server.polling import wait_for_event
@@ -332,7 +332,7 @@ class PeerLink:
             assert connection is not None
             if not is_first and not connection.is_closed and connection.feature_level >= CONTROL_LEVEL:
                 self._open_control(connection)
-            await wait_for_event(self._lost, SECOND_PING_S if is_first else on_beat(PING_INTERVAL_S))
+            await wait_for_event(self._lost, SECOND_PING_S if is_first else align_to_tick(PING_INTERVAL_S))
             is_first = False
 
     def _open_control(self, main: PeerConnection) -> None:
@@ -374,7 +374,7 @@ class PeerLink:
         while not (outbound.hangs or inbound.hangs):
             is_waiting = outbound.is_waiting or inbound.is_waiting
             # A pause that may count towards a hang must have its whole length.
-            await asyncio.sleep(hangs.CHECK_S if is_waiting else on_beat(hangs.CHECK_S))
+            await asyncio.sleep(hangs.CHECK_S if is_waiting else align_to_tick(hangs.CHECK_S))
             # Between followers, both connections are idle apart from the main one's pings.  Those trigger a
             # comparison too, which notices if a firewall has silently dropped the control connection.
             if main.sent_bytes + control.sent_bytes == compared_bytes and not is_waiting:

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from kvnode.base.beat import on_beat
+from kvnode.base.beat import align_to_tick
 from kvnode.server.jobs import supervised
 from kvnode.transport.connection import PeerConnection
 from kvnode.transport.frames import PING, RESPONSE_HEAD, FrameType, frame, request_frame
@@ -163,7 +163,7 @@ class Twins:
     async def _recheck(self) -> None:
         while True:
             await self._needs_recheck.wait()
-            await asyncio.sleep(on_beat(RECHECK_S))
+            await asyncio.sleep(align_to_tick(RECHECK_S))
             self._needs_recheck.clear()
             for member_id in {caller.hello.from_id for caller in self._callers}:
                 hellos = [caller.hello for caller in self._callers_as(member_id)]

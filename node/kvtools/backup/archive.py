@@ -22,7 +22,7 @@ from kvtools.backup.listing import Listing
 from kvtools.backup.names import folder_of, folder_of_generation
 from kvtools.backup.notes import Branch, Note, Origin, name_of
 from kvtools.backup.plan import Request, choose_history
-from kvtools.backup.retention import SPARED_DOUBTS, Retention, before_doubts, files_before
+from kvtools.backup.retention import KEPT_BOUNDARIES, Retention, files_before, windows_before_boundaries
 from kvtools.backup.subfolder import Subfolder
 from kvtools.changes.errors import DamagedFileError, ForeignArchiveError
 from kvtools.changes.threads import map_ahead
@@ -149,7 +149,7 @@ class Archive:
 
     def begin_generation(self, catalogs: list[Catalog], reason: str) -> Catalog:
         """Create the next generation, and lock out older releases, which support only generation 1."""
-        number = 1 + max(max(catalog.generation, catalog.outlived) for catalog in catalogs)
+        number = 1 + max(max(catalog.generation, catalog.resumed_after_generation) for catalog in catalogs)
         self._put_empty(GENERATIONS_MARKER)
         self.generation(number).store.put(_REASON, f"{reason}\n".encode())
         return Catalog((), number)
@@ -205,17 +205,19 @@ class Archive:
         later_snapshots = list[Snapshot]()
         # The files after an unproven boundary may belong to a new history.  The last window (a snapshot and
         # its segments) before each recent boundary is kept, in case it is the end of the old history.
-        windows_to_keep = SPARED_DOUBTS
+        windows_to_keep = KEPT_BOUNDARIES
         earlier = self.catalogs()[::-1] if catalog.generation > 1 else []
         # Skip generations that were written concurrently with this one: their own writers prune them.
-        earlier = [old for old in earlier if max(old.generation, old.outlived) < catalog.generation]
+        earlier = [
+            old for old in earlier if max(old.generation, old.resumed_after_generation) < catalog.generation
+        ]
         for old in (catalog, *earlier):
             files = self.generation(old.generation)
             kept = retention.oldest_kept(old, now_ms, later_snapshots)
             later_snapshots = old.snapshots + later_snapshots
             if kept is not None:
                 kept_windows = list(
-                    islice(filter(files._is_intact, before_doubts(old, kept)), windows_to_keep)
+                    islice(filter(files._is_intact, windows_before_boundaries(old, kept)), windows_to_keep)
                 )
                 windows_to_keep -= len(kept_windows)
                 try:

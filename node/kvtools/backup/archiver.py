@@ -111,7 +111,7 @@ class Archiver:
         while not recorder.stands_by and (must_wait or self.is_recording):
             if self.is_recording and self._stored_revision >= revision:
                 return
-            recorder.hurry(revision)
+            recorder.request_upload(revision)
             await asyncio.sleep(_CATCH_UP_POLL_S)
 
     async def run(self) -> None:

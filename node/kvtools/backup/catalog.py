@@ -22,7 +22,17 @@ from kvtools.backup.names import (
     folder_of,
     parse_snapshot,
 )
-from kvtools.backup.notes import Branch, Claim, Doubt, Hole, LagHole, Note, Origin, Resumed, parse_note
+from kvtools.backup.notes import (
+    Branch,
+    Claim,
+    Hole,
+    LagHole,
+    Note,
+    Origin,
+    Resumed,
+    UnprovenBoundary,
+    parse_note,
+)
 from kvtools.backup.refusal import refusal
 from kvtools.backup.window import Point, Window, time_text
 from kvtools.changes.errors import BackupError, ForeignArchiveError
@@ -90,7 +100,7 @@ class Catalog:
         #: The segments up to this number are from version 0.2.0, which noted no holes.
         self.unclaimed = min(claim.segment for claim in claims) - 1 if claims else self.last_number
         inferred_holes = outages(self.until(self.unclaimed).segments)
-        self._boundaries = self.notes(Doubt)
+        self._boundaries = self.notes(UnprovenBoundary)
         self._holes = [*self.notes(Hole), *inferred_holes, *clock_jumps(self.segments)]
 
     def _check_folder(self, name: str, version: int, cluster_id: int) -> None:
@@ -128,7 +138,7 @@ class Catalog:
         )
 
     @property
-    def outlived(self) -> int:
+    def resumed_after_generation(self) -> int:
         """The number of the newest generation that already existed when this one was resumed, or 0."""
         return max((note.generation for note in self.notes(Resumed)), default=0)
 
@@ -136,7 +146,9 @@ class Catalog:
     def files_written(self) -> int:
         return self.last_snapshot_number + self.last_number
 
-    def doubt_after(self, snapshot: Snapshot, before: Snapshot | None = None) -> Doubt | None:
+    def unproven_boundary_after(
+        self, snapshot: Snapshot, before: Snapshot | None = None
+    ) -> UnprovenBoundary | None:
         """Return the first unproven boundary after a snapshot, or between two snapshots."""
         boundary = next((note for note in self._boundaries if note.snapshot >= snapshot.number), None)
         return boundary if boundary and (before is None or boundary.snapshot < before.number) else None
@@ -268,7 +280,7 @@ class Catalog:
         """Follow the segments after a snapshot, up to a break or to the run of a later snapshot."""
         revision = snapshot.revision
         end_ms = 0
-        boundary = self.doubt_after(snapshot)
+        boundary = self.unproven_boundary_after(snapshot)
         highest_number = max(snapshot.segment, self.segments[start - 1].number if start else 0)
         for index, (number, after, last, time_ms) in enumerate(self.segments[start:].spans(), start):
             problem = ""

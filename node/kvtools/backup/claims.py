@@ -26,7 +26,7 @@ from kvtools.changes.continuity import history_of
 from kvtools.changes.errors import BackupError
 from kvtools.changes.threads import in_thread
 
-__all__ = ["Guard", "SupersededError", "take_over"]
+__all__ = ["ClaimGuard", "SupersededError", "take_over"]
 
 #: If the cluster hangs, the upload of its last changes is delayed by this long.
 _STATUS_TIMEOUT_S: Final = 2.0
@@ -60,7 +60,7 @@ def take_over(
     return claim, first._replace(name=name)
 
 
-class Guard:
+class ClaimGuard:
     """Checks before each upload that the writer's claim still holds.
 
     It also stores the segment's `Origin`: the IDs of the history and the term that made its last revision.

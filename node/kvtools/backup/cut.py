@@ -23,7 +23,7 @@ from kvtools.changes.errors import DamagedFileError
 from kvtools.changes.threads import map_ahead
 from kvtools.old_releases import DEFAULT_POLL_MS, Interruptions, is_outage
 
-__all__ = ["Cut"]
+__all__ = ["WindowReader"]
 
 #: How many polls to read after the point.  One is not enough: it may have read the users before the point.
 _LATER_POLLS: Final = 2
@@ -34,7 +34,7 @@ class _Poll(NamedTuple):
     progress: Change
 
 
-class Cut:
+class WindowReader:
     """One pass over a window: the segments (files of changes) that follow one snapshot.
 
     Segments with numbers up to ``last_legacy_segment`` are from version 0.2.0, which didn't record its
@@ -85,7 +85,7 @@ class Cut:
             self._last_change = change
             yield change
 
-    def settle_users(self, replay: Replay) -> UsersHole | None:
+    def resolve_users(self, replay: Replay) -> UsersHole | None:
         """Apply the changes of users that were made before the point, but polled after it.
 
         Return the period around the point in which the users are unknown, if there is one.

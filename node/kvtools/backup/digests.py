@@ -14,7 +14,7 @@ from kvnode.pb.kv_pb2 import Event, KeyValue
 from kvnode.pb.rpc_pb2 import WatchResponse
 from kvnode.storage.keyspace import LEASE_PREFIX, REVISION_PREFIX, is_seal_key, lease_key, split_revision_key
 
-from kvtools.backup.notes import Keys
+from kvtools.backup.notes import KeysDigest
 from kvtools.backup.window import Window
 from kvtools.changes.continuity import digest_of
 
@@ -27,7 +27,7 @@ class Digests(NamedTuple):
     snapshot: int
     result: int
     #: The first replayed revision that is inconsistent with the keys before it, or 0.
-    misfit: int
+    inconsistent_at: int
     #: Whether the result has keys whose lease has ended.
     has_orphans: bool
 
@@ -37,7 +37,7 @@ def digests_of(replay: Replay, window: Window) -> Digests:
     # tuple's memory.
     live_keys: dict[bytes, int] = {}
     leases, orphans = set[bytes](), set[bytes]()
-    total = snapshot_total = misfit = 0
+    total = snapshot_total = inconsistent_at = 0
     for db_key, record in replay.records():
         if db_key.startswith(LEASE_PREFIX):
             leases.add(db_key)
@@ -60,8 +60,8 @@ def digests_of(replay: Replay, window: Window) -> Digests:
         if revision <= window.snapshot.revision:
             snapshot_total = total
         elif not is_consistent:
-            misfit = misfit or revision
-    return Digests(snapshot_total, total, misfit, bool(orphans))
+            inconsistent_at = inconsistent_at or revision
+    return Digests(snapshot_total, total, inconsistent_at, bool(orphans))
 
 
 def could_lead_to(pairs: Sequence[KeyValue], replay: Replay, _: Window) -> bool:
@@ -79,7 +79,7 @@ def could_lead_to(pairs: Sequence[KeyValue], replay: Replay, _: Window) -> bool:
     )
 
 
-def advance(keys: Keys | None, change: Change) -> tuple[Keys | None, Change]:
+def advance(keys: KeysDigest | None, change: Change) -> tuple[KeysDigest | None, Change]:
     """Return the digest after a change, and the change with each event's ``prev_kv`` removed.
 
     The digest becomes None if an event lacks its ``prev_kv`` because of a compaction.
@@ -96,5 +96,5 @@ def advance(keys: Keys | None, change: Change) -> tuple[Keys | None, Change]:
             event.ClearField("prev_kv")
         elif event.kv.version != 1:
             keys = None
-    after = Keys(change.revision, keys.digest + difference) if keys else None
+    after = KeysDigest(change.revision, keys.digest + difference) if keys else None
     return after, change._replace(data=message.SerializeToString())

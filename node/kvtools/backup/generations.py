@@ -25,14 +25,14 @@ from kvtools.backup.catalog import Catalog, Point
 from kvtools.backup.clock import end_of_second
 from kvtools.backup.digests import could_lead_to, digests_of
 from kvtools.backup.listing import History
-from kvtools.backup.notes import Doubt, Keys, Origin, Resumed
+from kvtools.backup.notes import KeysDigest, Origin, Resumed, UnprovenBoundary
 from kvtools.backup.restoring import replayed
-from kvtools.changes.continuity import HASH_TIMEOUT_S, Break, Cause, Mark, check, digest_at, history_of
+from kvtools.changes.continuity import HASH_TIMEOUT_S, Cause, Mark, Mismatch, check, digest_at, history_of
 from kvtools.changes.errors import BackupError, DamagedFileError
 from kvtools.changes.reader import current
 from kvtools.changes.threads import in_thread
 
-__all__ = ["Witness", "check_cluster", "check_end", "join"]
+__all__ = ["VerifiedConnection", "check_cluster", "check_end", "join"]
 
 logger = logging.getLogger(__name__)
 
@@ -42,7 +42,7 @@ _TRIED_GENERATIONS: Final = 4
 _SAMPLED_KEYS: Final = 32
 
 
-class Witness(NamedTuple):
+class VerifiedConnection(NamedTuple):
     """A pinned client (one that never reconnects) whose cluster is proven to continue a generation.
 
     The proof holds as long as the connection is open.  The client's owner may close it at any time.
@@ -53,7 +53,7 @@ class Witness(NamedTuple):
 
 
 async def join(
-    client: Client, archive: Archive, scratch: Path | None = None, witness: Witness | None = None
+    client: Client, archive: Archive, scratch: Path | None = None, witness: VerifiedConnection | None = None
 ) -> Catalog:
     """Return the generation that the cluster continues, or begin one.  The client must be pinned.
 
@@ -64,13 +64,13 @@ async def join(
     catalogs = await in_thread(lambda: archive.catalogs(cluster_id))
     newest = catalogs[-1]
 
-    async def add_note(catalog: Catalog, note: Doubt | Resumed) -> Catalog:
+    async def add_note(catalog: Catalog, note: UnprovenBoundary | Resumed) -> Catalog:
         if note in catalog.notes(type(note)):
             return catalog
         await in_thread(partial(archive.generation(catalog.generation).put_note, cluster_id, note))
         return await in_thread(lambda: archive.catalog(generation=catalog.generation))
 
-    async def find_mismatch(catalog: Catalog) -> Break | None:
+    async def find_mismatch(catalog: Catalog) -> Mismatch | None:
         if witness is not None and witness.generation == catalog.generation and not catalog.history_ids:
             with suppress(KvClientError, ClientClosedError):
                 # The cluster is the same, but a clone may have added files.
@@ -86,7 +86,7 @@ async def join(
         return newest
     if mismatch.cause is Cause.UNPROVEN:
         logger.warning("%s; backups go on from a new snapshot", mismatch.text)
-        return await add_note(newest, Doubt(newest.last_snapshot_number, newest.last_number))
+        return await add_note(newest, UnprovenBoundary(newest.last_snapshot_number, newest.last_number))
     # Try the earlier generations too.  Otherwise a cluster and its clone would each begin a generation with
     # every backup.
     for earlier in reversed(catalogs[-_TRIED_GENERATIONS:-1]):
@@ -98,10 +98,10 @@ async def join(
                 client, archive, earlier, end, scratch
             ):
                 continue
-            await add_note(earlier, Doubt(earlier.last_snapshot_number, earlier.last_number))
+            await add_note(earlier, UnprovenBoundary(earlier.last_snapshot_number, earlier.last_number))
         text = "this cluster continues generation %d, but a copy of it has written generation %d of %s"
         logger.warning(text, earlier.generation, newest.generation, archive.store)
-        if max(earlier.generation, earlier.outlived) < newest.generation:
+        if max(earlier.generation, earlier.resumed_after_generation) < newest.generation:
             files_written = 0 if await _current_term_wrote(client, earlier) else newest.files_written
             return await add_note(earlier, Resumed(newest.generation, files_written))
         return await in_thread(partial(archive.catalog, generation=earlier.generation))
@@ -124,7 +124,7 @@ async def _current_term_wrote(client: Client, catalog: Catalog) -> bool:
     return term_id != 0 and any(origin.term_id == term_id for origin in catalog.notes(Origin))
 
 
-async def _diverged_before_archived(client: Client, catalog: Catalog, mismatch: Break) -> bool:
+async def _diverged_before_archived(client: Client, catalog: Catalog, mismatch: Mismatch) -> bool:
     """Whether the cluster made its own version of a generation's last revision before it was archived."""
     if mismatch.cause is Cause.DIFFERENT:
         with suppress(NoHistoryError):
@@ -135,7 +135,7 @@ async def _diverged_before_archived(client: Client, catalog: Catalog, mismatch: 
 
 async def check_end(
     client: Client, archive: Archive, catalog: Catalog, scratch: Path | None = None
-) -> Break | None:
+) -> Mismatch | None:
     """Return None if the cluster is proven to have everything that a generation has."""
     if catalog.cluster_id is None:
         return None
@@ -143,7 +143,7 @@ async def check_end(
     if len(ids := catalog.last_history_ids) > 1:
         status = await history_of(client)  # version 0.3.0 recorded no `Branch` notes
         if status is None or ids != {status.lineage.id, status.lineage.parent_id}:
-            return Break(
+            return Mismatch(
                 Cause.OTHER_HISTORY, f"two histories were written to generation {catalog.generation}"
             )
     mismatch = await _check_revision(client, archive, catalog, end, scratch)
@@ -154,7 +154,7 @@ async def check_end(
     return mismatch
 
 
-async def check_cluster(client: Client, archive: Archive, generation: int, revision: int) -> Break | None:
+async def check_cluster(client: Client, archive: Archive, generation: int, revision: int) -> Mismatch | None:
     """Return None if an archived revision is proven to be in the cluster's history, or in its parent's."""
     catalog = await in_thread(lambda: archive.catalog_for(Point(generation=generation)))
     origins = [origin for origin in catalog.notes(Origin) if origin.history_id]
@@ -166,7 +166,7 @@ async def check_cluster(client: Client, archive: Archive, generation: int, revis
         try:
             mismatch = await _check_revision(client, archive, catalog, origin._replace(auth_revision=0), None)
         except PermissionDeniedError:
-            mismatch = Break(
+            mismatch = Mismatch(
                 Cause.UNPROVEN, "this user may not read enough to compare the cluster with the archive"
             )
         if mismatch is None or mismatch.cause is Cause.BRANCHED:
@@ -177,7 +177,7 @@ async def check_cluster(client: Client, archive: Archive, generation: int, revis
 
 async def _check_revision(
     client: Client, archive: Archive, catalog: Catalog, origin: Origin, scratch: Path | None
-) -> Break | None:
+) -> Mismatch | None:
     """Return None if the cluster is proven to have the archive's version of ``origin.revision``."""
 
     async def same_keys(revision: int) -> bool | None:
@@ -208,7 +208,7 @@ async def _check_revision(
     status = await history_of(client) if mismatch and mismatch.cause is Cause.UNPROVEN else None
     if status and ancestry(Position(history_id, term_id, revision), status.lineage) is Ancestry.DIVERGED:
         text = f"another leader made the source's revision {revision}: it is a clone, or has older disks"
-        return Break(Cause.DIFFERENT, text)
+        return Mismatch(Cause.DIFFERENT, text)
     return mismatch
 
 
@@ -240,7 +240,7 @@ async def _sample_matches(
 
 async def _matches_stored_digest(client: Client, catalog: Catalog, revision: int) -> bool | None:
     """Compare the cluster's keys with the digest in a `KeysDigest` note.  Return None if impossible."""
-    stored_digests = {note.digest for note in catalog.notes(Keys) if note.revision == revision}
+    stored_digests = {note.digest for note in catalog.notes(KeysDigest) if note.revision == revision}
     if not stored_digests or (digest := await digest_at(client, revision)) is None:
         return None
     return stored_digests == {digest}

@@ -13,7 +13,7 @@ from kvnode.storage.errors import SnapshotError
 
 from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Catalog, Point, Window
-from kvtools.backup.cut import Cut
+from kvtools.backup.cut import WindowReader
 from kvtools.backup.digests import Digests, digests_of
 from kvtools.backup.restoring import replay_of
 from kvtools.backup.unproven import Reason, Unproven, is_unchecked
@@ -45,7 +45,7 @@ def check_history(archive: Archive, catalog: Catalog, scratch: Path | None) -> l
         has_next = (
             next_snapshot is not None and revision == next_snapshot.revision and next_digest is not None
         )
-        has_next = has_next and not catalog.doubt_after(window.snapshot, next_snapshot)
+        has_next = has_next and not catalog.unproven_boundary_after(window.snapshot, next_snapshot)
         is_unproven = not has_next and is_unchecked(catalog, window, next_snapshot)
         reader = _PollCountingReader(archive, window, Point(revision), catalog.unclaimed)
         digests = _check_window(archive, window, reader, scratch, is_unproven=is_unproven)
@@ -64,7 +64,7 @@ def check_history(archive: Archive, catalog: Catalog, scratch: Path | None) -> l
     return unproven[::-1]
 
 
-class _PollCountingReader(Cut):
+class _PollCountingReader(WindowReader):
     """A `WindowReader` that also tracks the last hash, the last auth revision, and the archiver's polls."""
 
     #: The revision and the auth revision of the last change of users.
@@ -112,8 +112,10 @@ def _check_window(
         if isinstance(error.__cause__, WrongKeyError) or not archive.store.exists(window.snapshot.name):
             return None
         raise
-    if digests.misfit:
-        raise _mixed_histories_error(archive, f"revision {digests.misfit} doesn't fit the keys before it")
+    if digests.inconsistent_at:
+        raise _mixed_histories_error(
+            archive, f"revision {digests.inconsistent_at} doesn't fit the keys before it"
+        )
     # Keys without their lease count only after two polls.  A standby reports its source's leases, which end a
     # moment before the standby deletes their keys.
     if is_unproven and digests.has_orphans and reader.polls_since_leases > 1:

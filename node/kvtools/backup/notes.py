@@ -13,13 +13,13 @@ __all__ = [
     "Branch",
     "Claim",
     "Damage",
-    "Doubt",
     "Hole",
-    "Keys",
+    "KeysDigest",
     "LagHole",
     "Note",
     "Origin",
     "Resumed",
+    "UnprovenBoundary",
     "UsersHole",
     "name_of",
     "parse_note",
@@ -74,7 +74,7 @@ class Branch(NamedTuple):
     parent_id: int
 
 
-class Doubt(NamedTuple):
+class UnprovenBoundary(NamedTuple):
     """The files after these numbers may be from another history: no comparison was possible."""
 
     snapshot: int
@@ -96,14 +96,14 @@ class Damage(NamedTuple):
     digest: int
 
 
-class Keys(NamedTuple):
+class KeysDigest(NamedTuple):
     """The digest of all keys at a revision, for a writer that can't decrypt the archive."""
 
     revision: int
     digest: int
 
 
-Note = Claim | Origin | Hole | Branch | Doubt | Resumed | Damage | Keys
+Note = Claim | Origin | Hole | Branch | UnprovenBoundary | Resumed | Damage | KeysDigest
 
 #: The file name prefix of each kind of note, and whether each field is decimal or hexadecimal.
 _NAME_FORMATS: Final[dict[type[Note], tuple[str, str]]] = {
@@ -113,10 +113,10 @@ _NAME_FORMATS: Final[dict[type[Note], tuple[str, str]]] = {
     UsersHole: ("notes/users", "ddddd"),
     LagHole: ("notes/lag", "ddddd"),
     Branch: ("notes/branch", "xx"),
-    Doubt: ("notes/doubt", "dd"),
+    UnprovenBoundary: ("notes/doubt", "dd"),
     Resumed: ("notes/resumed", "dd"),
     Damage: ("notes/damage", "x"),
-    Keys: ("notes/keys", "dx"),
+    KeysDigest: ("notes/keys", "dx"),
 }
 
 

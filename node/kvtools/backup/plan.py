@@ -162,7 +162,10 @@ def conflict(listing: Listing, newest: History, other: History) -> str:
     begun_ms = min((snapshot.time_ms for snapshot in newest.catalog.snapshots), default=newest.end_ms)
     kept_writing = other.end_ms > max(begun_ms, newest.end_ms - _IDLE_MS)
     is_earlier = other.folder == newest.folder and other.catalog.generation < newest.catalog.generation
-    was_resumed = other.catalog.outlived >= newest.catalog.generation and not newest.has_outlasted(other)
+    was_resumed = (
+        other.catalog.resumed_after_generation >= newest.catalog.generation
+        and not newest.has_outlasted(other)
+    )
     if is_earlier and (kept_writing or was_resumed):
         return "began while another one went on, so one of them may be a clone's"
     return ""

@@ -22,12 +22,12 @@ from kvnode.backup.changes import Hash, Kind
 
 from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Catalog, Segment
-from kvtools.backup.claims import Guard, SupersededError, take_over
+from kvtools.backup.claims import ClaimGuard, SupersededError, take_over
 from kvtools.backup.clock import is_ahead
 from kvtools.backup.digests import advance
-from kvtools.backup.generations import Witness, join
+from kvtools.backup.generations import VerifiedConnection, join
 from kvtools.backup.jobs import retry
-from kvtools.backup.notes import Claim, Doubt, Keys, Origin
+from kvtools.backup.notes import Claim, KeysDigest, Origin, UnprovenBoundary
 from kvtools.backup.segments import SegmentWriter
 from kvtools.backup.snapshots import ask_hash
 from kvtools.backup.status import FAILURES, Settings, Status
@@ -63,7 +63,7 @@ class Recorder:
         self._needs_snapshot = needs_snapshot
         #: Set while changes are recorded.  A snapshot that begins then is followed by segments without a gap.
         self.is_recording = asyncio.Event()
-        self.witness: Witness | None = None
+        self.witness: VerifiedConnection | None = None
         self._claim: Claim | None = None
         self._generation = 0
         #: The writer outlives its connection: if the cluster is lost, it has the only copy of the last
@@ -71,7 +71,7 @@ class Recorder:
         self._writer: SegmentWriter | None = None
         self._hash: Hash | None = None
         #: The digest of all keys at the writer's last revision; see `_digest_if_needed`.
-        self._keys_digest: Keys | None = None
+        self._keys_digest: KeysDigest | None = None
 
     @property
     def stands_by(self) -> bool:
@@ -82,7 +82,7 @@ class Recorder:
     def has_unstored_changes(self) -> bool:
         return self._writer is not None and self._writer.stored.last < self._writer.open.last
 
-    def hurry(self, revision: int) -> None:
+    def request_upload(self, revision: int) -> None:
         """Upload at once, if the changes up to ``revision`` have been read."""
         if self._writer is not None and self._writer.stored.last < revision <= self._writer.open.last:
             self._writer.upload_soon()
@@ -110,7 +110,7 @@ class Recorder:
 
     async def _record(self, client: Client) -> None:
         catalog = await join(client, self._archive, self._settings.scratch)
-        self.witness = Witness(client, catalog.generation)
+        self.witness = VerifiedConnection(client, catalog.generation)
         await self._status.clock.adjust(client)
         self._status.show_end(catalog)
         # A bucket's lifecycle rule may have deleted the claim.
@@ -124,7 +124,7 @@ class Recorder:
         if self._status.unproven:
             await self._status.refresh(self._archive)  # the claim has proven the archive's end
         newest = next(catalog.windows(), None)
-        if newest is None or newest.problem or catalog.doubt_after(newest.snapshot):
+        if newest is None or newest.problem or catalog.unproven_boundary_after(newest.snapshot):
             self._needs_snapshot.set()
         self.is_recording.set()
         auth_revisions = (
@@ -139,7 +139,7 @@ class Recorder:
         now_ms = self._status.clock.now_ms()
         header = await current(client)
         end = catalog.last_segment
-        boundary = max(catalog.notes(Doubt), default=Doubt(0, 0))
+        boundary = max(catalog.notes(UnprovenBoundary), default=UnprovenBoundary(0, 0))
         if end is None or end.number <= boundary.segment:
             newest = max(
                 (file for file in catalog.snapshots if file.number > boundary.snapshot), default=None
@@ -151,7 +151,7 @@ class Recorder:
             former = max(catalog.notes(Claim), default=None)
             taken = await in_thread(partial(take_over, archive, header.cluster_id, end, former))
             self._claim, end = taken
-        guard = Guard(client, archive, header.cluster_id, self._claim)
+        guard = ClaimGuard(client, archive, header.cluster_id, self._claim)
         await guard.note_origin(end.last, 0)
         return SegmentWriter(archive, header.cluster_id, end, guard=guard, idle_s=self._settings.idle_s)
 
@@ -210,7 +210,7 @@ class Recorder:
                     if kv_hash is not None:
                         await writer.add(change._replace(kind=Kind.HASH, data=kv_hash.encode()))
 
-    async def _digest_if_needed(self, client: Client, revision: int) -> Keys | None:
+    async def _digest_if_needed(self, client: Client, revision: int) -> KeysDigest | None:
         """Return the digest of all keys, if the next connection has no other way to verify the history.
 
         That is the case if this process can't decrypt the archive, and the cluster has no history ID.
@@ -218,7 +218,7 @@ class Recorder:
         if self._archive.can_read or await history_of(client):
             return None
         digest = await digest_at(client, revision)
-        return None if digest is None else Keys(revision, digest)
+        return None if digest is None else KeysDigest(revision, digest)
 
     async def _upload(self, writer: SegmentWriter) -> None:
         while self._status.generation == self._generation:

@@ -19,9 +19,14 @@ from kvnode.storage.durable import replacing
 from kvnode.storage.errors import SnapshotError
 
 from kvtools.backup.archive import Archive, Progress
+from kvtools.backup.boundaries import (
+    refuse_lost_users,
+    report_inexact_time,
+    report_interruptions,
+    resolve_users,
+)
 from kvtools.backup.catalog import Catalog, Point, Window, time_text
-from kvtools.backup.cut import Cut
-from kvtools.backup.doubts import refuse_lost_users, report_inexact_time, report_interruptions, settle_users
+from kvtools.backup.cut import WindowReader
 from kvtools.backup.listing import Listing
 from kvtools.backup.plan import Plan, Request, plan_restore
 from kvtools.changes.errors import BackupError, DamagedFileError
@@ -144,12 +149,12 @@ def replayed(
                 raise
             raise BackupError("; ".join([*list(damaged.values())[:1], str(error)])) from None
         try:
-            reader = Cut(files, window, point, catalog.unclaimed)
+            reader = WindowReader(files, window, point, catalog.unclaimed)
             with replay_of(files, window, reader, scratch, on_progress) as replay:
                 if needs_users:
                     if damaged or window.lacks_files or reader.has_met_damage:
                         refuse_lost_users(files, catalog, window, point, reader, replay)
-                    settle_users(point, reader, replay)
+                    resolve_users(point, reader, replay)
                     report_interruptions(reader, catalog, window)
                 if point.time_ms is not None and reader.is_just_before_writes(replay):
                     report_inexact_time(point, catalog, replay.revision)
@@ -180,7 +185,7 @@ def replayed(
 
 @contextmanager
 def replay_of(
-    files: Archive, window: Window, reader: Cut, scratch: Path | None, on_progress: Progress = None
+    files: Archive, window: Window, reader: WindowReader, scratch: Path | None, on_progress: Progress = None
 ) -> Iterator[Replay]:
     """Yield a replay of the window's snapshot and the changes that ``reader`` selects.
 

@@ -11,12 +11,12 @@ from itertools import accumulate, pairwise
 
 from kvtools.backup.catalog import Catalog, Snapshot, Window
 from kvtools.backup.clock import is_ahead
-from kvtools.backup.notes import Claim, Doubt, Hole, Keys, LagHole, Note, Origin, name_of
+from kvtools.backup.notes import Claim, Hole, KeysDigest, LagHole, Note, Origin, UnprovenBoundary, name_of
 
-__all__ = ["SPARED_DOUBTS", "Retention", "before_doubts", "files_before"]
+__all__ = ["KEPT_BOUNDARIES", "Retention", "files_before", "windows_before_boundaries"]
 
 #: Keep the last window before each of this many unproven boundaries.  It may be the end of another history.
-SPARED_DOUBTS = 2
+KEPT_BOUNDARIES = 2
 _DAY_MS = 86_400_000
 
 
@@ -47,10 +47,10 @@ class Retention:
         return snapshots[max(min(*positions, len(catalog.snapshots) - 1), 0)]
 
 
-def before_doubts(catalog: Catalog, kept: Snapshot) -> Iterator[Window]:
+def windows_before_boundaries(catalog: Catalog, kept: Snapshot) -> Iterator[Window]:
     """Yield the expired windows that end at an unproven boundary, newest first."""
     for later, window in pairwise(catalog.windows()):
-        if window.snapshot < kept and catalog.doubt_after(window.snapshot, later.snapshot):
+        if window.snapshot < kept and catalog.unproven_boundary_after(window.snapshot, later.snapshot):
             yield window
 
 
@@ -77,8 +77,8 @@ def files_before(catalog: Catalog, kept: Snapshot, spared: Sequence[Window] = ()
             for lag in catalog.notes(LagHole)
             if lag.to_ms < kept.time_ms and lag.segment not in spared_segments
         ),
-        *(keys for keys in catalog.notes(Keys) if keys.revision < kept.revision),
-        *(boundary for boundary in catalog.notes(Doubt) if boundary.snapshot < oldest_kept),
+        *(keys for keys in catalog.notes(KeysDigest) if keys.revision < kept.revision),
+        *(boundary for boundary in catalog.notes(UnprovenBoundary) if boundary.snapshot < oldest_kept),
     }
     files = (file for file in (*catalog.snapshots, *catalog.snapshot_data) if file[:2] < kept[:2])
     expired = catalog.segments[: len(catalog.segments) - len(kept_segments)]

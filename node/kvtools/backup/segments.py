@@ -15,7 +15,7 @@ from kvnode.backup.replay import auth_state
 
 from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Segment
-from kvtools.backup.claims import Guard
+from kvtools.backup.claims import ClaimGuard
 from kvtools.backup.clock import steady
 from kvtools.backup.holes import merged
 from kvtools.backup.notes import Hole
@@ -46,7 +46,7 @@ class SegmentWriter:
         cluster_id: int,
         last: Segment,
         *,
-        guard: Guard | None = None,
+        guard: ClaimGuard | None = None,
         idle_s: float = 60,
     ) -> None:
         self._archive = archive

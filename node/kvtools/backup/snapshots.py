@@ -20,7 +20,7 @@ from kvtools.backup.archive import Archive, Progress
 from kvtools.backup.catalog import Catalog, Snapshot
 from kvtools.backup.clock import PRECISION_MS, end_of_second, steady
 from kvtools.backup.cluster_clock import ClusterClock
-from kvtools.backup.generations import Witness, join
+from kvtools.backup.generations import VerifiedConnection, join
 from kvtools.backup.notes import LagHole, Origin
 from kvtools.backup.source import standby_lag_ms
 from kvtools.changes.continuity import HASH_TIMEOUT_S, fingerprint_at, history_of, mark_of
@@ -41,7 +41,7 @@ async def take_snapshot(
     on_progress: Progress = None,
     *,
     scratch: Path | None = None,
-    witness: Witness | None = None,
+    witness: VerifiedConnection | None = None,
 ) -> Snapshot:
     """Add a snapshot to the archive, with the hash that the member has at its revision.
 

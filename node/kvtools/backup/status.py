@@ -19,7 +19,7 @@ from kvtools.backup.listing import Listing
 from kvtools.backup.plan import Plan, Request, plan_restore
 from kvtools.backup.retention import Retention
 from kvtools.backup.schedule import Schedule
-from kvtools.backup.unproven import Unproven, loose_ends
+from kvtools.backup.unproven import Unproven, unchecked_revisions
 from kvtools.changes.errors import BackupError
 from kvtools.changes.threads import in_thread
 from kvtools.stores import StoreError
@@ -110,7 +110,7 @@ class Status:
         if self.generation not in (0, catalog.generation):
             self.revision = self.stored_ms = self.complete_ms = self.proven_ms = 0
             self.unreadable = []
-        self._loose_ends = loose_ends(catalog)
+        self._loose_ends = unchecked_revisions(catalog)
         self.catalog, self.snapshot = catalog, max(catalog.snapshots, default=None)
         try:
             self.plan = plan_restore(Request(), Listing.of(catalog, "the target"))

@@ -19,7 +19,7 @@ from kvtools.backup.cluster_clock import ClusterClock
 from kvtools.backup.names import Segment
 from kvtools.backup.notes import Hole, LagHole, UsersHole
 from kvtools.backup.source import standby_lag_ms
-from kvtools.backup.users import MAX_DOUBT_MS, encode_log, period_of_change
+from kvtools.backup.users import MAX_UNKNOWN_USERS_MS, encode_log, period_of_change
 from kvtools.changes.continuity import history_of
 from kvtools.changes.reader import current
 
@@ -172,6 +172,6 @@ class Timekeeper:
             self._last_poll.time_ms, progress.time_ms, self._last_poll.revision, progress.revision
         )
         period = period_of_change(log, before, after) or between_polls
-        if before[0] and before < after and period.to_ms - period.from_ms > MAX_DOUBT_MS:
+        if before[0] and before < after and period.to_ms - period.from_ms > MAX_UNKNOWN_USERS_MS:
             holes.append(period)
         return progress._replace(data=log)

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from kvtools.backup.catalog import Catalog, Snapshot, Window
 from kvtools.backup.notes import Origin
 
-__all__ = ["Reason", "Unproven", "is_unchecked", "loose_ends"]
+__all__ = ["Reason", "Unproven", "is_unchecked", "unchecked_revisions"]
 
 
 class Reason(StrEnum):
@@ -44,7 +44,7 @@ def is_unchecked(catalog: Catalog, window: Window, later: Snapshot | None) -> bo
     """Return whether no writer has compared the window's changes before ``later`` with the cluster."""
     if not window.segments:
         return False
-    if catalog.doubt_after(window.snapshot, later):
+    if catalog.unproven_boundary_after(window.snapshot, later):
         later = None
     # Since version 0.3.0, a writer compares the archive's end with the cluster before it stores a `Claim` or
     # an `Origin`.  So either note shows that the comparison was made.
@@ -58,7 +58,7 @@ def is_unchecked(catalog: Catalog, window: Window, later: Snapshot | None) -> bo
     return last <= catalog.unclaimed
 
 
-def loose_ends(catalog: Catalog) -> list[Unproven]:
+def unchecked_revisions(catalog: Catalog) -> list[Unproven]:
     """Return the unchecked revisions that lead to no snapshot, judging by the files' names alone."""
     unproven = []
     later = None

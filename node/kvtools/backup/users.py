@@ -14,10 +14,10 @@ from kvnode.storage.keyspace import ROLE_PREFIX, USER_PREFIX
 from kvtools.backup.clock import end_of_second
 from kvtools.backup.notes import UsersHole
 
-__all__ = ["MAX_DOUBT_MS", "encode_log", "may_withdraw_access", "period_of_change"]
+__all__ = ["MAX_UNKNOWN_USERS_MS", "encode_log", "may_withdraw_access", "period_of_change"]
 
 #: If the users are unknown for longer than this, the period can't be restored by time.
-MAX_DOUBT_MS: Final = 10_000
+MAX_UNKNOWN_USERS_MS: Final = 10_000
 
 #: The auth revision, and whether authentication is on.
 AuthState = tuple[int, bool]

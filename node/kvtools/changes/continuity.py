@@ -28,10 +28,10 @@ from kvtools.changes.reader import current, events_at
 
 __all__ = [
     "HASH_TIMEOUT_S",
-    "Break",
     "Cause",
     "Compare",
     "Mark",
+    "Mismatch",
     "OtherHistoryError",
     "auth_revision_of",
     "check",
@@ -91,7 +91,7 @@ class Cause(StrEnum):
     UNPROVEN = "unproven"
 
 
-class Break(NamedTuple):
+class Mismatch(NamedTuple):
     """The result of a failed check: the source's history differs from the copy's, or may differ."""
 
     cause: Cause
@@ -101,12 +101,12 @@ class Break(NamedTuple):
 class OtherHistoryError(ForeignArchiveError):
     """The source is not proven to continue the copy."""
 
-    def __init__(self, found: Break) -> None:
+    def __init__(self, found: Mismatch) -> None:
         super().__init__(found.text)
         self.found = found
 
 
-async def check(source: Client, mark: Mark, compare: Compare | None = None) -> Break | None:
+async def check(source: Client, mark: Mark, compare: Compare | None = None) -> Mismatch | None:
     """Return None if the source's history is proven to include ``mark``, the copy's position.
 
     The term IDs in the source's history prove this even after a compaction.  Without them, ``compare``
@@ -121,9 +121,9 @@ async def check(source: Client, mark: Mark, compare: Compare | None = None) -> B
         return mismatch
     if header.revision < mark.revision:
         reached = f"the source is at revision {header.revision}, but had reached {mark.revision}"
-        return Break(Cause.BEHIND, f"{reached}: it was recreated or restored, or has lost data")
+        return Mismatch(Cause.BEHIND, f"{reached}: it was recreated or restored, or has lost data")
     if mark.auth_revision > 1 and 0 < await auth_revision_of(source) < mark.auth_revision:
-        return Break(Cause.BEHIND, "the source has lost changes of its users or roles")
+        return Mismatch(Cause.BEHIND, "the source has lost changes of its users or roles")
     position = Position(mark.history_id, mark.term_id, mark.revision)
     # Revision 1 is the empty store, with which every history begins.
     if mark.revision <= 1 or (mark.history_id and ancestry(position, lineage) is Ancestry.ANCESTOR):
@@ -208,20 +208,20 @@ async def fingerprint_at(client: Client, revision: int) -> int:
     return zlib.crc32(events or b"")
 
 
-def _identity_mismatch(mark: Mark, cluster_id: int, lineage: Lineage) -> Break | None:
+def _identity_mismatch(mark: Mark, cluster_id: int, lineage: Lineage) -> Mismatch | None:
     if 0 != mark.history_id == lineage.parent_id and mark.revision <= lineage.branch_revision:
         text = f"the source was restored or recovered at revision {lineage.branch_revision}"
-        return Break(Cause.BRANCHED, text)
+        return Mismatch(Cause.BRANCHED, text)
     if cluster_id != mark.cluster_id:
         text = f"the endpoints belong to cluster {cluster_id:x}, not to {mark.cluster_id:x}"
-        return Break(Cause.OTHER_CLUSTER, text)
+        return Mismatch(Cause.OTHER_CLUSTER, text)
     if mark.history_id not in (0, lineage.id):
         text = f"the source no longer has history {mark.history_id:016x}: it was recreated or restored"
-        return Break(Cause.OTHER_HISTORY, text)
+        return Mismatch(Cause.OTHER_HISTORY, text)
     return None
 
 
-async def _check_data(source: Client, mark: Mark, compare: Compare | None) -> Break | None:
+async def _check_data(source: Client, mark: Mark, compare: Compare | None) -> Mismatch | None:
     is_same = await compare(mark.revision) if compare else None
     if is_same is None and mark.fingerprint and (fingerprint := await fingerprint_at(source, mark.revision)):
         if fingerprint != mark.fingerprint:
@@ -230,9 +230,9 @@ async def _check_data(source: Client, mark: Mark, compare: Compare | None) -> Br
             is_same = True
     if is_same is None:
         text = f"the source's revision {mark.revision} can no longer be compared with the copy's"
-        return Break(Cause.UNPROVEN, f"{text}, so it may have another history")
+        return Mismatch(Cause.UNPROVEN, f"{text}, so it may have another history")
     text = f"the source's revision {mark.revision} differs from the copy's: it was recreated or restored"
-    return None if is_same else Break(Cause.DIFFERENT, text)
+    return None if is_same else Mismatch(Cause.DIFFERENT, text)
 
 
 async def auth_revision_of(source: Client) -> int:

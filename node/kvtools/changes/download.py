@@ -7,7 +7,7 @@ from itertools import takewhile
 from pathlib import Path
 
 from kvclient._services.client import Client
-from kvnode.backup.replay import is_about_users
+from kvnode.backup.replay import is_auth_record
 from kvnode.etcd_files.opening import open_snapshot
 from kvnode.storage.errors import StorageError
 from kvnode.storage.keyspace import REVISION_PREFIX
@@ -65,7 +65,7 @@ async def _users_of_member(client: Client) -> dict[bytes, bytes] | None:
             for key, value in found:
                 if key >= REVISION_PREFIX:
                     return records
-                if is_about_users(key):
+                if is_auth_record(key):
                     records[key] = value
     return records
 
@@ -73,4 +73,4 @@ async def _users_of_member(client: Client) -> dict[bytes, bytes] | None:
 def _users_in(path: Path) -> dict[bytes, bytes]:
     with open_snapshot(path) as snapshot:
         head = takewhile(lambda record: record[0] < REVISION_PREFIX, snapshot.records())
-        return {key: value for key, value in head if is_about_users(key)}
+        return {key: value for key, value in head if is_auth_record(key)}

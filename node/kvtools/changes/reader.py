@@ -113,9 +113,9 @@ class ChangeReader:
         self._wants_full_poll = True
         self._compact_revision = 0
         #: Whether to emit QUOTAS changes.  A standby with older members (below feature level 2) refuses them.
-        self.tells_quotas = True
+        self.emits_quotas = True
         #: The serialized quota rules that the consumer already has, or None if they are unknown.
-        self.told_quotas: bytes | None = b""
+        self.emitted_quotas: bytes | None = b""
         #: Whether the last poll found quota rules, or None if the server doesn't support quotas.
         self.has_quotas: bool | None = False
 
@@ -239,8 +239,8 @@ class ChangeReader:
         changes = []
         if (records := await self._changed_users(is_whole)) is not None:
             changes.append((Kind.USERS, encode_records(records)))
-        if (rules := await self._quotas()) != self.told_quotas and self.tells_quotas and rules is not None:
-            self.told_quotas = rules
+        if (rules := await self._quotas()) != self.emitted_quotas and self.emits_quotas and rules is not None:
+            self.emitted_quotas = rules
             changes.append((Kind.QUOTAS, rules))
         if (compact_revision := await self._fetch_compact_revision()) > self._compact_revision:
             self._compact_revision = compact_revision

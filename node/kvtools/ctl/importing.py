@@ -11,12 +11,12 @@ from kvclient.errors import KvClientError, PermissionDeniedError
 from kvclient.keys import as_bytes, as_text
 
 from kvtools.backup.rollback.plan import Mode, Outcome
-from kvtools.backup.rollback.sources import Past
+from kvtools.backup.rollback.sources import DesiredState
 from kvtools.backup.rollback.spool import Spool
 from kvtools.ctl.archive_options import SCRATCH, print_result
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.rollback_job import Job
-from kvtools.ctl.rollback_report import confirm, fail_for, tally
+from kvtools.ctl.rollback_report import confirm, fail_on_problems, tally
 from kvtools.ctl.session import CommandFailedError, say, session
 from kvtools.ctl.snapshot import progress
 from kvtools.keyfiles.entries import BadFileError, Encoding, Entry, Format, Nulls, joined
@@ -142,7 +142,7 @@ def import_(
             with Job(
                 scope, Mode.PRUNE if prune else Mode.IMPORT, scratch_dir, shows_values=shows_values
             ) as job:
-                job.compare(Past(0, entries.pairs()))
+                job.compare(DesiredState(0, entries.pairs()))
                 job.show()
                 if job.writes and not dry_run:
                     _write(job, entries, None if yes else f"Import {name} ({_tally(job)})?")
@@ -248,7 +248,7 @@ def _report(job: Job, *, is_dry_run: bool) -> None:
         f"{text}: {_tally(job)}.", from_revision=job.seen_revision, outcomes=outcomes, dry_run=is_dry_run
     )
     problem = f"the import is incomplete: see the keys shown as changed, refused or lease-ended ({skipped})"
-    fail_for(job, [problem] if skipped and not is_dry_run else [])
+    fail_on_problems(job, [problem] if skipped and not is_dry_run else [])
 
 
 def _tally(job: Job) -> str:

@@ -98,12 +98,12 @@ def _follow(**params: Any) -> None:
 
 async def _follow_then_watch_source(follower: "Follower", source: Client) -> None:
     """Run until the switch.  If only an alarm fences the source, then look for clients left there."""
-    from kvtools.migrate.fence import has_own_fence
+    from kvtools.migrate.fence import has_native_fence
     from kvtools.migrate.stragglers import find_stragglers, renewal_period_s
 
     _print_switched(state := await follower.run())
     try:
-        if state.was_forced or await has_own_fence(source):
+        if state.was_forced or await has_native_fence(source):
             return
         warn(_ALARM_ONLY_WARNING)
         if duration_s := await renewal_period_s(source):
@@ -310,7 +310,7 @@ async def _repeat_switch(status: FollowStatusResponse, params: dict[str, Any], *
 
     Return whether the source's users have changed since the switch.
     """
-    from kvtools.migrate.fence import has_own_fence
+    from kvtools.migrate.fence import has_native_fence
     from kvtools.migrate.proof import check_finished_move, has_missed_users
 
     state = status.state
@@ -325,7 +325,7 @@ async def _repeat_switch(status: FollowStatusResponse, params: dict[str, Any], *
         async with _former_source(state, params) as source:
             await check_finished_move(source, state)
             users_changed = await has_missed_users(source, status)
-            if not await has_own_fence(source):
+            if not await has_native_fence(source):
                 warn(_ALARM_ONLY_WARNING)
     except FollowError as error:
         raise FollowError(f"{refusal}  Another move needs a new cluster ({error})") from None

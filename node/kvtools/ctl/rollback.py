@@ -8,7 +8,7 @@ import click
 from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Point
 from kvtools.backup.rollback.plan import Mode, Outcome
-from kvtools.backup.rollback.sources import Past
+from kvtools.backup.rollback.sources import DesiredState
 from kvtools.ctl.archive_options import (
     GENERATION,
     SCRATCH,
@@ -20,7 +20,7 @@ from kvtools.ctl.archive_options import (
 )
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.rollback_job import Job
-from kvtools.ctl.rollback_report import confirm, fail_for, tally
+from kvtools.ctl.rollback_report import confirm, fail_on_problems, tally
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.values import TIME
 
@@ -145,10 +145,10 @@ def undelete(
         text, revision=past.revision, keys=job.counts.total(), put_back=job.writes, dry_run=not applies
     )
     refused = job.counts[Outcome.REFUSED]
-    fail_for(job, [f"the cluster has refused {refused} of the keys"] if refused else [])
+    fail_on_problems(job, [f"the cluster has refused {refused} of the keys"] if refused else [])
 
 
-def _confirm(job: Job, prefix: str, past: Past, *, asks: bool) -> None:
+def _confirm(job: Job, prefix: str, past: DesiredState, *, asks: bool) -> None:
     what = repr(prefix) if prefix else "ALL keys"
     confirm(job, f"Roll {what} back to revision {past.revision} ({_tally(job)})?" if asks else None)
     # Print this before writing, because the process may be killed, and `--to 10m` means another time later.
@@ -158,7 +158,7 @@ def _confirm(job: Job, prefix: str, past: Past, *, asks: bool) -> None:
     click.echo(f"If this is interrupted, repeat it without --to, and with {options}", err=True)
 
 
-def _report(job: Job, past: Past, *, is_dry_run: bool) -> None:
+def _report(job: Job, past: DesiredState, *, is_dry_run: bool) -> None:
     revision = past.revision
     skipped = job.counts[Outcome.CHANGED] + job.counts[Outcome.REFUSED] + job.with_newer_value
     if is_dry_run:
@@ -181,7 +181,7 @@ def _report(job: Job, past: Past, *, is_dry_run: bool) -> None:
         )
     if job.counts[Outcome.REFUSED] and not past.generation:
         problems.append(f"before any compaction, save the old state with `kvctl export --rev {revision}`")
-    fail_for(job, problems)
+    fail_on_problems(job, problems)
 
 
 def _tally(job: Job) -> str:

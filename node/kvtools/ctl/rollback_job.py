@@ -24,10 +24,10 @@ from kvtools.backup.catalog import Point
 from kvtools.backup.generations import check_cluster
 from kvtools.backup.rollback.plan import WRITES, Mode, Outcome, Step, plan
 from kvtools.backup.rollback.rounds import Rounds, status_of
-from kvtools.backup.rollback.sources import Past, Version, from_archive, from_history
+from kvtools.backup.rollback.sources import DesiredState, Version, from_archive, from_history
 from kvtools.backup.rollback.spool import Spool
 from kvtools.backup.rollback.writer import refusal_of
-from kvtools.changes.continuity import Break, Cause
+from kvtools.changes.continuity import Cause, Mismatch
 from kvtools.ctl.difference import change, readable
 from kvtools.ctl.key_progress import key_progress
 from kvtools.ctl.rollback_link import Link
@@ -70,9 +70,9 @@ class Job(ExitStack):
         self.counts = Counter[Outcome]()
         self.removed_with_lease = self.with_newer_value = 0
         #: Whether keys were put back without knowing what others had deleted meanwhile.
-        self.is_in_doubt = False
+        self.may_have_missed_deletions = False
         #: How many keys have their old value again, although somebody has deleted them meanwhile.
-        self.maybe_back = 0
+        self.maybe_recreated = 0
         #: The keys already reported as not rolled back, so that `verify` doesn't report them again.
         self._reported_keys: set[bytes] = set()
         self._put_bytes = 0
@@ -81,7 +81,7 @@ class Job(ExitStack):
     def writes(self) -> int:
         return sum(self.counts[outcome] for outcome in WRITES)
 
-    def read_archive(self, archive: Archive, point: Point, *, allows_other_history: bool) -> Past:
+    def read_archive(self, archive: Archive, point: Point, *, allows_other_history: bool) -> DesiredState:
         with progress("snapshot") as report:
             past = from_archive(
                 archive, point, self._prefix, self._versions, scratch=self._scratch, on_progress=report
@@ -93,8 +93,8 @@ class Job(ExitStack):
             click.echo(f"Warning: {problem}", err=True)
         return past
 
-    def read_history(self, point: Point) -> Past:
-        async def read(client: Client) -> Past:
+    def read_history(self, point: Point) -> DesiredState:
+        async def read(client: Client) -> DesiredState:
             revision = point.revision or await client.history.revision_at(max(point.time_ms or 0, 0) / 1000)
             return await from_history(client, revision, self._prefix, self._versions)
 
@@ -110,7 +110,7 @@ class Job(ExitStack):
             problem = f"{error.text}. Use --revision, or --archive with a backup"
         raise CommandFailedError(problem)
 
-    def compare(self, past: Past) -> None:
+    def compare(self, past: DesiredState) -> None:
         async def work(client: Client) -> None:
             batches = plan(client, self._prefix, past.pairs, self.seen_revision, self._mode)
             async with aclosing(batches):
@@ -167,12 +167,14 @@ class Job(ExitStack):
             async with aclosing(batches):
                 async for steps in batches:
                     self._count(steps)
-                    self.maybe_back += sum(step.outcome is Outcome.CHANGED for step in steps if step.reason)
+                    self.maybe_recreated += sum(
+                        step.outcome is Outcome.CHANGED for step in steps if step.reason
+                    )
                     shown = (step for step in steps if not (was_shown and step.outcome in WRITES))
                     self._print(sorted(shown, key=lambda step: step.key))
                     if report:
                         report(self.writes)
-            self.is_in_doubt = rounds.deletions.has_gap and self.counts[Outcome.MISSING] > 0
+            self.may_have_missed_deletions = rounds.deletions.has_gap and self.counts[Outcome.MISSING] > 0
 
         with key_progress("writing", self.writes) if was_shown else nullcontext() as report:
             self._link.run(work)
@@ -286,7 +288,7 @@ def _json_line(step: Step, shown: dict[str, bytes]) -> str:
     return json.dumps({"outcome": step.outcome} | encoded | ({"reason": step.reason} if step.reason else {}))
 
 
-async def _check_history(client: Client, archive: Archive, past: Past) -> Break | None:
+async def _check_history(client: Client, archive: Archive, past: DesiredState) -> Mismatch | None:
     mismatch = await check_cluster(client, archive, past.generation, past.revision)
     if mismatch and mismatch.cause is Cause.UNPROVEN:
         # The cluster has often compacted the wanted revision, but not the archive's last one.

@@ -8,7 +8,7 @@ from kvtools.backup.rollback.plan import Outcome
 from kvtools.ctl.rollback_job import Job
 from kvtools.ctl.session import CommandFailedError
 
-__all__ = ["confirm", "fail_for", "tally"]
+__all__ = ["confirm", "fail_on_problems", "tally"]
 
 _WORDS = {
     Outcome.OVERWRITTEN: "overwritten",
@@ -34,16 +34,16 @@ def confirm(job: Job, question: str | None) -> None:
             raise CommandFailedError("nothing was written" + ("" if answer else ". In a script, add --yes"))
 
 
-def fail_for(job: Job, problems: list[str]) -> None:
+def fail_on_problems(job: Job, problems: list[str]) -> None:
     """Fail if there are problems, or if the job may have undone somebody's deletion."""
-    if job.is_in_doubt:
+    if job.may_have_missed_deletions:
         problems.append(
             f"the changes after revision {job.seen_revision} were compacted, so keys that"
             " others have deleted meanwhile may be back: check those shown as missing"
         )
-    if job.maybe_back:
+    if job.maybe_recreated:
         problems.append(
-            f"keys that others have deleted meanwhile may be back: see their lines ({job.maybe_back})"
+            f"keys that others have deleted meanwhile may be back: see their lines ({job.maybe_recreated})"
         )
     if problems:
         raise CommandFailedError("; ".join(problems))

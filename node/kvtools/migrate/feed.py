@@ -78,11 +78,11 @@ class Feed:
 
     def allow_quotas(self) -> None:
         """Replicate quotas from now on.  Call this once the standby supports them (feature level 2)."""
-        self._reader.tells_quotas = True
+        self._reader.emits_quotas = True
 
     def check_quotas(self) -> None:
         """Raise `FollowError` if promoting the standby would lose the source's quotas."""
-        if self._reader.has_quotas and not self._reader.tells_quotas:
+        if self._reader.has_quotas and not self._reader.emits_quotas:
             raise FollowError(
                 "the source has quotas for prefixes, and this cluster needs feature level 2 for them;"
                 " upgrade it, or delete them with `kvctl quota delete`"

@@ -38,7 +38,7 @@ from kvnode.storage.snapshots import MAGIC
 from kvtools.changes.continuity import member_ids
 from kvtools.changes.reader import current
 
-__all__ = ["FENCED", "HASH_TIMEOUT_S", "Fence", "has_own_fence", "is_claim", "needs_alarm"]
+__all__ = ["FENCED", "HASH_TIMEOUT_S", "Fence", "has_native_fence", "is_claim", "needs_alarm"]
 
 #: How a server with a CORRUPT alarm refuses a write.
 FENCED: Final = "etcdserver: corrupt cluster"
@@ -228,7 +228,7 @@ async def needs_alarm(source: Client) -> bool:
     return not (await _status(source)).has_level_2
 
 
-async def has_own_fence(source: Client) -> bool:
+async def has_native_fence(source: Client) -> bool:
     """Whether the source is fenced without an alarm.
 
     Only such a fence also blocks lease renewals and new users.

@@ -17,7 +17,7 @@ from kvclient._services.client import Client
 from kvclient._services.follow import control
 from kvclient._services.follow.errors import OtherSourceError
 from kvnode.backup.changes import Change, Kind, encode_leases, encode_records
-from kvnode.backup.replay import is_about_users
+from kvnode.backup.replay import is_auth_record
 from kvnode.etcd_files.opening import open_snapshot
 from kvnode.mvcc.records import key_of_record
 from kvnode.pb.follow_pb2 import FollowRequest
@@ -127,7 +127,7 @@ def fill_requests(
     for key, value in rest:
         if key.startswith(LEASE_PREFIX):
             ttls_s[_NUMBER.unpack_from(key, 1)[0]] = max(_NUMBER.unpack_from(value)[0], 1)
-        elif is_about_users(key):
+        elif is_auth_record(key):
             users[key] = value
         elif key >= REVISION_PREFIX:
             main, _, is_deletion = split_revision_key(key)

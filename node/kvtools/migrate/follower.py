@@ -40,7 +40,7 @@ from kvtools.changes.threads import until_one_fails
 from kvtools.migrate.feed import Feed
 from kvtools.migrate.fence import Fence, needs_alarm
 from kvtools.migrate.forwarding import Forwarder
-from kvtools.migrate.proof import Proof, check_finished_move, has_missed_users
+from kvtools.migrate.proof import HistoryCheck, check_finished_move, has_missed_users
 from kvtools.migrate.relays import Relays
 from kvtools.migrate.steps import Steps
 from kvtools.migrate.switching import Switch, lift_fence
@@ -94,7 +94,7 @@ class Follower:
         #: Set once this follower has attached.
         self._steps: Steps | None = None
         self._replace_copy_at = replaces_at
-        self._history_check: Proof | None = None
+        self._history_check: HistoryCheck | None = None
         #: The IDs of the switches that have raised an alarm without a member ID at the source; see `Fence`.
         self._alarm_owners: set[int] = set()
         #: Whether another fence or an alarm blocks the source's writes.  The source's revision then says
@@ -158,7 +158,7 @@ class Follower:
 
     async def _retry_on_connection(self, source: Client) -> None:
         """Repeat attempts until the connection is lost.  They share one history check, which can be slow."""
-        history_check = self._history_check = Proof(
+        history_check = self._history_check = HistoryCheck(
             source, self._target, self._replace_copy_at, self._scratch
         )
         while True:
@@ -234,7 +234,7 @@ class Follower:
                 f" {state.switched_revision}.  Another move needs a new cluster ({error})"
             ) from None
 
-    async def _attempt(self, history_check: Proof) -> None:
+    async def _attempt(self, history_check: HistoryCheck) -> None:
         source = history_check.source
         forwarder = self._forwarder
         steps, state = await self._attach(history_check)
@@ -244,7 +244,7 @@ class Follower:
         status = await self._checked_status()
         if status.state.phase == FollowState.FILLING:
             forwarder.problem = ""
-            await history_check.complete(steps, status)
+            await history_check.finish_fill(steps, status)
         if not history_check.is_proven:
             forwarder.problem = "the follower is comparing the source's history with the copy"
             self._relays.report()
@@ -257,7 +257,7 @@ class Follower:
         forwarder.source_id = state.source_id
         await self._follow(history_check, steps)
 
-    async def _attach(self, history_check: Proof) -> tuple[Steps, FollowState]:
+    async def _attach(self, history_check: HistoryCheck) -> tuple[Steps, FollowState]:
         source = history_check.source
         status = await self._checked_status()
         await prefer_voter(self._target)
@@ -278,7 +278,7 @@ class Follower:
         self._steps = Steps(self._target, new_state.attempt)
         return self._steps, attached.state
 
-    async def _follow(self, history_check: Proof, steps: Steps) -> None:
+    async def _follow(self, history_check: HistoryCheck, steps: Steps) -> None:
         source = history_check.source
         status = await self._checked_status()
         revision = status.header.revision
@@ -292,18 +292,18 @@ class Follower:
             scratch=self._scratch,
         )
         # Only a target with feature level 2 (no older members) stores quotas and the source's history ID.
-        reader.tells_quotas = status.has_level_2
+        reader.emits_quotas = status.has_level_2
         # The target's quota rules are unknown, so the first poll must send the source's.
-        reader.told_quotas = None
+        reader.emitted_quotas = None
         if status.has_level_2:
-            await history_check.note(steps, revision)
+            await history_check.store_mark(steps, revision)
         feed = self._forwarder.feed = Feed(reader, steps, revision)
         try:
             await until_one_fails(
                 feed.read(),
                 feed.write(),
                 self._serve_switches(history_check, steps, feed),
-                history_check.keep_notes(steps, feed),
+                history_check.store_marks_forever(steps, feed),
             )
         except CompactedError as error:
             if (error.compact_revision or 0) <= feed.revision + 1:
@@ -317,7 +317,7 @@ class Follower:
             self._forwarder.feed = None
             feed.close()
 
-    async def _serve_switches(self, history_check: Proof, steps: Steps, feed: Feed) -> None:
+    async def _serve_switches(self, history_check: HistoryCheck, steps: Steps, feed: Feed) -> None:
         """Poll the target for a request to switch, and carry it out.
 
         The same loop lifts stale fences, looks for other fences, and enables quotas once they are supported.

@@ -20,9 +20,9 @@ from kvclient._services.history import position_of
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState, FollowStatusResponse
 
 from kvtools.changes.continuity import (
-    Break,
     Cause,
     Mark,
+    Mismatch,
     auth_revision_of,
     check,
     digest_of,
@@ -36,7 +36,7 @@ from kvtools.migrate.fence import Fence
 from kvtools.migrate.filling import fill
 from kvtools.migrate.steps import Steps
 
-__all__ = ["Proof", "check_finished_move", "has_missed_users"]
+__all__ = ["HistoryCheck", "check_finished_move", "has_missed_users"]
 
 #: How often to look for a new term of the source.
 _POLL_INTERVAL_S: Final = 1.0
@@ -46,7 +46,7 @@ _POLLS_PER_MARK: Final = 5
 log = logging.getLogger(__name__)
 
 
-class Proof:
+class HistoryCheck:
     """The state of the history check for one connection to the source, and the fills that depend on it.
 
     Args:
@@ -89,23 +89,23 @@ class Proof:
         self.is_proven = True
         self.needs_refill = False
 
-    async def note(self, steps: Steps, revision: int) -> FollowState:
+    async def store_mark(self, steps: Steps, revision: int) -> FollowState:
         """Let the cluster store the source's mark, and the time at which the copy was last up to date."""
         mark = (await self._source_mark(revision)).encode()
         return (await steps.send(FollowRequest(step=FollowRequest.NOTE, source_mark=mark))).state
 
-    async def keep_notes(self, steps: Steps, feed: Feed) -> None:
+    async def store_marks_forever(self, steps: Steps, feed: Feed) -> None:
         """Call `store_mark` periodically and after each new term, once the standby has feature level 2."""
         while not (await control.status(self._target)).has_level_2:
             await asyncio.sleep(_POLL_INTERVAL_S)
         while True:
-            state = await self.note(steps, feed.revision)
+            state = await self.store_mark(steps, feed.revision)
             for _ in range(_POLLS_PER_MARK if state.synced_ms else 1):
                 await asyncio.sleep(_POLL_INTERVAL_S)
                 if (await self._source_mark(feed.revision)).encode() != state.source_mark:
                     break
 
-    async def complete(self, steps: Steps, status: FollowStatusResponse) -> None:
+    async def finish_fill(self, steps: Steps, status: FollowStatusResponse) -> None:
         """Begin or resume a fill.  An incomplete copy can't be read, so `prepare` compares it afterwards."""
         revision = status.header.revision
         mark = await self._source_mark()
@@ -134,7 +134,7 @@ class Proof:
         self.needs_refill = False
         self.has_users = True
 
-    async def _replace(self, steps: Steps, status: FollowStatusResponse, mismatch: Break) -> None:
+    async def _replace(self, steps: Steps, status: FollowStatusResponse, mismatch: Mismatch) -> None:
         """Accept an unproven source if --replace-copy-at allows it.
 
         Refuse if one of the copy's revisions would then stand for different data.

@@ -28,7 +28,7 @@ from kvtools.changes.threads import in_thread, until_one_fails
 from kvtools.stores import Key, StoreError, StoreOptions, open_store
 
 from kvoperator.agent.errors import AgentError
-from kvoperator.agent.survey import Survey
+from kvoperator.agent.survey import ArchiveScanner
 from kvoperator.agent.takeovers import record_takeover
 from kvoperator.clients.tls import client_config
 from kvoperator.model.backup_status import PROOF_JOB, ArchiverReport
@@ -91,7 +91,7 @@ class ArchiverService:
         self._archiver: Archiver | None = None
         self._location = self._request = self._start_error = ""
         self._started_ms = now_ms()
-        self._scanner = Survey(client, cluster_id, target, options, ignored)
+        self._scanner = ArchiveScanner(client, cluster_id, target, options, ignored)
         self._failing_since_s: dict[str, float] = {}
         self._window_cache: tuple[Catalog, ArchiverReport, int | None] | None = None
         """A cache: the last catalog, its `_window`, and its count of gaps (None if a restore would fail)."""

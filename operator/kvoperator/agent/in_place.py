@@ -22,7 +22,7 @@ from kvoperator.agent.errors import AgentError
 from kvoperator.agent.restore import RestoreArguments, create_directory, restore_plan
 from kvoperator.model.restore import Failure
 
-__all__ = ["beside_data", "prepare", "require_empty", "swap"]
+__all__ = ["prepare", "require_empty", "restore_beside_data", "swap"]
 
 
 def _prepared_dir(data_dir: Path) -> Path:
@@ -34,7 +34,7 @@ def _cluster_id_in(data_dir: Path) -> int | None:
     return identity.cluster_id if identity else None
 
 
-def beside_data(
+def restore_beside_data(
     arguments: RestoreArguments, restore: Callable[[RestoreArguments], dict[str, object]]
 ) -> dict[str, object]:
     """Run ``restore`` to make the directory for `swap`, only once for each initial cluster token.
@@ -89,7 +89,9 @@ def prepare(store: Store, request: Request, arguments: RestoreArguments) -> dict
         archives.mark_replaced(cluster_id, str(result["clusterID"]), header.revision)
         return {**result, "savedArchive": saved, "savedRevision": header.revision}
 
-    return beside_data(arguments, lambda staged_arguments: create_directory(staged_arguments, restore))
+    return restore_beside_data(
+        arguments, lambda staged_arguments: create_directory(staged_arguments, restore)
+    )
 
 
 def _require_writable(state: FinalState) -> None:

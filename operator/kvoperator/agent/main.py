@@ -326,7 +326,7 @@ def _restore(args: argparse.Namespace) -> dict[str, Any]:
             quiet_s=args.quiet_seconds,
             had_data=args.had_data,
         )
-        return in_place.beside_data(arguments, newest) if args.in_place else newest(arguments)
+        return in_place.restore_beside_data(arguments, newest) if args.in_place else newest(arguments)
     if args.archive:
         return restore_archive(args.source, options, request, arguments)
     return restore_snapshot(place_of(args.source, options), arguments, former_place_of(args.source, options))

@@ -181,11 +181,11 @@ def restore_newest(
             return {"skipped": f"{error}, so the cluster begins empty", BEGINS_EMPTY: True}
         former_cluster_id = plan.history.catalog.cluster_id or 0
         cluster_ids = {former_cluster_id, *archives.listing.predecessors(former_cluster_id)}
-        standbys.require_none(cluster_ids)
+        standbys.require_no_takeover(cluster_ids)
         result = restore_plan(plan, archives, staging, arguments)
         # Check again: during a long restore, the old cluster may come back, or a standby may be promoted.
         archives.require_unchanged(request.ignored)
-        standbys.require_none(cluster_ids)
+        standbys.require_no_takeover(cluster_ids)
         return result
 
     return create_directory(arguments, restore)

@@ -30,7 +30,7 @@ from kvtools.stores import StoreError, StoreOptions, open_store
 from kvoperator.agent.takeovers import TakeoverMarks
 from kvoperator.model.backup_status import ArchiverReport
 
-__all__ = ["Survey"]
+__all__ = ["ArchiveScanner"]
 
 _MIN_PAUSE_S: Final = 30.0
 _MAX_PAUSE_S: Final = 3600.0
@@ -42,7 +42,7 @@ _POLL_S: Final = 0.2
 _MAX_REPORTED: Final = 10
 
 
-class Survey:
+class ArchiveScanner:
     """Scans the folders beside a cluster's archive, for the archiver's report."""
 
     def __init__(

@@ -73,7 +73,7 @@ class Standbys:
     source_digests: Collection[str]
     """Digests of the cluster IDs that promoted standbys have replaced, as far as the operator sees them."""
 
-    def require_none(self, cluster_ids: Collection[int]) -> None:
+    def require_no_takeover(self, cluster_ids: Collection[int]) -> None:
         standbys = [name for name in self.marks.standbys_of(cluster_ids) if name not in self.ignored] or [
             f"with status.follow.sourceClusterID {cluster_id:x}"
             for cluster_id in sorted(cluster_ids)

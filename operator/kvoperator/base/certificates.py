@@ -18,7 +18,7 @@ __all__ = [
     "SERVER",
     "CertificateInfo",
     "KeyPair",
-    "facts_of",
+    "certificate_info",
     "is_foreign_authority",
     "is_issued_by",
     "is_trusted_by",
@@ -124,7 +124,7 @@ def issue(
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
-def facts_of(pair: KeyPair) -> CertificateInfo | None:
+def certificate_info(pair: KeyPair) -> CertificateInfo | None:
     """None if the certificate or the key is damaged, or if they don't belong together."""
     try:
         certificate, _ = _load(pair)

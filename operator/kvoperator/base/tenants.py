@@ -15,7 +15,7 @@ from kvoperator.errors import KubeRefusedError
 from kvoperator.model.grants import Grant, find_grant
 from kvoperator.model.users import cluster_namespace
 
-__all__ = ["grant_of", "grants_of", "namespaces_asking", "users_of"]
+__all__ = ["candidate_tenants", "grant_of", "grants_of", "users_of"]
 
 logger = logging.getLogger(__name__)
 
@@ -44,7 +44,7 @@ async def grants_of(kube: KubeReader, grants: Sequence[Grant], namespaces: Itera
     return {name: grant for name in sorted(namespaces) if (grant := await grant_of(kube, grants, name))}
 
 
-def namespaces_asking(cache: Cache, grants: Sequence[Grant], home: str) -> set[str]:
+def candidate_tenants(cache: Cache, grants: Sequence[Grant], home: str) -> set[str]:
     """Other namespaces that a grant names, or whose KVUsers refer to a cluster in namespace ``home``."""
     users = cache.everywhere(USERS) if grants else ()
     requesting = {user["metadata"]["namespace"] for user in users if cluster_namespace(user) == home}

@@ -8,7 +8,7 @@ from kvoperator.model.reading import Reader, SpecError
 from kvoperator.model.status import parse_previous_status
 from kvoperator.model.users import cluster_namespace, tenant_of
 
-__all__ = ["home_of", "visible_cluster"]
+__all__ = ["cluster_with_account", "visible_cluster"]
 
 
 async def visible_cluster(
@@ -29,7 +29,7 @@ async def visible_cluster(
     return cluster if grant else None, grant
 
 
-async def home_of(kube: KubeReader, user: Manifest, spec_cluster: str) -> str:
+async def cluster_with_account(kube: KubeReader, user: Manifest, spec_cluster: str) -> str:
     """The name of the cluster that has the account.
 
     That is normally ``spec_cluster``, which the KVUser's spec names. After an edit of the spec, the account

@@ -72,7 +72,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         is_ready=state.is_ready,
         is_terminating=state.is_terminating,
         is_running=state.main.is_running,
-        is_held="KVCluster" in owners,
+        is_owned_by_cluster="KVCluster" in owners,
         is_orphan="StatefulSet" not in owners,
         waiting_reason=state.waiting_reason,
         lacks_room=is_about_other_pods(state.why_unscheduled),
@@ -83,7 +83,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         spec_hash=annotations.get(names.ANNOTATION_SPEC_HASH),
         restarted_at=annotations.get(names.ANNOTATION_KUBECTL_RESTART),
         # An admission policy may add a volume of this name to every pod, but is unlikely to give it a claim.
-        holds_backup=names.ANNOTATION_BORROWS_IDENTITY in annotations
+        has_backup_access=names.ANNOTATION_BORROWS_IDENTITY in annotations
         or any(
             volume.get("name") == names.BACKUP_VOLUME and "persistentVolumeClaim" in volume
             for volume in pod["spec"].get("volumes") or ()
@@ -107,7 +107,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         created_s=created_s,
         started_s=state.main.started_s,
         unready_since_s=None if state.is_ready else state.ready_changed_s or created_s,
-        is_node_lost=state.has_silent_node or is_overdue,
+        is_node_lost=state.is_node_unreachable or is_overdue,
         cause=cause,
         message=message,
     )

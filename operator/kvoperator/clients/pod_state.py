@@ -62,7 +62,7 @@ class PodState:
         self.is_unscheduled: bool = scheduled.get("status") == "False"
         self.why_unscheduled: str = (scheduled.get("message") or "") if self.is_unscheduled else ""
         # When a node fails, the node controller changes only Ready. Unlike a kubelet, it gives no reason.
-        self.has_silent_node: bool = ready.get("status") == "Unknown" or (
+        self.is_node_unreachable: bool = ready.get("status") == "Unknown" or (
             ready.get("status") == "False"
             and (conditions.get("ContainersReady") or {}).get("status") == "True"
             and ready.get("reason") in (None, "NodeNotReady")

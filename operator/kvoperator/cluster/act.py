@@ -153,16 +153,18 @@ async def act(action: KubeAction, target: Observed, kube: KubeApi) -> Sequence[E
 
 
 async def _patch_pod(action: PatchPod, target: Observed, kube: KubeApi) -> None:
-    """Patch labels and annotations. ``action.is_held`` also adds or removes the KVCluster as an owner."""
+    """Patch labels and annotations. ``action.is_owned_by_cluster`` also sets or removes the owner."""
     metadata: Manifest = {"labels": dict(action.labels), "annotations": dict(action.annotations)}
     version = None
-    if action.is_held is not None and (pod := await kube.get(PODS, target.namespace, action.name)):
+    if action.is_owned_by_cluster is not None and (
+        pod := await kube.get(PODS, target.namespace, action.name)
+    ):
         # A patch replaces the whole list of owners, so the pod must not have changed.
         version = pod["metadata"]["resourceVersion"]
         owners = [
             owner for owner in pod["metadata"].get("ownerReferences") or () if owner["kind"] != CLUSTERS.kind
         ]
-        if action.is_held:
+        if action.is_owned_by_cluster:
             kind = {"apiVersion": CLUSTERS.api_version, "kind": CLUSTERS.kind}
             owners.append({**kind, "name": target.name, "uid": target.uid})
         metadata["ownerReferences"] = owners

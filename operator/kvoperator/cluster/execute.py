@@ -96,7 +96,7 @@ class Executor:
         if refusal is not None and refusal.change.action == change.action:
             del memory.refusals[self.lane]
         if isinstance(change.action, ResizeClaim):
-            memory.refused_growth.pop(change.action.uid, None)
+            memory.refused_resizes.pop(change.action.uid, None)
         memory.reported.pop(self.lane, None)
         self._count(change, "done")
         for event in events:
@@ -118,7 +118,7 @@ class Executor:
         action = change.action
         now_s = self.tools.clock()
         if isinstance(action, ResizeClaim) and isinstance(error, KubeRefusedError):
-            memory.refused_growth[action.uid] = (context.spec.storage_size, str(error), now_s)
+            memory.refused_resizes[action.uid] = (context.spec.storage_size, str(error), now_s)
             memory.attempts[self.lane].back_off(change, now_s + _RETRY_RESIZE_S)
             return RETRY_CONFLICT_S
         memory.refusals[self.lane] = Refusal(change, str(error))

@@ -34,13 +34,13 @@ class PassHistory:
     uid: str
     warnings: WarningReader
     proposals: Proposals = field(default_factory=Proposals)
-    silent_since_s: dict[str, float] = field(default_factory=dict)
+    no_plan_since_s: dict[str, float] = field(default_factory=dict)
     """For each lane (area of work) that fails or is late: since when it has made no plan."""
     attempts: defaultdict[str, Attempts] = field(default_factory=lambda: defaultdict(Attempts))
     """By the name of the lane."""
     refusals: dict[str, Refusal] = field(default_factory=dict)
     """The last refusal in each lane."""
-    refused_growth: dict[str, tuple[str, str, float]] = field(default_factory=dict)
+    refused_resizes: dict[str, tuple[str, str, float]] = field(default_factory=dict)
     """The spec's size, the reason and the time of each volume's last refused resize, by uid of the claim."""
     reported: dict[str, str] = field(default_factory=dict)
     """The last warning that each lane has posted since its last success."""
@@ -53,10 +53,10 @@ class PassHistory:
     checked_consent: ConsentPolicy | None = None
     """The policy of allowed issuers that the cluster's Certificates were last compared with."""
 
-    def with_refused_growth(self, observed: Observed, spec: ClusterSpec, now_s: float) -> Observed:
+    def with_refused_resizes(self, observed: Observed, spec: ClusterSpec, now_s: float) -> Observed:
         claims = []
         for claim in observed.claims:
-            size, message, refused_s = self.refused_growth.get(claim.uid, ("", "", 0.0))
+            size, message, refused_s = self.refused_resizes.get(claim.uid, ("", "", 0.0))
             if size == spec.storage_size and now_s - refused_s < _RESIZE_RETRY_S:
                 claim = replace(claim, resize_refusal=message)
             claims.append(claim)

@@ -8,12 +8,12 @@ from kvoperator.cluster.memory import PassHistory
 from kvoperator.cluster.plan.changes import PATCH_RETRY_S
 from kvoperator.cluster.plan.facts.claims import ELSEWHERE
 from kvoperator.cluster.plan.facts.network import network_annotations
-from kvoperator.cluster.plan.facts.origin import is_copy, is_known_only_by_pods
+from kvoperator.cluster.plan.facts.origin import is_copy, only_pods_show_copy
 from kvoperator.errors import KubeConflictError, KubeNotFoundError
 from kvoperator.model import names
 from kvoperator.model.names import FINALIZER
 from kvoperator.model.observed import Observed, hex_id
-from kvoperator.model.old_releases import age_annotations
+from kvoperator.model.old_releases import defaults_annotations
 from kvoperator.model.spec import ClusterSpec, Retention
 from kvoperator.model.status import ClusterStatus
 
@@ -76,7 +76,7 @@ def _missing_annotations(
     Before there is a cluster, there is nothing to restore. A copy keeps the annotations of its original.
     """
     wanted: dict[str, str | None] = {}
-    if is_known_only_by_pods(observed):
+    if only_pods_show_copy(observed):
         # Only the pods show that this is a copy of another cluster. Record that here, so that the pods can be
         # deleted even if no claim can be annotated.
         wanted[names.ANNOTATION_HOME] = ELSEWHERE
@@ -84,7 +84,7 @@ def _missing_annotations(
         wanted[names.ANNOTATION_HOME] = None
         wanted[names.ANNOTATION_IDENTITY] = f"{observed.namespace}/{hex_id(observed.status.cluster_id)}"
         wanted |= network_annotations(spec, observed)
-        wanted |= age_annotations(observed.has_new_defaults, observed.annotations)
+        wanted |= defaults_annotations(observed.has_new_defaults, observed.annotations)
         if status.images is not None:
             wanted[names.ANNOTATION_DEFAULT_IMAGE] = status.images.node
     present = cluster["metadata"].get("annotations") or {}

@@ -75,7 +75,7 @@ class ClusterReconciler:
     def __init__(self, tools: Tools) -> None:
         self.tools = tools
         self._lanes = all_lanes()
-        self._memories: dict[tuple[str, str], PassHistory] = {}
+        self._histories: dict[tuple[str, str], PassHistory] = {}
 
     async def run_pass(self, namespace: str, name: str) -> float | None:
         """Make one pass. Return the seconds until the next, or None if the cluster is gone."""
@@ -86,13 +86,13 @@ class ClusterReconciler:
                 tools.metrics.forget(namespace, name)
                 tools.known_roles.pop((namespace, name), None)
                 tools.known_quotas.pop((namespace, name), None)
-                if history := self._memories.pop((namespace, name), None):
+                if history := self._histories.pop((namespace, name), None):
                     history.proposals.cancel()
                 return None
-            history = self._memories.get((namespace, name))
+            history = self._histories.get((namespace, name))
             uid = cluster["metadata"]["uid"]
             if history is None or history.uid != uid:
-                history = self._memories[namespace, name] = PassHistory(
+                history = self._histories[namespace, name] = PassHistory(
                     uid, WarningReader(tools.cache, tools.clock)
                 )
             if history.checked_consent != tools.consent and await end_renewals(tools, cluster):
@@ -182,7 +182,7 @@ class _Pass:
         observed = await with_upgrade_facts(kube, tools.connect, spec, observed)
         observed = await with_trial(tools.cache, observed)
         observed = await self._history.warnings.add_to(observed, spec)
-        observed = self._history.with_refused_growth(observed, spec, now_s)
+        observed = self._history.with_refused_resizes(observed, spec, now_s)
         return observed, context_of(spec, observed, now_s, self._history.attempts[SERIAL])
 
     async def _propose(self, name: str, context: Context) -> Proposal[Any]:
@@ -192,7 +192,7 @@ class _Pass:
             proposal = await lane.proposal(context, self._tools.cache, self._tools)
         except Exception as error:
             return self._unchanged_proposal(name, context, await self._handle_lane_error(name, error))
-        self._history.silent_since_s.pop(name, None)
+        self._history.no_plan_since_s.pop(name, None)
         return proposal
 
     def _placeholder_proposal(self, name: str, context: Context) -> Proposal[Any]:
@@ -202,7 +202,7 @@ class _Pass:
     def _unchanged_proposal(self, name: str, context: Context, retry_s: float) -> Proposal[Any]:
         types = self._lanes[name].conditions
         kept = tuple(condition for condition in context.observed.status.conditions if condition.type in types)
-        if context.now_s - self._history.silent_since_s.setdefault(name, context.now_s) >= _LANE_STALE_S:
+        if context.now_s - self._history.no_plan_since_s.setdefault(name, context.now_s) >= _LANE_STALE_S:
             kept = unchecked(kept, f"the lane {name} fails or hangs; see the operator's log")
         return Proposal(conditions=kept, requeue_after_s=retry_s)
 
@@ -235,7 +235,7 @@ class _Pass:
                 if lane not in proposals:
                     continue
                 subjects = (change.subject for change in proposals[lane].changes)
-                is_wanted = current_plan.admits_lanes and refusal.change.subject in subjects
+                is_wanted = current_plan.lets_other_lanes_act and refusal.change.subject in subjects
             else:
                 is_wanted = (
                     current_plan.action == refusal.change.action

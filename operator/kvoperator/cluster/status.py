@@ -8,7 +8,7 @@ from kvoperator.base.patch import merge_patch
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import CLUSTERS, Manifest
 from kvoperator.model.conditions import Condition, ConditionType, Reason, Trait, parse_conditions
-from kvoperator.model.risk import CONFIRM_S
+from kvoperator.model.risk import STATUS_REFRESH_S
 from kvoperator.model.status import ClusterStatus, from_timestamp, to_timestamp
 
 __all__ = ["write_status"]
@@ -30,7 +30,7 @@ async def write_status(tools: Tools, cluster: Manifest, status: ClusterStatus) -
     if status.checked_s is not None:
         lease = f"{tools.operator_namespace}/{tools.lease_name}"
         age_s = abs(status.checked_s - from_timestamp(stamp.get("checkTime")))
-        if patch or age_s >= (CONFIRM_S if stamp.get("operatorLease") == lease else _OTHER_LEASE_S):
+        if patch or age_s >= (STATUS_REFRESH_S if stamp.get("operatorLease") == lease else _OTHER_LEASE_S):
             patch |= {"checkTime": to_timestamp(status.checked_s), "operatorLease": lease}
     if not patch:
         return

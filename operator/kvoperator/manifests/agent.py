@@ -22,12 +22,12 @@ __all__ = [
     "agent_pod",
     "agent_resources",
     "claim_labels",
-    "near_archiver",
     "secret_env",
     "single_pod_spec",
     "storage_of",
     "target_of",
     "uri_of",
+    "with_archiver_affinity",
 ]
 
 _SOURCE_MOUNT: Final = "/snapshots"
@@ -225,7 +225,7 @@ def claim_labels(pod: Manifest) -> dict[str, str]:
     )
 
 
-def near_archiver(pod: Manifest) -> Manifest:
+def with_archiver_affinity(pod: Manifest) -> Manifest:
     """Add an affinity for the archiver that mounts the same claim. Most disks attach to one node only.
 
     This is only a preference, because there may be no archiver, and some volumes attach to many nodes.

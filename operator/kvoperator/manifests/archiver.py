@@ -27,7 +27,7 @@ from kvoperator.manifests.metadata import (
     field_env,
     owned,
     short_hash,
-    stamped,
+    with_applied_hash,
     with_common,
 )
 from kvoperator.manifests.network import mesh_rules, operator_pods
@@ -138,7 +138,9 @@ class Archiver:
         metadata = owned(
             self.cluster, self.namespace, self.uid, name=archiver_name(self.cluster), labels=labels
         )
-        manifest = stamped({"apiVersion": api_version, "kind": kind, "metadata": metadata, "spec": spec})
+        manifest = with_applied_hash(
+            {"apiVersion": api_version, "kind": kind, "metadata": metadata, "spec": spec}
+        )
         return with_common(manifest, self.spec.common_metadata)
 
     def _pod(self) -> Manifest:

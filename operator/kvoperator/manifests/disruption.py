@@ -1,6 +1,6 @@
 """The PodDisruptionBudget: how many members a node drain may stop at once."""
 
-from kvoperator.manifests.metadata import Manifest, owned, stamped
+from kvoperator.manifests.metadata import Manifest, owned, with_applied_hash
 from kvoperator.model import names
 from kvoperator.model.observed import Role
 from kvoperator.model.serving import SERVING
@@ -16,7 +16,7 @@ def disruption_budget(
     The budget of a single member allows its eviction: it would otherwise block the drain forever.
     With ``can_drain``, a voter stops counting as soon as it leaves the client Service to be removed.
     """
-    return stamped(
+    return with_applied_hash(
         {
             "apiVersion": "policy/v1",
             "kind": "PodDisruptionBudget",

@@ -22,7 +22,7 @@ from kvoperator.manifests.metadata import (
     field_env,
     owned,
     short_hash,
-    stamped,
+    with_applied_hash,
     with_common,
 )
 from kvoperator.manifests.security import container_security
@@ -84,7 +84,7 @@ class Follower:
         template = {"metadata": {"labels": labels, "annotations": annotations}, "spec": pod}
         spec = single_pod_spec(name, replicas, selector_labels(self.cluster), template)
         manifest = {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": spec}
-        return with_common(stamped(manifest), self.spec.common_metadata)
+        return with_common(with_applied_hash(manifest), self.spec.common_metadata)
 
     def _pod(self) -> Manifest:
         spec, follow = self.spec, self.follow

@@ -21,7 +21,7 @@ __all__ = [
     "owner_reference",
     "owning_cluster",
     "short_hash",
-    "stamped",
+    "with_applied_hash",
     "with_common",
 ]
 
@@ -89,7 +89,7 @@ def short_hash(value: object) -> str:
     return hashlib.sha256(_CANONICAL.encode(value).encode()).hexdigest()[:16]
 
 
-def stamped(manifest: Manifest) -> Manifest:
+def with_applied_hash(manifest: Manifest) -> Manifest:
     """The manifest with its own hash in an annotation.
 
     `drift` compares only the manifest's fields. The hash reveals that a field was removed from the manifest.
@@ -124,7 +124,9 @@ def with_common(manifest: Manifest, common: CommonMetadata) -> Manifest:
         ]
     for part in parts:
         part["metadata"] = common.added_to(part.get("metadata", {}))
-    return stamped(result) if ANNOTATION_APPLIED_HASH in result["metadata"]["annotations"] else result
+    return (
+        with_applied_hash(result) if ANNOTATION_APPLIED_HASH in result["metadata"]["annotations"] else result
+    )
 
 
 def drift(desired: object, live: object, path: str = "") -> str | None:

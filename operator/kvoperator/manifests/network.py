@@ -6,7 +6,7 @@ A peer can write anything to the log. Without TLS, only the network keeps others
 from collections.abc import Sequence
 from typing import Final
 
-from kvoperator.manifests.metadata import Manifest, owned, stamped
+from kvoperator.manifests.metadata import Manifest, owned, with_applied_hash
 from kvoperator.model import names
 from kvoperator.model.names import ANNOTATION_RESPECT_POLICIES
 from kvoperator.model.network import AllowList
@@ -69,7 +69,7 @@ def allow_list_policy(
 def marked(policy: Manifest) -> Manifest:
     """Add the annotation that distinguishes the policy from one that version 0.1.0 created."""
     metadata = {**policy["metadata"], "annotations": {ANNOTATION_RESPECT_POLICIES: "true"}}
-    return stamped({**policy, "metadata": metadata})
+    return with_applied_hash({**policy, "metadata": metadata})
 
 
 def operator_pods(namespace: str) -> Manifest:
@@ -90,7 +90,7 @@ def _rule(sources: Sequence[object], port: int) -> Manifest:
 
 
 def _policy(cluster: str, namespace: str, uid: str, has_readers: bool, rules: list[Manifest]) -> Manifest:
-    return stamped(
+    return with_applied_hash(
         {
             "apiVersion": "networking.k8s.io/v1",
             "kind": "NetworkPolicy",

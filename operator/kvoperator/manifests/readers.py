@@ -7,7 +7,7 @@ data from before a recovery, and there is nothing to keep, resize or adopt.
 from copy import deepcopy
 from typing import Final
 
-from kvoperator.manifests.metadata import Manifest, stamped
+from kvoperator.manifests.metadata import Manifest, with_applied_hash
 from kvoperator.manifests.workload import delayed_stop
 from kvoperator.model import names
 from kvoperator.model.readers import reader_labels, reader_selector, workload_name
@@ -62,4 +62,4 @@ def readers_stateful_set(
         ]
     }
     pod["affinity"] = {**pod.get("affinity", {}), "podAntiAffinity": preferred}
-    return stamped(manifest)
+    return with_applied_hash(manifest)

@@ -15,7 +15,7 @@ from kvoperator.model.restore import Access, Phase, Progress, parse_request
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.standbys import Takeover, source_digest
 
-__all__ = ["Founder", "Restorer"]
+__all__ = ["RestoreBuilder", "RestorePodParts"]
 
 _HOLD_GRACE_S: Final = 3
 """The termination grace period while a restore is being prepared.
@@ -26,7 +26,7 @@ delete its partial work.
 
 
 @dataclass(frozen=True, slots=True)
-class Restorer:
+class RestorePodParts:
     """What a pod template gets for a restore."""
 
     containers: Sequence[Manifest] = ()
@@ -52,7 +52,7 @@ class Restorer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Founder:
+class RestoreBuilder:
     """Builds the restore containers of the first member. The other members replicate its data."""
 
     spec: ClusterSpec
@@ -69,32 +69,38 @@ class Founder:
     ignored_standbys: Sequence[str] = ()
     member_image: str = ""
 
-    def from_bootstrap(self, wanted: RestoreSpec, storage: AgentStorage, sha256: str | None) -> Restorer:
+    def from_bootstrap(
+        self, wanted: RestoreSpec, storage: AgentStorage, sha256: str | None
+    ) -> RestorePodParts:
         args = _flags(bump_revision=wanted.bump_revision)
         if (archive := wanted.archive) is not None:
             args += _flags(archive=True, time=archive.time, revision=archive.revision)
             args += _flags(allow_earlier_users=archive.allows_earlier_users)
-        return Restorer([self._restore_container(storage, args + _flags(sha256=sha256))], storage.volumes)
+        return RestorePodParts(
+            [self._restore_container(storage, args + _flags(sha256=sha256))], storage.volumes
+        )
 
-    def from_newest(self, backup: BackupSpec, *, had_data: bool) -> Restorer:
+    def from_newest(self, backup: BackupSpec, *, had_data: bool) -> RestorePodParts:
         place = below(backup.target, self.folder)
         # The agent needs write access, though only for one empty file. Take the read-only environment, whose
         # Secrets are optional: the member must be able to restart after they are deleted.
         storage = replace(storage_of(place, is_read_only=False), env=storage_of(place, is_read_only=True).env)
-        return Restorer(
+        return RestorePodParts(
             [self._restore_container(storage, self._newest_flags(backup, had_data))], storage.volumes, backup
         )
 
-    def in_place(self, progress: Progress) -> Restorer:
+    def in_place(self, progress: Progress) -> RestorePodParts:
         if progress.phase is Phase.SWAPPING:
             args = _flags(data_dir=self.data_dir, cluster_id=progress.new_id)
-            return Restorer([self._container(restore.SWAP_CONTAINER, "swap", args)], step=progress.phase)
+            return RestorePodParts(
+                [self._container(restore.SWAP_CONTAINER, "swap", args)], step=progress.phase
+            )
         if progress.phase is Phase.FAILED:
             copies = [f"{self.data_dir}.{name}" for name in ("prepared", "prepared.restoring", "inspected")]
             discard = {**self._container("restore-discard", "", copies), "command": ["rm", "-rf"]}
-            return Restorer([discard])
+            return RestorePodParts([discard])
         if progress.phase is not Phase.PREPARING or (backup := self.spec.backup) is None:
-            return Restorer()
+            return RestorePodParts()
         args = self._newest_flags(backup, had_data=True)
         if progress.request:
             request = parse_request(progress.request)
@@ -107,7 +113,7 @@ class Founder:
         prepare["args"].append("--in-place=$(POD_NAME)")
         # The hold container blocks the member's start: no member may run on the old data once it is archived.
         hold = {**self._container(restore.HOLD_CONTAINER, "", ["3650d"]), "command": ["sleep"]}
-        return Restorer([prepare, hold], storage.volumes, backup, progress.phase)
+        return RestorePodParts([prepare, hold], storage.volumes, backup, progress.phase)
 
     def _newest_flags(self, backup: BackupSpec, had_data: bool) -> list[str]:
         return [

@@ -1,6 +1,6 @@
 """The two Services: one lets members find each other, the other one is for clients."""
 
-from kvoperator.manifests.metadata import Manifest, owned, stamped
+from kvoperator.manifests.metadata import Manifest, owned, with_applied_hash
 from kvoperator.model import names
 from kvoperator.model.names import LABEL_SERVING
 from kvoperator.model.observed import Role
@@ -78,4 +78,4 @@ def _port(name: str, port: int) -> Manifest:
 
 def _service(metadata: Manifest, spec: Manifest) -> Manifest:
     spec = {"ipFamilyPolicy": "PreferDualStack", **spec}
-    return stamped({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})
+    return with_applied_hash({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from kvoperator.manifests.agent import agent_labels, agent_pod, agent_resources
-from kvoperator.manifests.metadata import Manifest, owned, stamped, with_common
+from kvoperator.manifests.metadata import Manifest, owned, with_applied_hash, with_common
 from kvoperator.manifests.security import container_security
 from kvoperator.model import names
 from kvoperator.model.images import node_image
@@ -61,4 +61,4 @@ def trial_job(cluster: Observed, spec: ClusterSpec, images: Images, size: str) -
         # The Job retries forever: the cause of a failure may go away, and only a pod can report that cause.
         "spec": {"backoffLimit": 2**31 - 1, "template": {"metadata": metadata, "spec": pod}},
     }
-    return with_common(stamped(job), spec.common_metadata)
+    return with_common(with_applied_hash(job), spec.common_metadata)

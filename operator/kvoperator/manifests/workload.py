@@ -17,10 +17,17 @@ from typing import Final
 
 from kvoperator.manifests import tls
 from kvoperator.manifests.additions import hashed_additions, quota_annotations, with_additions
-from kvoperator.manifests.agent import AgentStorage, agent_container, near_archiver
+from kvoperator.manifests.agent import AgentStorage, agent_container, with_archiver_affinity
 from kvoperator.manifests.kvctl import DEFAULT_CONTAINER, add_kvctl_access
-from kvoperator.manifests.metadata import Manifest, field_env, owned, short_hash, stamped, with_common
-from kvoperator.manifests.restore import Founder, Restorer
+from kvoperator.manifests.metadata import (
+    Manifest,
+    field_env,
+    owned,
+    short_hash,
+    with_applied_hash,
+    with_common,
+)
+from kvoperator.manifests.restore import RestoreBuilder, RestorePodParts
 from kvoperator.manifests.security import container_security, pod_security
 from kvoperator.model import names
 from kvoperator.model.auth import login_secret_name
@@ -28,7 +35,7 @@ from kvoperator.model.common_metadata import CommonMetadata
 from kvoperator.model.images import node_image
 from kvoperator.model.names import LABEL_SERVING
 from kvoperator.model.observed import LABEL_ZONE, Role
-from kvoperator.model.old_releases import age_annotations
+from kvoperator.model.old_releases import defaults_annotations
 from kvoperator.model.restore import Progress
 from kvoperator.model.serving import DRAIN_S, SERVING
 from kvoperator.model.spec import AntiAffinity, ClusterSpec
@@ -177,7 +184,7 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
     pod_annotations = {
         **DEFAULT_CONTAINER,
         **spec.pod.annotations,
-        **age_annotations(spec.has_new_defaults),
+        **defaults_annotations(spec.has_new_defaults),
         **quota_annotations(spec),
         **tls.tls_annotations(inputs.transport),
         names.ANNOTATION_SPEC_HASH: spec_hash(spec, inputs.images, inputs.restarted_at),
@@ -191,7 +198,7 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
     }
     if inputs.storage_class is not None:
         claim["storageClassName"] = inputs.storage_class
-    manifest = stamped(
+    manifest = with_applied_hash(
         {
             "apiVersion": "apps/v1",
             "kind": "StatefulSet",
@@ -230,11 +237,11 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
     if claim_metadata:
         (template,) = manifest["spec"]["volumeClaimTemplates"]
         template["metadata"] = claim_metadata.added_to(template["metadata"])
-        manifest = stamped(manifest)
+        manifest = with_applied_hash(manifest)
     return with_common(manifest, spec.common_metadata)
 
 
-def _pod_spec(inputs: WorkloadInputs, restorer: Restorer) -> Manifest:
+def _pod_spec(inputs: WorkloadInputs, restorer: RestorePodParts) -> Manifest:
     spec = inputs.spec
     pod: Manifest = {
         "serviceAccountName": inputs.account_name or inputs.cluster,
@@ -270,7 +277,7 @@ def _pod_spec(inputs: WorkloadInputs, restorer: Restorer) -> Manifest:
         pod["affinity"] = affinity
     if inputs.preferred_place:
         pod["affinity"] = _with_node_preference(pod.get("affinity") or {}, inputs.preferred_place)
-    return near_archiver(pod)
+    return with_archiver_affinity(pod)
 
 
 def _with_node_preference(affinity: Manifest, place: Mapping[str, str]) -> Manifest:
@@ -446,11 +453,11 @@ def _config_args(spec: ClusterSpec) -> list[str]:
     return args
 
 
-def _restorer(inputs: WorkloadInputs) -> Restorer:
+def _restorer(inputs: WorkloadInputs) -> RestorePodParts:
     if inputs.initial_state != STATE_NEW and inputs.in_place is None:
-        return Restorer()
+        return RestorePodParts()
     cluster, namespace, spec = inputs.cluster, inputs.namespace, inputs.spec
-    builder = Founder(
+    builder = RestoreBuilder(
         spec=spec,
         image=inputs.images.agent,
         folder=f"{namespace}/{cluster}",
@@ -470,7 +477,7 @@ def _restorer(inputs: WorkloadInputs) -> Restorer:
         return builder.from_bootstrap(spec.restore, inputs.restore, inputs.restore_sha256)
     if spec.backup is not None and spec.backup.has_auto_restore:
         return builder.from_newest(spec.backup, had_data=inputs.had_data)
-    return Restorer()
+    return RestorePodParts()
 
 
 def _detach_container(inputs: WorkloadInputs) -> Manifest:

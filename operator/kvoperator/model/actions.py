@@ -78,7 +78,7 @@ class PatchPod:
     uid: str
     labels: Mapping[str, str]
     annotations: Mapping[str, str]
-    is_held: bool | None = None
+    is_owned_by_cluster: bool | None = None
     """True adds the KVCluster to the pod's owners, False removes it, and None changes nothing."""
 
 

@@ -11,7 +11,7 @@ from typing import NamedTuple, TypedDict
 from kvoperator.model.messages import WITHOUT_PLUGIN
 from kvoperator.model.reasons import Reason
 
-__all__ = ["Advice", "Outcome", "Remedy", "Verdict", "advise"]
+__all__ = ["Advice", "Diagnosis", "Outcome", "Remedy", "advise"]
 
 
 class Outcome(StrEnum):
@@ -40,7 +40,7 @@ class Remedy:
         return {"purpose": self.purpose, "command": self.command, "outcome": self.outcome.value}
 
 
-class Verdict(NamedTuple):
+class Diagnosis(NamedTuple):
     """A condition's reason and message. The message includes the remedies."""
 
     reason: str
@@ -48,9 +48,9 @@ class Verdict(NamedTuple):
     remedies: tuple[Remedy, ...] = ()
 
 
-def advise(reason: Reason, problem: str, *remedies: Remedy) -> Verdict:
+def advise(reason: Reason, problem: str, *remedies: Remedy) -> Diagnosis:
     """A diagnosis with alternative remedies. Put the safest first: people run the first command shown."""
-    return Verdict(reason, ". ".join([problem, *map(str, remedies)]), remedies)
+    return Diagnosis(reason, ". ".join([problem, *map(str, remedies)]), remedies)
 
 
 class Advice(TypedDict, total=False):

@@ -25,5 +25,5 @@ def read_agents(reader: Reader) -> AgentsSpec:
         pod={name: text for name in _POD_FIELDS if (text := reader.text(name))},
         container={name: probe for name in _PROBES if (probe := reader.value(name))},
     )
-    reader.refuse_others()
+    reader.reject_unknown_fields()
     return agents

@@ -75,7 +75,7 @@ class CommonMetadata:
 
 def read_common_metadata(reader: Reader) -> CommonMetadata:
     parts = {part: reader.text_map(part) for part in _RESERVED}
-    reader.refuse_others()
+    reader.reject_unknown_fields()
     for part, prefixes in _RESERVED.items():
         for key in parts[part]:
             if key.startswith(prefixes):

@@ -19,7 +19,7 @@ def read_quota_compaction(config: Reader) -> QuotaCompaction | None:
         return None
     reader = config.section("quotaCompaction")
     is_enabled, revisions = reader.boolean("enabled", True), reader.optional_integer("minRevisions")
-    reader.refuse_others()
+    reader.reject_unknown_fields()
     if revisions is not None and revisions < 0:
         raise SpecError(reader.path("minRevisions"), revisions, "at least 0")
     return QuotaCompaction(is_enabled=is_enabled, min_revisions=revisions)

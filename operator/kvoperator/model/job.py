@@ -23,7 +23,7 @@ class ObservedJob:
     """Termination message of the agent's container that ended last: one JSON object."""
     pod_message: str = ""
     """Why the agent has not started, such as a missing image or volume."""
-    held_pod: tuple[str, str] | None = None
+    lingering_pod: tuple[str, str] | None = None
     """The name and uid of a pod whose agent has exited, but which a sidecar keeps running."""
 
     @property

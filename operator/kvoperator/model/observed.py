@@ -110,7 +110,7 @@ class ObservedPod:
     is_terminating: bool = False
     is_running: bool = False
     """The kubelet last reported that the member's container runs."""
-    is_held: bool = False
+    is_owned_by_cluster: bool = False
     """The KVCluster is one of its owners."""
     is_orphan: bool = False
     """No StatefulSet owns it."""
@@ -135,7 +135,7 @@ class ObservedPod:
     """Istio's ambient mode carries connections to all its ports through one port."""
     has_added_init_containers: bool = False
     """The pod has init containers that are not the operator's."""
-    holds_backup: bool = False
+    has_backup_access: bool = False
     """The pod still mounts the backup volume of a restore, or uses the archiver's account or labels."""
     restore: RestoreRun = field(default_factory=RestoreRun)
     init_failure: str = ""

@@ -16,8 +16,8 @@ from kvoperator.model.observed import ChildKind, Observed
 
 __all__ = [
     "advice_before_0_3",
-    "age_annotations",
     "can_wait_for_founder",
+    "defaults_annotations",
     "find_reason",
     "has_new_defaults",
     "has_open_policy",
@@ -108,7 +108,7 @@ def _is_older(member_image: str, version: tuple[int, int], agent_image: str) -> 
 # Objects that old operators have made
 
 
-def age_annotations(is_new: bool, present: Mapping[str, str] | None = None) -> dict[str, str]:
+def defaults_annotations(is_new: bool, present: Mapping[str, str] | None = None) -> dict[str, str]:
     """The annotation that tells `has_new_defaults` which version's defaults apply.
 
     An old cluster needs none, unless ``present``, the object's current annotations, has a value to overwrite.

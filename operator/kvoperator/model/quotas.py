@@ -124,7 +124,7 @@ def read_quotas(spec: Reader, owner: str = CLUSTER_OWNER) -> tuple[QuotaRule, ..
             requirement = f"at most {_MAX_PREFIX_BYTES} bytes, with wildcards only at its end, as in /apps/*/"
             raise SpecError(entry.path("prefix"), prefix, requirement)
         rules[prefix] = QuotaRule(prefix, owner, *read_limits(entry), entry.boolean("reportOnly", False))
-        entry.refuse_others()
+        entry.reject_unknown_fields()
     return tuple(rules.values())
 
 

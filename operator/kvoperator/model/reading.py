@@ -26,7 +26,7 @@ class Reader:
         self._path = path
         self._read_fields: set[str] = set()
 
-    def refuse_others(self) -> None:
+    def reject_unknown_fields(self) -> None:
         """Raise SpecError for a field that nobody has read, such as a misspelt one."""
         for name, value in sorted(self._values.items()):
             if value is not None and name not in self._read_fields:

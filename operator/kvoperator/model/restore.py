@@ -140,7 +140,7 @@ def parse_request(text: str) -> RestoreRequest:
         archive=archive and check_archive_name(reader.path("archive"), archive),
         allows_earlier_users=reader.boolean("allowEarlierUsers", False),
     )
-    reader.refuse_others()
+    reader.reject_unknown_fields()
     if not (time or revision or archive):
         raise SpecError("request", None, "given a time, a revision or an archive")
     return request

@@ -8,11 +8,20 @@ from typing import Final
 
 from kvoperator.model.conditions import Condition, ConditionStatus, Reason, Trait
 
-__all__ = ["ALL_WRITES", "CONFIRM_S", "STALE_S", "UNKNOWN", "Survives", "bound_s", "bound_text", "unchecked"]
+__all__ = [
+    "ALL_WRITES",
+    "STALE_S",
+    "STATUS_REFRESH_S",
+    "UNKNOWN",
+    "Survives",
+    "bound_s",
+    "bound_text",
+    "unchecked",
+]
 
-CONFIRM_S: Final = 300.0
+STATUS_REFRESH_S: Final = 300.0
 """An unchanged status gets a new `checkTime` this often. Each write wakes every KVCluster watcher."""
-STALE_S: Final = CONFIRM_S + 120.0
+STALE_S: Final = STATUS_REFRESH_S + 120.0
 """A status older than this is stale. The margin allows for a busy operator and for a leader failover."""
 UNKNOWN: Final = "Unknown"
 ALL_WRITES: Final = "All"

@@ -50,7 +50,7 @@ def read_service(reader: Reader) -> ServiceSpec:
         extra_names=tuple(map(str, reader.values("extraNames"))),
         source_ranges=tuple(map(str, reader.values("loadBalancerSourceRanges"))),
     )
-    reader.refuse_others()
+    reader.reject_unknown_fields()
     for key in service.annotations:
         if key.startswith(f"{names.GROUP}/"):
             raise SpecError(reader.path("annotations"), key, "a key outside the operator's own prefix")

@@ -266,7 +266,7 @@ def _lost_node_timeout_s(repair: Reader) -> int | None:
         raise SpecError(
             repair.path("lostNodeTimeoutSeconds"), timeout_s, f"at least {MIN_LOST_NODE_TIMEOUT_S}"
         )
-    repair.refuse_others()
+    repair.reject_unknown_fields()
     return timeout_s
 
 
@@ -278,7 +278,7 @@ def _image(reader: Reader) -> ImageSpec:
         pull_policy=image.text("pullPolicy"),
         pull_secrets=tuple(secret.required_text("name") for secret in reader.sections("imagePullSecrets")),
     )
-    image.refuse_others()
+    image.reject_unknown_fields()
     return spec
 
 
@@ -300,7 +300,7 @@ def read_resources(reader: Reader) -> Mapping[str, Mapping[str, str]]:
 
 def read_pod(reader: Reader) -> PodAdditions:
     metadata, spec = reader.section("metadata"), reader.section("spec")
-    reader.refuse_others()
+    reader.reject_unknown_fields()
     labels, annotations = metadata.text_map("labels"), metadata.text_map("annotations")
     for name, values in (("labels", labels), ("annotations", annotations)):
         for key in values:
@@ -349,7 +349,7 @@ def _config(reader: Reader, storage: Reader) -> MemberConfig:
         max_request_bytes=_bytes(reader, "maxRequestSize"),
         log_level=reader.text("logLevel"),
     )
-    reader.refuse_others()
+    reader.reject_unknown_fields()
     return config
 
 
@@ -368,7 +368,7 @@ def _auto_compaction(reader: Reader) -> AutoCompaction | None:
         return AutoCompaction(mode=mode.lower(), retention=retention or "0")
     seconds = reader.optional_integer("retentionSeconds")
     revisions = reader.optional_integer("retentionRevisions")
-    reader.refuse_others()
+    reader.reject_unknown_fields()
     if seconds is not None and revisions is not None:
         raise SpecError(reader.path("retentionRevisions"), revisions, "removed, or retentionSeconds")
     if seconds is not None:

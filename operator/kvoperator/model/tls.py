@@ -111,7 +111,7 @@ def read_tls(reader: Reader, cluster: str) -> TlsSpec | None:
     allows_plaintext = reader.boolean("allowPlaintext", False)
     overlap_s = _seconds(reader, "overlapSeconds", DEFAULT_OVERLAP_S, 0)
     managed = _managed(reader)
-    reader.refuse_others()
+    reader.reject_unknown_fields()
     user_provided = next((name for name in ("client", "peer", "operator") if reader.has(name)), None)
     if managed is not None and user_provided is not None:
         raise SpecError(reader.path(user_provided), None, "removed, because the certificates are managed")

@@ -84,7 +84,7 @@ def read_upgrade_spec(reader: Reader) -> UpgradeSpec:
     if target is not None and not isinstance(target, Mapping):
         raise SpecError(reader.path("snapshotTarget"), target, "an object")
     spec = UpgradeSpec(snapshot_target=target, forced_version=reader.text("forceVersion"))
-    reader.refuse_others()
+    reader.reject_unknown_fields()
     return spec
 
 

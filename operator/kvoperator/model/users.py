@@ -76,9 +76,9 @@ def identity_of(kvuser: Mapping[str, Any]) -> Identity:
         raise SpecError("spec.username" if reader.has("username") else "metadata.name", user, requirement)
     reference = reader.section("clusterRef")
     cluster = reference.required_text("name")
-    # Mark the field as read, so that `refuse_others` accepts it.
+    # Mark the field as read, so that `reject_unknown_fields` accepts it.
     reference.text("namespace")
-    reference.refuse_others()
+    reference.reject_unknown_fields()
     return _identity(cluster, tenant_of(kvuser), name, user)
 
 

@@ -11,9 +11,9 @@ from kvoperator.model.messages import for_plugin, has_command
 from kvoperator.plugin.cluster import Cluster, condition_of
 from kvoperator.plugin.kubectl import Json, at
 
-__all__ = ["CHOSEN_KUBERNETES", "Problem", "problems_of", "with_context"]
+__all__ = ["KUBE_OPTIONS_KEY", "Problem", "problems_of", "with_context"]
 
-CHOSEN_KUBERNETES: Final = f"{__name__}.options"
+KUBE_OPTIONS_KEY: Final = f"{__name__}.options"
 """The key in click's ``meta`` of the user's --context and --kubeconfig."""
 _BEFORE_OPTIONS: Final = re.compile(
     r"\bkubectl(?: kv(?= \w)|(?= (?:annotate|delete|describe|edit|get|logs|patch|scale) \w))"
@@ -39,7 +39,7 @@ def with_context(message: str) -> str:
     Without them, a command could hit an object of the same name in another Kubernetes cluster.
     """
     ctx = click.get_current_context(silent=True)
-    kube_options = ctx.meta.get(CHOSEN_KUBERNETES, {}) if ctx else {}
+    kube_options = ctx.meta.get(KUBE_OPTIONS_KEY, {}) if ctx else {}
     options = "".join(f" {name} {shlex.quote(value)}" for name, value in kube_options.items())
     return _BEFORE_OPTIONS.sub(lambda match: match[0] + options, message)
 

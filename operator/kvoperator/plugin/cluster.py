@@ -121,7 +121,7 @@ class Cluster:
 
 def find_cluster(kubectl: Kubectl, name: str | None) -> Cluster:
     """The KVCluster of this name, or the only one in the namespace. Later calls stay in its namespace."""
-    kubectl.keep_context()
+    kubectl.pin_context()
     clusters = kubectl.named(CLUSTERS, name) if name else kubectl.all(CLUSTERS)
     if len(clusters) == 1:
         kubectl.options["namespace"] = (clusters[0]["metadata"]["namespace"],)

@@ -53,7 +53,7 @@ class Kubectl:
     def in_namespace(self, namespace: str) -> "Kubectl":
         return replace(self, options={**self.options, "namespace": (namespace,)})
 
-    def keep_context(self) -> None:
+    def pin_context(self) -> None:
         """Pin the current context, in case the user switches contexts while a command runs."""
         if "context" not in self.options:
             try:

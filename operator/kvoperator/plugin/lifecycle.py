@@ -36,7 +36,7 @@ def new_token() -> str:
 def hibernate(name: str | None, yes: bool, wait: WaitOptions) -> None:
     """Stop all pods, and keep the volumes. The cluster serves no client until you wake it."""
     cluster = plugin_session().choose(name)
-    require_operator(cluster, may_sleep=True)
+    require_operator(cluster, allow_hibernated=True)
     if not cluster.spec.get("hibernated"):
         confirm(
             cluster, "this stops all members, and clients lose their connections. The data stays.", yes=yes
@@ -53,7 +53,7 @@ def hibernate(name: str | None, yes: bool, wait: WaitOptions) -> None:
 def wake(name: str | None, wait: WaitOptions) -> None:
     """Start the members of a hibernated cluster, and wait until it serves."""
     cluster = plugin_session().choose(name)
-    require_operator(cluster, may_sleep=True)
+    require_operator(cluster, allow_hibernated=True)
     if cluster.spec.get("hibernated"):
         cluster.patch({"spec": {"hibernated": None}})
     # Also wait for a ready pod: the quorum forms before the client Service has an endpoint.

@@ -30,7 +30,7 @@ def _cluster_of(member: str) -> tuple[Cluster, str]:
     # demo-reader-0 is a reader of demo, unless there is a cluster demo-reader.
     parent_name = name.rpartition("-")[0]
     if name == workload_name(parent_name) and session.kvcluster != name:
-        session.kubectl.keep_context()
+        session.kubectl.pin_context()
         if session.kvcluster or session.kubectl.find(CLUSTERS, name) is None:
             name = parent_name
     cluster = session.choose(name)

@@ -6,7 +6,7 @@ from typing import Any, Final
 import click
 from kvtools.ctl.session import CommandFailedError
 
-from kvoperator.plugin.advice import CHOSEN_KUBERNETES
+from kvoperator.plugin.advice import KUBE_OPTIONS_KEY
 from kvoperator.plugin.cluster import Cluster, find_cluster
 from kvoperator.plugin.kubectl import CLUSTERS, USERS
 from kvoperator.plugin.session import ClusterSession
@@ -73,7 +73,7 @@ def _set_kubectl_option(
         values = (value,) if isinstance(value, str) else value
         ctx.ensure_object(ClusterSession).kubectl.options[param.opts[-1].removeprefix("--")] = values
     if value and param.name in ("context", "kubeconfig"):
-        ctx.meta.setdefault(CHOSEN_KUBERNETES, {})[param.opts[-1]] = value
+        ctx.meta.setdefault(KUBE_OPTIONS_KEY, {})[param.opts[-1]] = value
 
 
 def _set_session_option(ctx: click.Context, param: click.Parameter, value: str | None) -> None:

@@ -105,7 +105,7 @@ def restore(
     if archive:
         raise click.UsageError("--archive needs --in-place")
     kubectl = session.kubectl
-    kubectl.keep_context()
+    kubectl.pin_context()
     if not dry_run and kubectl.find(CLUSTERS, new):
         raise CommandFailedError(
             f"KVCluster {new} exists. A restore overwrites nothing, so choose a new name, or add --in-place"

@@ -62,7 +62,7 @@ class ClusterSession(Session):
     def _user(self) -> Json | None:
         if not self.kvuser:
             return None
-        self.kubectl.keep_context()
+        self.kubectl.pin_context()
         user = self.kubectl.find(USERS, self.kvuser)
         if user is None:
             raise CommandFailedError(f"there is no KVUser {self.kvuser}. To see all: kubectl get kvusers -A")

@@ -48,11 +48,11 @@ def confirm(cluster: Cluster, consequence: str, *, yes: bool) -> None:
         raise CommandFailedError("that is not the cluster's name, so nothing was changed")
 
 
-def require_operator(cluster: Cluster, *, may_sleep: bool = False) -> None:
+def require_operator(cluster: Cluster, *, allow_hibernated: bool = False) -> None:
     """Raise CommandFailedError if the cluster's state keeps the operator from acting on a request now.
 
-    The request would otherwise take effect later, when nobody expects it. ``may_sleep`` accepts a hibernated
-    cluster.
+    The request would otherwise take effect later, when nobody expects it. ``allow_hibernated`` accepts a
+    hibernated cluster.
     """
     if cluster.live["metadata"].get("deletionTimestamp"):
         raise CommandFailedError(f"{cluster} is being deleted")
@@ -62,7 +62,7 @@ def require_operator(cluster: Cluster, *, may_sleep: bool = False) -> None:
         raise CommandFailedError(
             f"correct the spec of {cluster} first: {cluster.condition('SpecInvalid')['message']}"
         )
-    if cluster.spec.get("hibernated") and not may_sleep:
+    if cluster.spec.get("hibernated") and not allow_hibernated:
         raise CommandFailedError(
             f"{cluster} is hibernated. To wake it: {cluster.command(f'wake {cluster.name}')}"
         )

@@ -8,9 +8,9 @@ from kvoperator.manifests.agent import (
     agent_labels,
     agent_pod,
     agent_resources,
-    near_archiver,
     secret_env,
     storage_of,
+    with_archiver_affinity,
 )
 from kvoperator.manifests.metadata import Manifest, owner_reference, with_common
 from kvoperator.model import names
@@ -85,7 +85,7 @@ def snapshot_job(
             # One retry covers a leader change or a lost node. If the second try fails too, more won't help.
             "backoffLimit": 1,
             "activeDeadlineSeconds": snapshot.active_deadline_s,
-            "template": {"metadata": metadata, "spec": near_archiver(pod)},
+            "template": {"metadata": metadata, "spec": with_archiver_affinity(pod)},
         },
     }
     return with_common(job, cluster.common_metadata)

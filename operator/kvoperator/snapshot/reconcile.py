@@ -139,9 +139,9 @@ class SnapshotReconciler:
 
         With ``is_retried``, delete only the pod, so that the Job starts another. Otherwise delete the Job.
         """
-        if job is None or not job.is_owned or job.held_pod is None:
+        if job is None or not job.is_owned or job.lingering_pod is None:
             return
-        resource, (name, uid) = (PODS, job.held_pod) if is_retried else (JOBS, (job.name, job.uid))
+        resource, (name, uid) = (PODS, job.lingering_pod) if is_retried else (JOBS, (job.name, job.uid))
         await self._guard.confirm()
         with contextlib.suppress(KubeConflictError, KubeNotFoundError):
             await self._cache.delete(resource, namespace, name, uid=uid)
@@ -264,7 +264,7 @@ def job_from(job: Manifest, pods: list[Manifest], owner_uid: str) -> ObservedJob
     job_pods = [pod for pod in pods if is_owned_by(pod, job["metadata"]["uid"])]
     job_pods.sort(key=lambda pod: pod["metadata"].get("creationTimestamp") or "")
     agent_message, pod_message, is_running = "", "", False
-    held_pod, agent_exit_code = None, None
+    lingering_pod, agent_exit_code = None, None
     for pod in job_pods:
         state = PodState(pod, "snapshot")
         last_exit = state.main.last_exit
@@ -272,7 +272,7 @@ def job_from(job: Manifest, pods: list[Manifest], owner_uid: str) -> ObservedJob
             agent_message = last_exit.message
         has_sidecar = not all(sidecar.has_ended for sidecar in state.sidecars)
         if last_exit is not None and has_sidecar and not state.is_terminating:
-            held_pod = (pod["metadata"]["name"], pod["metadata"]["uid"])
+            lingering_pod = (pod["metadata"]["name"], pod["metadata"]["uid"])
             agent_exit_code = last_exit.code
         is_running = is_running or state.main.is_running
         if state.is_unscheduled:
@@ -282,7 +282,7 @@ def job_from(job: Manifest, pods: list[Manifest], owner_uid: str) -> ObservedJob
     is_last_try = status.get("failed", 0) >= job.get("spec", {}).get("backoffLimit", 0)
     return ObservedJob(
         uid=job["metadata"]["uid"],
-        held_pod=held_pod,
+        lingering_pod=lingering_pod,
         name=job["metadata"]["name"],
         target=target_of(job),
         is_owned=is_owned_by(job, owner_uid),

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 
 from kvoperator.base.accounts import open_accounts
 from kvoperator.base.kind import Tools
-from kvoperator.base.user_home import home_of, visible_cluster
+from kvoperator.base.user_home import cluster_with_account, visible_cluster
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import Manifest
 from kvoperator.cluster.observe import observe_objects
@@ -78,7 +78,7 @@ async def find_cluster(tools: Tools, user: Manifest, identity: Identity) -> User
     cluster = None
     grant = None
     if tools.cache.watches(namespace):
-        name = await home_of(tools.cache, user, name)
+        name = await cluster_with_account(tools.cache, user, name)
         cluster, grant = await visible_cluster(tools.cache, user, name)
     if identity.tenant and grant is None:
         message = (

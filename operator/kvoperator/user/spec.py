@@ -87,7 +87,7 @@ def within_grant(user: Mapping[str, Any], spec: UserSpec, grant: Grant) -> UserS
 
 def _keys(reader: Reader) -> dict[str, str]:
     keys = {field: reader.text(field) or default for field, default in DEFAULT_KEYS.items()}
-    reader.refuse_others()
+    reader.reject_unknown_fields()
     for field, key in keys.items():
         if reader.has(field) and (list(keys.values()).count(key) > 1 or key.startswith("ETCDCTL_")):
             raise SpecError(reader.path(field), key, "unlike the other keys, and not begin with ETCDCTL_")

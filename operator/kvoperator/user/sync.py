@@ -107,7 +107,12 @@ class UserSync:
             knows_login = live is not None and bool(notes.applied) == spec.has_password
             async with await cluster.accounts(tools) as accounts:
                 notes = await self._sync_accounts(
-                    accounts, status, password, notes, has_certificate=tls.names_user, knows_login=knows_login
+                    accounts,
+                    status,
+                    password,
+                    notes,
+                    has_certificate=tls.authenticates_user,
+                    knows_login=knows_login,
                 )
         name = spec.identity.stand_in if notes.pending else spec.identity.user
         values = {"endpoints": cluster.service_url.encode(), "username": name.encode(), **tls.values}

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from kvoperator.base.certificates import KeyPair, facts_of, is_issued_by, is_trusted_by, issue
+from kvoperator.base.certificates import KeyPair, certificate_info, is_issued_by, is_trusted_by, issue
 from kvoperator.clients.kube import SECRETS, has_labels
 from kvoperator.manifests.credentials import content_of
 from kvoperator.manifests.tls import transport_of
@@ -20,7 +20,7 @@ __all__ = ["UserTls", "user_tls"]
 @dataclass(frozen=True, slots=True)
 class UserTls:
     values: Mapping[str, bytes] = field(default_factory=dict, repr=False)
-    names_user: bool = False
+    authenticates_user: bool = False
     """The certificate is known to authenticate as this user, by its common name."""
     problem: str = ""
     """Why the application needs a certificate and gets none."""
@@ -55,12 +55,12 @@ async def user_tls(sources: SecretReader, spec: UserSpec, old_values: Mapping[st
     ca_secret = await tools.kube.get(SECRETS, cluster.namespace, client_ca_secret(cluster.name))
     content = content_of(ca_secret)
     authority = KeyPair(content.get("tls.crt", b""), content.get("tls.key", b""))
-    issuer = facts_of(authority)
+    issuer = certificate_info(authority)
     user = spec.identity.user
     now_s = tools.clock()
     pair = KeyPair(old_values.get("certificate", b""), old_values.get("privateKey", b""))
     old_pair_values = {name: old_values[name] for name in ("certificate", "privateKey") if name in old_values}
-    facts = facts_of(pair)
+    facts = certificate_info(pair)
     is_trusted = is_trusted_by(pair.certificate, values["authority"])
     if (
         issuer is None
@@ -93,4 +93,6 @@ async def user_tls(sources: SecretReader, spec: UserSpec, old_values: Mapping[st
         or (now_s >= facts.renewal_s and facts.expires_s < issuer.expires_s)
     ):
         pair = issue(authority, name, now_s=now_s, lifetime_s=lifetime_s)
-    return UserTls({**values, "certificate": pair.certificate, "privateKey": pair.key}, names_user=bool(name))
+    return UserTls(
+        {**values, "certificate": pair.certificate, "privateKey": pair.key}, authenticates_user=bool(name)
+    )

@@ -26,7 +26,7 @@ def new_queueing(served: ServedMember) -> Queueing:
 
 async def give_up(queueing: Queueing, place: Place) -> None:
     queueing._give_up(place)
-    await until(lambda: not queueing._leaving)
+    await until(lambda: not queueing._cleanup_tasks)
 
 
 @pytest.mark.parametrize("is_delayed", [False, True], ids=["proposed", "delayed"])
@@ -51,7 +51,7 @@ async def test_a_cancelled_attempt_does_not_release_the_next(served: ServedMembe
     await asyncio.wait([first])
     assert first.cancelled()
     place = await queueing.enqueue(b"lock/", lease_id, b"", new_call())
-    await until(lambda: not queueing._leaving)
+    await until(lambda: not queueing._cleanup_tasks)
     assert served.member.applier.store.index.latest(place.key)
     # A delayed attempt writes nothing, because the next one might go through another member.
     assert place.create_revision == up(2 if is_delayed else 4)
@@ -61,7 +61,7 @@ async def test_retries_wait_for_all_withdrawals_at_once(served: ServedMember) ->
     queueing, stall = new_queueing(served), asyncio.Event()
     lease_id = await queueing.lease(0, new_call())
     for _ in range(100):
-        queueing._start_leaving(b"lock/%x" % lease_id, stall.wait())
+        queueing._start_cleanup(b"lock/%x" % lease_id, stall.wait())
     tracemalloc.start()
     try:
         retries = [

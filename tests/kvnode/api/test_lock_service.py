@@ -532,7 +532,7 @@ async def test_a_long_queue_keeps_few_keys_and_its_order() -> None:
     async with asyncio.timeout(DEADLINE_S):
         assert await waiting.pop(lost) is False
         for key in keys:
-            assert len(contenders._queues[b"n/"]._created) <= contenders_module.FEW_KEYS
+            assert len(contenders._queues[b"n/"]._create_revisions) <= contenders_module.FEW_KEYS
             if key in waiting:
                 assert await waiting.pop(key) is True
             await asyncio.sleep(0)

@@ -18,7 +18,7 @@ from kvnode.api.slots import slot_in
 from kvnode.api.watches.budget import STREAM_BYTES, WATCH_BYTES
 from kvnode.api.wrapped_call import AwaitedCall
 from kvnode.apply.commands import CommandKind, encode_lease_ids
-from kvnode.apply.late_ranges import LateRanges
+from kvnode.apply.deferred_ranges import DeferredRanges
 from kvnode.auth.caller import MEMBER
 from kvnode.config.node import NodeConfig
 from kvnode.mvcc import watch
@@ -116,7 +116,7 @@ async def test_many_watchers_fall_behind_instead_of_their_member(
     member: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watch, "BATCH_MESSAGES", 50)
-    monkeypatch.setattr(watch, "TOGETHER_BYTES", 0)
+    monkeypatch.setattr(watch, "MAX_MERGED_BYTES", 0)
     quiet, *many = (Sink() for _ in range(21))
     for sink in (quiet, *many):
         member.hub.create(watch.WatchSpec(b"q" if sink is quiet else b"k", reads_disk=True), sink)
@@ -211,9 +211,9 @@ async def test_writes_and_a_compaction_overtake_the_ranges_of_a_write(member: An
     scans = SCANS["sorting"]["success"] * 60
     request = pb.TxnRequest(success=[*scans, {"request_delete_range": {"key": b"bulk/0"}}, *scans])
     # Until the end of the test, the ranges make no progress.
-    is_paused, steps = True, LateRanges.steps
+    is_paused, steps = True, DeferredRanges.steps
     monkeypatch.setattr(
-        LateRanges,
+        DeferredRanges,
         "steps",
         lambda late, limit: itertools.chain(iter(lambda: None if is_paused else 1, 1), steps(late, limit)),
     )

@@ -144,7 +144,7 @@ def test_one_corrupt_member_of_three_stops_only_itself_but_two_stop_the_cluster(
     machine = _of_three(member_id)
     machine.do(_alarm(rpc.AlarmRequest.ACTIVATE, CORRUPT, 0xB))
     machine.do(rpc.PutRequest(key=b"k"))
-    assert (machine.applier.is_corrupt, machine.applier.is_suspect) == (False, member_id == 0xB)
+    assert (machine.applier.is_corrupt, machine.applier.has_corrupt_data) == (False, member_id == 0xB)
     machine.do(_alarm(rpc.AlarmRequest.ACTIVATE, CORRUPT, 0xC))
     with pytest.raises(errors.CorruptClusterError):
         machine.do(rpc.PutRequest(key=b"k"))

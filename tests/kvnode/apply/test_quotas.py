@@ -238,8 +238,8 @@ def test_a_truncated_object_is_not_being_deleted() -> None:
 
 @pytest.mark.parametrize("size", [0, 1, 127, 128, 16383, 16384, 16385, 2**21 - 1, 2**21])
 def test_the_size_of_a_value_is_known_with_and_without_it(size: int) -> None:
-    whole, outline = (encode_record(b"k" * 200, 2, 2**40, 3, value, -7) for value in (bytes(size), b""))
-    assert value_size(whole, len(whole)) == value_size(outline, len(whole)) == size
+    whole, stub = (encode_record(b"k" * 200, 2, 2**40, 3, value, -7) for value in (bytes(size), b""))
+    assert value_size(whole, len(whole)) == value_size(stub, len(whole)) == size
 
 
 def test_the_sizes_of_new_versions_are_remembered() -> None:

@@ -100,7 +100,7 @@ def test_large_old_values_that_the_response_lacks_are_not_read(machine, monkeypa
     class WithoutValues:
         """Keeps all values elsewhere, and refuses to read them."""
 
-        def outline(self, key):
+        def stub(self, key):
             pair = kv_pb2.KeyValue.FromString(machine.engine.get(key))
             pair.ClearField("value")
             return pair.SerializeToString(), 10**6

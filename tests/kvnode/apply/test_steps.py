@@ -2,7 +2,7 @@
 
 import pytest
 from kvnode.apply import writes
-from kvnode.apply.late_ranges import LateRanges
+from kvnode.apply.deferred_ranges import DeferredRanges
 from kvnode.apply.written import as_message
 from kvnode.auth.caller import MEMBER
 from kvnode.base import steps
@@ -189,7 +189,7 @@ def test_ranges_beyond_the_room_of_their_batch_are_read_afterwards() -> None:
     )
     for _ in range(2):
         results = machine.applier.apply([machine.entry(large, large, small)]).results
-        assert [type(each) for _, each in results] == [rpc.TxnResponse, LateRanges, rpc.TxnResponse]
+        assert [type(each) for _, each in results] == [rpc.TxnResponse, DeferredRanges, rpc.TxnResponse]
         assert len(as_message(results[1][1]).responses[1].response_range.kvs[0].value) == 100_000
 
 

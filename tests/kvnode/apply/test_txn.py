@@ -4,8 +4,8 @@ import random
 from unittest import mock
 
 import pytest
+from kvnode.apply.deferred_ranges import DeferredRanges
 from kvnode.apply.errors import TooManyOpsError
-from kvnode.apply.late_ranges import LateRanges
 from kvnode.apply.txn import check_comparisons, execute_branch
 from kvnode.apply.writes import KeyWriter
 from kvnode.base.steps import finish
@@ -147,7 +147,7 @@ def test_a_read_only_transaction_does_not_need_the_log(machine):
 def test_ranges_that_exceed_the_size_of_a_response_are_not_read(machine):
     store, response = machine.applier.store, rpc.TxnResponse()
     branch = finish(choose_branch(store, rpc.TxnRequest(success=[get(b"a"), get(b"b")])))
-    ranges = LateRanges(store, room_bytes=1)
+    ranges = DeferredRanges(store, room_bytes=1)
     finish(
         execute_branch(
             store, branch, ranges, KeyWriter(store, machine.applier.lessor, machine.applier.quotas), response

@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import dataclass
 
 import pytest
-from kvnode.base.beat import Beat, on_beat
+from kvnode.base.beat import Beat, align_to_tick
 
 TICK_S = 0.1
 
@@ -51,14 +51,14 @@ def test_a_delay_ends_on_a_nearby_tick(loop: Loop, delay_s: float, late_s: float
     tick(beat, loop, late_s)
     for _ in range(100):
         loop.now_s += 0.013
-        moved_s = on_beat(delay_s)
+        moved_s = align_to_tick(delay_s)
         ticks = (loop.now_s + moved_s - beat.due_s) / TICK_S
         assert ticks == pytest.approx(round(ticks), abs=1e-6)
         assert abs(moved_s - delay_s) <= max(TICK_S / 2, delay_s / 20) + 1e-6
 
 
 def test_a_delay_stays_without_ticks_and_between_them(loop: Loop) -> None:
-    assert on_beat(0.25) == 0.25
+    assert align_to_tick(0.25) == 0.25
     Beat(1.0)
     loop.now_s += 0.3
-    assert on_beat(0.5) == 0.5
+    assert align_to_tick(0.5) == 0.5

@@ -10,7 +10,7 @@ from kvnode.etcd_files.opening import open_snapshot
 from kvnode.etcd_files.schema import LEASE_RECORD
 from kvnode.etcd_scripts.mirror import Mirror
 from kvnode.etcd_scripts.ownership import check_database
-from kvnode.mvcc.compaction import COMPACT_KEY, encode_mark
+from kvnode.mvcc.compaction import COMPACT_KEY, encode_compact_revision
 from kvnode.mvcc.records import encode_record
 from kvnode.storage.directory.identity import Identity
 from kvnode.storage.directory.layout import DataPaths
@@ -97,15 +97,15 @@ def test_a_transaction_writes_little_however_large_the_file_is(begun):
     assert len(file.read_bytes().rstrip(b"\0")) - before <= 8 * 4096
 
 
-@pytest.mark.parametrize("record", [seal_record(2, 2, 1, 1, 99), (COMPACT_KEY, encode_mark(3))])
+@pytest.mark.parametrize("record", [seal_record(2, 2, 1, 1, 99), (COMPACT_KEY, encode_compact_revision(3))])
 def test_another_history_or_a_compacted_gap_is_not_continued(begun, record):
     engine, _, mirror = begun
     write(engine, [1])
     finish(mirror.update(engine))
     write(engine, [1])
-    assert mirror.is_past_of(engine)
+    assert mirror.is_earlier_state_of(engine)
     write(engine, [], [record])
-    assert not mirror.is_past_of(engine)
+    assert not mirror.is_earlier_state_of(engine)
 
 
 def test_a_file_that_somebody_has_overwritten_stays_as_it_is(begun):

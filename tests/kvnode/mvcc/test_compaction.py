@@ -143,13 +143,13 @@ def test_only_records_that_exist_are_sought(monkeypatch):
     machine.applier.store.compact_step(4)
     assert _revisions(machine)[0] > 2
     machine.reopen(saved)
-    sought, outlines_at = [], MemoryEngine.outlines_at
+    sought, stubs_at = [], MemoryEngine.stubs_at
 
     def recording(engine, keys):
         sought.extend(parse_key(key) >> 26 for key in keys)
-        return outlines_at(engine, keys)
+        return stubs_at(engine, keys)
 
-    monkeypatch.setattr(MemoryEngine, "outlines_at", recording)
+    monkeypatch.setattr(MemoryEngine, "stubs_at", recording)
     while machine.applier.store.compact_step(2):
         pass
     assert (sought, _revisions(machine)) == ([], [5, 6, 7])

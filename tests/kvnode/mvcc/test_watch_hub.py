@@ -263,7 +263,7 @@ def test_previous_pairs_are_those_before_the_change(world):
 
 def test_a_compaction_between_two_steps_leaves_out_the_previous_pairs_that_it_deletes(world, monkeypatch):
     """A member took the missing records for damage, and ended."""
-    monkeypatch.setattr(watch, "STEP_COUNT", 10)
+    monkeypatch.setattr(watch, "WORK_PER_STEP", 10)
     for number in range(50):
         world.put(b"k%02d" % number)
     _, sink = world.watch(ALL._replace(prev_kv=True))
@@ -370,7 +370,7 @@ def test_a_full_sink_is_asked_once_for_all_of_its_watchers(world):
 
 def test_a_step_is_limited_if_thousands_of_ranges_contain_the_same_keys(world, monkeypatch):
     """Deleting 2000 keys in 3000 watched ranges took a step of 1.3 s."""
-    monkeypatch.setattr(watch, "STEP_COUNT", 100)
+    monkeypatch.setattr(watch, "WORK_PER_STEP", 100)
     for number in range(50):
         world.watch(WatchSpec(b"a%02d" % number, b"z"))
     for number in range(20):
@@ -386,7 +386,7 @@ def test_a_step_is_limited_if_thousands_of_ranges_contain_the_same_keys(world, m
 
 
 def test_many_slow_watchers_are_put_aside_in_steps(world, monkeypatch):
-    monkeypatch.setattr(watch, "STEP_COUNT", 10)
+    monkeypatch.setattr(watch, "WORK_PER_STEP", 10)
     for _ in range(100):
         world.watch(ALL, room=0)
     world.machine.put(b"k", b"v")
@@ -514,7 +514,7 @@ def test_a_watcher_ends_if_a_snapshot_has_compacted_its_events(world):
 @pytest.mark.parametrize("has_compacted", [False, True])
 def test_many_watchers_go_on_or_end_in_steps_after_a_snapshot(world, monkeypatch, has_compacted):
     """All at once, 100,000 of them would stop the event loop for 0.2 s, and for 1 s if they end."""
-    monkeypatch.setattr(watch, "STEP_COUNT", 10)
+    monkeypatch.setattr(watch, "WORK_PER_STEP", 10)
     watchers = [world.watch(ALL)[0] for _ in range(100)]
     ahead = World()
     if has_compacted:

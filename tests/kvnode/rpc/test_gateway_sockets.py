@@ -130,8 +130,8 @@ async def test_frames_of_many_pages_are_read_in_limited_turns(monkeypatch: pytes
         slices += 1
         take_events(socket)
 
-    take_events = WebSocket._take_events
-    monkeypatch.setattr(WebSocket, "_take_events", counted)
+    take_events = WebSocket._handle_events
+    monkeypatch.setattr(WebSocket, "_handle_events", counted)
     # By this clock, a slice takes a tenth of a turn.
     count_time_by(lambda: slices * TASK_S)
     async with opened_site() as site:

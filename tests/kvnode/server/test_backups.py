@@ -25,7 +25,7 @@ def snapshots_of(
     machine: StateMachine | None = None,
 ) -> Snapshots:
     anything: Any = SimpleNamespace(applier=(machine or StateMachine()).applier)
-    anything.sealed = lambda: asyncio.sleep(0)
+    anything.until_snapshot_safe = lambda: asyncio.sleep(0)
     snapshots = Snapshots(
         anything, anything, anything, "", anything, anything, anything, MemberStats(), anything
     )

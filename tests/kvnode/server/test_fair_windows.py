@@ -131,7 +131,7 @@ def test_a_request_that_is_applied_for_long_keeps_its_place_in_the_window() -> N
     world = World()
     world.send("a", LIMIT_US)
     for _ in range(3):
-        world.window.begin_period(LIMIT_US, is_working=True)
+        world.window.begin_period(LIMIT_US, is_applying=True)
     assert world.window.used_us == LIMIT_US
 
 
@@ -173,19 +173,19 @@ def test_the_window_grows_for_a_client_alone_and_for_a_slow_disk() -> None:
     stats = MemberStats()
     sizing = Sizing(stats)
 
-    def limit_us(*loads: tuple[bytes, int], foreign_writes: int = 0, changes_us: int = 0) -> int:
+    def limit_us(*loads: tuple[bytes, int], remote_writes: int = 0, changes_us: int = 0) -> int:
         flows = [Flow(client, "") for client, _ in loads]
         for flow, (_, cost_us) in zip(flows, loads, strict=True):
             flow.cost_us = cost_us
         return sizing.limit_us(
-            MIN_US, is_alone=has_one_client(flows, foreign_writes, changes_us), has_idled=False
+            MIN_US, is_alone=has_one_client(flows, remote_writes, changes_us), has_idled=False
         )
 
     heavy = (b"a", 100_000)
     assert limit_us(heavy, heavy) == SINGLE_CLIENT_FACTOR * MIN_US
     assert limit_us(heavy, (b"b", 100_000)) == limit_us(heavy, (b"a", 500)) == MIN_US
-    assert limit_us(heavy, foreign_writes=25, changes_us=110_000) == MIN_US
-    assert limit_us(heavy, foreign_writes=25, changes_us=300_000) == SINGLE_CLIENT_FACTOR * MIN_US, (
+    assert limit_us(heavy, remote_writes=25, changes_us=110_000) == MIN_US
+    assert limit_us(heavy, remote_writes=25, changes_us=300_000) == SINGLE_CLIENT_FACTOR * MIN_US, (
         "large writes"
     )
     assert limit_us(*((b"a", 26 * puts) for puts in range(1, 12))) == SINGLE_CLIENT_FACTOR * MIN_US, "chance"

@@ -1,7 +1,7 @@
 """Each write is answered once, and proposed again only if it was certainly lost."""
 
 from kvnode.apply.commands import CommandKind, decode_commands
-from kvnode.server.core.proposals import ALONE_BYTES, Proposals
+from kvnode.server.core.proposals import SEPARATE_ENTRY_BYTES, Proposals
 from kvnode.server.errors import (
     LeaderChangedError,
     LeaderFailureTimeoutError,
@@ -44,7 +44,7 @@ def test_many_writes_are_split_into_entries_of_limited_size():
 
 def test_a_large_write_gets_its_own_entry():
     proposals, outcomes = Proposals(1, timeout_s=7), Outcomes()
-    payloads = [b"a", b"b", bytes(ALONE_BYTES), bytes(ALONE_BYTES), b"c"]
+    payloads = [b"a", b"b", bytes(SEPARATE_ENTRY_BYTES), bytes(SEPARATE_ENTRY_BYTES), b"c"]
     for payload in payloads:
         proposals.add(CommandKind.PUT, payload, outcomes.of("x"), 0.0)
     datas = proposals.take(1, 1 << 20)

@@ -213,13 +213,13 @@ def test_only_reads_from_before_the_question_are_answered_early():
     reads.add(outcomes.of("probe"), 0.0, is_urgent=True, may_be_early=True)
     reads.add(outcomes.of("users"), 0.0, is_urgent=True)
     reads.confirmed(5, begun(reads))
-    held = reads.held()
+    blocked_on_apply = reads.blocked_on_apply()
     reads.add(outcomes.of("later"), 0.0)
     reads.confirmed(5, begun(reads))
-    reads.answer_early(held)
+    reads.answer_early(blocked_on_apply)
     assert outcomes.results == [("probe", None), ("get", None)]
     reads.applied(5)
-    reads.answer_early(held)
+    reads.answer_early(blocked_on_apply)
     assert outcomes.results[2:] == [("users", None), ("later", None)]
     assert not len(reads)
 

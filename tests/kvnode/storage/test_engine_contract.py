@@ -42,10 +42,10 @@ def test_what_is_written_is_read(engine: Engine) -> None:
     assert engine.get(bytes(range(256))) == b"\0" * 70_000
 
 
-def test_outlines_are_found_in_any_order_and_missing_ones_are_empty(engine: Engine) -> None:
+def test_stubs_are_found_in_any_order_and_missing_ones_are_empty(engine: Engine) -> None:
     fill(engine, "bdf")
     write(engine, (b"d", None))
-    found = engine.outlines_at([b"f", b"a", b"b", b"d", b"g"])
+    found = engine.stubs_at([b"f", b"a", b"b", b"d", b"g"])
     assert found == [(b"ff", 2), (b"", 0), (b"bb", 2), (b"", 0), (b"", 0)]
 
 

@@ -24,7 +24,7 @@ from kvoperator.agent.archiver import ArchiverService
 from kvoperator.agent.main import add_commands
 from kvoperator.agent.takeovers import TakeoverMarks
 from kvoperator.manifests.agent import storage_of
-from kvoperator.manifests.restore import Founder, Restorer
+from kvoperator.manifests.restore import RestoreBuilder, RestorePodParts
 from kvoperator.model.backup_status import ArchiverReport
 from kvoperator.model.restore import Phase, Progress
 from kvoperator.model.spec import parse_cluster_spec
@@ -69,8 +69,8 @@ class Site:
         self.member = MemberProcess(f"demo{len(self.members)}", self.folder, flags=flags)
         self.members.append(self.member)
 
-    def founder(self, backup: dict[str, Any] | None = None, **spec: Any) -> Founder:
-        return Founder(
+    def founder(self, backup: dict[str, Any] | None = None, **spec: Any) -> RestoreBuilder:
+        return RestoreBuilder(
             spec=parse_cluster_spec({"backup": {"target": TARGET, **(backup or {})}, **spec}, "demo"),
             image="operator",
             folder="apps/demo",
@@ -83,7 +83,7 @@ class Site:
             **self.standbys,
         )
 
-    def run(self, restorer: Restorer) -> Result:
+    def run(self, restorer: RestorePodParts) -> Result:
         container, log, parser = restorer.containers[0], self.folder / "result", argparse.ArgumentParser()
         secrets = {"key": self.key.text, "username": "root", "password": self.password}
         line = " ".join([container["command"][-1], *container["args"]])

@@ -1,7 +1,7 @@
 """Managed certificates and authorities are renewed. `TlsWorld` checks that members keep trusting them."""
 
 import pytest
-from kvoperator.base.certificates import CertificateInfo, KeyPair, facts_of
+from kvoperator.base.certificates import CertificateInfo, KeyPair, certificate_info
 from kvoperator.clients.kube import SECRETS, SERVICES
 from kvtest.operator.mistakes import pod_uids, turns
 from kvtest.operator.tls import TlsWorld, content, own_secrets, trusts
@@ -19,7 +19,7 @@ async def managed(kind: type[World] = TlsWorld, replicas: int = 3, **tls: object
 
 def facts(world: World, secret: str) -> CertificateInfo:
     files = content(world, secret)
-    found = facts_of(KeyPair(files["tls.crt"], files["tls.key"]))
+    found = certificate_info(KeyPair(files["tls.crt"], files["tls.key"]))
     assert found is not None
     return found
 

@@ -150,7 +150,7 @@ async def test_a_refused_growth_is_forgotten_with_the_cluster() -> None:
     world.allows_growth = False
     world.change_spec({"storage": {"size": "2Gi"}})
     await turns(world, 10)
-    assert world.reconciler._memories[NAMESPACE, NAME].refused_growth
+    assert world.reconciler._histories[NAMESPACE, NAME].refused_resizes
     world.kube.remove(CLUSTERS, the_cluster(world))
     assert await world.operator_pass() is None
 

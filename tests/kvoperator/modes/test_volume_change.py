@@ -3,7 +3,7 @@
 from itertools import product
 
 import pytest
-from kvoperator.cluster.plan.facts.volume_change import Sizes, Treatment, volume_change
+from kvoperator.cluster.plan.facts.volume_change import Sizes, VolumeAction, volume_change
 from kvoperator.model.observed import ObservedClaim
 from kvoperator.model.storage import Method, StorageEdit, StorageRecord
 
@@ -45,19 +45,19 @@ def test_every_decision_follows_the_rules() -> None:
         seen.add(treatment)
         is_small = 0 < claim.capacity_bytes < sizes.min_bytes
         assert size in (claim.requested_bytes, *sizes), case
-        assert bool(why) == (treatment is Treatment.REPLACE), case
+        assert bool(why) == (treatment is VolumeAction.REPLACE), case
         if edit.storage_class is not None and edit.storage_class != (claim.storage_class or ""):
-            assert (treatment, size) == (Treatment.REPLACE, sizes.new_bytes), case
+            assert (treatment, size) == (VolumeAction.REPLACE, sizes.new_bytes), case
         elif is_small:
             has_evidence = edit.former_bytes is not None and claim.resize_refusal == FIXED
-            assert treatment is (Treatment.REPLACE if has_evidence else Treatment.GROW), case
+            assert treatment is (VolumeAction.REPLACE if has_evidence else VolumeAction.GROW), case
             assert size >= sizes.min_bytes, case
         elif edit.former_bytes is None or claim.granted_bytes > edit.former_bytes:
-            assert treatment is Treatment.KEEP, case
+            assert treatment is VolumeAction.KEEP, case
         else:
             shrinks = claim.granted_bytes > sizes.new_bytes
-            assert treatment is (Treatment.REPLACE if shrinks else Treatment.KEEP), case
-    assert seen == set(Treatment)
+            assert treatment is (VolumeAction.REPLACE if shrinks else VolumeAction.KEEP), case
+    assert seen == set(VolumeAction)
 
 
 @pytest.mark.parametrize("edit", [None, StorageEdit(method=Method.TRIAL), *EDITS[:6]])

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kvoperator.base.certificates import KeyPair, facts_of
+from kvoperator.base.certificates import KeyPair, certificate_info
 from kvoperator.clients.cache import Cache
 from kvoperator.clients.kube import NAMESPACES, NETWORK_POLICIES, SECRETS, USERS, Manifest
 from kvoperator.errors import KubeRefusedError
@@ -97,7 +97,7 @@ async def test_the_same_name_gives_each_namespace_its_own_user(world: World) -> 
         login = secret(world, team)
         assert login["KVCLUSTER_RECEIPTS_UNDER"].decode() == f"/{team}/"
         assert world.accounts.accepts(f"{team}/web", login["password"].decode())
-        assert facts_of(KeyPair(login["tls.crt"], login["tls.key"])).common_name == f"{team}/web"
+        assert certificate_info(KeyPair(login["tls.crt"], login["tls.key"])).common_name == f"{team}/web"
         assert access(world, f"{team}/web") == {f"/{team}/": "readwrite"}
         assert world.status()["tenants"][team]["users"] == [f"{team}/web"]
     assert "KVCLUSTER_RECEIPTS_UNDER" not in secret(world, NAMESPACE)
@@ -111,7 +111,7 @@ async def test_renewals_reach_the_tenant(world: World, is_hibernated: bool) -> N
     await join(world, "shop")
     before = secret(world, "shop")
     world.change_spec({"hibernated": is_hibernated})
-    world.now_s = facts_of(KeyPair(before["tls.crt"], before["tls.key"])).renewal_s
+    world.now_s = certificate_info(KeyPair(before["tls.crt"], before["tls.key"])).renewal_s
     await run(world)
     assert secret(world, "shop")["tls.crt"] != before["tls.crt"]
 

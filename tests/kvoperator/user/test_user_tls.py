@@ -4,7 +4,7 @@ from kvoperator.base.certificates import (
     CLIENT,
     SERVER,
     KeyPair,
-    facts_of,
+    certificate_info,
     is_issued_by,
     issue,
     make_authority,
@@ -16,7 +16,7 @@ from kvtest.operator.world import EPOCH_S, World
 
 def check_certificate(world: World) -> dict[str, str]:
     secret, bundle = read_secret(world, "shop"), read_secret(world, "demo-server-tls")["ca.crt"]
-    facts = facts_of(KeyPair(secret["tls.crt"].encode(), secret["tls.key"].encode()))
+    facts = certificate_info(KeyPair(secret["tls.crt"].encode(), secret["tls.key"].encode()))
     assert facts is not None
     assert facts.common_name == "shop"
     assert world.now_s + 60 < facts.expires_s
@@ -103,7 +103,7 @@ async def test_an_anonymous_certificate_names_nobody_so_the_old_password_gets_it
     add_user(world, anonymousCertificate=True)
     await turns(world, 1)
     first = read_secret(world, "shop")
-    assert facts_of(KeyPair(first["tls.crt"].encode(), first["tls.key"].encode())).common_name == ""
+    assert certificate_info(KeyPair(first["tls.crt"].encode(), first["tls.key"].encode())).common_name == ""
     set_secret(world, "shop", {"password": "new"})
     await turns(world, 2)
     assert read_secret(world, "shop")["tls.crt"] == first["tls.crt"]

@@ -23,8 +23,8 @@ from kvtest.waiting import DEADLINE_S, until
 from kvtools.backup.archive import Archive
 from kvtools.backup.archiver import Archiver, Settings
 from kvtools.backup.catalog import Point
-from kvtools.backup.generations import Witness, check_cluster
-from kvtools.backup.notes import Doubt
+from kvtools.backup.generations import VerifiedConnection, check_cluster
+from kvtools.backup.notes import UnprovenBoundary
 from kvtools.backup.restoring import replayed
 from kvtools.backup.retention import Retention
 from kvtools.backup.undelete import keys_at
@@ -187,7 +187,7 @@ async def test_compactions_between_nightly_backups_do_not_stop_retention(
         await Archiver(client, archive, Settings(retention=Retention(count=2))).run_once()
     (catalog,) = archive.catalogs()
     expected = ([4, 5, 6, 7], 3) if "max-feature-level" in member.flags else ([6, 7], 0)
-    assert ([file.revision for file in catalog.snapshots], len(catalog.notes(Doubt))) == expected
+    assert ([file.revision for file in catalog.snapshots], len(catalog.notes(UnprovenBoundary))) == expected
     for revision in (8, 9):
         put(member, "key")
         await client.compact(revision)
@@ -206,7 +206,7 @@ async def test_the_search_for_lost_files_outlasts_the_end_of_the_recorder_s_conn
     await archiver.run_once()
     await Archiver(client, archive, Settings()).run_once()
     async with pinned(client) as borrowed:
-        archiver._recorder.witness = Witness(borrowed, 1)
+        archiver._recorder.witness = VerifiedConnection(borrowed, 1)
         member.pause()
         audit = asyncio.create_task(archiver._audit())
         await until(lambda: any(borrowed._connections.only._users.values()))

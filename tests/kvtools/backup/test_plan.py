@@ -3,9 +3,9 @@
 import pytest
 from kvtools.backup.catalog import Point, Segment, Snapshot
 from kvtools.backup.listing import Listing
-from kvtools.backup.notes import Claim, Doubt, LagHole, Resumed, name_of
+from kvtools.backup.notes import Claim, LagHole, Resumed, UnprovenBoundary, name_of
 from kvtools.backup.plan import Plan, Purpose, Request, plan_restore
-from kvtools.backup.retention import before_doubts, files_before
+from kvtools.backup.retention import files_before, windows_before_boundaries
 from kvtools.changes.errors import BackupError
 from kvtools.stores import Entry
 
@@ -79,14 +79,14 @@ def test_a_replica_that_lacks_a_segment_names_the_way_out() -> None:
 
 
 def test_no_change_is_replayed_across_a_doubt_and_its_last_state_is_spared() -> None:
-    spared = Snapshot(2, 1, 0, 1), Claim(1, 1, 1, 0, 0), Segment(1, 2, 3, 2, 0), Doubt(1, 1)
+    spared = Snapshot(2, 1, 0, 1), Claim(1, 1, 1, 0, 0), Segment(1, 2, 3, 2, 0), UnprovenBoundary(1, 1)
     names = files("a", *spared, Segment(2, 3, 4, 4, 0))
     with pytest.raises(BackupError, match="not proven to continue revision 3"):
         plan(names)
     names += files("a", Snapshot(4, 2, 2, 5), Segment(3, 4, 5, 6, 0), Snapshot(5, 3, 3, 7))
     catalog = plan(names).history.catalog
     kept = catalog.snapshots[-1]
-    deleted = files_before(catalog, kept, list(before_doubts(catalog, kept)))
+    deleted = files_before(catalog, kept, list(windows_before_boundaries(catalog, kept)))
     found = plan([name for name in names if name[2:] not in deleted], point=Point(3))
     assert (len(deleted), found.window.lacks_files) == (3, False)
 

@@ -139,8 +139,8 @@ async def test_the_last_revision_lacks_a_user_who_was_deleted_after_it(
 async def test_users_that_changed_in_an_outage_are_placed_or_reported(
     client: Client, archive: Archive, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in ("doubts", "timing"):
-        monkeypatch.setattr(f"kvtools.backup.{module}.MAX_DOUBT_MS", 500)
+    for module in ("boundaries", "timing"):
+        monkeypatch.setattr(f"kvtools.backup.{module}.MAX_UNKNOWN_USERS_MS", 500)
     await Archiver(client, archive, Settings()).run_once()
     before, first = await put(client), await put(client)
     await client.auth.add_user("anna", None)

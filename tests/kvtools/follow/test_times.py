@@ -43,5 +43,5 @@ def test_a_report_counts_from_when_it_was_made(
     link = Link()
     for clock_ms, arrival_s, expected_s in zip(clocks_ms, heard_s, made_s, strict=True):
         link.heard_s = arrival_s
-        link.date_report(clock_ms)
+        link.estimate_report_time(clock_ms)
         assert link.reported_s == pytest.approx(expected_s, abs=0.1)

@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 
 import pytest
-from kvoperator.model.risk import CONFIRM_S
+from kvoperator.model.risk import STATUS_REFRESH_S
 from kvoperator.model.status import from_timestamp
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import JsonObject, eventually
@@ -78,7 +78,7 @@ def _assert_no_writes(cluster: Cluster, act: Callable[[], None], seconds: int) -
 
 def _is_confirmation(before: JsonObject, after: JsonObject) -> bool:
     age_s = from_timestamp(after["checkTime"]) - from_timestamp(before["checkTime"])
-    return age_s >= CONFIRM_S and after == before | {"checkTime": after["checkTime"]}
+    return age_s >= STATUS_REFRESH_S and after == before | {"checkTime": after["checkTime"]}
 
 
 def _wait_at_rest(cluster: Cluster) -> None:

@@ -34,7 +34,7 @@ _INNER = {
         " unapplied turn"
     ),
     "HTTP/2": _modules(
-        "http2 calls receiver sender header_blocks requests series deadlines exchanges stream"
+        "http2 calls receiver sender header_blocks requests per_message deadlines exchanges stream"
     ),
     "events": _modules("watch watch_batches watchers events catch_up"),
     "services, reads": _modules("kv reading writing gate range_read dispatch token_wait"),

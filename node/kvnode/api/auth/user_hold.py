@@ -66,8 +66,8 @@ class UserHold:
             return method
         if isinstance(method, UnaryMethod):
             return method._replace(handler=self._unary(method.handler))
-        series = None if method.series is None else self._stream(method.series)
-        return method._replace(handler=self._stream(method.handler), series=series)
+        per_message = None if method.per_message is None else self._stream(method.per_message)
+        return method._replace(handler=self._stream(method.handler), per_message=per_message)
 
     def _unary(self, handler: UnaryHandler) -> UnaryHandler:
         def serve(payload: bytes, call: UnaryCall) -> None:

@@ -65,7 +65,7 @@ class Correction:
         self._estimated_us += estimate_us
         self._measured_us += measured_us
 
-    def age(self) -> bool:
+    def decay(self) -> bool:
         """Let the measurements decay by one period.  Return whether they are still worth keeping."""
         self._estimated_us *= _DECAY
         self._measured_us *= _DECAY

@@ -102,17 +102,17 @@ def _tenth_percentile_s(bounds: Sequence[float], counts: Sequence[int]) -> float
     return 0.0
 
 
-def has_one_client(flows: Iterable[Flow], foreign_writes: int, changes_us: int) -> bool:
+def has_one_client(flows: Iterable[Flow], remote_writes: int, changes_us: int) -> bool:
     """Whether a period's load seems to be one client's, spread evenly over its connections and members.
 
-    ``foreign_writes`` came through other members.  ``changes_us`` is the cost of all members' changes.
+    ``remote_writes`` came through other members.  ``changes_us`` is the cost of all members' changes.
     """
     active_flows = [flow for flow in flows if flow.cost_us]
     local_us = sum(flow.cost_us for flow in active_flows)
     # The margin of 25 % is for this member's writes that arrived in an earlier period.
-    remote_us = max(foreign_writes * REQUEST_US, changes_us - 5 * local_us // 4)
+    remote_us = max(remote_writes * REQUEST_US, changes_us - 5 * local_us // 4)
     return (
         len({flow.client for flow in active_flows}) == 1
         and min(flow.cost_us for flow in active_flows) * UNEVEN_FACTOR * len(active_flows) >= local_us
-        and (foreign_writes <= 0 or remote_us * UNEVEN_FACTOR >= local_us)
+        and (remote_writes <= 0 or remote_us * UNEVEN_FACTOR >= local_us)
     )

@@ -178,16 +178,16 @@ class Window:
                     self.refused += 1
                     dropped.refuse(TooManyRequestsError())
 
-    def begin_period(self, limit_us: int, is_working: bool = False) -> None:
+    def begin_period(self, limit_us: int, is_applying: bool = False) -> None:
         """Set the limit, and stop counting the requests that began before the last period.
 
         Such requests were lost on their way to the leader, or wait for something else, such as room in the
-        quota.  They would block all others until they time out.  If ``is_working``, they stay counted,
+        quota.  They would block all others until they time out.  If ``is_applying``, they stay counted,
         because they only wait for the member to finish applying a long request.
         """
         self.limit_us = limit_us
         self.peak_us = 0
-        if not is_working:
+        if not is_applying:
             self._last_period, self._period = self._period, _Period(self)
         self.wake()
 

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from kvnode.api.load.cost import operations_in
 from kvnode.api.load.usage import Meter
 from kvnode.api.load.window import Slot, Ticket
-from kvnode.api.quotas.history import CROWDED_FRACTION, FULL_FRACTION, RECORD_BYTES, HistorySizes
+from kvnode.api.quotas.history import COUNTING_FRACTION, FULL_FRACTION, RECORD_BYTES, HistorySizes
 from kvnode.api.quotas.rates import BURST_S, Bucket
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.intent import Intent
@@ -77,18 +77,18 @@ class QuotaGuard:
         self._sweeper.stop()
         self._forget_history()
 
-    def awaits_count(self) -> bool:
+    def is_recounting(self) -> bool:
         """Whether a rule's keys are being counted.  Writes then need a ``permit`` even without rates."""
         self._uncounted_rules = [rule for rule in self._uncounted_rules if self._will_be_counted(rule)]
         return bool(self._uncounted_rules)
 
-    def crowded_bytes(self) -> int:
+    def history_check_bytes(self) -> int:
         """Return the store's ``retained_bytes`` above which writes need ``check_history``."""
         quota_bytes = self._member.state.quota_bytes if self._member.applier.quotas.is_on else None
         if quota_bytes is None:
             return sys.maxsize
         other_bytes = self._member.state.db_size_bytes - self._member.applier.store.retained_bytes
-        return int(CROWDED_FRACTION * quota_bytes) - other_bytes
+        return int(COUNTING_FRACTION * quota_bytes) - other_bytes
 
     def permit(self, write: Ticket, intent: Intent, caller: Caller | None) -> RatePermit | None:
         """Return the permit that a checked write must wait for, or None if it needs none."""
@@ -111,7 +111,7 @@ class QuotaGuard:
         quota_bytes = self._member.state.quota_bytes or 0
         used_bytes = self._member.state.db_size_bytes + min(pending_bytes, quota_bytes // 10)
         # ``quota_bytes`` is 0 if the store has no quota.
-        if not applier.quotas.is_on or not 0 < CROWDED_FRACTION * quota_bytes < used_bytes:
+        if not applier.quotas.is_on or not 0 < COUNTING_FRACTION * quota_bytes < used_bytes:
             return
         # This starts counting, so that the sizes are known by the time the store reaches ``FULL_FRACTION``.
         history = self._current_history()
@@ -146,7 +146,7 @@ class QuotaGuard:
         if remote_bytes := rule.remote_bytes.pop(prefix, 0):
             bucket.charge(None, remote_bytes, self.now_s())
         if rule.message.report_only:
-            bucket.forgive(self.now_s())
+            bucket.cap_debt(self.now_s())
         return bucket
 
     def _evict_buckets(self) -> None:
@@ -205,7 +205,7 @@ class QuotaGuard:
             for prefix in list(rule.remote_bytes) if rule.rate else ():
                 self.bucket(rule, prefix)
         self._buckets = {name: bucket for name, bucket in self._buckets.items() if bucket.sweep(now_s)}
-        if applier.store.retained_bytes > self.crowded_bytes():
+        if applier.store.retained_bytes > self.history_check_bytes():
             self._current_history()
         else:
             self._forget_history()

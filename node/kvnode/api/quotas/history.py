@@ -3,7 +3,7 @@
 In a nearly full store, such a prefix may have no more history than the store has room left.  For example, in
 a store that is 90 % full, writes to a prefix are refused if its history takes over 10 %.  So the prefix with
 the most history is refused first, and room remains for the others.
-A member counts history only above ``CROWDED_FRACTION`` of its quota, and begins again after each compaction.
+A member counts history only above ``COUNTING_FRACTION`` of its quota, and begins again after each compaction.
 """
 
 from collections import Counter
@@ -20,10 +20,10 @@ from kvnode.mvcc.records import key_of_record
 from kvnode.mvcc.revision import is_tombstone, parse_key
 from kvnode.storage.keyspace import is_seal_key, revision_key
 
-__all__ = ["CROWDED_FRACTION", "FULL_FRACTION", "RECORD_BYTES", "HistorySizes"]
+__all__ = ["COUNTING_FRACTION", "FULL_FRACTION", "RECORD_BYTES", "HistorySizes"]
 
 #: Counting begins at the first fraction of the store's quota, and refusals at the second.
-CROWDED_FRACTION: Final = 0.7
+COUNTING_FRACTION: Final = 0.7
 FULL_FRACTION: Final = 0.85
 #: What a stored version takes besides its key and value.
 RECORD_BYTES: Final = 32
@@ -55,14 +55,14 @@ class HistorySizes:
         store = self._store
         start, stop = revision_key(max(after_revision, 0) + 1, 0), revision_key(last_revision + 1, 0)
         while self._is_readable:
-            records = list(islice(store.engine.outlines(start, stop), RECORDS_PER_STEP))
+            records = list(islice(store.engine.stubs(start, stop), RECORDS_PER_STEP))
             if not records:
                 return
-            for db_key, outline, _ in records:
+            for db_key, stub, _ in records:
                 # Skip the store's bookkeeping records (batch ends and time stamps), which share this key
                 # range.
                 if not is_seal_key(db_key):
-                    self._add(key_of_record(outline), parse_key(db_key))
+                    self._add(key_of_record(stub), parse_key(db_key))
             start = records[-1][0] + b"\0"
             yield None
 

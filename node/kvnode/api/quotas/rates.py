@@ -96,7 +96,7 @@ class Bucket:
         elif self.waiting.count:
             self._credit_s = min(self._credit_s + size_bytes / self.rate, MAX_DELAY_S)
 
-    def forgive(self, now_s: float) -> None:
+    def cap_debt(self, now_s: float) -> None:
         """Cap the debt of a report-only rule, which would otherwise report long after the writes stop."""
         self._paid_s = self._huge_paid_s = min(self._paid_s, now_s + MAX_DELAY_S)
 

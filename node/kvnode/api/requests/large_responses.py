@@ -1,7 +1,7 @@
 """Serializes large responses to writes in steps.  In one go, 100 MiB would block the event loop for 0.3 s.
 
-A response may have stubs in place of previous pairs (``Store.previous_pair``).  A stub has no key, and only
-says where its pair is stored.  Such pairs are sent from disk.
+A response may have placeholders in place of previous pairs (``Store.previous_pair``).  A placeholder has no
+key, and only says where its pair is stored.  Such pairs are sent from disk.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -27,7 +27,7 @@ __all__ = ["LargeResponses"]
 FEW_PAIRS: Final = 8
 #: While this many responses are unfinished, others are serialized at once, so that they can't pile up.
 MAX_UNFINISHED: Final = 2
-#: Memory of a stub, and of its place in ``StoredPairs``.
+#: Memory of a placeholder, and of its place in ``StoredPairs``.
 STUB_BYTES: Final = 100
 #: Smaller parts are joined, because each object needs extra memory.
 SMALL_BYTES: Final = 4096
@@ -44,7 +44,7 @@ class LargeResponses:
         """Answer a write, now or later.  ``sent`` gets the size of the answer."""
         groups = [pairs for pairs in _pairs_in(response) if pairs]
         count = sum(map(len, groups))
-        if any(not pairs[-1].key for pairs in groups):  # stubs come last
+        if any(not pairs[-1].key for pairs in groups):  # placeholders come last
             records = self._from_disk.records()
             held_bytes = 2 * response.ByteSize() + count * STUB_BYTES
             self._from_disk.reply(
@@ -99,7 +99,7 @@ def _serialize(message: Any, records: Records | None) -> Steps[list[Part]]:
         stored = StoredPairs(tag)
         for item in value if is_repeated(field) else (value,):
             if isinstance(item, KeyValue) and not item.key:
-                # A stub's ``version`` holds the sub-revision of its pair.
+                # A placeholder's ``version`` holds the sub-revision of its pair.
                 stored.versions = extended(stored.versions, [pack(item.mod_revision, item.version)])
                 yield None
             elif isinstance(item, (KeyValue, ResponseHeader)):

@@ -31,7 +31,7 @@ def check_write_fits(memory: MemoryBudget, store: Store, intent: Intent) -> None
         returned_keys += count if prev_kv else 0
     for key in intent.copies:
         if packed := store.index.latest(key):
-            copied_bytes += store.engine.outline(key_of(packed))[1]
+            copied_bytes += store.engine.stub(key_of(packed))[1]
     for key in intent.puts:
         if len(key) > LONG_KEY_BYTES and not store.index.latest(key):
             long_key_bytes += len(key)

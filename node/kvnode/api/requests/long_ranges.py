@@ -30,8 +30,8 @@ from kvnode.api.load.fair_queue import FairQueue
 from kvnode.api.load.flow import Flow
 from kvnode.api.load.usage import EXTRA_WORK
 from kvnode.api.port import UnaryCall, sender_in_parts
+from kvnode.apply.deferred_ranges import DeferredRanges
 from kvnode.apply.errors import ResponseTooLargeError
-from kvnode.apply.late_ranges import LateRanges
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import Step, Steps
 from kvnode.mvcc.revision import versions_bytes
@@ -63,7 +63,7 @@ class _PendingRead:
     call: UnaryCall
     #: Called after the last step.  It checks the caller's permission, or answers the write.
     done: Callable[[], None]
-    read: RangeRead | TxnRead | LateRanges
+    read: RangeRead | TxnRead | DeferredRanges
     steps: Iterator[Step]
     #: The memory that is charged for its request.
     request_bytes: int
@@ -132,7 +132,7 @@ class LongRanges:
         self._enter(queue, pending)
         return None
 
-    def complete(self, call: UnaryCall, late: LateRanges, answer: Callable[[], None]) -> None:
+    def complete(self, call: UnaryCall, late: DeferredRanges, answer: Callable[[], None]) -> None:
         """Read the missing ranges of a write, and then call ``answer``, or fail the call."""
         requests = [missing[0] for missing in late.missing]
         size_bytes = PENDING_READ_BYTES + REQUEST_COPIES * sum(request.ByteSize() for request in requests)
@@ -213,7 +213,7 @@ class LongRanges:
         if pending.call.is_cancelled:
             raise StopIteration
         store = self._member.applier.store
-        if pending.read.view.store is not store and not isinstance(pending.read, LateRanges):
+        if pending.read.view.store is not store and not isinstance(pending.read, DeferredRanges):
             # A snapshot has replaced the state, and may lack the revision.
             pending.read.view.release()
             pending.read, pending.steps = self._begin(StoreView(store), pending.read.request)
@@ -255,7 +255,7 @@ class LongRanges:
     def _answer(self, pending: _PendingRead) -> None:
         pending.done()
         read = pending.read
-        if isinstance(read, LateRanges):
+        if isinstance(read, DeferredRanges):
             return
         header = self._gate.encoded_header(read.view.revision)
         count = partial(self._count_answer, pending.flow.client, pending.key, pending.arrived_s)
@@ -283,7 +283,7 @@ class LongRanges:
         if error is not None:
             # The caller must not keep the error in a variable: its traceback holds the unfinished answer.
             refusal = refusal_for(error, "a long range")
-            if isinstance(pending.read, LateRanges) and not isinstance(refusal, ResponseTooLargeError):
+            if isinstance(pending.read, DeferredRanges) and not isinstance(refusal, ResponseTooLargeError):
                 refusal = after_write(refusal, pending.read.written_revision)
             self._gate.fail(pending.call, pending.flow.client, pending.key, refusal)
         if pending is queue.current:

@@ -30,7 +30,7 @@ from kvnode.base.steps import Steps
 from kvnode.mvcc import stored
 from kvnode.mvcc.revision import Versions, versions_of
 from kvnode.mvcc.view import StoreView
-from kvnode.mvcc.wire import encode_ending, stream_prefix
+from kvnode.mvcc.wire import encode_more_and_count, stream_prefix
 from kvnode.pb.rpc_pb2 import RangeRequest
 from kvnode.read.range_read import RangeRead, has_filter
 from kvnode.status import StatusCode
@@ -64,7 +64,7 @@ class RangeStreams:
         #: Only one stream prefetches at a time, so that an fsync of the Raft log waits behind only a few
         #: reads.
         self._prefetch_lock = asyncio.Lock()
-        self._member.memory.keep_sized(self._resize)
+        self._member.memory.register_resizer(self._resize)
 
     def _resize(self) -> None:
         self._readers.limit_us = max(1, min(READERS, self._member.memory.answer_bytes // self._piece_bytes))
@@ -78,7 +78,7 @@ class RangeStreams:
             _check(request)
             if not request.serializable:
                 await self._gate.confirm_linearizable()
-            caller = self._gate.reader(call)
+            caller = self._gate.read_caller(call)
             if caller is not None:
                 self._member.applier.permissions.check_range(caller, request)
             meter = partial(self._gate.meter.count, self._gate.flow(call).client, request.key)
@@ -125,7 +125,7 @@ class RangeStreams:
                 finally:
                     self._answers.add(-self._piece_bytes)
         # Only the last piece has a header, ``more`` and ``count``.
-        await write(self._gate.encoded_header(cursor.revision), encode_ending(has_more, count))
+        await write(self._gate.encoded_header(cursor.revision), encode_more_and_count(has_more, count))
 
     async def _run_steps(self, steps: Steps[ResultT], meter: Callable[..., None]) -> ResultT:
         scheduler = this_scheduler()

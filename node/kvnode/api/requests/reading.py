@@ -103,7 +103,7 @@ class Read(Ticket):
         gate = self._gate
         try:
             self._release_memory()
-            gate.check_filled()
+            gate.check_data_complete()
             response = self._execute(may_wait)
             if isinstance(response, int):
                 self._charged_bytes = gate.charge(self.flow.client, self._payload)
@@ -189,7 +189,7 @@ class Read(Ticket):
 
     def _check_permission(self) -> None:
         """Raise unless the caller has permission."""
-        caller = self._gate.reader(self._call)
+        caller = self._gate.read_caller(self._call)
         request = self._request
         if caller is None:
             return

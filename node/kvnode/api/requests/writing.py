@@ -26,10 +26,10 @@ from kvnode.api.load.window import Ticket
 from kvnode.api.port import Call, UnaryCall
 from kvnode.api.quotas.guard import WAITING_BYTES, RatePermit
 from kvnode.api.requests.large_writes import check_write_fits
+from kvnode.apply.deferred_ranges import DeferredRanges
 from kvnode.apply.errors import NoSpaceError
 from kvnode.apply.footprint import growth_of
 from kvnode.apply.intent import Intent
-from kvnode.apply.late_ranges import LateRanges
 from kvnode.apply.written import Written, as_message
 from kvnode.auth.caller import Caller
 from kvnode.auth.errors import PermissionDeniedError
@@ -78,7 +78,7 @@ class Write(Ticket):
         self._permit: RatePermit | None = None
         self._view: StoreView | None = None
         #: The ranges of its response that must still be read after the write is applied.
-        self.late: LateRanges | None = None
+        self.late: DeferredRanges | None = None
 
     def submit(self) -> None:
         """Propose it when its turn comes."""
@@ -92,7 +92,7 @@ class Write(Ticket):
             self.correct_by(
                 admission.correction(self.flow.client, (intent.kind, self.cost_us > self._named_keys_us))
             )
-        if self._gate.applier.quotas.has_rates or admission.awaits_count:
+        if self._gate.applier.quotas.has_rates or admission.is_recounting:
             self._permit = admission.quotas.permit(self, intent, self._caller)
         if self._permit is None:
             admission.enter(self._window, self)
@@ -117,7 +117,7 @@ class Write(Ticket):
         applier, admission = gate.applier, gate.admission
         if caller is not None and caller.auth_revision != applier.auth.revision:
             caller = gate.caller(self._call)  # users or roles have changed while it waited
-        if applier.quotas.is_on and applier.store.retained_bytes > admission.crowded_bytes:
+        if applier.quotas.is_on and applier.store.retained_bytes > admission.history_check_bytes:
             admission.quotas.check_history(intent, caller, admission.writes.used_us * WRITTEN_BYTES_PER_US)
         if not intent.is_plain:
             self._check_fits()
@@ -183,7 +183,7 @@ class Write(Ticket):
         self._answer(error, self._base_us)
 
     def _finish(self, result: object) -> None:
-        if not isinstance(result, Written) and isinstance(result, LateRanges):
+        if not isinstance(result, Written) and isinstance(result, DeferredRanges):
             self.late, result = result, result.response
         self._close(result)
         self.leave()

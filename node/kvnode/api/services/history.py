@@ -100,6 +100,6 @@ class HistoryService:
 
     def _is_readable(self) -> bool:
         """Whether the leader's first stamp is applied (within a tick), and no batch is half applied."""
-        self._gate.check_filled()
+        self._gate.check_data_complete()
         applier = self._member.applier
         return applier.history.is_stamped and not applier.store.is_open

@@ -61,7 +61,7 @@ class LeaseService:
         return (
             unary(f"{_PATH}LeaseGrant", self.grant, user(audit="ID TTL")),
             unary(f"{_PATH}LeaseRevoke", self.revoke, Policy(Access.ANY_USER, Token.CONFIRMED, audit="ID")),
-            self._streams.series(
+            self._streams.per_message(
                 f"{_PATH}LeaseKeepAlive", self.keep_alive, Policy(Access.BY_KEYS, Token.LOCAL, audit="")
             ),
             unary(f"{_PATH}LeaseTimeToLive", self.time_to_live, user(audit="ID")),
@@ -125,7 +125,7 @@ class LeaseService:
         auth_revision = member.applier.auth.revision
         if request.keys:
             member.applier.permissions.check_lease_read(caller, [request.ID])
-        self._gate.check_filled()
+        self._gate.check_data_complete()
         leases = member.forwarder if member.applier.following.is_on else member.leases
         lease = member.applier.lessor.get(request.ID)
         is_long = request.keys and lease is not None and len(lease.keys) > RECORDS_PER_STEP
@@ -149,7 +149,7 @@ class LeaseService:
 
         As in etcd, callers must be allowed to read all keys of all these leases.
         """
-        self._gate.check_filled()
+        self._gate.check_data_complete()
         if self._member.applier.following.is_on and (listed := await self._member.forwarder.leases()):
             return listed
         async with slot_in(self._gate.admission.reports, self._gate.flow(call)):

@@ -67,7 +67,7 @@ class LoadService:
 
     async def top(self, request: pb.TopRequest, call: Call) -> pb.TopResponse:
         async with slot_in(self._gate.admission.reports, self._gate.flow(call)):
-            report = self._report(self._gate.reader(call), request.limit or DEFAULT_ROWS, request.prefix)
+            report = self._report(self._gate.read_caller(call), request.limit or DEFAULT_ROWS, request.prefix)
             return await this_scheduler().run(_in_larger_steps(report), Priority.CLIENT)
 
     def _report(self, caller: Caller | None, limit: int, prefix: bytes) -> Steps[pb.TopResponse]:

@@ -77,7 +77,7 @@ class QuotaService:
             return await self._usage(request, call)
 
     async def _usage(self, request: pb.QuotaUsageRequest, call: Call) -> pb.QuotaUsageResponse:
-        caller = self._gate.reader(call)
+        caller = self._gate.read_caller(call)
         is_wanted = partial(self._is_wanted, request.prefix, caller)
         steps = fullest(self._member.applier.quotas.table, request.limit or MAX_USAGES, is_wanted)
         try:
@@ -107,7 +107,7 @@ class QuotaService:
         await self._member.state.written()
 
     async def _propose(self, kind: CommandKind, request: Message, call: Call) -> Message:
-        self._gate.check_filled()
+        self._gate.check_data_complete()
         member = self._member
         level = COMMAND_LEVELS[kind]
         if member.applier.features.level < level and (obstacle := await member.leveling.obstacle(level)):

@@ -28,7 +28,7 @@ from kvnode.api.streams import Streams, parse
 from kvnode.api.watches.budget import STREAM_BYTES, WatchBudget, watch_bytes
 from kvnode.api.watches.catch_up import CatchUp
 from kvnode.auth.errors import AuthError, InvalidTokenError, LoginNeededError, UserEmptyError
-from kvnode.base.beat import on_beat
+from kvnode.base.beat import align_to_tick
 from kvnode.base.prefixes import prefix_of
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import Steps
@@ -99,7 +99,7 @@ class WatchService:
             self._budget,
             self._from_disk,
             self._chance,
-            self._streams.ending(),
+            self._streams.end_callback(),
         )
         self.catch_up.stream_opened()
         writer = asyncio.get_running_loop().create_task(stream.write_queued())
@@ -465,7 +465,7 @@ class _WatchStream:
     def _start_progress_timer(self) -> None:
         interval_s = self._member.config.watch_progress_notify_interval_s
         delay_s = interval_s * (1 + PROGRESS_JITTER * self._chance())
-        self._progress_timer = self._loop.call_later(on_beat(delay_s), self._notify_progress)
+        self._progress_timer = self._loop.call_later(align_to_tick(delay_s), self._notify_progress)
 
     def _notify_progress(self) -> None:
         self._start_progress_timer()  # even if this report can't be sent

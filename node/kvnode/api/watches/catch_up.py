@@ -75,7 +75,7 @@ class CatchUp:
         """
         hub = self._member.hub
         begun_s = time.thread_time()
-        watcher = hub.next_behind
+        watcher = hub.next_unsynced
         has_more = hub.catch_up()
         if watcher is not None and (charge := getattr(watcher.sink, "charge", None)) is not None:
             charge(watcher, int((time.thread_time() - begun_s) * 1e6))

@@ -19,12 +19,12 @@ from kvnode.pb import quota_pb2 as pb
 from kvnode.pb.rpc_pb2 import ResponseHeader
 from kvnode.storage.engine import WriteBatch
 
-__all__ = ["CHANGING_QUOTAS", "QuotaCommands", "QuotaHandler"]
+__all__ = ["QUOTA_CHANGE_KINDS", "QuotaCommands", "QuotaHandler"]
 
 #: A handler raises a ``KvError`` only in its first step, before it changes anything.
 QuotaHandler: TypeAlias = Callable[[bytes, WriteBatch], Steps[Message]]
 
-CHANGING_QUOTAS: Final = (CommandKind.QUOTA_SET, CommandKind.QUOTA_DELETE)
+QUOTA_CHANGE_KINDS: Final = (CommandKind.QUOTA_SET, CommandKind.QUOTA_DELETE)
 #: Setting a rule counts this many existing keys, so that a small prefix has its exact usage at once.  The
 #: number must be the same on all members.
 FIRST_KEYS = 1000

@@ -229,11 +229,11 @@ class Ledger:
     def _count_unsaved_changes(self) -> None:
         store = self._store
         start = revision_key(self._saved_revision + 1, 0)
-        for db_key, outline, whole_bytes in store.engine.outlines(start, REVISIONS_END):
+        for db_key, stub, whole_bytes in store.engine.stubs(start, REVISIONS_END):
             if not is_seal_key(db_key):
-                key = key_of_record(outline)
+                key = key_of_record(stub)
                 packed = parse_key(db_key)
-                size_bytes = 0 if is_tombstone(packed) else len(key) + value_size(outline, whole_bytes)
+                size_bytes = 0 if is_tombstone(packed) else len(key) + value_size(stub, whole_bytes)
                 self.record(key, size_bytes, store.index.previous(key, packed))
 
 

@@ -58,7 +58,7 @@ def _has_data_dir_flag(line: CommandLine) -> bool:
 def _lacks_data_dir(line: CommandLine, volumes: Volumes, *, for_bitnami: bool) -> bool:
     """Whether the image must choose the directory.  kvnode's own default stays wherever it is usable."""
     default = volumes.workdir / data_dir_of(line)
-    if _has_data_dir_flag(line) or os.path.exists(default) or volumes.keep(default):
+    if _has_data_dir_flag(line) or os.path.exists(default) or volumes.is_persistent(default):
         return False
     return for_bitnami or not os.access(volumes.workdir, os.W_OK)
 

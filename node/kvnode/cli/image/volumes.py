@@ -19,7 +19,7 @@ class Volumes(NamedTuple):
     workdir: Path
     mounts: Sequence[Path]
 
-    def keep(self, path: Path) -> bool:
+    def is_persistent(self, path: Path) -> bool:
         """Whether ``path`` is on a volume, and so outlasts the container."""
         return any(Path(realpath(path)).is_relative_to(mount) for mount in self.mounts)
 
@@ -52,4 +52,4 @@ def choose_data_dir(volumes: Volumes, defaults: Sequence[Path], others: Sequence
     if len(dirs_with_data) > 1:
         names = " and ".join(sorted(map(str, dirs_with_data.values())))
         raise FlagError(f"there is data in {names}; name the right directory with --data-dir")
-    return next(iter([*dirs_with_data.values(), *filter(volumes.keep, defaults), *defaults]))
+    return next(iter([*dirs_with_data.values(), *filter(volumes.is_persistent, defaults), *defaults]))

@@ -311,7 +311,7 @@ class _HttpWire:
         self._exchange = exchange
 
     def begin(self, status: int, content_type: str = JSON) -> None:
-        if not self._exchange.has_begun:
+        if not self._exchange.headers_sent:
             self._exchange.begin(status, content_type)
 
     async def read(self) -> bytes:

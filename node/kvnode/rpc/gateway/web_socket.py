@@ -72,7 +72,7 @@ class WebSocket:
                 for at in range(0, len(data), _SLICE_BYTES):
                     await self._turn.next()
                     self._frames.receive_data(data[at : at + _SLICE_BYTES])
-                    self._take_events()
+                    self._handle_events()
             except RemoteProtocolError as error:
                 hint = error.event_hint
                 self._close_with(hint if isinstance(hint, CloseConnection) else _PROTOCOL_ERROR)
@@ -107,7 +107,7 @@ class WebSocket:
             return b""
         return self._frames.send(TextMessage(chunk.rstrip(b"\n").decode()))
 
-    def _take_events(self) -> None:
+    def _handle_events(self) -> None:
         for event in self._frames.events():
             if isinstance(event, TextMessage | BytesMessage):
                 self._add_fragment(event)

@@ -45,7 +45,7 @@ HandlerT = TypeVar("HandlerT")
 PREFIX_BYTES: Final = 5
 
 #: If a request's last DATA frame is larger than this, its memory is charged until the call is answered.
-#: Smaller frames are covered by ``Stream.cost_bytes``.
+#: Smaller frames are covered by ``Stream.overhead_bytes``.
 HELD_BYTES: Final = 1024
 
 #: Memory that a waiting message takes besides its payload.  It matters, because clients may send millions.
@@ -254,7 +254,7 @@ class Call(Stream):
             raise RpcError(StatusCode.INTERNAL, f"grpc: received unexpected payload format {flag}")
         if self._encoding in _IDENTITY:
             raise RpcError(StatusCode.INTERNAL, "grpc: compressed flag set with identity or empty encoding")
-        encoding_error = self._refuse_encoding()
+        encoding_error = self._encoding_error()
         if encoding_error is not None:
             raise encoding_error
         limit_bytes = self.connection.limits.max_message_bytes
@@ -273,7 +273,7 @@ class Call(Stream):
     def _answers_gzip(self) -> bool:
         return self._encoding == _GZIP and self.head.accepts_gzip
 
-    def _refuse_encoding(self) -> RpcError | None:
+    def _encoding_error(self) -> RpcError | None:
         if self._encoding in _IDENTITY or self._encoding == _GZIP:
             return None
         name = self._encoding.decode("ascii", "replace")
@@ -301,7 +301,7 @@ class Call(Stream):
     async def _send_parts(self, head: bytes, size_bytes: int, rest: AsyncIterator[bytes]) -> None:
         """Send a message as ``api.port.SendInParts`` describes, without compression."""
         sender = self.connection.sender
-        if not self.has_begun:
+        if not self.headers_sent:
             self._send_head()
         sender.send_data(self, _prefix_of(b"\0", size_bytes) + head)
         async for piece in rest:
@@ -327,11 +327,11 @@ class Call(Stream):
             trailers += literal(b"grpc-accept-encoding", b"identity,gzip")
         sender = self.connection.sender
         headers = sender.answer_headers
-        if self.has_begun:
+        if self.headers_sent:
             sender.finish(self, lambda: headers.plain(trailers))
         else:
             # Headers and trailers in one block: "Trailers-Only".
-            self.has_begun = True
+            self.headers_sent = True
             sender.finish(self, lambda: headers.next_head() + trailers)
 
 
@@ -356,7 +356,7 @@ class UnaryStream(Call):
 
     def receive(self, data: bytes, start: int, stop: int, is_last: bool) -> None:
         if self._is_started or self.is_over:
-            self.connection.receiver.give_back(self, stop - start)
+            self.connection.receiver.mark_consumed(self, stop - start)
             return
         if is_last and stop - start > HELD_BYTES:
             self.connection.receiver.hold(self, stop - start)
@@ -416,7 +416,7 @@ class UnaryStream(Call):
         if head.timeout_s is not None and not is_watched:
             self._deadline_s = self._begun_s + head.timeout_s
         if head.encoding:
-            encoding_error = self._refuse_encoding()
+            encoding_error = self._encoding_error()
             if encoding_error is not None:
                 self.fail(encoding_error.code, encoding_error.message)
                 return
@@ -516,7 +516,7 @@ class MessageStream(Call):
     ) -> None:
         super().__init__(connection, stream_id, head)
         self._route = route
-        self.cost_bytes += TASK_BYTES
+        self.overhead_bytes += TASK_BYTES
         #: The memory of the last payload and its parsed form, which the handler keeps until it has the next.
         self._kept_bytes = 0
         #: Payloads for the handler.  A payload is paired with its compression flag only if the flag isn't 0,
@@ -543,7 +543,7 @@ class MessageStream(Call):
         route = self._route
         code, message = StatusCode.OK, ""
         try:
-            encoding_error = self._refuse_encoding()
+            encoding_error = self._encoding_error()
             if encoding_error is not None:
                 raise encoding_error
             await route.handler(self)
@@ -560,7 +560,7 @@ class MessageStream(Call):
         if self.is_cancelled:
             return
         if code is StatusCode.OK:
-            if not self.has_begun:
+            if not self.headers_sent:
                 self._send_head()
             sender = self.connection.sender
             sender.finish(self, sender.answer_headers.next_ok)
@@ -572,7 +572,7 @@ class MessageStream(Call):
     def receive(self, data: bytes, start: int, stop: int, is_last: bool) -> None:
         size = stop - start
         if self.is_over or self._read_error is not None:
-            self.connection.receiver.give_back(self, size)
+            self.connection.receiver.mark_consumed(self, size)
             return
         queued_before = len(self._messages)
         # Fast path: the frame holds exactly one uncompressed message.
@@ -646,7 +646,7 @@ class MessageStream(Call):
         if self.connection.host.turn.is_over():
             await self.connection.host.turn.next()
         flag, message = item if isinstance(item, tuple) else (0, item)
-        self.connection.receiver.give_back(self, PREFIX_BYTES + len(message) + MESSAGE_BYTES)
+        self.connection.receiver.mark_consumed(self, PREFIX_BYTES + len(message) + MESSAGE_BYTES)
         # Decompress only now: a small message may become a large one.
         payload = self._payload(flag, message)
         kept_bytes = 2 * len(payload) if len(payload) > HELD_BYTES else 0
@@ -661,7 +661,7 @@ class MessageStream(Call):
         size_bytes = len(payload) + len(shared)
         self._route.stats.sent += 1
         self._route.host.stats.sent_bytes += size_bytes
-        if not self.has_begun:
+        if not self.headers_sent:
             self._send_head()
         self._send_message(self._route.host, [payload, shared], size_bytes)
 
@@ -702,7 +702,7 @@ class RefusedStream(Call):
             self.connection.sender.abandon(self, ErrorCode.REFUSED_STREAM)
 
     def receive(self, data: bytes, start: int, stop: int, is_last: bool) -> None:
-        self.connection.receiver.give_back(self, stop - start)
+        self.connection.receiver.mark_consumed(self, stop - start)
 
     def receive_end(self) -> None:
         """Ignore the end of the request."""

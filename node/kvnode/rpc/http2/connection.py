@@ -2,7 +2,7 @@
 
 A connection has a receiver, which parses received data in one pass, and a sender, which collects frames and
 writes them once per turn of the event loop.  Each stream interprets its own data (``kvnode.rpc.http2.calls``,
-``series``, ``exchanges``).
+``per_message``, ``exchanges``).
 """
 
 from __future__ import annotations
@@ -282,9 +282,9 @@ class Connection:
     def drain(self) -> None:
         """Take no new calls, and close the connection after the last running one."""
         sender = self.sender
-        if sender.when_empty is not None or sender.transport is None:
+        if sender.on_streams_done is not None or sender.transport is None:
             return
-        sender.when_empty = self._drained
+        sender.on_streams_done = self._drained
         # The client may have sent more requests already, so GOAWAY takes two steps (RFC 9113 section 6.8).
         sender.send(goaway(MAX_STREAM_ID, ErrorCode.NO_ERROR) + frame(PING, 0, 0, GOAWAY_PING))
         self._goaway_timer = self.loop.call_later(GOAWAY_ROUND_TRIP_S, self._goaway_acknowledged)
@@ -323,7 +323,7 @@ class Connection:
     def is_listing(self) -> bool:
         """Whether the client has made a call that may return many keys, and its answer is unfinished."""
         return any(
-            (stream.is_remote_closed or stream.has_begun) and is_list(stream.head.path)
+            (stream.is_remote_closed or stream.headers_sent) and is_list(stream.head.path)
             for stream in self.sender.streams.values()
         )
 

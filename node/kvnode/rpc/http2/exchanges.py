@@ -45,7 +45,7 @@ class HttpStream(Stream):
             stream_id, head, connection.sender.initial_send_window, connection.limits.stream_window_bytes
         )
         self.connection = connection
-        self.cost_bytes += EXCHANGE_BYTES
+        self.overhead_bytes += EXCHANGE_BYTES
         self._held_answer_bytes = 0
         #: The answer is complete; the stream ends as soon as the request does.
         self._ends_after_body = False
@@ -67,14 +67,14 @@ class HttpStream(Stream):
             return  # re-raising would create a reference cycle between the task and its traceback
         except Exception as error:
             unexpected(error, exchange.target)
-            if exchange.has_begun:
+            if exchange.headers_sent:
                 # A normal end would tell the client that the broken answer is complete.
                 self.connection.sender.abandon(self, ErrorCode.INTERNAL_ERROR)
                 return
         self._exchange = None
-        if not exchange.has_begun:
+        if not exchange.headers_sent:
             exchange.respond(500, b"Internal Server Error\n", "text/plain; charset=utf-8")
-        elif self.ends_with is None and not self._ends_after_body:
+        elif self.make_trailers is None and not self._ends_after_body:
             # ``bytes()`` is empty, so no trailers are sent.
             self.connection.sender.finish(self, bytes)
 
@@ -93,7 +93,7 @@ class HttpStream(Stream):
             if self._discarded_bytes > SMALL_BODY_BYTES and not is_last:
                 self.connection.sender.finish(self, bytes)
                 return
-            self.connection.receiver.give_back(self, stop - start)
+            self.connection.receiver.mark_consumed(self, stop - start)
         elif exchange is not None:
             if is_last:
                 self.connection.receiver.hold(self, stop - start)
@@ -142,9 +142,9 @@ class HttpStream(Stream):
         exchange = self._exchange
         if exchange is None or self.is_local_closed or self.connection.transport is None:
             return
-        self.connection.receiver.give_back(self, self.unread_bytes - exchange.held_bytes)
-        if exchange.wanted_bytes > BUFFER_BYTES:
-            self.connection.receiver.allow(self, exchange.wanted_bytes - exchange.held_bytes)
+        self.connection.receiver.mark_consumed(self, self.unread_bytes - exchange.held_bytes)
+        if exchange.max_body_buffer_bytes > BUFFER_BYTES:
+            self.connection.receiver.allow(self, exchange.max_body_buffer_bytes - exchange.held_bytes)
 
     def hold_answer(self, size_bytes: int) -> None:
         if not self.is_local_closed and self.connection.transport is not None:

@@ -273,9 +273,9 @@ class AnswerHeaders:
         "_entry_count",
         "_pending_size_update",
         "_table_bytes",
+        "has_cached_blocks",
         "head",
         "head_start",
-        "is_settled",
         "ok",
         "ok_start",
     )
@@ -287,7 +287,7 @@ class AnswerHeaders:
         #: A pending update of the table's size, which must be sent in front of the next block.
         self._pending_size_update = b""
         #: Whether every successful answer can use ``head`` and ``ok`` as they are.
-        self.is_settled = False
+        self.has_cached_blocks = False
         self.head = b""
         self.ok = b""
         #: The frame headers for ``head`` and ``ok``, without the stream ID: length, type and flags.
@@ -300,7 +300,7 @@ class AnswerHeaders:
             # The client must be told about the new size (RFC 9113 section 4.3.1).  A larger one isn't used.
             self._table_bytes = table_bytes
             self._pending_size_update = _size_update(table_bytes)
-            self.is_settled = False
+            self.has_cached_blocks = False
             if table_bytes < _TABLE_BYTES:
                 self._entry_count = 0
 
@@ -332,9 +332,9 @@ class AnswerHeaders:
 
     def _cache_blocks(self) -> None:
         if self._table_bytes < _TABLE_BYTES:
-            self.head, self.ok, self.is_settled = _STATUS_200 + _PLAIN_CONTENT_TYPE, _PLAIN_OK, True
+            self.head, self.ok, self.has_cached_blocks = _STATUS_200 + _PLAIN_CONTENT_TYPE, _PLAIN_OK, True
         elif self._entry_count == 2:
-            self.head, self.ok, self.is_settled = _STATUS_200 + _SECOND, _FIRST, True
+            self.head, self.ok, self.has_cached_blocks = _STATUS_200 + _SECOND, _FIRST, True
         self.head_start = len(self.head).to_bytes(3, "big") + b"\x01\x04"  # HEADERS, END_HEADERS
         self.ok_start = len(self.ok).to_bytes(3, "big") + b"\x01\x05"  # also END_STREAM
 

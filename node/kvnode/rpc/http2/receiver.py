@@ -196,7 +196,7 @@ class Receiver:
 
     # Flow control of incoming data.
 
-    def give_back(self, stream: Stream, size_bytes: int) -> None:
+    def mark_consumed(self, stream: Stream, size_bytes: int) -> None:
         """Count ``size_bytes`` of a stream as read, so that the client may send as much again."""
         if size_bytes > stream.unread_bytes:
             size_bytes = stream.unread_bytes
@@ -341,7 +341,7 @@ class Receiver:
             return
         stream = self._open_stream(stream_id, head)
         streams[stream_id] = stream
-        self._sender.open_bytes += stream.cost_bytes
+        self._sender.open_bytes += stream.overhead_bytes
         stream.opened()
         if flags & END_STREAM:
             stream.is_remote_closed = True
@@ -425,7 +425,7 @@ class Receiver:
             self._sender.held_bytes += stop - start
             if length != stop - start:
                 # Padding is given back at once, because nobody will read it.
-                self.give_back(stream, 0)
+                self.mark_consumed(stream, 0)
         if start != stop:
             stream.receive(data, start, stop, is_last)
         elif is_last:
@@ -439,7 +439,7 @@ class Receiver:
         if stream_id == 0:
             if not size_bytes:
                 raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE with increment 0")
-            self._sender.widen(size_bytes)
+            self._sender.grow_window(size_bytes)
             return
         stream = self._sender.streams.get(stream_id)
         if stream is None:
@@ -449,7 +449,7 @@ class Receiver:
             raise Http2StreamError(stream_id, ErrorCode.PROTOCOL_ERROR)
         if stream.send_window + size_bytes > MAX_WINDOW_BYTES:
             raise Http2StreamError(stream_id, ErrorCode.FLOW_CONTROL_ERROR)
-        self._sender.widen_stream(stream, size_bytes)
+        self._sender.grow_stream_window(stream, size_bytes)
 
     def _check_not_idle(self, stream_id: int) -> None:
         if stream_id > self.last_stream_id or not stream_id & 1:
@@ -466,7 +466,7 @@ class Receiver:
                 # The client knows of the reset now.
                 self._sender.reset_ids.remove(stream_id)
             return
-        if not stream.has_begun:
+        if not stream.headers_sent:
             self._allowance.charge(Allowance.RESET_COST)
         self._sender.forget(stream)
         stream.is_local_closed = stream.is_remote_closed = True

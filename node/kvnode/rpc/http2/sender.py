@@ -138,7 +138,7 @@ class Sender:
         #: Whether reading of requests is paused; see ``STALLED_BYTES``.
         self.is_stalled = False
         #: Called when the last stream has ended.  None while more may come.
-        self.when_empty: Callable[[], None] | None = None
+        self.on_streams_done: Callable[[], None] | None = None
         #: Streams whose data wait for their turn or for the connection's window, the next one first.  Streams
         #: that wait for their own window are not included.
         self._ready: OrderedDict[Stream, None] = OrderedDict()
@@ -166,7 +166,7 @@ class Sender:
 
     def send_head(self, stream: Stream, block: bytes) -> None:
         """Send the headers of an answer."""
-        stream.has_begun = True
+        stream.headers_sent = True
         self._send_block(stream.id, 0, block)
 
     def _send_block(self, stream_id: int, flags: int, block: bytes) -> None:
@@ -190,7 +190,7 @@ class Sender:
 
     # Flow control of outgoing data.
 
-    def widen(self, size_bytes: int) -> None:
+    def grow_window(self, size_bytes: int) -> None:
         """Increase the connection's send window."""
         self.send_window += size_bytes
         if self.send_window > MAX_WINDOW_BYTES:
@@ -198,7 +198,7 @@ class Sender:
         if self._ready:
             self._schedule_flush()
 
-    def widen_stream(self, stream: Stream, size_bytes: int) -> None:
+    def grow_stream_window(self, stream: Stream, size_bytes: int) -> None:
         """Adjust a stream's send window."""
         stream.send_window += size_bytes
         if stream.pending is not None and stream.send_window > 0:
@@ -212,7 +212,7 @@ class Sender:
         for stream in self.streams.values():
             if stream.send_window + change_bytes > MAX_WINDOW_BYTES:
                 raise Http2ConnectionError(ErrorCode.FLOW_CONTROL_ERROR, "window larger than 2^31-1 bytes")
-            self.widen_stream(stream, change_bytes)
+            self.grow_stream_window(stream, change_bytes)
 
     # Answers.
 
@@ -221,14 +221,14 @@ class Sender:
         headers = self.answer_headers
         # A gRPC message has a 5-byte prefix: compression flag and length.
         size_bytes = len(payload) + 5
-        stream.has_begun = True
+        stream.headers_sent = True
         self.allowance.left += Allowance.PER_ANSWER
         if not (
             size_bytes <= stream.send_window
             and size_bytes <= self.send_window
             and size_bytes <= self.max_frame_bytes
             and self._out_bytes <= PORTION_BYTES
-            and headers.is_settled
+            and headers.has_cached_blocks
             and not self.is_paused
         ):
             self.send_head(stream, headers.next_head())
@@ -336,13 +336,13 @@ class Sender:
         """
         if self.transport is None or stream.is_local_closed:
             return
-        stream.ends_with = trailers
+        stream.make_trailers = trailers
         if stream.pending is None:
             self._send_trailers(stream)
 
     def _send_trailers(self, stream: Stream) -> None:
-        assert stream.ends_with is not None
-        block = stream.ends_with()
+        assert stream.make_trailers is not None
+        block = stream.make_trailers()
         if block:
             self._send_block(stream.id, END_STREAM, block)
         else:
@@ -361,10 +361,10 @@ class Sender:
         """Remove a stream that is over."""
         if stream.id in self.streams:
             del self.streams[stream.id]  # compiled, this is faster than ``pop``
-            self.open_bytes -= stream.cost_bytes
+            self.open_bytes -= stream.overhead_bytes
         if stream.held_bytes:
             self.drop(stream)
-        if self.when_empty is not None and not self.streams:
+        if self.on_streams_done is not None and not self.streams:
             self._schedule_flush()
 
     def drop(self, stream: Stream) -> None:
@@ -395,7 +395,7 @@ class Sender:
         self._out.clear()
         for stream in streams:
             self.drop(stream)
-        self._frame_stream = self.when_empty = None
+        self._frame_stream = self.on_streams_done = None
         if self.share is not None:
             self.share.release()
 
@@ -439,8 +439,8 @@ class Sender:
             self.is_stalled = True
             transport.pause_reading()
         self.report_memory()
-        if self.when_empty is not None and not self.streams:
-            self.when_empty()
+        if self.on_streams_done is not None and not self.streams:
+            self.on_streams_done()
 
     def write(self, is_large: bool = False) -> None:
         """Write the frames that are ready, if there are any."""
@@ -488,7 +488,7 @@ class Sender:
                     ready[stream] = None
                 continue
             stream.pending = None
-            if stream.ends_with is not None:
+            if stream.make_trailers is not None:
                 self._send_trailers(stream)
             else:
                 stream.writable()

@@ -14,12 +14,12 @@ from kvnode.api.errors import unknown_method
 from kvnode.api.port import (
     REQUEST_OVERHEAD_BYTES,
     Method,
-    SeriesHandler,
+    PerMessageHandler,
     StreamHandler,
     UnaryHandler,
     UnaryMethod,
 )
-from kvnode.base.beat import on_beat
+from kvnode.base.beat import align_to_tick
 from kvnode.base.scheduler import this_scheduler
 from kvnode.base.turn import Turn
 from kvnode.config.node import NodeConfig
@@ -36,14 +36,14 @@ from kvnode.rpc.http2.connection import Connection, ConnectionHost
 from kvnode.rpc.http2.deadlines import Deadlines
 from kvnode.rpc.http2.exchanges import HttpStream
 from kvnode.rpc.http2.frames import PREFACE
+from kvnode.rpc.http2.per_message import PerMessageStream
 from kvnode.rpc.http2.requests import RequestHead
 from kvnode.rpc.http2.sender import Sender
-from kvnode.rpc.http2.series import SeriesStream
 from kvnode.rpc.http2.settings import Limits
 from kvnode.rpc.http2.stream import Stream
 from kvnode.rpc.listen import serve_on
 from kvnode.rpc.stats import RpcStats
-from kvnode.rpc.stopping import finish_calls, send_away
+from kvnode.rpc.stopping import drain_connections, finish_calls
 from kvnode.server.memory.clients import MemoryBudget
 from kvnode.server.unexpected import unexpected
 from kvnode.status import StatusCode
@@ -103,7 +103,7 @@ class Http2Server(ConnectionHost):
         self._calls = CallHost(self.stats, self._deadlines, loop.time)
         self._unary_routes: dict[bytes, Route[UnaryHandler]] = {}
         self._stream_routes: dict[bytes, Route[StreamHandler]] = {}
-        self._series: dict[bytes, Route[SeriesHandler]] = {}
+        self._per_message: dict[bytes, Route[PerMessageHandler]] = {}
         self._services: set[str] = set()
         self._opened_sockets = dict(opened or {})
         self._listeners: list[asyncio.Server] = []
@@ -165,8 +165,8 @@ class Http2Server(ConnectionHost):
                 self._unary_routes[path] = Route(
                     method.path, "unary", method.handler, self._calls, method.client_of
                 )
-            elif method.series is not None:
-                self._series[path] = Route(method.path, method.kind, method.series, self._calls)
+            elif method.per_message is not None:
+                self._per_message[path] = Route(method.path, method.kind, method.per_message, self._calls)
             else:
                 self._stream_routes[path] = Route(method.path, method.kind, method.handler, self._calls)
         self.is_started = True
@@ -174,15 +174,15 @@ class Http2Server(ConnectionHost):
             connection.decide()
         self._upkeep_regularly()
 
-    async def send_clients_away(self, grace_s: float, lists_s: float, closed_s: float) -> None:
+    async def drain_clients(self, grace_s: float, list_grace_s: float, closed_s: float) -> None:
         """Let running calls finish, and accept no HTTP/2 connection for ``closed_s`` seconds."""
         self.closed_until_s = self.now_s() + closed_s
-        await send_away(self._connections, grace_s, lists_s)
+        await drain_connections(self._connections, grace_s, list_grace_s)
 
-    async def stop(self, grace_s: float, lists_s: float = 0.0) -> None:
+    async def stop(self, grace_s: float, list_grace_s: float = 0.0) -> None:
         """Take no new calls, let running ones finish, then close all connections.
 
-        Calls get ``grace_s`` seconds, or ``lists_s`` if they may return many keys.
+        Calls get ``grace_s`` seconds, or ``list_grace_s`` if they may return many keys.
         """
         self._is_stopping = True
         for listener in self._listeners:
@@ -191,7 +191,7 @@ class Http2Server(ConnectionHost):
             undecided.close()
         for connection in list(self._connections):
             connection.stop()
-        await finish_calls(self._connections, self._closing, grace_s, lists_s)
+        await finish_calls(self._connections, self._closing, grace_s, list_grace_s)
         if self._upkeep_timer is not None:
             self._upkeep_timer.cancel()
         self._deadlines.close()
@@ -252,7 +252,7 @@ class Http2Server(ConnectionHost):
             sender.abort()
 
     def _upkeep_regularly(self) -> None:
-        self._upkeep_timer = self._loop.call_later(on_beat(UPKEEP_INTERVAL_S), self._upkeep_regularly)
+        self._upkeep_timer = self._loop.call_later(align_to_tick(UPKEEP_INTERVAL_S), self._upkeep_regularly)
         self.do_upkeep()
 
     def do_upkeep(self) -> None:
@@ -282,11 +282,11 @@ class Http2Server(ConnectionHost):
         unary = self._unary_routes.get(head.path)
         if unary is not None:
             return UnaryStream(connection, stream_id, head, unary)
-        series = self._series.get(head.path)
-        if series is not None:
+        per_message = self._per_message.get(head.path)
+        if per_message is not None:
             # These streams renew leases, so their connection gets more time in each event loop iteration.
             connection.is_urgent = True
-            return SeriesStream(connection, stream_id, head, series)
+            return PerMessageStream(connection, stream_id, head, per_message)
         route = self._stream_routes.get(head.path)
         if route is not None:
             return MessageStream(connection, stream_id, head, route)

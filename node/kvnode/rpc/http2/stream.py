@@ -25,15 +25,15 @@ class Stream:
     __slots__ = (
         "_writable",
         "answer_bytes",
-        "cost_bytes",
-        "ends_with",
-        "has_begun",
         "head",
+        "headers_sent",
         "held_bytes",
         "id",
         "id_bytes",
         "is_local_closed",
         "is_remote_closed",
+        "make_trailers",
+        "overhead_bytes",
         "pending",
         "pending_bytes",
         "receive_window",
@@ -54,19 +54,19 @@ class Stream:
         self.is_remote_closed = False
         self.is_local_closed = False
         #: Whether the answer's headers were sent.
-        self.has_begun = False
+        self.headers_sent = False
         #: Outgoing data that is queued, for example because of flow control.
         self.pending: deque[bytes | memoryview] | None = None
         self.pending_bytes = 0
         #: Returns the trailers.  None while more data may come.
-        self.ends_with: Callable[[], bytes] | None = None
+        self.make_trailers: Callable[[], bytes] | None = None
         self._writable: asyncio.Future[None] | None = None
         #: This stream's part of its connection's ``held_bytes``.
         self.held_bytes = 0
         #: How much of that belongs to the answer.  A part counts in full until all of it is sent.
         self.answer_bytes = 0
         #: The memory of the stream itself.
-        self.cost_bytes = STREAM_BYTES + head.size_bytes
+        self.overhead_bytes = STREAM_BYTES + head.size_bytes
 
     def opened(self) -> None:
         """Called once the connection has registered the stream, which may be answered from now on."""

@@ -129,7 +129,7 @@ async def join_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
             " is gone",
             exit_code=ExitCode.LOST,
         )
-    awaits_founder = config.initial_cluster_state is InitialClusterState.NEW and not config.may_found
+    awaits_founder = config.initial_cluster_state is InitialClusterState.NEW and not config.may_create_cluster
     logged_problem = ""
     while True:
         answers = await _ask_all(others, ask, JOIN_ATTEMPT_S)
@@ -202,7 +202,7 @@ async def _resolved(urls: Iterable[str]) -> set[tuple[object, ...]]:
 
 async def begin(config: NodeConfig, ask: AskCluster) -> NewMember:
     """Found or join a cluster, as ``--initial-cluster-state`` says, with an empty data directory."""
-    if config.may_found:
+    if config.may_create_cluster:
         return await found_cluster(config, ask)
     return await join_cluster(config, ask)
 

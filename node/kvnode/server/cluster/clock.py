@@ -8,7 +8,7 @@ from typing import Final
 
 from kvnode.apply.history import MAX_TIME_MS
 from kvnode.apply.levels import HISTORY_LEVEL
-from kvnode.base.beat import on_beat
+from kvnode.base.beat import align_to_tick
 from kvnode.raft.quorum import majority
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.consensus import Consensus
@@ -61,7 +61,7 @@ class ClusterClock:
             if (voters != compared_voters or time.monotonic() >= due_s) and await self._compare(voters):
                 compared_voters = voters
                 due_s = time.monotonic() + COMPARE_INTERVAL_S
-            await asyncio.sleep(on_beat(CHECK_S))
+            await asyncio.sleep(align_to_tick(CHECK_S))
 
     def _reachable_voters(self) -> list[int]:
         """Return the voters whose clock can be read: this member, and connected peers that are new enough."""

@@ -31,7 +31,7 @@ class Departure:
         self._consensus = consensus
         self._transport = transport
         #: Set by the code that serves the clients.  Drains their connections, with a timeout in seconds.
-        self.send_clients_away: Callable[[float], Awaitable[None]] | None = None
+        self.drain_clients: Callable[[float], Awaitable[None]] | None = None
         calls.serve(_METHOD, self._handle_notice, needs_leader=False)
 
     async def announce(self, member_id: MemberId) -> None:
@@ -45,7 +45,7 @@ class Departure:
                 log.info("member %x has not sent its clients away before its removal: %s", member_id, error)
 
     async def _handle_notice(self, _payload: bytes) -> bytes:
-        if self.send_clients_away is not None:
+        if self.drain_clients is not None:
             log.info("this member is about to be removed: sending its clients away")
-            await self.send_clients_away(DRAIN_TIMEOUT_S)
+            await self.drain_clients(DRAIN_TIMEOUT_S)
         return b""

@@ -23,7 +23,7 @@ from kvnode.raft.types import (
 from kvnode.server.errors import StartError
 from kvnode.storage.directory.data_dir import DataDirectory, OpenData
 
-__all__ = ["force_alone", "membership_at_log_end"]
+__all__ = ["force_single_member", "membership_at_log_end"]
 
 #: Log bytes to read at a time.
 _PAGE_BYTES = 1 << 20
@@ -31,7 +31,7 @@ _PAGE_BYTES = 1 << 20
 log = logging.getLogger(__name__)
 
 
-def force_alone(opened: OpenData, member_id: int, data: DataDirectory, requested_s: int) -> None:
+def force_single_member(opened: OpenData, member_id: int, data: DataDirectory, requested_s: int) -> None:
     """Make a stopped member the only one of its cluster, unless the request is outdated.
 
     ``requested_s`` is ``--force-new-cluster-time``.  The request is outdated if this member was created or

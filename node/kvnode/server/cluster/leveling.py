@@ -14,7 +14,7 @@ from math import ceil
 
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.levels import COMMAND_LEVELS, FEATURE_LEVEL, HISTORY_LEVEL, LevelTooLowError, encode_level
-from kvnode.base.beat import on_beat
+from kvnode.base.beat import align_to_tick
 from kvnode.config.node import NodeConfig
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.consensus import Consensus
@@ -69,7 +69,7 @@ class LevelRaiser:
     async def raise_after_delay(self) -> None:
         """As leader, raise the level to the highest as soon as all members and the delay allow it."""
         while self._state.applier.features.level < FEATURE_LEVEL <= self._max_level:
-            await asyncio.sleep(on_beat(CHECK_S))
+            await asyncio.sleep(align_to_tick(CHECK_S))
             if self._consensus.node.is_leader:
                 with suppress(LevelTooLowError):
                     await self.reach(FEATURE_LEVEL, waits=True)

@@ -14,7 +14,7 @@ from kvnode.config.node import NodeConfig
 from kvnode.raft.storage import genesis
 from kvnode.raft.types import MemberId
 from kvnode.server.cluster.bootstrap import AskCluster, NewMember, begin, check_owner
-from kvnode.server.cluster.forced import force_alone
+from kvnode.server.cluster.forced import force_single_member
 from kvnode.server.cluster.peer_domain import check_members, check_own_urls
 from kvnode.server.core.proposals import Proposals
 from kvnode.server.errors import ExitCode, StartError
@@ -69,7 +69,7 @@ async def open_databases(
             is_unclaimed = record is not None and not record.client_urls and len(membership.members) == 1
             check_owner(config, identity.cluster_id, record, is_unclaimed=is_unclaimed)
             if config.force_new_cluster or forced:
-                force_alone(opened, identity.member_id, data, config.force_new_cluster_time)
+                force_single_member(opened, identity.member_id, data, config.force_new_cluster_time)
         except BaseException:
             opened.close()
             raise
@@ -85,7 +85,7 @@ async def open_databases(
     identity = Identity(cluster_id=new_member.cluster_id, member_id=new_member.member_id)
     # Keep the operator's members out of etcd's ``member/`` layout: no etcd script touches their volumes, and
     # a rollback to 0.4.0 then needs no manual step.
-    opened = _create(data, identity, new_member, in_member_folder=not config.is_operated)
+    opened = _create(data, identity, new_member, in_member_folder=not config.is_run_by_operator)
     data.watch_crashes()
     return identity, opened
 

@@ -167,7 +167,7 @@ class Reconfiguration:
         """Have the leader make a change, then wait until this member has applied it too."""
         try:
             body = await self._calls.ask_leader(
-                method, json.dumps(request).encode(), may_ask_again=_was_refused_by_follower
+                method, json.dumps(request).encode(), should_retry=_was_refused_by_follower
             )
         except NoLeaderError:
             if method == "member_add":

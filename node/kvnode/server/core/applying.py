@@ -206,7 +206,7 @@ class Applying:
         if not entries:
             return
         self._measure(effect, time.perf_counter() - begun_s)
-        self._replica.begin_lease_clocks(self._loop.time())
+        self._replica.start_lease_clocks(self._loop.time())
         size_bytes = sum(len(entry.data) for entry in entries)
         self._callbacks.applied(entries[-1].index, size_bytes)
         self._unchecked_bytes += size_bytes

@@ -58,16 +58,16 @@ class Calls:
         method: str,
         payload: bytes,
         *,
-        may_ask_again: Callable[[KvError], bool],
-        follows_leader: bool = False,
+        should_retry: Callable[[KvError], bool],
+        retries_on_leader_change: bool = False,
     ) -> bytes:
         """Return the leader's answer, or this member's own if it leads.  Retries until the request timeout.
 
         Args:
             method: As in ``serve``.
             payload: The request.
-            may_ask_again: Whether the call may be repeated after an error.
-            follows_leader: When the leader changes, ask the new one at once.
+            should_retry: Whether the call may be repeated after an error.
+            retries_on_leader_change: When the leader changes, ask the new one at once.
         Raises:
             KvError: The request's own error, or no leader answered in time.
         """
@@ -83,9 +83,9 @@ class Calls:
                     return await self.answer(method, payload)
                 if consensus.node.leader_id:
                     call = self._transport.call(consensus.node.leader_id, method, payload, remaining_s)
-                    return await (self._until_leader_changes(call) if follows_leader else call)
+                    return await (self._until_leader_changes(call) if retries_on_leader_change else call)
             except KvError as error:
-                if not may_ask_again(error):
+                if not should_retry(error):
                     raise
             await asyncio.sleep(min(RETRY_S, remaining_s))
 

@@ -20,7 +20,7 @@ from google.protobuf.message import Message as ProtobufMessage
 
 from kvnode.apply.applier import Applier
 from kvnode.apply.commands import CommandKind, encode_as_user
-from kvnode.apply.late_ranges import LateRanges
+from kvnode.apply.deferred_ranges import DeferredRanges
 from kvnode.apply.levels import COMMAND_LEVELS
 from kvnode.apply.written import Written, as_message
 from kvnode.auth.caller import MEMBER, Caller
@@ -239,7 +239,7 @@ class Consensus:
         Raises:
             KvError: The request's error.
         """
-        response: asyncio.Future[ProtobufMessage | Written | LateRanges] = self._loop.create_future()
+        response: asyncio.Future[ProtobufMessage | Written | DeferredRanges] = self._loop.create_future()
         self.propose(kind, payload, resolver(response), caller)
         return as_message(await response)
 
@@ -403,7 +403,7 @@ class Consensus:
                     log.info("member %x leads term %d", event.leader_id, event.term)
                 else:
                     log.warning("no leader is known in term %d", event.term)
-        self.replica.keep_lease_clocks(events, self._loop.time(), self._lease_extend_s)
+        self.replica.update_lease_clocks(events, self._loop.time(), self._lease_extend_s)
         if any(isinstance(event, LeaderChanged) for event in events):
             for callback in list(self._leader_callbacks):
                 try:

@@ -61,7 +61,7 @@ class EarlyReads:
             await self._applying.delays_reads.wait()
             self._applying.delays_reads.clear()
             index = self._replica.applied_index
-            blocked_reads = self._reads.held()
+            blocked_reads = self._reads.blocked_on_apply()
             if index == failed_index or not blocked_reads or not self._applying.is_busy:
                 continue
             if await self._is_latest_visible(index) and self._applying.has_same_access_state:

@@ -24,10 +24,10 @@ from kvnode.server.errors import (
 )
 from kvnode.status import KvError
 
-__all__ = ["ALONE_BYTES", "Done", "Proposals"]
+__all__ = ["SEPARATE_ENTRY_BYTES", "Done", "Proposals"]
 
 #: A write of at least this size gets its own log entry, which costs less than copying it into a shared one.
-ALONE_BYTES: Final = 32 << 10
+SEPARATE_ENTRY_BYTES: Final = 32 << 10
 #: Writes up to this size may use part of ``RESERVE_BYTES``.  Enough for a lock, a lease or a small object.
 SMALL_BYTES: Final = 4 << 10
 
@@ -185,7 +185,7 @@ class Proposals:
                 continue
             write.term = term
             command = write.command
-            is_large = len(command) >= ALONE_BYTES
+            is_large = len(command) >= SEPARATE_ENTRY_BYTES
             if batch and (is_large or size >= batch_bytes):
                 entry_data.append(b"".join(batch))
                 batch, size = [], 0

@@ -188,7 +188,7 @@ class Reads:
                 tell(done, None, self._on_error)
         self.release()
 
-    def held(self) -> _Batch:
+    def blocked_on_apply(self) -> _Batch:
         """Return the reads that wait only for entries to be applied, and may be answered early."""
         return [read for _, batch in self._confirmed for read in batch if self._urgent.get(read[1], True)]
 

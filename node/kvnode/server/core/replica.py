@@ -128,7 +128,7 @@ class Replica:
         self.node.applied(batch.last_index)
         return batch
 
-    def keep_lease_clocks(self, events: Sequence[Event], now_s: float, extend_s: float) -> None:
+    def update_lease_clocks(self, events: Sequence[Event], now_s: float, extend_s: float) -> None:
         """Let leases expire on the leader only; see ``Lessor.promote`` for ``extend_s``."""
         for event in events:
             if isinstance(event, BecameLeader):
@@ -138,9 +138,9 @@ class Replica:
             self._lease_extension_s = None
         if lessor.is_primary and (self.node.role is not Role.LEADER or self._lease_extension_s is not None):
             lessor.demote()
-        self.begin_lease_clocks(now_s)
+        self.start_lease_clocks(now_s)
 
-    def begin_lease_clocks(self, now_s: float) -> None:
+    def start_lease_clocks(self, now_s: float) -> None:
         """Start the leases' clocks on a new leader that has applied all entries of former leaders.
 
         Call this after each ``apply``.  If the clocks started earlier, the leader might know only an outdated

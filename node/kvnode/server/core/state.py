@@ -12,7 +12,7 @@ from kvnode.apply import checks
 from kvnode.apply.applier import AppliedBatch, Applier
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.intent import Intent
-from kvnode.base.beat import on_beat
+from kvnode.base.beat import align_to_tick
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import Steps
 from kvnode.config.node import NodeConfig
@@ -94,7 +94,7 @@ class State:
         while self.applier.store.is_open:
             await self.until(lambda: not self.applier.store.is_open)
 
-    async def sealed(self) -> None:
+    async def until_snapshot_safe(self) -> None:
         """Wait until a snapshot may be taken.  This holds until the caller's next ``await``.
 
         A large deletion writes tombstones ahead of its batch's commit record (``storage.seal``).  A snapshot
@@ -107,7 +107,7 @@ class State:
         """Wait until ``has_work()``, then sleep for ``pause_s``.  Repeat if the work is gone by then."""
         while True:
             await self.until(has_work)
-            await asyncio.sleep(on_beat(pause_s))
+            await asyncio.sleep(align_to_tick(pause_s))
             if has_work():
                 return
 

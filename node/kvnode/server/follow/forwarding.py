@@ -97,7 +97,7 @@ class Forwarder:
         self._on_follow_state()
 
     @property
-    def is_unfilled(self) -> bool:
+    def awaits_initial_copy(self) -> bool:
         """Whether the copy of the source's snapshot is incomplete, or is expected and has not begun."""
         following = self._state.applier.following
         return following.is_filling or (self._config.wait_for_fill and following.has_no_source_yet)
@@ -112,10 +112,10 @@ class Forwarder:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _on_follow_state(self) -> None:
-        is_diverted = self._state.applier.following.is_on or self.is_unfilled
+        is_diverted = self._state.applier.following.is_on or self.awaits_initial_copy
         self._consensus.divert = self._divert if is_diverted else None
         if not is_diverted:
-            self.relay.end_repeatable()
+            self.relay.cancel_idempotent_calls()
         self._follow_applied.set()
         self._follow_applied = asyncio.Event()
 
@@ -132,9 +132,9 @@ class Forwarder:
     ) -> bool:
         """Handle a command in place of ``Consensus.propose``.  Return False if it should be proposed here."""
         applier = self._state.applier
-        if kind not in _WRITES or not (applier.following.is_on or self.is_unfilled):
+        if kind not in _WRITES or not (applier.following.is_on or self.awaits_initial_copy):
             return False
-        if self.is_unfilled:
+        if self.awaits_initial_copy:
             done(FillingError())
         elif applier.is_corrupt:
             done(CorruptClusterError())
@@ -296,7 +296,7 @@ class Forwarder:
         timeout_s = self._config.request_timeout_s
         is_write = method in _WRITE_METHODS
         while (following := self._state.applier.following).state.phase != FollowState.SWITCHED:
-            if self.is_unfilled:
+            if self.awaits_initial_copy:
                 raise FillingError
             if not self._is_forwarding and not (method == RelayCall.REVISION and following.state.passes_on):
                 reason = "takes writes only after `kvctl migrate switch`"

@@ -47,7 +47,7 @@ class Link:
         self.reported_s = math.inf
         self._clock_ms = 0
 
-    def date_report(self, clock_ms: int) -> None:
+    def estimate_report_time(self, clock_ms: int) -> None:
         """Estimate when a report was made.  It can wait in a buffer if the network or member stalls."""
         since_last_s = max(clock_ms - self._clock_ms, 0) / 1000 if clock_ms else math.inf
         self.reported_s = min(self.heard_s, self.reported_s + since_last_s * (1 + MAX_DRIFT))
@@ -100,7 +100,7 @@ class Relay:
         link.problem = message.problem
         link.spares_probes = message.spares_probes
         link.has_rival = message.has_rival
-        link.date_report(message.clock_ms)
+        link.estimate_report_time(message.clock_ms)
         if message.source_revision and link.follower == self._state.applier.following.state.follower:
             self._source_revision = message.source_revision
             self._update_caught_up_time()
@@ -114,7 +114,7 @@ class Relay:
         links = [link for link in self._live_links() if link.follower == follower and not link.is_leaving]
         return max(links, key=lambda link: link.heard_s, default=None)
 
-    def end_repeatable(self) -> None:
+    def cancel_idempotent_calls(self) -> None:
         """Stop waiting for reads and renewals after the switch.  The source may never answer them."""
         for call_id, link in list(self._idempotent_calls.items()):
             self._resolve(link, call_id, None)

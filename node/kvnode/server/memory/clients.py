@@ -195,7 +195,7 @@ class MemoryBudget:
         self.data_plan = plan_for(max(self._configured_bytes, self.container_bytes), self.inherited_bytes)
         self.state.plan = self.data_plan
         ceilings = self.ceilings = ceilings_for(self.plan.limit)
-        self.streams.limit_bytes = self.watches.limit_bytes = ceilings.lasting
+        self.streams.limit_bytes = self.watches.limit_bytes = ceilings.long_lived
         self.requests.limit_bytes = ceilings.waiting
         self.events.limit_bytes = min(ceilings.waiting, _EVENTS_BYTES)
         self.answers.limit_bytes = ceilings.total - ceilings.writes  # unread answers leave room for writes
@@ -213,7 +213,7 @@ class MemoryBudget:
             for resize in self._resizers:
                 resize()
 
-    def keep_sized(self, resize: Callable[[], None]) -> None:
+    def register_resizer(self, resize: Callable[[], None]) -> None:
         """Call ``resize`` now, and whenever the plan or ``total_bytes`` has changed."""
         self._resizers.append(resize)
         resize()

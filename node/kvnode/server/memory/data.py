@@ -16,7 +16,7 @@ from kvnode.apply.applier import Applier
 from kvnode.apply.footprint import Footprint, Growth, Part, footprint_of, held_bytes
 from kvnode.base.prefixes import prefix_of
 from kvnode.base.steps import RECORDS_PER_STEP, Steps
-from kvnode.server.memory.ledger import LIGHT_PARTS, Ledger, Owner
+from kvnode.server.memory.ledger import LIGHT_OWNER_DIVISOR, Ledger, Owner
 from kvnode.server.memory.limit import MemoryBudgetError
 from kvnode.server.memory.plan import Plan, limit_for_data
 from kvnode.status import ReasonCode
@@ -87,7 +87,7 @@ class StateBudget:
         A little is left even if the data exceeds it, as after the limit was lowered.  Kubernetes, for
         example, has to write before it compacts.
         """
-        min_bytes = (self.plan.spare - self._ledger.total_bytes) // LIGHT_PARTS
+        min_bytes = (self.plan.spare - self._ledger.total_bytes) // LIGHT_OWNER_DIVISOR
         return max(self.plan.capacity - self.needed_bytes, min_bytes)
 
     @property

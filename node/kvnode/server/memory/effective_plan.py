@@ -60,18 +60,18 @@ def effective_plan(previous: EffectivePlan, measured: Measurements) -> Effective
 
 
 def inheritance_at_start(
-    saved: Inheritance | None, limit_bytes: int, data_bytes: int, *, was_guarded: bool
+    saved: Inheritance | None, limit_bytes: int, data_bytes: int, *, was_limit_enforced: bool
 ) -> int:
     """Return the extra room for a store that has just opened, given what an earlier start has ``saved``.
 
-    ``was_guarded`` says that all data was admitted under a memory plan.  Data in the spare share then comes
-    from a flood of writes, and earns no extra room.
+    ``was_limit_enforced`` says that all data was admitted under a memory plan.  Data in the spare share then
+    comes from a flood of writes, and earns no extra room.
     """
     if saved is not None and saved.size_bytes and saved.limit_bytes == limit_bytes:
         return saved.size_bytes
     plan = plan_for(limit_bytes)
-    was_guarded = was_guarded if saved is None else not saved.size_bytes
-    return data_bytes if data_bytes > (plan.capacity if was_guarded else plan.data) else 0
+    was_limit_enforced = was_limit_enforced if saved is None else not saved.size_bytes
+    return data_bytes if data_bytes > (plan.capacity if was_limit_enforced else plan.data) else 0
 
 
 def with_data(plan: Plan, data_bytes: int) -> Plan:

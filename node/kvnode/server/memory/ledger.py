@@ -8,12 +8,12 @@ An owner is a path in a hierarchy, such as (client, connection).  There are two 
 
 from typing import Any, Final, TypeAlias
 
-__all__ = ["LIGHT_PARTS", "Ledger", "Owner"]
+__all__ = ["LIGHT_OWNER_DIVISOR", "Ledger", "Owner"]
 
 Owner: TypeAlias = tuple[Any, ...]
 
 #: An owner is *light* if it holds at most the remaining room divided by this.
-LIGHT_PARTS: Final = 8
+LIGHT_OWNER_DIVISOR: Final = 8
 #: The requester's memory is multiplied by this.  Otherwise two heavy owners would evict each other forever.
 _REQUESTER_WEIGHT: Final = 2
 
@@ -47,7 +47,7 @@ class Ledger:
         under ever new names, and one heavy name doesn't stop the client's others.
         """
         ancestor_sizes = [self.of(owner[:depth]) for depth in range(1, len(owner))]
-        return (self.of(owner) + size_bytes) * LIGHT_PARTS + sum(ancestor_sizes) // max(
+        return (self.of(owner) + size_bytes) * LIGHT_OWNER_DIVISOR + sum(ancestor_sizes) // max(
             len(ancestor_sizes), 1
         ) <= room_bytes
 

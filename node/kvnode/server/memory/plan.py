@@ -81,7 +81,7 @@ class Ceilings(NamedTuple):
 
     total: int
     #: Applies separately to streams and to watches.
-    lasting: int
+    long_lived: int
     #: Applies separately to requests and to events.
     waiting: int
     #: Applies separately to waiting writes, unapplied writes, one write's response, and audit records.
@@ -129,7 +129,7 @@ def ceilings_for(limit_bytes: int) -> Ceilings:
     part = limit_bytes // _LIMIT_DIVISOR
     return Ceilings(
         total=32 * part,
-        lasting=16 * part,
+        long_lived=16 * part,
         waiting=8 * part,
         writes=min(4 * part, 128 * _MIB),
         revision=min(2 * part, 32 * _MIB),

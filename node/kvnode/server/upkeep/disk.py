@@ -15,7 +15,7 @@ from pathlib import Path
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.errors import NoSpaceError
 from kvnode.auth.caller import MEMBER
-from kvnode.base.beat import on_beat
+from kvnode.base.beat import align_to_tick
 from kvnode.config.node import NodeConfig
 from kvnode.pb.rpc_pb2 import AlarmRequest, AlarmType
 from kvnode.server.core.consensus import Consensus
@@ -35,8 +35,8 @@ SPACE_CHECK_S = 1.0
 
 #: The alarm is cleared only when the state is below this fraction of the quota and free space is above this
 #: multiple of the reserve.  The margins keep the alarm from flapping.
-QUOTA_FREE_PART = 0.9
-RESERVE_FREE_TIMES = 1.5
+DISARM_QUOTA_FRACTION = 0.9
+DISARM_RESERVE_FACTOR = 1.5
 
 log = logging.getLogger(__name__)
 
@@ -119,7 +119,7 @@ class Disk:
     async def keep_room(self) -> None:
         """Raise the NOSPACE alarm while the disk is nearly full, and clear it when there is room again."""
         while True:
-            await asyncio.sleep(on_beat(SPACE_CHECK_S))
+            await asyncio.sleep(align_to_tick(SPACE_CHECK_S))
             try:
                 # In a thread, because a file system that hangs must not block the event loop.
                 has_second_state, volume_spaces = await asyncio.to_thread(self._inspect_volumes)
@@ -170,7 +170,7 @@ class Disk:
             if not self._may_be_reader and not self._has_alarm:
                 reason = f"the disk is nearly full{self.space_advice()}"
                 self._propose(AlarmRequest.ACTIVATE, self._own_id, reason)
-        elif free >= reserve * RESERVE_FREE_TIMES:
+        elif free >= reserve * DISARM_RESERVE_FACTOR:
             self._is_low_on_space = False
         if self._consensus.node.is_leader:
             self._clear_alarms_of_removed()
@@ -195,7 +195,7 @@ class Disk:
         """Clear this member's alarm, or rewrite the state if a compaction has left space to free."""
         quota = self._state.quota_bytes
         store = self._state.applier.store
-        is_within_quota = quota is None or self._state.db_size_bytes < quota * QUOTA_FREE_PART
+        is_within_quota = quota is None or self._state.db_size_bytes < quota * DISARM_QUOTA_FRACTION
         if is_within_quota and not self._is_low_on_space:
             self._is_reader_over_quota = False
             if self._has_alarm:

@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from kvnode.base.beat import on_beat
+from kvnode.base.beat import align_to_tick
 from kvnode.base.old_releases import unplanned_bytes_of_0_4_0
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.server.core.calls import Calls
@@ -88,13 +88,13 @@ class MemoryMonitor:
         this_scheduler().on_turn = self._trim
         calls.serve(_METHOD, self._answer, needs_leader=False)
         self._budget.measure()
-        was_guarded = is_new_cluster and state.applier.store.rolling.since_revision <= FIRST_REVISION
+        was_limit_enforced = is_new_cluster and state.applier.store.rolling.since_revision <= FIRST_REVISION
         self._replan(
             inheritance_at_start(
                 self._saved_inheritance,
                 self._start_limit_bytes,
                 self._budget.needed_bytes,
-                was_guarded=was_guarded,
+                was_limit_enforced=was_limit_enforced,
             )
         )
 
@@ -105,7 +105,7 @@ class MemoryMonitor:
         if self._unmeasured_bytes >= QUIET_BYTES:
             has_changed.set()
         elif self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(on_beat(QUIET_S), has_changed.set)
+            self._timer = asyncio.get_running_loop().call_later(align_to_tick(QUIET_S), has_changed.set)
 
     async def watch(self) -> None:
         has_changed = self._memory.has_changed
@@ -122,7 +122,7 @@ class MemoryMonitor:
             self._save_if_changed()
             # Requests measure too, so a shortage can end during the pause.  That needs one more round.
             was_low = self._budget.is_low or bool(self._memory.inherited_bytes)
-            await asyncio.sleep(on_beat(CHECK_S))
+            await asyncio.sleep(align_to_tick(CHECK_S))
             if not (was_low or self._budget.is_low):
                 await has_changed.wait()
 

@@ -19,7 +19,7 @@ from kvnode.apply.commands import CommandKind
 from kvnode.apply.footprint import KEY_BYTES
 from kvnode.apply.intent import Intent
 from kvnode.auth.caller import MEMBER
-from kvnode.base.beat import on_beat
+from kvnode.base.beat import align_to_tick
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import RECORDS_PER_STEP, Steps
 from kvnode.config.node import NodeConfig
@@ -32,10 +32,10 @@ from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.state import State
 from kvnode.server.errors import RequestTimeoutError
 from kvnode.server.memory.data import StateBudget
-from kvnode.server.memory.ledger import LIGHT_PARTS
+from kvnode.server.memory.ledger import LIGHT_OWNER_DIVISOR
 from kvnode.server.polling import wait_until
 from kvnode.server.stats import MemberStats
-from kvnode.server.upkeep.disk import QUOTA_FREE_PART, Disk
+from kvnode.server.upkeep.disk import DISARM_QUOTA_FRACTION, Disk
 from kvnode.status import KvError
 from kvnode.storage.keyspace import is_seal_key, revision_key
 from kvnode.storage.leveldb.engine import MERGE_BYTES
@@ -126,7 +126,7 @@ class QuotaCompaction:
             self._has_work.clear()
             made_progress = await self._serve(Shortage.QUOTA, self._free_quota)
             made_progress |= await self._serve(Shortage.MEMORY, self._free_memory)
-            await asyncio.sleep(0 if any(self._waiting.values()) else on_beat(POLL_INTERVAL_S))
+            await asyncio.sleep(0 if any(self._waiting.values()) else align_to_tick(POLL_INTERVAL_S))
             if not (made_progress or self._state.applier.alarms.has_no_space):
                 await self._has_work.wait()
 
@@ -189,8 +189,8 @@ class QuotaCompaction:
         freed_bytes = history_bytes * (target - oldest) // max(store.current_revision - oldest, 1)
         # When memory is full, even a little history can block a client that writes little, so small gains
         # count.
-        room_bytes = max(budget.plan.data - budget.needed_bytes, budget.room_bytes // LIGHT_PARTS**2)
-        return target if freed_bytes * LIGHT_PARTS > room_bytes else 0
+        room_bytes = max(budget.plan.data - budget.needed_bytes, budget.room_bytes // LIGHT_OWNER_DIVISOR**2)
+        return target if freed_bytes * LIGHT_OWNER_DIVISOR > room_bytes else 0
 
     async def _deletions_for_memory(self) -> int:
         budget = self._budget
@@ -253,9 +253,12 @@ class QuotaCompaction:
     async def _deletions_for_quota(self) -> int:
         store = self._state.applier.store
         quota_bytes = self._quota_bytes
-        if not self._waiting[Shortage.QUOTA] and self._state.db_size_bytes < quota_bytes * QUOTA_FREE_PART:
+        if (
+            not self._waiting[Shortage.QUOTA]
+            and self._state.db_size_bytes < quota_bytes * DISARM_QUOTA_FRACTION
+        ):
             return 0
-        min_bytes = store.retained_bytes - quota_bytes * QUOTA_FREE_PART
+        min_bytes = store.retained_bytes - quota_bytes * DISARM_QUOTA_FRACTION
         target_bytes = store.retained_bytes - quota_bytes * THRESHOLD_SHARE
         return await self._search_deletions(
             Shortage.QUOTA, (store.current_revision, quota_bytes), min_bytes, target_bytes
@@ -321,8 +324,8 @@ def _freed_by_deletions(store: Store, shortage: Shortage, target_bytes: float) -
     """Sum what compacting deleted keys would free, up to ``target_bytes``.  Return (revision, sum)."""
     start, stop = (revision_key(bound + 1, 0) for bound in (store.compact_revision, store.current_revision))
     revision = freed_bytes = 0
-    # An outline is a record without its large value, so no value file is read here.
-    for seen, (db_key, record, _) in enumerate(store.engine.outlines(start, stop), 1):
+    # A stub is a record without its large value, so no value file is read here.
+    for seen, (db_key, record, _) in enumerate(store.engine.stubs(start, stop), 1):
         if not is_seal_key(db_key):
             key = key_of_record(record)
             packed = parse_key(db_key)
@@ -332,7 +335,7 @@ def _freed_by_deletions(store: Store, shortage: Shortage, target_bytes: float) -
             if is_deleted and (previous := store.index.previous(key, packed)):
                 revision = packed >> MAIN_SHIFT
                 if shortage is Shortage.QUOTA:
-                    freed_bytes += len(key_of(previous)) + store.engine.outline(key_of(previous))[1]
+                    freed_bytes += len(key_of(previous)) + store.engine.stub(key_of(previous))[1]
                 elif is_tombstone(packed) and not store.index.next_change(key, revision + 1):
                     freed_bytes += KEY_BYTES + len(key) + store.index.history_bytes_of(key, revision)
         if seen % RECORDS_PER_STEP == 0:

@@ -5,7 +5,7 @@ import logging
 from pathlib import Path
 from typing import Final
 
-from kvnode.base.beat import on_beat
+from kvnode.base.beat import align_to_tick
 from kvnode.server.stats import MemberStats
 
 __all__ = ["follow_quota_file"]
@@ -30,7 +30,7 @@ async def follow_quota_file(path: Path | None, stats: MemberStats) -> None:
                 log.info("the quota is %d bytes, as %s says", quota_bytes, path)
             stats.file_quota_bytes = quota_bytes
             problem = ""
-        await asyncio.sleep(on_beat(POLL_INTERVAL_S))
+        await asyncio.sleep(align_to_tick(POLL_INTERVAL_S))
 
 
 def _read(path: Path) -> int:

@@ -9,7 +9,7 @@ from kvnode.apply.commands import CommandKind
 from kvnode.apply.quotas.report import fullest
 from kvnode.apply.quotas.rules import printable_prefix
 from kvnode.auth.caller import MEMBER
-from kvnode.base.beat import on_beat
+from kvnode.base.beat import align_to_tick
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.pb.quota_pb2 import QuotaUsage
 from kvnode.server.core.consensus import Consensus
@@ -76,7 +76,7 @@ class Quotas:
         while True:
             await self._state.until(self._has_quotas)
             self._state.applier.quotas.recent_ms = self._now_ms() - _RECENT_MS
-            await asyncio.sleep(on_beat(POLL_INTERVAL_S))
+            await asyncio.sleep(align_to_tick(POLL_INTERVAL_S))
 
     async def watch_usage(self) -> None:
         """Keep ``fullest`` up to date for the metrics, and log the prefixes that are full."""

@@ -11,7 +11,7 @@ from kvnode.base.steps import STEP_KEY_BYTES, Steps
 from kvnode.config.node import NodeConfig
 from kvnode.mvcc.store import Store
 from kvnode.server.core.state import State
-from kvnode.server.upkeep.disk import RESERVE_FREE_TIMES, free_and_reserve_bytes
+from kvnode.server.upkeep.disk import DISARM_RESERVE_FACTOR, free_and_reserve_bytes
 from kvnode.storage.directory.data_dir import DataDirectory
 from kvnode.storage.index_file import IndexFileWriter
 from kvnode.storage.log_store import LogStore
@@ -88,7 +88,7 @@ class SavedIndex:
     def _new_writer(self) -> IndexFileWriter:
         path = self._data.state_path(self._log.state_generation)
         _, reserve = free_and_reserve_bytes(path, self._config)
-        return IndexFileWriter(path, int(reserve * RESERVE_FREE_TIMES))
+        return IndexFileWriter(path, int(reserve * DISARM_RESERVE_FACTOR))
 
 
 def _write(pieces: Iterator[bytes], writer: IndexFileWriter) -> Steps[None]:

@@ -143,7 +143,10 @@ class Snapshots:
 
         if as_etcd:
             chunks = export(
-                header, lambda: BackupView(view, view.sketch), lambda: BackupView(view), chunk_bytes
+                header,
+                lambda: BackupView(view, view.iterate_with_placeholders),
+                lambda: BackupView(view),
+                chunk_bytes,
             )
         else:
             chunks = iter(writer)
@@ -151,8 +154,10 @@ class Snapshots:
 
     async def stream(self, as_etcd: bool = False) -> AsyncGenerator[tuple[bytes, int], None]:
         """Yield the current state for a backup in chunks, each with an estimate of the bytes that follow."""
-        await self._state.sealed()
-        if not self._state.applier.following.is_whole:  # a standby may have begun to recopy its source
+        await self._state.until_snapshot_safe()
+        if (
+            not self._state.applier.following.has_complete_data
+        ):  # a standby may have begun to recopy its source
             raise FillingError
         if self._open_count >= MAX_OPEN:
             raise TooManyRequestsError
@@ -245,7 +250,7 @@ class Snapshots:
 
     async def _stream_to_peer(self, message: InstallSnapshot) -> Index:
         """Send the current state, which is newer than the one that the core asked for.  Returns its index."""
-        await self._state.sealed()
+        await self._state.until_snapshot_safe()
         snapshot = self.open(PEER_CHUNK_BYTES)
         with self._chunks_of(snapshot) as chunks:
             self._sent_index[message.to_id] = snapshot.metadata.index

@@ -64,7 +64,7 @@ from kvnode.storage.directory.log_owner import (
     mismatch_of,
     owner_of_log,
     owner_of_state,
-    tie,
+    write_owner,
 )
 from kvnode.storage.directory.member_folder import (
     DATABASE,
@@ -331,7 +331,7 @@ class DataDirectory:
                 fill_state(state)
                 self.sync_state(generation, state)
                 log = LogStore.create(log_engine, start, state_generation=generation, path=str(log_path))
-                tie(owner, state_path, log_engine)
+                write_owner(owner, state_path, log_engine)
                 sync_directory(log_path)
                 sync_directory(log_path.parent)
                 if is_new_cluster:
@@ -409,7 +409,7 @@ class DataDirectory:
         engine.sync()
         path = self.state_path(generation)
         if self._owner is not None:
-            tie(self._owner, path)
+            write_owner(self._owner, path)
         if is_directory(path):  # an engine in memory has none
             sync_directory(path)
         sync_directory(path.parent)
@@ -424,7 +424,7 @@ class DataDirectory:
             if other != generation:
                 self.delete_generation(other)
 
-    def shut_out_level_0(self) -> None:
+    def lock_out_version_0_1(self) -> None:
         """Keep version 0.1.0 from opening this directory: it would skip commands that it doesn't know."""
         raise_format_version(self.paths, LEVELED_VERSION)
 
@@ -484,7 +484,7 @@ class DataDirectory:
                 raise self._foreign_log(identity, f"that data is new, and its log is {self.paths.entry(LOG)}")
             check_position(log, state, self._log_path)
         owner = owner or LogOwner.new(identity.cluster_id, identity.member_id)
-        tie(owner, path, log_engine)
+        write_owner(owner, path, log_engine)
         return owner
 
     def _foreign_log(self, identity: Identity, reason: str) -> DataDirectoryForeignError:

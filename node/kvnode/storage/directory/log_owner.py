@@ -22,7 +22,15 @@ from kvnode.storage.keyspace import LOG_OWNER, member_key, meta_key, removed_key
 from kvnode.storage.log_store import LogStore
 from kvnode.storage.seal import read_seal
 
-__all__ = ["LogOwner", "check_position", "is_used", "mismatch_of", "owner_of_log", "owner_of_state", "tie"]
+__all__ = [
+    "LogOwner",
+    "check_position",
+    "is_used",
+    "mismatch_of",
+    "owner_of_log",
+    "owner_of_state",
+    "write_owner",
+]
 
 _FILE: Final = "log-owner"
 _OWNER: Final = struct.Struct(">QQQ")
@@ -66,7 +74,7 @@ def owner_of_state(state: Path) -> LogOwner | None:
     raise StorageCorruptError(str(state / _FILE), "fails its checksum")
 
 
-def tie(owner: LogOwner, state: Path, log: LogEngine | None = None) -> None:
+def write_owner(owner: LogOwner, state: Path, log: LogEngine | None = None) -> None:
     """Write and sync the owner in a state's directory, and before that in ``log`` if it is given."""
     if log is not None:
         batch = log.batch()

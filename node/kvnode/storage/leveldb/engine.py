@@ -11,12 +11,12 @@ Where plyvel or LevelDB differ from the engine protocol, and what this module do
   So ``close`` waits for such calls, and long ones are made in parts.
 - LevelDB merges a table as soon as a few hundred ``get`` calls have missed in it.  A table with new
   records and deletions of old ones spans all records between them, which are then rewritten too.  So
-  ``outlines_at`` seeks with an iterator, which LevelDB doesn't count.
+  ``stubs_at`` seeks with an iterator, which LevelDB doesn't count.
 - With ``create_if_missing``, LevelDB creates a new database over the files of one whose CURRENT is missing.
   So creating and opening are separate here.
 
 Large values stay in the Raft log's files, and their records hold a *reference* (``values.files``).  An
-*outline* is a record without its large value.  A *pin* keeps the values that a reader may need from being
+*stub* is a record without its large value.  A *pin* keeps the values that a reader may need from being
 freed.  A *seal* is the commit record of a write batch.
 """
 
@@ -52,7 +52,7 @@ from kvnode.storage.leveldb.sync import LogSyncer
 from kvnode.storage.leveldb.views import CallGuard, LevelDbSnapshot, LevelDbView
 from kvnode.storage.seal import discard_unsealed, read_seal
 from kvnode.storage.values.files import SegmentedLog, ValueFile, ValueFiles, counted_bytes
-from kvnode.storage.values.located import LocatedRecords
+from kvnode.storage.values.located import ReferenceCache
 from kvnode.storage.values.page_cache import warm
 from kvnode.storage.values.references import is_reference, without_value
 from kvnode.storage.values.space import (
@@ -104,7 +104,7 @@ STATE_OPTIONS: Final = LevelDbOptions(
 )
 
 
-#: An outline also lacks the tag and the length of the value, which take at least this much.
+#: A stub also lacks the tag and the length of the value, which take at least this much.
 _FIELD_BYTES: Final = 3
 #: Scanning this many bytes of a table takes less time than a ``get``.
 _SCAN_BYTES_PER_GET: Final = 1000
@@ -160,12 +160,12 @@ class LevelDbBatch:
         self._delete(key)
         self._count += 1
 
-    def delete_record(self, key: bytes, revision: int, outline_bytes: int, size: int, /) -> None:
+    def delete_record(self, key: bytes, revision: int, stub_bytes: int, size: int, /) -> None:
         self.delete(key)
         bucket = revision // BUCKET_REVISIONS
-        self.garbage_bytes[bucket] = self.garbage_bytes.get(bucket, 0) + len(key) + outline_bytes
-        if outline_bytes < size:
-            self.release_value(key, size - outline_bytes - _FIELD_BYTES)
+        self.garbage_bytes[bucket] = self.garbage_bytes.get(bucket, 0) + len(key) + stub_bytes
+        if stub_bytes < size:
+            self.release_value(key, size - stub_bytes - _FIELD_BYTES)
 
     def release_value(self, key: bytes, size: int) -> None:
         """Count the value of ``key`` as dead in its file, because the record no longer refers to it."""
@@ -313,7 +313,7 @@ class LevelDbEngine(LevelDbView):
     def with_value(self, reference: bytes, may_wait: bool) -> bytes:
         return self._with_value(self._reader, reference, may_wait)
 
-    def outlines(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes, int]]:
+    def stubs(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes, int]]:
         for key, record in self._scan(start, stop):
             if is_reference(key, record):
                 self._values.restore_link(key, record)
@@ -321,10 +321,10 @@ class LevelDbEngine(LevelDbView):
             else:
                 yield key, record, len(record)
 
-    def outline(self, key: bytes) -> tuple[bytes, int]:
-        return _outline_of(key, self._stored(key) or b"")
+    def stub(self, key: bytes) -> tuple[bytes, int]:
+        return _stub_of(key, self._stored(key) or b"")
 
-    def outlines_at(self, keys: list[bytes]) -> list[tuple[bytes, int]]:
+    def stubs_at(self, keys: list[bytes]) -> list[tuple[bytes, int]]:
         found: list[tuple[bytes, int]] = []
         with self._guard:
             raw = self._raw_iterator(verify_checksums=True, fill_cache=False)
@@ -332,7 +332,7 @@ class LevelDbEngine(LevelDbView):
                 for key in keys:
                     raw.seek(key)  # slow for a missing key: it skips all deletion markers that follow
                     record: bytes = raw.value() if raw.valid() and raw.key() == key else b""
-                    found.append(_outline_of(key, record))
+                    found.append(_stub_of(key, record))
             except plyvel.Error as error:
                 raise_for_read(self.path, error, self._guard.on_damage)
             finally:
@@ -360,7 +360,7 @@ class LevelDbEngine(LevelDbView):
             self._values.located.keep(keys[at], records[at])
 
     @property
-    def located(self) -> LocatedRecords:
+    def located(self) -> ReferenceCache:
         return self._values.located
 
     def warm_cache(self, room_bytes: int) -> Steps[None]:
@@ -602,5 +602,5 @@ def _open(path: str, options: LevelDbOptions, *, create: bool) -> Any:
         raise storage_error(path, error) from error
 
 
-def _outline_of(key: bytes, record: bytes) -> tuple[bytes, int]:
+def _stub_of(key: bytes, record: bytes) -> tuple[bytes, int]:
     return without_value(record) if is_reference(key, record) else (record, len(record))

@@ -272,7 +272,7 @@ class LevelDbView:
         reverse: bool = False,
         include_value: bool = True,
     ) -> Iterator[tuple[bytes, bytes]]:
-        reader = ValueReader(self._values, 1, spares_cache=start is None and stop is None)
+        reader = ValueReader(self._values, 1, evicts_after_read=start is None and stop is None)
         # While this exists, no value is freed that the iterator may reach.
         pin: ValuePin | None = self._pin or self._values.pin()
         try:
@@ -400,7 +400,7 @@ class LevelDbSnapshot(LevelDbView):
         """Yield the records from a key on, with references in place of large values."""
         return self._scan(start, None)
 
-    def sketch(self) -> Iterator[tuple[bytes, bytes]]:
+    def iterate_with_placeholders(self) -> Iterator[tuple[bytes, bytes]]:
         for pair in self._scan(None, None):
             yield (pair[0], bytes(without_value(pair[1])[1])) if is_reference(*pair) else pair
 

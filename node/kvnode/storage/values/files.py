@@ -38,7 +38,7 @@ from kvnode.storage.durable import is_directory, sync_directory
 from kvnode.storage.errors import StorageCorruptError, StorageError
 from kvnode.storage.file_systems import BLOCK_BYTES, can_punch_holes, keeps_punched_space
 from kvnode.storage.keyspace import log_entry_key, revision_key, split_revision_key
-from kvnode.storage.values.located import LocatedRecords
+from kvnode.storage.values.located import ReferenceCache
 from kvnode.storage.values.mapped_files import MappedFiles
 from kvnode.storage.values.page_cache import FileRange, drop_from_cache, prefetch
 from kvnode.storage.values.references import REFERENCE, is_put_key, value_extent, with_reference
@@ -138,14 +138,14 @@ class ValueFiles:
     def __init__(self, state: Path, log: SegmentedLog | None) -> None:
         self._directory = str(state / VALUES)
         self._log = log
-        self.has_holes = not keeps_punched_space(state)
+        self.holes_free_space = not keeps_punched_space(state)
         #: Whether new values may stay in the log.
-        self._can_refer = log is not None and self.has_holes and can_punch_holes(state)
+        self._can_refer = log is not None and self.holes_free_space and can_punch_holes(state)
         self._by_number: dict[int, ValueFile] = {}
         #: The files in order, and the key of each one's first reference.
         self.files: list[ValueFile] = []
         self._first_keys: list[bytes] = []
-        self.located = LocatedRecords()
+        self.located = ReferenceCache()
         self.mapped = MappedFiles()
         self._has_unsynced_links = False
         #: Numbers the pins and deletions, to tell which came first.

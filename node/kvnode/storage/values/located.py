@@ -6,10 +6,10 @@ A reference is a stored record that says in which file its large value is.  A li
 from itertools import islice
 from typing import Final
 
-from kvnode.base.dictionaries import shrunk
+from kvnode.base.dictionaries import shrink_if_sparse
 from kvnode.storage.values.references import is_reference
 
-__all__ = ["LocatedRecords"]
+__all__ = ["ReferenceCache"]
 
 #: The memory of an entry besides its record's bytes: two objects, and a place in the dictionary.
 _ENTRY_BYTES: Final = 190
@@ -21,7 +21,7 @@ _USUAL_RECORD_BYTES: Final = 140
 _DROPPED_RECORDS: Final = 500
 
 
-class LocatedRecords:
+class ReferenceCache:
     """References by database key, oldest first.  Deleting a record from the database also evicts it."""
 
     def __init__(self) -> None:
@@ -54,7 +54,7 @@ class LocatedRecords:
     def resize(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes
         self._trim()
-        self.records = shrunk(self.records)
+        self.records = shrink_if_sparse(self.records)
 
     def _trim(self) -> None:
         while self.memory_bytes > self._limit_bytes:

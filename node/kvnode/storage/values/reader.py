@@ -30,7 +30,7 @@ class ValueReader:
     Args:
         files: The values.
         open_files: How many files to keep open.
-        spares_cache: Drop a file from the kernel's cache after reading it, unless its first value was cached.
+        evicts_after_read: Drop a file from the page cache after a read, unless its first value was cached.
             Otherwise a copy of a large store would push out what clients need.
     """
 
@@ -43,11 +43,11 @@ class ValueReader:
         "_uncached",
     )
 
-    def __init__(self, files: ValueFiles, open_files: int, spares_cache: bool = False) -> None:
+    def __init__(self, files: ValueFiles, open_files: int, evicts_after_read: bool = False) -> None:
         self._files = files
         self._max_open_files = open_files
         self._can_avoid_waiting = _NO_WAIT != 0
-        self._evicts_after_read = spares_cache
+        self._evicts_after_read = evicts_after_read
         #: The open files that are to be dropped from the cache.
         self._uncached: set[int] = set()
         #: File objects and not descriptors, because Python closes them even if nobody calls ``close``.

@@ -12,7 +12,7 @@ __all__ = [
     "is_put_key",
     "is_reference",
     "joined",
-    "outline_size",
+    "stub_size",
     "value_extent",
     "whole_size",
     "with_reference",
@@ -97,7 +97,7 @@ def whole_size(record: bytes) -> int:
     return len(record) - _REFERENCE_BYTES + _uint32(record, _SIZE_AT)
 
 
-def outline_size(record: bytes) -> int:
+def stub_size(record: bytes) -> int:
     """Return the size of the record without its large value; see ``without_value``."""
     return len(record) - _REFERENCE_BYTES - _field_bytes(_uint32(record, _SIZE_AT))
 

@@ -108,7 +108,7 @@ def check_files(values: ValueFiles, files: list[ValueFile], references: Referenc
         found: list[Extent] = []
         yield partial(references.collect, file.number, *values.range_of(file), found)
         if found:
-            yield partial(_free_unused, file, found, values.has_holes)
+            yield partial(_free_unused, file, found, values.holes_free_space)
             file.used_bytes = max(sum([counted_bytes(size) for _, _, size in found]) - file.released_bytes, 0)
         else:
             values.remove(file)
@@ -158,18 +158,18 @@ def _is_unshared(values: ValueFiles, file: ValueFile) -> bool:
     return not values.has_pin_before(file.deleted_at) and os.stat(file.path).st_nlink == 1
 
 
-def _free_unused(file: ValueFile, found: list[Extent], has_holes: bool) -> None:
+def _free_unused(file: ValueFile, found: list[Extent], holes_free_space: bool) -> None:
     with FileIO(file.path, "r+") as opened:
         size_bytes = os.fstat(opened.fileno()).st_size
         try:
-            if has_holes:
+            if holes_free_space:
                 live_ranges = sorted([(offset, size) for _, offset, size in found])
                 _punch_between(opened.fileno(), [*live_ranges, (size_bytes, 0)])
         except OSError as error:
             # The file system may have no holes, or no space to record them.  The values can still move.
             if error.errno in DAMAGE_ERRORS:
                 raise
-        file.space_bytes = os.fstat(opened.fileno()).st_blocks * 512 if has_holes else size_bytes
+        file.space_bytes = os.fstat(opened.fileno()).st_blocks * 512 if holes_free_space else size_bytes
         file.size_bytes = size_bytes
 
 

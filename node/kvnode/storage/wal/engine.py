@@ -36,7 +36,7 @@ from kvnode.storage.errors import (
     error_for,
 )
 from kvnode.storage.values.files import Location
-from kvnode.storage.wal.recovery import keep_dropped, load_segment
+from kvnode.storage.wal.recovery import load_segment, save_torn_tail
 from kvnode.storage.wal.segments import (
     CONTINUED,
     EMPTY_RECORD_BYTES,
@@ -631,7 +631,7 @@ class WalEngine:
         self._write_marker(True)
         sync_directory(path)
         if not is_clean:
-            keep_dropped(segments[-1])
+            save_torn_tail(segments[-1])
             self._next_segment(0)  # so that no broken bytes follow the next records
 
     def _open_files(self) -> None:

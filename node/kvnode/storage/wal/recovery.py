@@ -38,7 +38,7 @@ from kvnode.storage.wal.segments import (
 )
 from kvnode.storage.wal.sync_marker import SyncedEnd
 
-__all__ = ["keep_dropped", "load_segment"]
+__all__ = ["load_segment", "save_torn_tail"]
 
 log = logging.getLogger(__name__)
 
@@ -104,7 +104,7 @@ def load_segment(
     return True
 
 
-def keep_dropped(segment: Segment) -> None:
+def save_torn_tail(segment: Segment) -> None:
     """Warn about the bytes after the last record, and save a copy: the segment may soon be deleted."""
     copy = Path(segment.path).with_name(f"cut-at-{segment.end}-{segment.number}")
     with replacing(copy) as file:

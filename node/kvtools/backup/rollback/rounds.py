@@ -26,7 +26,7 @@ from kvnode.status import StatusCode
 from kvtools.backup.rollback.deletions import Deletions
 from kvtools.backup.rollback.plan import Outcome, Step
 from kvtools.backup.rollback.spool import batched
-from kvtools.backup.rollback.writer import Sent, write, write_batch
+from kvtools.backup.rollback.writer import BatchResult, write, write_batch
 from kvtools.changes.errors import BackupError
 
 __all__ = ["ReplacedError", "Rounds", "can_reconnect", "is_transient", "status_of"]
@@ -111,7 +111,7 @@ class Rounds:
             return steps
         return [step._replace(outcome=Outcome.CHANGED) if self._deleted_at(step) else step for step in steps]
 
-    async def _check(self, client: Client, sent: list[Sent]) -> list[Step]:
+    async def _check(self, client: Client, sent: list[BatchResult]) -> list[Step]:
         await self._catch_up(client)
         checked: list[Step] = []
         for planned, (steps, written) in zip(self._unchecked_batches, sent, strict=False):
@@ -131,8 +131,8 @@ class Rounds:
         return self.deletions.first.get(step.key, 0) if step.outcome is Outcome.MISSING else 0
 
 
-async def _next_round(results: AsyncGenerator[Sent, None]) -> list[Sent]:
-    sent: list[Sent] = []
+async def _next_round(results: AsyncGenerator[BatchResult, None]) -> list[BatchResult]:
+    sent: list[BatchResult] = []
     while len(sent) < _ROUND_BATCHES and (batch := await anext(results, None)):
         sent.append(batch)
     return sent

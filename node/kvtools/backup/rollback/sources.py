@@ -25,7 +25,7 @@ from kvtools.backup.catalog import Point, Window
 from kvtools.backup.restoring import replayed
 from kvtools.backup.rollback.spool import ITEM_BYTES, RUN_BYTES, Spool
 
-__all__ = ["Past", "Version", "from_archive", "from_history", "latest_versions", "read_prefix"]
+__all__ = ["DesiredState", "Version", "from_archive", "from_history", "latest_versions", "read_prefix"]
 
 #: A key and its serialized pair, which is empty for a deletion.
 Version = tuple[bytes, bytes]
@@ -36,7 +36,7 @@ _MAX_PAGE_KEYS: Final = 1000
 _PAGE_BYTES: Final = 4 << 20
 
 
-class Past(NamedTuple):
+class DesiredState(NamedTuple):
     """An earlier state of a prefix.  Its pairs are in key order, and can be read once."""
 
     revision: int
@@ -53,10 +53,10 @@ def from_archive(
     *,
     scratch: Path | None = None,
     on_progress: Progress = None,
-) -> Past:
+) -> DesiredState:
     """Copy the prefix into ``spool``.  This blocks, and raises the same errors as a restore."""
 
-    def collect(replay: Replay, window: Window) -> Past:
+    def collect(replay: Replay, window: Window) -> DesiredState:
         versions = (
             (key, b"" if split_revision_key(db_key)[2] else record)
             for db_key, record in replay.records()
@@ -64,12 +64,12 @@ def from_archive(
             and not is_seal_key(db_key)
             and (key := key_of_record(record)).startswith(prefix)
         )
-        return Past(replay.revision, _pairs(latest_versions(versions, spool)), window.generation)
+        return DesiredState(replay.revision, _pairs(latest_versions(versions, spool)), window.generation)
 
     return replayed(archive, point, collect, scratch=scratch, on_progress=on_progress)
 
 
-async def from_history(client: Client, revision: int, prefix: bytes, spool: Spool[Version]) -> Past:
+async def from_history(client: Client, revision: int, prefix: bytes, spool: Spool[Version]) -> DesiredState:
     """Copy the prefix into ``spool``.  Raises CompactedError if the revision is gone before that is done."""
     start = spool.end
     async with aclosing(read_prefix(client, prefix, revision)) as pages:
@@ -77,7 +77,7 @@ async def from_history(client: Client, revision: int, prefix: bytes, spool: Spoo
             # Store whole pages, because they are already sorted.
             spool.append([(page.kvs[0].key, page.SerializeToString())])
     stored = (RangeResponse.FromString(data).kvs for _, data in spool.read(start, spool.end))
-    return Past(revision, chain.from_iterable(stored))
+    return DesiredState(revision, chain.from_iterable(stored))
 
 
 def latest_versions(

@@ -22,7 +22,7 @@ from kvnode.status import StatusCode
 
 from kvtools.backup.rollback.plan import WRITES, Outcome, Step
 
-__all__ = ["Sent", "refusal_of", "write", "write_batch"]
+__all__ = ["BatchResult", "refusal_of", "write", "write_batch"]
 
 #: The number of concurrent transactions.  A member answers several at once, and needs more to work on while
 #: this program builds the next ones.
@@ -31,7 +31,7 @@ _IN_FLIGHT: Final = 8
 _RETRIES: Final = 3
 
 
-class Sent(NamedTuple):
+class BatchResult(NamedTuple):
     """A batch with the outcomes that its steps actually had."""
 
     steps: list[Step]
@@ -39,14 +39,14 @@ class Sent(NamedTuple):
     written: dict[bytes, int]
 
 
-async def write(client: Client, batches: Iterable[list[Step]]) -> AsyncGenerator[Sent, None]:
+async def write(client: Client, batches: Iterable[list[Step]]) -> AsyncGenerator[BatchResult, None]:
     """Write the batches, and yield them in order.  Several transactions are in flight at once."""
 
-    async def send(batch: list[Step]) -> Sent:
+    async def send(batch: list[Step]) -> BatchResult:
         written: dict[bytes, int] = {}
-        return Sent(await write_batch(client, batch, written), written)
+        return BatchResult(await write_batch(client, batch, written), written)
 
-    running: deque[asyncio.Task[Sent]] = deque()
+    running: deque[asyncio.Task[BatchResult]] = deque()
     is_making_room = False
     try:
         for batch in batches:

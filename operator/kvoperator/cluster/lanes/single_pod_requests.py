@@ -11,10 +11,10 @@ from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.errors import KubeError
 from kvoperator.manifests.metadata import Manifest
 
-__all__ = ["carry_out", "latest_warning", "recent_warnings"]
+__all__ = ["apply_or_delete", "latest_warning", "recent_warnings"]
 
 
-async def carry_out(action: Apply | Delete, context: Context, tools: Tools) -> None:
+async def apply_or_delete(action: Apply | Delete, context: Context, tools: Tools) -> None:
     if isinstance(action, Apply):
         await tools.cache.apply(action.manifest, resource_version=action.version)
     else:

@@ -17,7 +17,7 @@ from kvoperator.manifests.metadata import Manifest
 from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
 from kvoperator.model.actions import Action
-from kvoperator.model.advice import Advice, Remedy, Verdict, advise
+from kvoperator.model.advice import Advice, Diagnosis, Remedy, advise
 from kvoperator.model.causes import is_transient
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason, condition
 from kvoperator.model.observed import ClusterId, Observed, ObservedClaim, ObservedPod
@@ -121,7 +121,7 @@ class Context:
         workload = self.observed.workload
         restarted_at = workload.restarted_at if workload is not None else None
         # Most volumes can be mounted on one node only, and the next snapshot may run on another one.
-        keeps_backup = pod.holds_backup and self.observed.status.cluster_id is not None
+        keeps_backup = pod.has_backup_access and self.observed.status.cluster_id is not None
         return (
             pod.spec_hash != self.wanted_hash or restarted_at not in (None, pod.restarted_at) or keeps_backup
         )
@@ -166,13 +166,13 @@ class Decision:
     requeue_after_s: float = REQUEUE_WAITING_S
     remedies: tuple[Remedy, ...] = ()
     advice: Advice | None = None
-    admits_lanes: bool = False
+    lets_other_lanes_act: bool = False
     """The other lanes (certificates, Services and so on) may act, even if this decision comes from a rule
     that otherwise stops them all."""
 
     @property
-    def verdict(self) -> Verdict:
-        return Verdict(self.reason, self.message, self.remedies)
+    def diagnosis(self) -> Diagnosis:
+        return Diagnosis(self.reason, self.message, self.remedies)
 
 
 def act(

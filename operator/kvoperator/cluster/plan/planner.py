@@ -54,7 +54,7 @@ class Plan:
     """The action of the serial lane."""
     changes: Mapping[str, Change[Any]]
     """The change of each other lane that has one."""
-    admits_lanes: bool
+    lets_other_lanes_act: bool
     """False if the other lanes may make no changes in this pass, for example while the cluster is paused."""
     is_brief: bool
     """All actions of the pass are short steps that don't need the status to be written first."""
@@ -88,7 +88,7 @@ def plan(
     previous_status = context.observed.status
     decision = _decide(context)
     changes, pending_work = _choose_changes(
-        context, proposals if decision.admits_lanes else {}, attempts or {}
+        context, proposals if decision.lets_other_lanes_act else {}, attempts or {}
     )
     # The cluster is not as specified while another lane has work to do.
     reported = wait(pending_work[0]) if pending_work and decision.reason is Reason.RECONCILED else decision
@@ -100,7 +100,7 @@ def plan(
     return Plan(
         action=decision.action,
         changes=changes,
-        admits_lanes=decision.admits_lanes,
+        lets_other_lanes_act=decision.lets_other_lanes_act,
         is_brief=_is_brief(context, decision, changes.values()),
         status=report(
             context, reported, operation, conditions, {**previous_status.sections, **sections}, refusal
@@ -149,12 +149,14 @@ def _is_brief(context: Context, decision: Decision, changes: Collection[Change[A
 def _decide(context: Context) -> Decision:
     mode_rules = MODES[context.mode]
     decision = _stop_when_paused(context) or _first_decision(mode_rules.gates, context)
-    admits_lanes = decision is None or decision.admits_lanes
-    decision = evidence.hold_back(context, decision or _first_decision(mode_rules.rules, context) or SETTLED)
+    lets_other_lanes_act = decision is None or decision.lets_other_lanes_act
+    decision = evidence.block_if_unsafe(
+        context, decision or _first_decision(mode_rules.rules, context) or SETTLED
+    )
     if decision.action is not None and context.is_backing_off(decision.action):
         # The rule depends on this action, so wait for its backoff to end.
         decision = replace(decision, action=None, requeue_after_s=REQUEUE_WAITING_S)
-    return replace(decision, admits_lanes=admits_lanes)
+    return replace(decision, lets_other_lanes_act=lets_other_lanes_act)
 
 
 def _first_decision(rules: tuple[Rule, ...], context: Context) -> Decision | None:

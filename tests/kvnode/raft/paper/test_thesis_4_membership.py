@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from kvnode.raft.election import GONE_TICKS
+from kvnode.raft.election import LEADER_GONE_TICKS
 from kvnode.raft.errors import ConfChangeError, DropReason, ProposalDroppedError
 from kvnode.raft.events import ConfChanged
 from kvnode.raft.messages import AppendEntries, ProposeConfChange, RequestVote, RequestVoteResponse
@@ -175,7 +175,7 @@ def test_a_leader_that_removed_itself_is_replaced_without_an_election_timeout():
     world = led(random_ticks=random.Random(1).randint)
     change(world, REMOVE, 1)
     assert world[1].role is Role.FOLLOWER
-    world.run(GONE_TICKS[1])
+    world.run(LEADER_GONE_TICKS[1])
     assert world.leader() in (B, C)
     world[world.leader()].propose([b"x"])
     world.settle()

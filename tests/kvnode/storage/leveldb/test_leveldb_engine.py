@@ -222,7 +222,7 @@ def test_looking_up_records_to_delete_makes_leveldb_merge_no_tables(tmp_path: Pa
             for key in keys:
                 put(engine, key, b"value")
     with closing(LevelDbEngine(tmp_path / "db", create=False)) as engine:
-        assert engine.outlines_at([b"m"] * 5000) == [(b"value", 5)] * 5000
+        assert engine.stubs_at([b"m"] * 5000) == [(b"value", 5)] * 5000
     assert "Compacting" not in (tmp_path / "db" / "LOG").read_text()
 
 
@@ -416,7 +416,7 @@ def test_every_kind_of_read_reports_damage(database: tuple[Path, dict[bytes, byt
     with pytest.raises(StorageCorruptError):
         [engine.get(key) for key in database[1]]
     with pytest.raises(StorageCorruptError):
-        engine.outlines_at(sorted(database[1]))
+        engine.stubs_at(sorted(database[1]))
     snapshot = engine.snapshot()
     with pytest.raises(StorageCorruptError):
         list(snapshot.iterate())

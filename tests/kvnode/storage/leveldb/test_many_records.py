@@ -59,8 +59,8 @@ def test_a_located_record_that_is_deleted_stays_only_in_older_snapshots(engine: 
         engine.locate(KEYS)
         assert key in engine.located.records
         batch = engine.batch()
-        outline, size = engine.outline(key)
-        batch.delete_record(key, 2, len(outline), size)
+        stub, size = engine.stub(key)
+        batch.delete_record(key, 2, len(stub), size)
         engine.write(batch)
         with closing(engine.snapshot()) as newer:
             for view, expected in (engine, b""), (newer, b""), (older, record):
@@ -94,8 +94,8 @@ def test_later_lists_find_what_an_earlier_one_has_looked_up(engine: LevelDbEngin
     assert engine.located.count(KEYS) == len(large)
     with closing(engine.snapshot()) as older:
         batch = engine.batch()
-        outline, size = engine.outline(large[0])
-        batch.delete_record(large[0], 2, len(outline), size)
+        stub, size = engine.stub(large[0])
+        batch.delete_record(large[0], 2, len(stub), size)
         engine.write(batch)
         assert all(older.get_many(large, NO_LIMIT, len(large)))
     assert sorted(engine.located.records) == large[1:]

@@ -140,8 +140,8 @@ def test_space_is_freed_after_the_last_list_that_needs_it(engine: LevelDbEngine)
     with closing(engine.snapshot()) as older:
         batch = engine.batch()
         for key in RECORDS.keys() - kept:
-            outline, size = engine.outline(key)
-            batch.delete_record(key, 2, len(outline), size)
+            stub, size = engine.stub(key)
+            batch.delete_record(key, 2, len(stub), size)
         engine.write(batch)
         finish(engine.free_space())
         check_lists(older)

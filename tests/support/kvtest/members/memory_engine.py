@@ -11,7 +11,7 @@ from typing import Final
 
 from kvnode.base.steps import Step, Steps
 from kvnode.storage.errors import StorageClosedError, StorageError, StorageFullError
-from kvnode.storage.values.located import LocatedRecords
+from kvnode.storage.values.located import ReferenceCache
 from kvnode.storage.values.references import Record
 from sortedcontainers import SortedDict
 
@@ -56,7 +56,7 @@ class MemoryBatch:
     def delete(self, key: bytes, /) -> None:
         self.operations.append((bytes(key), _DELETED))
 
-    def delete_record(self, key: bytes, revision: int, outline_bytes: int, size: int, /) -> None:
+    def delete_record(self, key: bytes, revision: int, stub_bytes: int, size: int, /) -> None:
         self.delete(key)
 
     def delete_range(self, start: bytes, stop: bytes, /) -> None:
@@ -166,7 +166,7 @@ class MemorySnapshot(_View):
         super().__init__(path, version)
         version.readers += 1
 
-    def sketch(self) -> Iterator[tuple[bytes, bytes]]:
+    def iterate_with_placeholders(self) -> Iterator[tuple[bytes, bytes]]:
         return self.iterate()
 
     def close(self) -> None:
@@ -187,7 +187,7 @@ class MemoryEngine(_View):
     def __init__(self, path: str = "memory") -> None:
         super().__init__(path, _Version(SortedDict()))
         self.faults = Faults()
-        self.located = LocatedRecords()
+        self.located = ReferenceCache()
         self._durable: dict[bytes, bytes] = {}
         #: Batches written since the last sync, oldest first.
         self._unsynced: list[list[_Operation]] = []
@@ -259,15 +259,15 @@ class MemoryEngine(_View):
                 yield self.plan_prefetch([key])
             yield key, record
 
-    def outlines(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes, int]]:
+    def stubs(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes, int]]:
         return ((key, record, len(record)) for key, record in self.iterate(start, stop))
 
-    def outline(self, key: bytes) -> tuple[bytes, int]:
+    def stub(self, key: bytes) -> tuple[bytes, int]:
         record = self.get(key) or b""
         return record, len(record)
 
-    def outlines_at(self, keys: list[bytes]) -> list[tuple[bytes, int]]:
-        return [self.outline(key) for key in keys]
+    def stubs_at(self, keys: list[bytes]) -> list[tuple[bytes, int]]:
+        return [self.stub(key) for key in keys]
 
     def locate(self, keys: list[bytes]) -> None:
         """Do nothing, because no value is outside its record."""

@@ -8,8 +8,8 @@ from typing import NamedTuple, TypeAlias
 from google.protobuf.message import Message
 from kvnode.apply.applier import AppliedBatch, Applier, ApplyResult
 from kvnode.apply.commands import CommandKind, encode_as_user, encode_command, encode_lease_ids
+from kvnode.apply.deferred_ranges import DeferredRanges
 from kvnode.apply.genesis import GENESIS_INDEX, write_genesis
-from kvnode.apply.late_ranges import LateRanges
 from kvnode.apply.membership import MemberChange, MemberRecord, encode_member_change
 from kvnode.apply.written import Written, as_message
 from kvnode.auth.caller import Caller
@@ -144,7 +144,7 @@ class StateMachine:
         """Apply entries as one batch. All responses come as messages."""
         applied = self.applier.apply(entries)
         applied.results[:] = [
-            (request_id, as_message(result) if isinstance(result, Written | LateRanges) else result)
+            (request_id, as_message(result) if isinstance(result, Written | DeferredRanges) else result)
             for request_id, result in applied.results
         ]
         self.batches.append(applied)

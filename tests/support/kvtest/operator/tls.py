@@ -8,7 +8,7 @@ from kvoperator.base.certificates import (
     CLIENT,
     SERVER,
     KeyPair,
-    facts_of,
+    certificate_info,
     is_issued_by,
     issue,
     make_authority,
@@ -93,7 +93,7 @@ def trusts(bundle: bytes, certificate: bytes) -> bool:
 
 
 def _expires_s(pair: KeyPair) -> float:
-    facts = facts_of(pair)
+    facts = certificate_info(pair)
     return facts.expires_s if facts else 0.0
 
 
@@ -141,5 +141,5 @@ class TlsWorld(World):
         for pod, other in permutations([one for one in pods if "https" in served(one, "peer")], 2):
             if allowed := flags_of(pod).get("--peer-cert-allowed-hostname"):
                 shown = self._files(other, "peer")
-                names = facts_of(KeyPair(shown["tls.crt"], shown["tls.key"])).names
+                names = certificate_info(KeyPair(shown["tls.crt"], shown["tls.key"])).names
                 self._require(bool(names & set(allowed.split(","))), "a peer has none of the allowed names")

@@ -18,7 +18,7 @@ from copy import deepcopy
 from functools import partial
 from typing import Final
 
-from kvoperator.base.certificates import KeyPair, facts_of
+from kvoperator.base.certificates import KeyPair, certificate_info
 from kvoperator.clients.kube import EVENTS, JOBS, PODS, SECRETS, SNAPSHOTS, USERS
 from kvoperator.model import names
 from kvoperator.model.status import to_timestamp
@@ -169,7 +169,7 @@ class Calendar:
             if any(one.count(b"BEGIN CERTIFICATE") > 3 for one in files.values()) or len(files) > 20:
                 raise InvariantError(f"old certificates pile up in {name}")
             if {"tls.crt", "tls.key", "ca.crt"} <= files.keys():
-                expires_s = facts_of(KeyPair(files["tls.crt"], files["tls.key"])).expires_s
+                expires_s = certificate_info(KeyPair(files["tls.crt"], files["tls.key"])).expires_s
                 if expires_s < world.now_s + DAY_S or not trusts(files["ca.crt"], files["tls.crt"]):
                     raise InvariantError(f"the certificate in {name} was not renewed in time")
 

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from google.protobuf.message import Message
 from kvnode.apply.commands import CommandKind
+from kvnode.apply.deferred_ranges import DeferredRanges
 from kvnode.apply.following import FillingError
-from kvnode.apply.late_ranges import LateRanges
 from kvnode.apply.written import Written, as_message
 from kvnode.auth.records import ROOT
 from kvnode.lease.errors import LeaseExistsError
@@ -158,7 +158,7 @@ class SimClients:
             answers += 1
             if answers > 1:
                 raise InvariantBrokenError(f"{kind.name} of {value!r} was answered twice: {result}")
-            if isinstance(result, Written | LateRanges):
+            if isinstance(result, Written | DeferredRanges):
                 result = as_message(result)
             if isinstance(result, UNKNOWN):
                 world.note("unknown", process.member_id, kind.name, value[:12], type(result).__name__)
@@ -237,7 +237,7 @@ class SimClients:
         ops = [self.calls.begin(key, "read") for key in keys]
 
         def done(error: KvError | None) -> None:
-            if error is None and process.member.forwarder.is_unfilled:
+            if error is None and process.member.forwarder.awaits_initial_copy:
                 error = FillingError()
             if error is None:
                 world.note("read", process.member_id, keys[0], needed)
@@ -327,7 +327,7 @@ class SimClients:
         process = world.somebody()
         client.read(world.chance.choice([1, 2, 10]))
         if (not client.is_attached or choice < 0.1) and process is not None:
-            if not (process.is_frozen or process.member.forwarder.is_unfilled):
+            if not (process.is_frozen or process.member.forwarder.awaits_initial_copy):
                 client.attach(process)
         elif choice < 0.4:
             client.ask_progress()

@@ -145,11 +145,11 @@ MUTANTS = (
         "damaged-state-served",
         "skips the damaged part of its state and serves the rest",
         "kvnode.mvcc.loading:Loaded._restore",
-        "for db_key, record, size in engine.outlines(start, REVISIONS_END):",
+        "for db_key, record, size in engine.stubs(start, REVISIONS_END):",
         "from kvnode.storage.errors import StorageCorruptError\n"
         "    def readable():\n"
         "        try:\n"
-        "            yield from engine.outlines(start, REVISIONS_END)\n"
+        "            yield from engine.stubs(start, REVISIONS_END)\n"
         "        except StorageCorruptError:\n"
         "            return\n"
         "    for db_key, record, size in readable():",

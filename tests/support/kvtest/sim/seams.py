@@ -74,7 +74,7 @@ _SMALLER: tuple[tuple[object, str, object], ...] = (
     (stamp_store, "BLOCK_STAMPS", 3),
     (key_blocks, "BLOCK_KEYS", 1),
     (journal, "PAGE_ENTRIES", 5),
-    (watch, "STEP_COUNT", 1),
+    (watch, "WORK_PER_STEP", 1),
     (watch, "_NOTIFY_PREFETCHES", 1),
     (_module_of(Applying), "ROOM_CHECK_BYTES", 2000),
     # The index is saved often, and in several pieces.
@@ -86,7 +86,7 @@ _SMALLER: tuple[tuple[object, str, object], ...] = (
     (ledger, "UNSAVED_BYTES", 50_000),
     (lessor, "CHECKPOINT_INTERVAL_S", 1.0),
     # The leader delays messages although its clients are slow.
-    (pacing, "FOLLOWED_COUNT", 1),
+    (pacing, "BACK_TO_BACK_COMMITS", 1),
     (pacing, "NOTICE_WAIT_S", 0.02),
     (pacing, "QUORUM_WAIT_S", 0.02),
     (_module_of(Consensus), "DELAY_CHECK_S", 0.02),

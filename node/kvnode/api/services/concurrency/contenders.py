@@ -27,7 +27,7 @@ from kvnode.mvcc.errors import CompactedError, UnloadedError
 from kvnode.mvcc.view import StoreView
 from kvnode.mvcc.watch import Watcher, WatchSpec
 from kvnode.read.range_read import key_meta_at
-from kvnode.server.memory.ledger import LIGHT_PARTS
+from kvnode.server.memory.ledger import LIGHT_OWNER_DIVISOR
 from kvnode.storage.keyspace import prefix_end
 
 if TYPE_CHECKING:
@@ -101,7 +101,7 @@ class _Queue:
         self._prefix = prefix
         self._loop = asyncio.get_running_loop()
         #: Create revision of the oldest keys, and whether there may be newer ones.
-        self._created: dict[bytes, int] = {}
+        self._create_revisions: dict[bytes, int] = {}
         self._has_more = False
         #: A heap of (create revision, key).  Deleted keys are removed when they reach the front.
         self._order: list[tuple[int, bytes]] = []
@@ -155,12 +155,12 @@ class _Queue:
         for event in batch.events:
             key = _key_or_digest(event.key)
             if event.is_deletion:
-                self._created.pop(key, None)
+                self._create_revisions.pop(key, None)
                 self._fail_waiters(event.key, event.mod_revision)
-            elif key not in self._created and not self._has_more:
-                self._has_more = len(self._created) >= self._max_keys()
+            elif key not in self._create_revisions and not self._has_more:
+                self._has_more = len(self._create_revisions) >= self._max_keys()
                 if not self._has_more:
-                    self._created[key] = event.mod_revision
+                    self._create_revisions[key] = event.mod_revision
                     heappush(self._order, (event.mod_revision, key))
         self._grant()
         return True
@@ -183,14 +183,14 @@ class _Queue:
 
     def _reserve_keys(self, count: int) -> None:
         """Reserve memory to keep more of a queue of ``count`` keys, up to a fraction of the free budget."""
-        room_keys = self._member.memory.watches.room_bytes // LIGHT_PARTS // KEY_BYTES
+        room_keys = self._member.memory.watches.room_bytes // LIGHT_OWNER_DIVISOR // KEY_BYTES
         more = max(0, min(count // KEPT_ONE_IN - self._charged_keys, room_keys))
         self._charged_keys += more
         self._charge(more * KEY_BYTES)
 
     def _load(self) -> Steps[None]:
         """Read the oldest keys at the current revision, then watch what comes after it."""
-        self._created, self._order = {}, []
+        self._create_revisions, self._order = {}, []
         start, end = self._prefix, prefix_end(self._prefix)
         oldest: list[tuple[int, bytes]] = []
         found = limit = 0
@@ -218,7 +218,7 @@ class _Queue:
                 yield None
         self._order = oldest  # a sorted list is a heap
         self._has_more = found > len(oldest)
-        self._created = {key: created for created, key in oldest}
+        self._create_revisions = {key: created for created, key in oldest}
         spec = WatchSpec(self._prefix, end or b"\0", start_revision=view.revision + 1, reads_disk=True)
         self._watcher = self._member.hub.create(spec, self)
         for key in self._waiters_by_key:
@@ -238,7 +238,7 @@ class _Queue:
                 waiter.set_result(False)
 
     def _grant(self) -> None:
-        order, created = self._order, self._created
+        order, created = self._order, self._create_revisions
         if len(order) > 2 * len(created) + FEW_KEYS:
             # While the oldest key stays, none of the deleted keys after it reaches the front.
             order[:] = [(revision, key) for key, revision in created.items()]

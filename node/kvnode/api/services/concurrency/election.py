@@ -106,7 +106,7 @@ class ElectionService:
 
     async def _observe(self, prefix: bytes, call: StreamCall) -> None:
         permissions = StreamPermissions(self._gate, call)
-        with permissions.guarding(prefix, prefix_end(prefix) or b"\0", self._streams.ending()) as check:
+        with permissions.guarding(prefix, prefix_end(prefix) or b"\0", self._streams.end_callback()) as check:
             while True:
                 leader, revision = await self._next_leader(prefix, call, check)
                 check()

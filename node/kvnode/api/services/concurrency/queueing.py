@@ -90,7 +90,7 @@ class Queueing:
         self.contenders = Contenders(gate.member)
         self._long_ranges = LongRanges(gate)
         #: By key, the tasks that leave a queue after their call has ended.
-        self._leaving: dict[bytes, set[asyncio.Task[object]]] = {}
+        self._cleanup_tasks: dict[bytes, set[asyncio.Task[object]]] = {}
         #: By key, an event that is set once all those tasks have ended.  If each call waited for each task,
         #: memory would grow quadratically.
         self._cleanup_done: dict[bytes, asyncio.Event] = {}
@@ -124,13 +124,13 @@ class Queueing:
 
     async def _take_place(self, prefix: bytes, key: bytes, request: TxnRequest, call: Call) -> Place:
         # Otherwise this call could find the place of a cancelled call, and fail when its key is deleted.
-        while key in self._leaving:
+        while key in self._cleanup_tasks:
             await self._cleanup_done[key].wait()
         txn_task = asyncio.create_task(self.txn(request, call))
         try:
             return Place(prefix, key, await asyncio.shield(txn_task))
         except asyncio.CancelledError:
-            self._start_leaving(key, self._leave_when_taken(prefix, key, txn_task))
+            self._start_cleanup(key, self._leave_when_taken(prefix, key, txn_task))
             raise
 
     async def _adopt(self, place: Place, value: bytes | None, call: Call) -> bool:
@@ -172,7 +172,7 @@ class Queueing:
 
     def _give_up(self, place: Place) -> None:
         """Leave the queue in the background, as the member itself: the caller's token may have expired."""
-        self._start_leaving(place.key, self.txn(_withdrawal(place), None))
+        self._start_cleanup(place.key, self.txn(_withdrawal(place), None))
 
     async def leave(self, key: bytes, create_revision: int, call: Call) -> TxnResponse:
         """Delete a key if it was created at this revision."""
@@ -214,7 +214,7 @@ class Queueing:
         return response.ID
 
     def _check_read(self, request: RangeRequest, call: Call) -> None:
-        caller = self._gate.reader(call)
+        caller = self._gate.read_caller(call)
         if caller is not None:
             self._member.applier.permissions.check_range(caller, request)
 
@@ -245,16 +245,16 @@ class Queueing:
         if place.is_new:
             self._give_up(place)
 
-    def _start_leaving(self, key: bytes, cleanup: Coroutine[object, object, object]) -> None:
+    def _start_cleanup(self, key: bytes, cleanup: Coroutine[object, object, object]) -> None:
         task = asyncio.create_task(cleanup)
-        self._leaving.setdefault(key, set()).add(task)
+        self._cleanup_tasks.setdefault(key, set()).add(task)
         self._cleanup_done.setdefault(key, asyncio.Event())
         task.add_done_callback(partial(self._on_cleanup_done, key))
 
     def _on_cleanup_done(self, key: bytes, task: asyncio.Task[object]) -> None:
-        self._leaving[key].remove(task)
-        if not self._leaving[key]:
-            del self._leaving[key]
+        self._cleanup_tasks[key].remove(task)
+        if not self._cleanup_tasks[key]:
+            del self._cleanup_tasks[key]
             self._cleanup_done.pop(key).set()
         error = None if task.cancelled() else task.exception()
         if isinstance(error, RpcError):

@@ -13,7 +13,7 @@ from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import NETWORK_POLICIES, PODS, SECRETS, SERVICES, STATEFUL_SETS
 from kvoperator.clients.pod_state import PodState
-from kvoperator.cluster.lanes.backup.others import archive_conditions, rival_conditions
+from kvoperator.cluster.lanes.backup.others import archive_conditions, sole_writer_conditions
 from kvoperator.cluster.lanes.backup.plan import (
     Action,
     Apply,
@@ -24,7 +24,7 @@ from kvoperator.cluster.lanes.backup.plan import (
     is_own,
 )
 from kvoperator.cluster.lanes.backup.report import report
-from kvoperator.cluster.lanes.single_pod_requests import carry_out, latest_warning
+from kvoperator.cluster.lanes.single_pod_requests import apply_or_delete, latest_warning
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import Context
@@ -45,12 +45,12 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     observed, backup = context.observed, context.spec.backup
     old_condition = observed.status.condition(ConditionType.BACKUP_READY)
     if backup is None and old_condition is None and not await _has_archiver(context, tools):
-        return Proposal(conditions=rival_conditions(context, None), sections={"backup": None})
+        return Proposal(conditions=sole_writer_conditions(context, None), sections={"backup": None})
     if old_condition is not None and old_condition.status == ConditionStatus.FALSE:
         tools.cache.forget_secrets(observed.namespace)  # the user may be correcting a Secret
     live = await _observe(context, tools)
     planned_changes = tuple(changes(context, live))
-    writer_conditions = rival_conditions(context, live.report)
+    writer_conditions = sole_writer_conditions(context, live.report)
     if backup is None:
         tools.metrics.backups.show(observed.namespace, observed.name, {})
         # The condition reminds the next pass to look for the archiver's objects.
@@ -109,7 +109,7 @@ async def _observe(context: Context, tools: Tools) -> ObservedArchiver:
         pod = await cache.get(PODS, namespace, f"{name}-0")
     address = ((pod or {}).get("status") or {}).get("podIP")
     state = PodState(pod, ARCHIVER_CONTAINER)
-    live = replace(live, pod=pod, is_node_lost=state.has_silent_node)
+    live = replace(live, pod=pod, is_node_lost=state.is_node_unreachable)
     if address and state.main.is_running:
         if state.is_terminating:
             return live
@@ -140,7 +140,7 @@ async def _secrets_hash(archiver: Archiver, tools: Tools) -> str:
 
 async def _act(action: Action, context: Context, tools: Tools) -> Sequence[Event]:
     if isinstance(action, Apply | Delete):
-        await carry_out(action, context, tools)
+        await apply_or_delete(action, context, tools)
     else:
         patch = {"metadata": {"annotations": {ANNOTATION_BACKUP_NOW: action.request}}}
         await tools.cache.patch(PODS, context.observed.namespace, action.name, patch, uid=action.uid)

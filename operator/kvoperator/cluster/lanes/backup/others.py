@@ -9,13 +9,13 @@ from collections.abc import Iterable
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.remedies import by_annotating, by_patch
-from kvoperator.model.advice import Outcome, Remedy, Verdict, advise
+from kvoperator.model.advice import Diagnosis, Outcome, Remedy, advise
 from kvoperator.model.backup_status import ArchiverReport
 from kvoperator.model.conditions import Condition, ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_IGNORED_STANDBYS
 from kvoperator.model.standbys import ignored_standbys
 
-__all__ = ["archive_conditions", "rival_conditions"]
+__all__ = ["archive_conditions", "sole_writer_conditions"]
 
 
 def archive_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
@@ -44,7 +44,7 @@ def _remedy_to_ignore(context: Context, purpose: str, archives: Iterable[str]) -
     return by_patch(context.observed, purpose, {"backup": {"ignoredArchives": [*ignored, *archives]}})
 
 
-def rival_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
+def sole_writer_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
     """The condition SoleWriter. It only warns, because a person must choose which cluster's writes count."""
     observed = context.observed
     kind = ConditionType.SOLE_WRITER
@@ -61,7 +61,7 @@ def rival_conditions(context: Context, report: ArchiverReport | None) -> tuple[C
     return old_conditions if is_unknown else ()
 
 
-def _diagnose_other_writer(context: Context, report: ArchiverReport) -> Verdict | None:
+def _diagnose_other_writer(context: Context, report: ArchiverReport) -> Diagnosis | None:
     observed = context.observed
     own_cluster_ids = {observed.status.cluster_id, *report.predecessors}
     ignored = ignored_standbys(observed.annotations)

@@ -21,7 +21,7 @@ from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.remedies import by_annotating
 from kvoperator.manifests.archiver import Archiver
-from kvoperator.model.advice import Verdict, advise
+from kvoperator.model.advice import Diagnosis, advise
 from kvoperator.model.backup import ARCHIVER_CONTAINER, ARCHIVER_PORT, BackupSpec, archiver_name
 from kvoperator.model.backup_status import PROOF_JOB, ArchiverReport
 from kvoperator.model.conditions import (
@@ -34,7 +34,7 @@ from kvoperator.model.conditions import (
 from kvoperator.model.messages import shortened
 from kvoperator.model.names import ANNOTATION_BACKUP_OUTLIVES
 from kvoperator.model.places import VolumeFile
-from kvoperator.model.risk import CONFIRM_S, bound_s
+from kvoperator.model.risk import STATUS_REFRESH_S, bound_s
 from kvoperator.model.status import from_timestamp, to_timestamp
 
 __all__ = ["BackupSummary", "report"]
@@ -57,7 +57,7 @@ _STATUS: Final[Mapping[str, ConditionStatus]] = {
     Reason.SUSPENDED: ConditionStatus.TRUE,
     Reason.PENDING: ConditionStatus.UNKNOWN,
 }
-_Diagnosis = tuple[Reason, str] | Verdict
+_Diagnosis = tuple[Reason, str] | Diagnosis
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,13 +82,15 @@ def report(context: Context, backup: BackupSpec, live: ObservedArchiver) -> Back
     if at_risk_s is not None and not _is_in_namespace(context, backup):
         status["atRiskSeconds"] = bound_s(at_risk_s)
     old_condition = context.observed.status.condition(ConditionType.BACKUP_READY)
-    diagnosis = Verdict(*_diagnose(context, backup, live, status, old_condition))
+    diagnosis = Diagnosis(*_diagnose(context, backup, live, status, old_condition))
     reason = diagnosis.reason
     # An archive that lags gets no new revisions either, but its lag keeps growing.
     is_idle = (
         status.get("latestRevision") == old_status.get("latestRevision") and reason != Reason.BACKUP_LAGGING
     )
-    is_due = now_s - from_timestamp(old_status.get("checkTime")) >= (CONFIRM_S if is_idle else _REFRESH_S)
+    is_due = now_s - from_timestamp(old_status.get("checkTime")) >= (
+        STATUS_REFRESH_S if is_idle else _REFRESH_S
+    )
     changed = {
         key for key in {*status, *old_status} - {"checkTime"} if status.get(key) != old_status.get(key)
     }
@@ -263,7 +265,7 @@ def _pod_failure(context: Context, live: ObservedArchiver) -> str:
     if live.workload is not None and not is_own(context, live.workload):
         return f"the operator needs the name of StatefulSet {name}, which it did not make"
     pod = PodState(live.pod, ARCHIVER_CONTAINER)
-    if pod.has_silent_node and live.report is None:
+    if pod.is_node_unreachable and live.report is None:
         return f"the node of {name}-0 doesn't report"
     if pod.main.cannot_start:
         return f"{name}-0: {pod.main.waiting_text}"

@@ -62,7 +62,7 @@ def state_of(secret: Manifest, authority: Manifest | None, context: Context) -> 
         is_owned=is_owned,
         is_labelled=not context.spec.common_metadata.patch_for(metadata),
         is_user_supplied=is_authority and certificates.is_foreign_authority(pair.certificate),
-        facts=certificates.facts_of(pair),
+        facts=certificates.certificate_info(pair),
         bundle=bundle,
         bundle_since_s=from_timestamp(annotations.get(names.ANNOTATION_AUTHORITIES_CHANGED)),
         has_current_issuer=not is_authority
@@ -70,7 +70,7 @@ def state_of(secret: Manifest, authority: Manifest | None, context: Context) -> 
         is_untrusted=certificates.is_trusted_by(pair.certificate, bundle)
         and not certificates.is_trusted_by(pair.certificate, _bundle(authority)),
         generation=int(generation) if generation.isdecimal() else 0,
-        has_next=bool(next_pair.key) and certificates.facts_of(next_pair) is not None,
+        has_next=bool(next_pair.key) and certificates.certificate_info(next_pair) is not None,
         is_replaced_early=annotations.get(names.ANNOTATION_REPLACED_EARLY) == "true",
         former_expiries_s=tuple(
             expiry_s

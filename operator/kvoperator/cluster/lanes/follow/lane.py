@@ -18,7 +18,7 @@ from kvoperator.clients.pod_state import PodState
 from kvoperator.cluster.lanes.follow import plan
 from kvoperator.cluster.lanes.follow.report import summarize
 from kvoperator.cluster.lanes.single_pod import Apply, Delete
-from kvoperator.cluster.lanes.single_pod_requests import carry_out, latest_warning
+from kvoperator.cluster.lanes.single_pod_requests import apply_or_delete, latest_warning
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import Context
@@ -133,7 +133,7 @@ async def _with_pod(live: plan.ObservedFollower, context: Context, tools: Tools)
         return replace(live, workload=workload)
     pod = await cache.get(PODS, namespace, f"{name}-0")
     state = PodState(pod, FOLLOWER_CONTAINER)
-    live = replace(live, workload=workload, pod=pod, is_node_lost=state.has_silent_node)
+    live = replace(live, workload=workload, pod=pod, is_node_lost=state.is_node_unreachable)
     if not state.main.is_running:
         return replace(live, warning=await latest_warning(pod or workload, context, tools))
     return live
@@ -178,7 +178,7 @@ async def _with_secrets(
 
 async def _act(action: plan.Action, context: Context, tools: Tools) -> Sequence[Event]:
     if isinstance(action, Apply | Delete):
-        await carry_out(action, context, tools)
+        await apply_or_delete(action, context, tools)
         return []
     async with await _connect_to_standby(context, tools) as following:
         if isinstance(action, plan.AskSwitch):

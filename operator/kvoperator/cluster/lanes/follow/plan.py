@@ -30,8 +30,8 @@ __all__ = [
     "is_force_refused",
     "is_own",
     "is_promoted",
+    "is_promotion_premature",
     "is_refused",
-    "is_too_early",
     "previous_status",
 ]
 
@@ -85,7 +85,7 @@ def is_promoted(context: Context, report: FollowReport | None) -> bool:
     return report.stage is Stage.SWITCHED
 
 
-def is_too_early(follow: FollowSpec, live: ObservedFollower) -> bool:
+def is_promotion_premature(follow: FollowSpec, live: ObservedFollower) -> bool:
     """Whether a new cluster was made from the manifest of a standby that was already promoted.
 
     It would copy a source that is out of date, or block the writes of a source that is in use again.
@@ -147,7 +147,7 @@ def _why_no_follower(context: Context, report: FollowReport | None) -> str:
 
 
 def _may_start(context: Context, follow: FollowSpec, live: ObservedFollower) -> bool:
-    if live.report is None or is_too_early(follow, live):
+    if live.report is None or is_promotion_premature(follow, live):
         return False
     # Wait for all voters first. Joining an empty cluster is quick, but during the fill each new member would
     # need a copy of the data.

@@ -17,8 +17,8 @@ from kvoperator.cluster.lanes.follow.plan import (
     ObservedFollower,
     is_force_refused,
     is_own,
+    is_promotion_premature,
     is_refused,
-    is_too_early,
     previous_status,
 )
 from kvoperator.cluster.plan.decision import START_S, Context
@@ -247,7 +247,7 @@ def _diagnose(context: Context, live: ObservedFollower, report: FollowReport) ->
     if report.has_own_data:
         message = "only a new cluster can follow, but this one has data of its own"
         return _cannot_follow(context, Reason.NOT_EMPTY, message)
-    if is_too_early(follow, live):
+    if is_promotion_premature(follow, live):
         message = (
             "spec.follow.promote is set, but the cluster is new. If an earlier cluster has taken over "
             "already, the source is out of date"

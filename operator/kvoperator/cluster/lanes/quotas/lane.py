@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from kvoperator.base.kind import Tools
-from kvoperator.base.tenants import grants_of, namespaces_asking, users_of
-from kvoperator.base.user_home import home_of
+from kvoperator.base.tenants import candidate_tenants, grants_of, users_of
+from kvoperator.base.user_home import cluster_with_account
 from kvoperator.clients.cache import Cache
 from kvoperator.clients.events import Event
 from kvoperator.cluster.act import cluster_accounts, healthy_endpoints
@@ -35,7 +35,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.ChangeQuotas
     if not healthy_endpoints(context) or awaits_fill(spec.follow, observed.status):
         tools.known_quotas.pop(key, None)  # the members may come back with other data
         return Proposal()
-    requesting = namespaces_asking(tools.cache, spec.grants, observed.namespace)
+    requesting = candidate_tenants(tools.cache, spec.grants, observed.namespace)
     grants = await grants_of(tools.cache, spec.grants, requesting)
     users = await _users(tools.cache, *key, grants)
     check = tools.known_quotas.setdefault(key, QuotaCheck())
@@ -69,7 +69,7 @@ async def _users(cache: Cache, namespace: str, cluster: str, grants: Mapping[str
         grant = grants.get(user["metadata"]["namespace"])
         if (user.get("spec") or {}).get("quotas") or (grant and grant.quota):
             spec_cluster = user["spec"]["clusterRef"]["name"]
-            if cluster in (spec_cluster, await home_of(cache, user, spec_cluster)):
+            if cluster in (spec_cluster, await cluster_with_account(cache, user, spec_cluster)):
                 users.append(read_user_quotas(user, grant.prefix if grant else ""))
     return sorted(users, key=lambda quotas: quotas.name)
 

@@ -17,7 +17,7 @@ from kvoperator.cluster.lanes.readers.plan import Action, AddReader, Readers
 from kvoperator.cluster.lanes.readers.refusals import refusal_text
 from kvoperator.cluster.lanes.readers.report import readers_condition, readers_status
 from kvoperator.cluster.lanes.single_pod import Apply, Delete
-from kvoperator.cluster.lanes.single_pod_requests import carry_out, recent_warnings
+from kvoperator.cluster.lanes.single_pod_requests import apply_or_delete, recent_warnings
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import START_S, Context
@@ -106,7 +106,7 @@ async def _involved_uids(readers: Readers, ordinal: int, tools: Tools) -> list[s
 
 async def _act(action: Action, context: Context, tools: Tools) -> Sequence[Event]:
     if isinstance(action, Apply | Delete):
-        await carry_out(action, context, tools)
+        await apply_or_delete(action, context, tools)
         return []
     if isinstance(action, AddReader):
         return await _add(action, context, tools)

@@ -11,8 +11,8 @@ from math import inf
 from typing import Final
 
 from kvoperator.base.kind import Tools
-from kvoperator.base.tenants import grants_of, namespaces_asking, users_of
-from kvoperator.base.user_home import home_of
+from kvoperator.base.tenants import candidate_tenants, grants_of, users_of
+from kvoperator.base.user_home import cluster_with_account
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import KubeReader
 from kvoperator.cluster.act import cluster_accounts, healthy_endpoints
@@ -40,7 +40,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
     spec = context.spec
     observed = context.observed
     cache = tools.cache
-    grants = await grants_of(cache, spec.grants, namespaces_asking(cache, spec.grants, observed.namespace))
+    grants = await grants_of(cache, spec.grants, candidate_tenants(cache, spec.grants, observed.namespace))
     kvusers = await _kvusers(context, tools, cache, grants)
     key = observed.namespace, observed.name
     has_kvusers = any(kvuser.cluster == observed.name for kvuser in kvusers)
@@ -55,7 +55,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
         roles = await _roles(context, tools)
     except MemberError as error:
         return plan.plan_unchecked(context, str(error))
-    if plan.is_waking(context, roles):
+    if plan.is_refusing_users(context, roles):
         kvusers = await _kvusers(context, tools, tools.cache, grants, skips_new=True)
     proposal = plan.plan_users(context, roles, kvusers, grants)
     if proposal.changes:  # a tenant stays in the status as long as it has its access
@@ -84,7 +84,7 @@ async def _kvusers(
                 identity = identity_of(user)
                 identities |= {
                     identity,
-                    replace(identity, cluster=await home_of(kube, user, identity.cluster)),
+                    replace(identity, cluster=await cluster_with_account(kube, user, identity.cluster)),
                 }
     return identities
 
@@ -113,10 +113,12 @@ async def _act(action: plan.Action, context: Context, tools: Tools) -> Sequence[
     grants = await grants_of(tools.kube, context.spec.grants, tenants)
     if isinstance(action, plan.ConfineRoles):
         return await _confine(roles, grants, context, tools)
-    kvusers = await _kvusers(context, tools, tools.kube, grants, skips_new=plan.is_waking(context, roles))
+    kvusers = await _kvusers(
+        context, tools, tools.kube, grants, skips_new=plan.is_refusing_users(context, roles)
+    )
     if isinstance(action, plan.RemoveAccounts):
         return await _remove(action, kvusers, context, tools)
-    if not kvusers.issuperset(action.accounts) or plan.beyond_grants(context, roles, grants):
+    if not kvusers.issuperset(action.accounts) or plan.accounts_exceeding_grants(context, roles, grants):
         raise KubeConflictError("a KVUser or a grant has just been withdrawn", code=409)
     async with await cluster_accounts(context, tools) as accounts:
         for change in action.changes:
@@ -127,7 +129,7 @@ async def _act(action: plan.Action, context: Context, tools: Tools) -> Sequence[
 async def _confine(
     roles: plan.Roles, grants: Mapping[str, Grant], context: Context, tools: Tools
 ) -> Sequence[Event]:
-    exceeding_accounts = plan.beyond_grants(context, roles, grants)
+    exceeding_accounts = plan.accounts_exceeding_grants(context, roles, grants)
     if not exceeding_accounts:
         raise KubeConflictError("the tenants' permissions have just changed", code=409)
     allowed_permissions = {

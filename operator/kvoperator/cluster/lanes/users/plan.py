@@ -31,8 +31,8 @@ __all__ = [
     "RemoveAccounts",
     "Roles",
     "accounts_among",
-    "beyond_grants",
-    "is_waking",
+    "accounts_exceeding_grants",
+    "is_refusing_users",
     "plan_removal",
     "plan_unchecked",
     "plan_users",
@@ -81,7 +81,9 @@ def accounts_among(context: Context, roles: Iterable[str]) -> tuple[Identity, ..
     )
 
 
-def beyond_grants(context: Context, roles: Roles, grants: Mapping[str, Grant]) -> tuple[Identity, ...]:
+def accounts_exceeding_grants(
+    context: Context, roles: Roles, grants: Mapping[str, Grant]
+) -> tuple[Identity, ...]:
     """The tenants' accounts that have permissions outside their granted prefix."""
     return tuple(
         account
@@ -90,7 +92,7 @@ def beyond_grants(context: Context, roles: Roles, grants: Mapping[str, Grant]) -
     )
 
 
-def is_waking(context: Context, roles: Collection[str]) -> bool:
+def is_refusing_users(context: Context, roles: Collection[str]) -> bool:
     """Whether a cluster that has had clients before still refuses its users."""
     observed = context.observed
     return ChildKind.CLIENT_SERVICE in observed.children and not awaited_roles(observed).issubset(roles)
@@ -121,7 +123,7 @@ def plan_users(
     orphans = tuple(account for account in accounts if account not in kvusers)
     if is_following(context.spec.follow, observed.status):
         return Proposal(conditions=_standby_conditions(context, orphans, kvusers) if accounts else ())
-    if exceeding := beyond_grants(context, roles, grants):
+    if exceeding := accounts_exceeding_grants(context, roles, grants):
         return _confine(context, exceeding)
     moved = {replace(kvuser, cluster=observed.name) for kvuser in kvusers}.intersection(orphans)
     grace_left_s = _move_grace_left_s(context)

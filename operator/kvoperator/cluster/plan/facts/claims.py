@@ -24,7 +24,7 @@ __all__ = [
     "classify",
     "home_of",
     "own_claims",
-    "presumed_claims",
+    "own_or_unlabelled_claims",
     "used_claims",
     "with_content",
 ]
@@ -135,7 +135,7 @@ def used_claims(spec: ClusterSpec, observed: Observed) -> list[ObservedClaim]:
     return [claim for claim in own_claims(observed) if claim.ordinal < spec.replicas]
 
 
-def presumed_claims(observed: Observed) -> list[ObservedClaim]:
+def own_or_unlabelled_claims(observed: Observed) -> list[ObservedClaim]:
     """The claims of this KVCluster, and those that have no label or have lost it."""
     return [claim for claim in observed.claims if classify(claim, observed).owner is not Owner.FORMER]
 

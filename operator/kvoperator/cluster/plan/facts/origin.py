@@ -18,7 +18,7 @@ from kvoperator.model.status import parse_id
 
 __all__ = [
     "is_copy",
-    "is_known_only_by_pods",
+    "only_pods_show_copy",
 ]
 
 
@@ -41,7 +41,7 @@ def _volumes_with_valid_marks(observed: Observed) -> list[Volume]:
     return [classify(claim, observed) for claim in observed.claims if claim.ordinal not in overwritten]
 
 
-def is_known_only_by_pods(observed: Observed) -> bool:
+def only_pods_show_copy(observed: Observed) -> bool:
     """Whether deleting the pods and the StatefulSet would remove the last evidence of a copy."""
     return is_copy(observed) and not is_copy(replace(observed, pods=(), workload=None))
 

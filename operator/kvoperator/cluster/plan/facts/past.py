@@ -1,6 +1,12 @@
 """Whether the cluster has existed before, and with which members."""
 
-from kvoperator.cluster.plan.facts.claims import Content, classify, own_claims, presumed_claims, with_content
+from kvoperator.cluster.plan.facts.claims import (
+    Content,
+    classify,
+    own_claims,
+    own_or_unlabelled_claims,
+    with_content,
+)
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.manifests.workload import STATE_EXISTING, STATE_NEW
 from kvoperator.model import names
@@ -22,7 +28,7 @@ def initial_state(observed: Observed) -> str:
     was_bootstrapped = (
         observed.status.cluster_id is not None
         or _has_template_said_existing(observed)
-        or bool(with_content(Content.DATA, presumed_claims(observed), observed))
+        or bool(with_content(Content.DATA, own_or_unlabelled_claims(observed), observed))
         or any(
             _may_have_lost_annotations(claim, observed) for claim in own_claims(observed) if claim.ordinal > 0
         )

@@ -19,7 +19,7 @@ from kvoperator.cluster.plan.facts.spare import (
 )
 from kvoperator.cluster.plan.facts.storage_edit import storage_record
 from kvoperator.cluster.plan.facts.view import ClusterView
-from kvoperator.cluster.plan.facts.volume_change import Sizes, Treatment, VolumeChange, volume_change
+from kvoperator.cluster.plan.facts.volume_change import Sizes, VolumeAction, VolumeChange, volume_change
 from kvoperator.model.observed import Observed, ObservedClaim, ObservedWorkload
 from kvoperator.model.quantity import parse_quantity, quantity_text
 from kvoperator.model.spec import ClusterSpec
@@ -63,7 +63,9 @@ class StorageGoal:
     @property
     def outdated(self) -> Mapping[int, str]:
         """Why a volume must be replaced, by ordinal."""
-        return {n: change.why for n, change in self.changes.items() if change.treatment is Treatment.REPLACE}
+        return {
+            n: change.why for n, change in self.changes.items() if change.treatment is VolumeAction.REPLACE
+        }
 
     def accepts_template(self, workload: ObservedWorkload) -> bool:
         """Whether new volumes of this StatefulSet would have the right class and size."""
@@ -218,7 +220,7 @@ def _is_reached(goal: StorageGoal, spec: ClusterSpec, observed: Observed) -> boo
         and goal.accepts_template(workload)
         and not (goal.lacks_room or observed.status.operation or observed.pod(spec.replicas))
         and all(
-            claim.capacity_bytes and goal.changes[claim.ordinal].treatment is Treatment.KEEP
+            claim.capacity_bytes and goal.changes[claim.ordinal].treatment is VolumeAction.KEEP
             for claim in used_claims(spec, observed)
         )
     )

@@ -8,10 +8,10 @@ from kvoperator.model.observed import ObservedClaim
 from kvoperator.model.quantity import quantity_text
 from kvoperator.model.storage import StorageEdit
 
-__all__ = ["Sizes", "Treatment", "VolumeChange", "volume_change"]
+__all__ = ["Sizes", "VolumeAction", "VolumeChange", "volume_change"]
 
 
-class Treatment(StrEnum):
+class VolumeAction(StrEnum):
     KEEP = "keep"
     GROW = "grow"
     REPLACE = "replace"
@@ -25,7 +25,7 @@ class Sizes(NamedTuple):
 
 
 class VolumeChange(NamedTuple):
-    treatment: Treatment
+    treatment: VolumeAction
     size_bytes: int
     """What the claim or its replacement should request."""
     why: str = ""
@@ -38,13 +38,13 @@ def volume_change(claim: ObservedClaim, edit: StorageEdit, sizes: Sizes) -> Volu
     only if it can't be expanded.
     """
     if why := _why_replaced(claim, edit, sizes):
-        return VolumeChange(Treatment.REPLACE, sizes.new_bytes, why)
+        return VolumeChange(VolumeAction.REPLACE, sizes.new_bytes, why)
     # A capacity of 0 means that the claim has no volume yet, so there is nothing to expand.
     if not 0 < claim.capacity_bytes < sizes.min_bytes:
-        return VolumeChange(Treatment.KEEP, claim.requested_bytes)
+        return VolumeChange(VolumeAction.KEEP, claim.requested_bytes)
     # Correct the request of the operator's own pending resize, but keep a larger request by somebody else.
     is_foreign = claim.requested_bytes > max(sizes.min_bytes, edit.former_bytes or 0)
-    return VolumeChange(Treatment.GROW, claim.requested_bytes if is_foreign else sizes.min_bytes)
+    return VolumeChange(VolumeAction.GROW, claim.requested_bytes if is_foreign else sizes.min_bytes)
 
 
 def _why_replaced(claim: ObservedClaim, edit: StorageEdit, sizes: Sizes) -> str:

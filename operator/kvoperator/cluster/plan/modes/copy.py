@@ -17,12 +17,12 @@ from typing import Final
 
 from kvoperator.cluster.plan.decision import Context, Decision, act, wait
 from kvoperator.cluster.plan.facts.claims import DETACHED, ELSEWHERE, Content, Home, home_of
-from kvoperator.cluster.plan.facts.origin import is_copy, is_known_only_by_pods
+from kvoperator.cluster.plan.facts.origin import is_copy, only_pods_show_copy
 from kvoperator.cluster.plan.modes import ownership
 from kvoperator.cluster.plan.remedies import by_deleting, by_patch, by_request
 from kvoperator.cluster.plan.steps.marks import home_mark
 from kvoperator.cluster.plan.steps.pods import wait_for_pods
-from kvoperator.cluster.plan.steps.start_again import SurvivorSteps, other_choice, with_data
+from kvoperator.cluster.plan.steps.start_again import SurvivorSteps, suggest_other_survivor, with_data
 from kvoperator.cluster.plan.steps.workload import apply_workload
 from kvoperator.model import names
 from kvoperator.model.actions import ConsumeAnnotation, DeleteObject, DeletePod, PatchClaim, PatchPod
@@ -103,7 +103,7 @@ def _mark_or_stop(context: Context, stopping: Decision | None) -> Decision | Non
     evidence of the copy, the claims are annotated first.
     """
     observed = context.observed
-    must_annotate_first = is_known_only_by_pods(context.observed)
+    must_annotate_first = only_pods_show_copy(context.observed)
     for claim in observed.claims:
         action = home_mark(claim, ELSEWHERE)
         is_deferred = (stopping and stopping.action) or context.is_backing_off(action)
@@ -223,7 +223,7 @@ def _start(context: Context, claim: ObservedClaim) -> Decision:
     if decision := ownership.refuse_foreign_objects(context):
         return decision
     # The member can't start without the Services and certificates, which other planners (lanes) create.
-    return replace(apply_workload(context) or _continue_alone(context, claim), admits_lanes=True)
+    return replace(apply_workload(context) or _continue_alone(context, claim), lets_other_lanes_act=True)
 
 
 def _continue_alone(context: Context, claim: ObservedClaim) -> Decision:
@@ -260,7 +260,7 @@ def _wait_for_member(context: Context, ordinal: int) -> Decision:
         edit = f"kubectl edit pvc {names.claim_name(observed.name, ordinal)} -n {observed.namespace}"
         return wait(f"{message}. Make room for the data a second time: {edit}", reason=Reason.COPY)
     if pod.has_failed or pod.is_node_lost or pod.cause in (Reason.UNSCHEDULABLE, Reason.MOUNT_FAILED):
-        return wait(message, *other_choice(observed, _DETACH_REQUEST, ordinal), reason=Reason.COPY)
+        return wait(message, *suggest_other_survivor(observed, _DETACH_REQUEST, ordinal), reason=Reason.COPY)
     if context.spec.has_tls and pod.is_ready:
         message += f". Check that the certificates are for the names in namespace {observed.namespace}"
     return wait(message, reason=_REASON)

@@ -19,9 +19,9 @@ from kvoperator.model.causes import means_missing_class
 from kvoperator.model.conditions import Reason
 
 __all__ = [
+    "apply_spec_corrections",
     "discard_unused_claims",
-    "follow_corrections",
-    "is_founder_silent",
+    "is_founder_unresponsive",
     "last_known_members",
     "record_cluster_id",
     "wait_for_cluster_id",
@@ -84,7 +84,7 @@ def wait_for_cluster_id(context: Context) -> Decision | None:
     return lost or _wait_for_founder(context)
 
 
-def is_founder_silent(context: Context) -> bool:
+def is_founder_unresponsive(context: Context) -> bool:
     """Whether the first member has run for long enough, but has never answered."""
     pod = context.observed.pod(0)
     if pod is None or context.observed.status.cluster_id is not None or context.view.membership is not None:
@@ -96,7 +96,7 @@ def _wait_for_founder(context: Context) -> Decision:
     observed = context.observed
     pod = context.observed.pod(0)
     default = "not created yet" if pod is None else "starting"
-    if is_founder_silent(context):
+    if is_founder_unresponsive(context):
         default = "it runs, but doesn't answer the operator"
         if not observed.unresolved:
             logs = f"kubectl logs {context.pod_name(0)} -n {observed.namespace}"
@@ -138,7 +138,7 @@ def discard_unused_claims(context: Context) -> Decision | None:
     return delete_volumes(context, unused_claims, why, Reason.BOOTSTRAPPING)
 
 
-def follow_corrections(context: Context) -> Decision | None:
+def apply_spec_corrections(context: Context) -> Decision | None:
     """Apply edits of the spec to a founder that doesn't serve yet. No client has used it, so that is safe."""
     observed = context.observed
     pod = context.observed.pod(0)
@@ -146,7 +146,7 @@ def follow_corrections(context: Context) -> Decision | None:
     # of a founded cluster.
     if context.view.membership is not None or initial_state(replace(observed, workload=None)) != STATE_NEW:
         return None
-    if pod and is_founder_silent(context) and context.is_outdated(pod) and not pod.is_terminating:
+    if pod and is_founder_unresponsive(context) and context.is_outdated(pod) and not pod.is_terminating:
         why = "its spec is outdated, and its member doesn't answer"
         return act(DeletePod(name=pod.name, uid=pod.uid, why=why), f"replacing pod {pod.name}")
     if is_template_outdated(context) and _may_be_edited(context):

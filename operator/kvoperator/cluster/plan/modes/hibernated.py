@@ -16,10 +16,10 @@ from kvoperator.model.observed import Observed
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import from_timestamp, to_timestamp
 
-__all__ = ["ASLEEP", "hibernate", "with_new_deadlines"]
+__all__ = ["HIBERNATION_REASONS", "hibernate", "with_new_deadlines"]
 
 _ARCHIVER_TIMEOUT_S: Final = 60
-ASLEEP: Final = (Reason.HIBERNATING, Reason.HIBERNATED)
+HIBERNATION_REASONS: Final = (Reason.HIBERNATING, Reason.HIBERNATED)
 
 
 def hibernate(context: Context) -> Decision:
@@ -63,7 +63,7 @@ def _awaits_archiver(context: Context) -> bool:
 def with_new_deadlines(spec: ClusterSpec, observed: Observed, now_s: float) -> Observed:
     """On waking, the time asleep counts neither for an operation's deadline nor as time without a quorum."""
     status = observed.status
-    if status.reason(ConditionType.AVAILABLE) not in ASLEEP:
+    if status.reason(ConditionType.AVAILABLE) not in HIBERNATION_REASONS:
         return observed
     deadline_s = int(now_s) + spec.progress_deadline_s
     operation = status.operation and replace(status.operation, deadline_s=deadline_s)

@@ -13,14 +13,20 @@ from kvoperator.cluster.plan.facts.faults import (
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.quorum import quorum_of
 from kvoperator.cluster.plan.remedies import by_request
-from kvoperator.cluster.plan.steps.request import accept, refuse, request_of, under_way
-from kvoperator.model.advice import Advice, Verdict, advise
+from kvoperator.cluster.plan.steps.request import accept, operation_in_progress, refuse, request_of
+from kvoperator.model.advice import Advice, Diagnosis, advise
 from kvoperator.model.conditions import Reason
 from kvoperator.model.names import ANNOTATION_RECOVER_FROM
 from kvoperator.model.observed import ObservedPod
 from kvoperator.model.status import Operation, OperationType, Step
 
-__all__ = ["has_lost_volume", "how_to_keep_volume", "lost_quorum", "recovery_advice", "take_recover_request"]
+__all__ = [
+    "explain_lost_quorum",
+    "has_lost_volume",
+    "how_to_keep_volume",
+    "recovery_advice",
+    "take_recover_request",
+]
 
 
 def take_recover_request(context: Context) -> Decision | None:
@@ -29,7 +35,7 @@ def take_recover_request(context: Context) -> Decision | None:
     if request is None:
         return None
     ordinal = request.ordinal
-    recovery = under_way(context, request)
+    recovery = operation_in_progress(context, request)
     if (problem := _why_not_now(context, ordinal, recovery)) or ordinal is None:
         return refuse(context, request, problem)
     last_pod_start_s = max((max(pod.created_s, pod.started_s) for pod in context.observed.pods), default=0.0)
@@ -125,7 +131,7 @@ def recovery_advice(context: Context) -> Advice | None:
     return Advice(recoverFrom=context.pod_name(best), appliedEntries=applied)
 
 
-def lost_quorum(context: Context, reason: Reason, problem: str) -> Verdict:
+def explain_lost_quorum(context: Context, reason: Reason, problem: str) -> Diagnosis:
     """Add to a message about a lost quorum what to check, and how to recover."""
     observed = context.observed
     if (chosen := _fixed_choice(context)) is not None:

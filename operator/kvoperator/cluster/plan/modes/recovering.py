@@ -13,12 +13,12 @@ from dataclasses import replace
 from typing import Final
 
 from kvoperator.cluster.plan.decision import REQUEUE_ACTED_S, Context, Decision, act, continue_operation, wait
-from kvoperator.cluster.plan.facts.claims import presumed_claims
+from kvoperator.cluster.plan.facts.claims import own_or_unlabelled_claims
 from kvoperator.cluster.plan.facts.faults import pod_of_deleted_claim
 from kvoperator.cluster.plan.facts.quorum import tolerates_restart
 from kvoperator.cluster.plan.modes.recover_request import has_lost_volume, how_to_keep_volume
 from kvoperator.cluster.plan.remedies import by_deleting
-from kvoperator.cluster.plan.steps.start_again import SurvivorSteps, other_choice, with_data
+from kvoperator.cluster.plan.steps.start_again import SurvivorSteps, suggest_other_survivor, with_data
 from kvoperator.cluster.plan.steps.volumes import deletion_of
 from kvoperator.model.actions import Action, DeletePod, PatchClaim
 from kvoperator.model.advice import Outcome
@@ -125,7 +125,7 @@ def _keep_other_volumes(context: Context, chosen: int) -> Decision:
     problem = f"{name} has lost its volume"
     if claim is not None and claim.is_terminating:
         problem = f"{how_to_keep_volume(context, chosen)}. Then delete the pod"
-    remedies = other_choice(context.observed, ANNOTATION_RECOVER_FROM, chosen)
+    remedies = suggest_other_survivor(context.observed, ANNOTATION_RECOVER_FROM, chosen)
     return wait(f"the recovery has stopped. {problem}", *remedies, reason=Reason.VOLUMES_MISSING)
 
 
@@ -156,7 +156,7 @@ def _start(context: Context, ordinal: int) -> Decision | None:
 
 def _mark_abandoned_claims(context: Context, chosen: str) -> Decision | None:
     """Write the chosen member's name on all other volumes. An empty name clears the marks."""
-    for claim in presumed_claims(context.observed):
+    for claim in own_or_unlabelled_claims(context.observed):
         mark = "" if context.pod_name(claim.ordinal) == chosen else chosen
         if claim.forced_member != mark:
             annotations = {ANNOTATION_FORCED_MEMBER: mark}
@@ -178,7 +178,7 @@ def _continue_alone(context: Context, operation: Operation) -> Decision | None:
         return None
     problem = observed.obstacle(ordinal).rstrip(".")
     message = f"waiting for {context.pod_name(ordinal)} to start as the only member: {problem or 'starting'}"
-    remedies = other_choice(observed, ANNOTATION_RECOVER_FROM, ordinal) if problem else []
+    remedies = suggest_other_survivor(observed, ANNOTATION_RECOVER_FROM, ordinal) if problem else []
     return replace(wait(message, *remedies, reason=_REASON), action=_free_node(context, operation))
 
 
@@ -225,7 +225,9 @@ def _eviction(context: Context, step: Step, pod: ObservedPod, why: str) -> Actio
 
 
 def _discard_abandoned_claims(context: Context, operation: Operation) -> Decision | None:
-    others = [claim for claim in presumed_claims(context.observed) if claim.ordinal != operation.ordinal]
+    others = [
+        claim for claim in own_or_unlabelled_claims(context.observed) if claim.ordinal != operation.ordinal
+    ]
     others.sort(key=lambda claim: bool(claim.forced_member))  # delete the marked volumes last
     if claims_with_data := with_data(context, others):
         return _continue_alone(context, operation) or _STEPS.discard(

@@ -37,7 +37,7 @@ class ModeRules:
     """Preconditions, checked before ``rules``.
 
     While a gate returns a decision, the other lanes make no changes, unless that decision sets
-    `admits_lanes`.
+    `lets_other_lanes_act`.
     """
     rules: tuple[Rule, ...] = ()
     stops: tuple[Literal["readers", "backup", "follow"], ...] = ()
@@ -116,7 +116,7 @@ MODES: Final = {
         ),
         rules=(
             *_POD_RULES,
-            founding.follow_corrections,
+            founding.apply_spec_corrections,
             membership.start_missing_pods,
             founding.wait_for_cluster_id,
         ),
@@ -150,7 +150,7 @@ MODES: Final = {
             repair.correct_peer_url,
             peer_urls.change_scheme,
             repair.repair,
-            new_volumes.dismiss_spare,
+            new_volumes.remove_unneeded_spare,
             new_volumes.end_trial,
             # Finish with the current learner before adding or removing other members.
             membership.promote_learner,
@@ -160,7 +160,7 @@ MODES: Final = {
             membership.shrink,
             new_volumes.replace_outdated,
             drain.end_drains,
-            repair.place_again,
+            repair.discard_misplaced_volume,
             membership.grow,
             new_volumes.run_trial,
             # Restart members only when the membership is as specified.

@@ -10,13 +10,13 @@ from kvoperator.cluster.plan.facts.access import is_service_closed
 from kvoperator.cluster.plan.facts.mode import Mode, pod_to_keep
 from kvoperator.cluster.plan.facts.network import network_hint, network_remedies
 from kvoperator.cluster.plan.facts.quorum import quorum_of
-from kvoperator.cluster.plan.modes.founding import is_founder_silent
-from kvoperator.cluster.plan.modes.hibernated import ASLEEP
-from kvoperator.cluster.plan.modes.recover_request import lost_quorum
+from kvoperator.cluster.plan.modes.founding import is_founder_unresponsive
+from kvoperator.cluster.plan.modes.hibernated import HIBERNATION_REASONS
+from kvoperator.cluster.plan.modes.recover_request import explain_lost_quorum
 from kvoperator.cluster.plan.modes.serving.repair import faults
 from kvoperator.cluster.plan.remedies import by_request
-from kvoperator.cluster.plan.report.restore import restore_verdict
-from kvoperator.model.advice import Remedy, Verdict, advise
+from kvoperator.cluster.plan.report.restore import restore_diagnosis
+from kvoperator.model.advice import Diagnosis, Remedy, advise
 from kvoperator.model.causes import is_transient
 from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
@@ -28,7 +28,7 @@ from kvoperator.model.status import Operation, OperationType
 __all__ = ["ClusterHealth", "ConditionState", "health_of"]
 
 
-ConditionState = tuple[ConditionStatus | bool, Verdict]
+ConditionState = tuple[ConditionStatus | bool, Diagnosis]
 """The status of a condition, and why."""
 # Leaves room in a message for the advice that follows the causes.
 _MAX_CAUSES_LENGTH = 512
@@ -36,7 +36,7 @@ _MAX_CAUSES_LENGTH = 512
 
 class ClusterHealth(NamedTuple):
     conditions: Mapping[ConditionType, ConditionState]
-    symptom: Verdict | None
+    symptom: Diagnosis | None
     """The first thing that keeps the members from serving as specified."""
     is_explained: bool
     """The symptom already names its cause."""
@@ -62,11 +62,11 @@ def health_of(
             refusal += (
                 ". Without the StatefulSet, no pod comes back. If an edit has caused this, take it back"
             )
-        known_cause = Verdict(Reason.REFUSED, refusal)
+        known_cause = Diagnosis(Reason.REFUSED, refusal)
         degraded = True, known_cause
     symptom = known_cause or _symptom(context, decision, available, degraded)
     if available[0] is True and is_service_closed(context.observed):
-        available = False, Verdict(Reason.WAKING, "the Service opens once the users are checked")
+        available = False, Diagnosis(Reason.WAKING, "the Service opens once the users are checked")
     conditions = {
         ConditionType.AVAILABLE: available,
         ConditionType.DEGRADED: degraded,
@@ -78,61 +78,61 @@ def health_of(
 
 def _symptom(
     context: Context, decision: Decision, available: ConditionState, degraded: ConditionState
-) -> Verdict | None:
+) -> Diagnosis | None:
     is_recovery_stuck = context.mode is Mode.RECOVERING and decision.remedies
     if decision.reason.severity is Severity.NEEDS_PERSON or is_recovery_stuck:
-        return decision.verdict  # only this message says what to do
+        return decision.diagnosis  # only this message says what to do
     if available[0] is not True:
         return available[1]
     if degraded[0] is not False:
         return degraded[1]
     if decision.reason is not Reason.RECONCILED:
-        return decision.verdict
+        return decision.diagnosis
     ready = {pod.ordinal for pod in context.observed.pods if pod.is_ready}
     unready = ", ".join(context.pod_name(n) for n in context.view.by_ordinal if n not in ready)
-    return Verdict(Reason.PODS_NOT_READY, f"not ready: {unready}") if unready else None
+    return Diagnosis(Reason.PODS_NOT_READY, f"not ready: {unready}") if unready else None
 
 
-def _planned_stop(context: Context, decision: Decision, *, is_available: bool) -> Verdict | None:
+def _planned_stop(context: Context, decision: Decision, *, is_available: bool) -> Diagnosis | None:
     status = context.observed.status
     if context.mode is Mode.RESTORING and decision.reason is Reason.RESTORING:
-        return restore_verdict(context, decision)
-    if decision.reason in ASLEEP:
-        return decision.verdict
+        return restore_diagnosis(context, decision)
+    if decision.reason in HIBERNATION_REASONS:
+        return decision.diagnosis
     if is_available or context.spec.is_paused or status.cluster_id is None:
         return None
     return _planned_start(context, decision)
 
 
-def _planned_start(context: Context, decision: Decision) -> Verdict | None:
+def _planned_start(context: Context, decision: Decision) -> Diagnosis | None:
     """Explain an expected loss of the quorum: after hibernation, or while a sole member restarts."""
     status = context.observed.status
     ordinals = list(status.member_ids)
     are_starting = bool(ordinals) and all(_is_starting(context, ordinal) for ordinal in ordinals)
     obstacle = next(filter(None, map(context.observed.obstacle, ordinals)), "")
-    if status.reason(ConditionType.AVAILABLE) in (*ASLEEP, Reason.WAKING):
+    if status.reason(ConditionType.AVAILABLE) in (*HIBERNATION_REASONS, Reason.WAKING):
         if context.unavailable_s < START_S or are_starting:
-            return Verdict(Reason.WAKING, "the members are starting" + (obstacle and f": {obstacle}"))
+            return Diagnosis(Reason.WAKING, "the members are starting" + (obstacle and f": {obstacle}"))
     elif are_starting and len(ordinals) == 1 and decision.reason.severity is not Severity.NEEDS_PERSON:
         message = f"{context.pod_name(ordinals[0])} restarts, and is the only member"
-        return Verdict(Reason.ROLLING_OUT, message + (obstacle and f": {obstacle}"))
+        return Diagnosis(Reason.ROLLING_OUT, message + (obstacle and f": {obstacle}"))
     return None
 
 
 def _paused_and_hibernated(
     context: Context, decision: Decision
 ) -> Iterator[tuple[ConditionType, ConditionState]]:
-    paused = True, Verdict(Reason.REQUESTED, "spec.paused is set: the operator changes nothing")
+    paused = True, Diagnosis(Reason.REQUESTED, "spec.paused is set: the operator changes nothing")
     yield (
         ConditionType.PAUSED,
-        paused if context.spec.is_paused else (False, Verdict(Reason.NOT_REQUESTED, "")),
+        paused if context.spec.is_paused else (False, Diagnosis(Reason.NOT_REQUESTED, "")),
     )
     if decision.reason is Reason.HIBERNATED:
-        yield ConditionType.HIBERNATED, (True, decision.verdict)
+        yield ConditionType.HIBERNATED, (True, decision.diagnosis)
     elif context.spec.is_hibernated:
         name = pod_to_keep(context.observed, context.view)
         why = name and f"the volume claim of {name} was deleted, so its data would be lost with the pod"
-        yield ConditionType.HIBERNATED, (False, Verdict(Reason.HIBERNATING, why or decision.message))
+        yield ConditionType.HIBERNATED, (False, Diagnosis(Reason.HIBERNATING, why or decision.message))
 
 
 def _available(context: Context, decision: Decision) -> ConditionState:
@@ -140,26 +140,28 @@ def _available(context: Context, decision: Decision) -> ConditionState:
     observed, view = context.observed, context.view
     if view.foreign_cluster_id is not None:
         message = f"cluster {view.foreign_cluster_id:x} answers instead of this one"
-        return ConditionStatus.UNKNOWN, Verdict(Reason.CLUSTER_ID_MISMATCH, message)
+        return ConditionStatus.UNKNOWN, Diagnosis(Reason.CLUSTER_ID_MISMATCH, message)
     if context.mode is Mode.RECOVERING and observed.status.cluster_id is None and view.membership is None:
-        return False, Verdict(Reason.QUORUM_LOST, decision.message, decision.remedies)
+        return False, Diagnosis(Reason.QUORUM_LOST, decision.message, decision.remedies)
     has_service = ChildKind.CLIENT_SERVICE in observed.children
     # Members may answer before the client Service exists, which still counts as bootstrapping. Without a
     # quorum it doesn't count: a Service that waits for authentication would then never be created, and would
     # hide the loss of the quorum.
     if observed.status.cluster_id is None or (not has_service and view.membership is not None):
         # A new pod's name needs some seconds to appear in DNS.
-        is_early = observed.unresolved and not is_founder_silent(context)
+        is_early = observed.unresolved and not is_founder_unresponsive(context)
         hint = "" if is_early else network_hint(context.spec, observed)
         message = f"the cluster is being created: {decision.message}{hint}"
-        if is_founder_silent(context) and not decision.remedies:
+        if is_founder_unresponsive(context) and not decision.remedies:
             return False, advise(Reason.BOOTSTRAPPING, message, *network_remedies(context.spec, observed))
-        return False, Verdict(Reason.BOOTSTRAPPING, message, decision.remedies)
+        return False, Diagnosis(Reason.BOOTSTRAPPING, message, decision.remedies)
     if view.membership is not None:
         healthy = len(view.healthy_ids.intersection(view.voter_ids))
-        return True, Verdict(Reason.QUORUM_HEALTHY, f"{healthy} of {len(view.voter_ids)} voters are healthy")
+        return True, Diagnosis(
+            Reason.QUORUM_HEALTHY, f"{healthy} of {len(view.voter_ids)} voters are healthy"
+        )
     if context.mode is Mode.SERVING and decision.reason is Reason.VOLUMES_MISSING:
-        return False, decision.verdict
+        return False, decision.diagnosis
     return _availability_without_quorum(context)
 
 
@@ -172,13 +174,15 @@ def _availability_without_quorum(context: Context) -> ConditionState:
     needed = quorum_of(len(member_ids))
     causes = _why_stopped(context)
     if member_ids and running < needed:
-        return False, lost_quorum(context, Reason.QUORUM_LOST, f"{count}; {needed} are needed{causes}")
+        return False, explain_lost_quorum(
+            context, Reason.QUORUM_LOST, f"{count}; {needed} are needed{causes}"
+        )
     problem = f"{count}, but no quorum of them answers{causes}"
     hint = network_hint(context.spec, observed)
     if (network_fixes := network_remedies(context.spec, observed)) or observed.member_problem:
         problem += observed.member_problem and f": {observed.member_problem}"
         return ConditionStatus.UNKNOWN, advise(Reason.UNREACHABLE, problem + hint, *network_fixes)
-    return ConditionStatus.UNKNOWN, lost_quorum(context, Reason.UNREACHABLE, problem + hint)
+    return ConditionStatus.UNKNOWN, explain_lost_quorum(context, Reason.UNREACHABLE, problem + hint)
 
 
 def _why_stopped(context: Context) -> str:
@@ -198,49 +202,49 @@ def _why_stopped(context: Context) -> str:
 
 def _progressing(context: Context, decision: Decision, overdue: Operation | None) -> ConditionState:
     if decision.reason in (Reason.RECONCILED, Reason.PAUSED):
-        return False, decision.verdict
+        return False, decision.diagnosis
     if overdue is not None:
         name = context.pod_name(overdue.ordinal)
         message = f"{overdue.type} of {name}, step {overdue.step}: {decision.message}"
-        return False, Verdict(Reason.DEADLINE_EXCEEDED, message)
-    return not decision.reason.severity.is_problem, decision.verdict
+        return False, Diagnosis(Reason.DEADLINE_EXCEEDED, message)
+    return not decision.reason.severity.is_problem, decision.diagnosis
 
 
 def _degraded(context: Context, decision: Decision, overdue_operation: Operation | None) -> ConditionState:
     if decision.reason.severity is Severity.NEEDS_PERSON:
-        return True, decision.verdict
-    overdue = overdue_operation and decision.verdict._replace(reason=Reason.DEADLINE_EXCEEDED)
+        return True, decision.diagnosis
+    overdue = overdue_operation and decision.diagnosis._replace(reason=Reason.DEADLINE_EXCEEDED)
     if (
-        verdict := _refused_writes(context.observed)
+        diagnosis := _refused_writes(context.observed)
         or _lost_data(context)
         or overdue
         or _failed_voters(context)
     ):
-        return True, verdict
+        return True, diagnosis
     if context.view.membership is None and context.observed.status.cluster_id is not None:
-        return ConditionStatus.UNKNOWN, Verdict(Reason.UNREACHABLE, "no quorum of members answers")
+        return ConditionStatus.UNKNOWN, Diagnosis(Reason.UNREACHABLE, "no quorum of members answers")
     if _was_waking(context) and not context.view.healthy_ids.issuperset(context.view.voter_ids):
-        return False, Verdict(Reason.WAKING, "a voter is still starting")
-    return False, Verdict(Reason.ALL_HEALTHY, "no voter has failed")
+        return False, Diagnosis(Reason.WAKING, "a voter is still starting")
+    return False, Diagnosis(Reason.ALL_HEALTHY, "no voter has failed")
 
 
-def _refused_writes(observed: Observed) -> Verdict | None:
+def _refused_writes(observed: Observed) -> Diagnosis | None:
     if observed.is_fenced:
         message = (
             "writes are refused, because a standby has taken over or is doing so. Reads get old data. "
             "`kvctl migrate status` names the standby"
         )
-        return Verdict(Reason.SWITCHED, message)
+        return Diagnosis(Reason.SWITCHED, message)
     if any(status.is_out_of_space for status in observed.statuses.values()):
         message = (
             "writes are refused: a member's quota or disk is used up. Delete keys and compact, or raise "
             "config.quota and storage.size. Once there is room, writes are accepted again"
         )
-        return Verdict(Reason.OUT_OF_SPACE, message)
+        return Diagnosis(Reason.OUT_OF_SPACE, message)
     return None
 
 
-def _lost_data(context: Context) -> Verdict | None:
+def _lost_data(context: Context) -> Diagnosis | None:
     if not (lost := sorted(faults(context), key=lambda fault: fault.still_serves)):
         return None
     observed = context.observed
@@ -254,7 +258,7 @@ def _lost_data(context: Context) -> Verdict | None:
     return advise(Reason.DATA_LOST, problem)
 
 
-def _failed_voters(context: Context) -> Verdict | None:
+def _failed_voters(context: Context) -> Diagnosis | None:
     observed = context.observed
     view = context.view
     problems = []
@@ -273,7 +277,7 @@ def _failed_voters(context: Context) -> Verdict | None:
 
 
 def _was_waking(context: Context) -> bool:
-    return context.observed.status.reason(ConditionType.DEGRADED) in (*ASLEEP, Reason.WAKING)
+    return context.observed.status.reason(ConditionType.DEGRADED) in (*HIBERNATION_REASONS, Reason.WAKING)
 
 
 def _is_starting(context: Context, ordinal: int) -> bool:

@@ -11,15 +11,15 @@ from typing import Final
 from kvnode.status import ReasonCode
 
 from kvoperator.cluster.plan.decision import Context
-from kvoperator.cluster.plan.modes.founding import is_founder_silent
+from kvoperator.cluster.plan.modes.founding import is_founder_unresponsive
 from kvoperator.cluster.plan.report.health import ClusterHealth, ConditionState
-from kvoperator.model.advice import Verdict
+from kvoperator.model.advice import Diagnosis
 from kvoperator.model.causes import means_missing_class, means_quota_exceeded
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason, Trait
 from kvoperator.model.observed import ObservedPod
 from kvoperator.model.reasons import Severity, severity_of
 
-__all__ = ["judge_ready"]
+__all__ = ["ready_condition"]
 
 
 _RANKS: Final = {str(kind): rank for rank, kind in enumerate(ConditionType)}
@@ -51,7 +51,7 @@ Ready still shows them, because AllGood would promise too much.
 _CAUSES_WITHOUT_GRACE: Final = (Reason.IMAGE_PULL_FAILED, Reason.INIT_FAILED, Reason.CONTAINER_FAILED)
 
 
-def judge_ready(context: Context, health: ClusterHealth, features: Iterable[Condition]) -> ConditionState:
+def ready_condition(context: Context, health: ClusterHealth, features: Iterable[Condition]) -> ConditionState:
     """Compute Ready from the members' health and the other conditions, ``features``.
 
     Each condition's `Trait` flags say how it affects Ready.
@@ -64,13 +64,13 @@ def judge_ready(context: Context, health: ClusterHealth, features: Iterable[Cond
     if health.symptom is None:
         if causes := [*causes, *map(_diagnosis_of, unmet)]:
             return False, causes[0]
-        all_good = Verdict(Reason.ALL_GOOD, "the cluster is as specified, and serves")
+        all_good = Diagnosis(Reason.ALL_GOOD, "the cluster is as specified, and serves")
         return True, next(_warnings(context, ranked), all_good)
     if health.symptom.reason not in _GENERIC_REASONS:
         return False, _with_cause(health.symptom, causes)._replace(reason=health.symptom.reason)
-    verdict = _with_cause(health.symptom, causes + _pod_and_lane_causes(context, unmet))
-    return False, verdict._replace(
-        reason=_reported_reason(context, health, health.symptom.reason, verdict.reason)
+    diagnosis = _with_cause(health.symptom, causes + _pod_and_lane_causes(context, unmet))
+    return False, diagnosis._replace(
+        reason=_reported_reason(context, health, health.symptom.reason, diagnosis.reason)
     )
 
 
@@ -102,11 +102,11 @@ def _is_unmet(feature: Condition) -> bool:
     return is_required and feature.status == ConditionStatus.FALSE and feature.reason != Reason.PROMOTED
 
 
-def _diagnosis_of(feature: Condition) -> Verdict:
-    return Verdict(feature.reason, feature.message, feature.remedies)
+def _diagnosis_of(feature: Condition) -> Diagnosis:
+    return Diagnosis(feature.reason, feature.message, feature.remedies)
 
 
-def _warnings(context: Context, ranked: Sequence[Condition]) -> Iterator[Verdict]:
+def _warnings(context: Context, ranked: Sequence[Condition]) -> Iterator[Diagnosis]:
     """The warnings that Ready can show while it is True, most important first.
 
     Problems come first. Within each group, False conditions come before Unknown ones, and member placement
@@ -121,18 +121,18 @@ def _warnings(context: Context, ranked: Sequence[Condition]) -> Iterator[Verdict
     ):
         is_backup_pending = feature.type == ConditionType.BACKUP_READY and feature.reason == Reason.PENDING
         if is_backup_pending and context.spec.backup:
-            yield Verdict(Reason.BACKUP_PENDING, feature.message)
+            yield Diagnosis(Reason.BACKUP_PENDING, feature.message)
         elif feature.is_problem or feature.reason in _PLATFORM_LIMITS:
             yield _diagnosis_of(feature)
 
 
-def _certificate_causes(context: Context, unmet: Sequence[Condition]) -> list[Verdict]:
+def _certificate_causes(context: Context, unmet: Sequence[Condition]) -> list[Diagnosis]:
     faults = context.observed.certificates.faults if context.observed.certificates else ()
     issuers = [_diagnosis_of(feature) for feature in unmet if faults and feature.type in _ISSUERS]
-    return issuers + [Verdict(fault.reason, fault.message) for fault in faults]
+    return issuers + [Diagnosis(fault.reason, fault.message) for fault in faults]
 
 
-def _pod_and_lane_causes(context: Context, unmet: Sequence[Condition]) -> list[Verdict]:
+def _pod_and_lane_causes(context: Context, unmet: Sequence[Condition]) -> list[Diagnosis]:
     """Possible causes from the pods and from the unmet conditions, best explanation first.
 
     The conditions outrank SecretMissing and Unreachable: a lane (an area of work, such as certificates) may
@@ -150,13 +150,13 @@ def _pod_and_lane_causes(context: Context, unmet: Sequence[Condition]) -> list[V
     )
 
 
-def _with_cause(symptom: Verdict, causes: Sequence[Verdict]) -> Verdict:
+def _with_cause(symptom: Diagnosis, causes: Sequence[Diagnosis]) -> Diagnosis:
     if not causes:
         return symptom
     reason, message, remedies = causes[0]
     if message.split(": ", 1)[-1] in symptom.message:
         return symptom._replace(reason=reason)
-    return Verdict(reason, f"{message}; {symptom.message}", remedies + symptom.remedies)
+    return Diagnosis(reason, f"{message}; {symptom.message}", remedies + symptom.remedies)
 
 
 def _can_be_cause(context: Context, problem: Condition) -> bool:
@@ -166,39 +166,39 @@ def _can_be_cause(context: Context, problem: Condition) -> bool:
     return not is_normal and context.unmet_for_s(problem.type) >= _GRACE_S
 
 
-def _object_causes(context: Context) -> Iterator[Verdict]:
+def _object_causes(context: Context) -> Iterator[Diagnosis]:
     observed, workload = context.observed, context.observed.workload
     source = observed.snapshot_source
     if source is not None and source.is_missing:
-        yield Verdict(Reason.SNAPSHOT_MISSING, source.reason)
+        yield Diagnosis(Reason.SNAPSHOT_MISSING, source.reason)
     for claim in context.own_claims:
         if claim.phase == "Pending" and claim.warning:
             is_class_missing = means_missing_class(claim.warning)
-            yield Verdict(
+            yield Diagnosis(
                 Reason.STORAGE_CLASS_MISSING if is_class_missing else Reason.PROVISIONING_FAILED,
                 claim.warning,
             )
     if workload is not None and workload.warning and len(observed.pods) < workload.replicas:
-        yield Verdict(
+        yield Diagnosis(
             Reason.QUOTA_EXCEEDED if means_quota_exceeded(workload.warning) else Reason.REFUSED,
             workload.warning,
         )
 
 
-def _member_causes(context: Context) -> Iterator[Verdict]:
+def _member_causes(context: Context) -> Iterator[Diagnosis]:
     observed = context.observed
     for pod in (candidate for candidate in observed.pods if not _awaits_its_turn(context, candidate)):
         exit_message = pod.last_exit.last_line if pod.last_exit and not pod.is_ready else ""
         if pod.is_node_lost:
-            yield Verdict(Reason.NODE_LOST, f"{pod.name}: its node doesn't report")
+            yield Diagnosis(Reason.NODE_LOST, f"{pod.name}: its node doesn't report")
         elif ReasonCode.MEMORY_TOO_SMALL.numbers_in(exit_message) is not None:
-            yield Verdict(Reason.MEMORY_TOO_SMALL, f"{pod.name}: {exit_message}")
+            yield Diagnosis(Reason.MEMORY_TOO_SMALL, f"{pod.name}: {exit_message}")
         elif not (pod.is_running or pod.is_terminating) and (cause := _pod_cause(pod, context.now_s)):
-            yield Verdict(cause, f"{pod.name}: {pod.message}")
+            yield Diagnosis(cause, f"{pod.name}: {pod.message}")
     if context.unmet_for_s(ConditionType.READY) >= _GRACE_S and observed.lacks_secret:
-        yield Verdict(Reason.SECRET_MISSING, observed.member_problem)
-    if is_founder_silent(context):
-        yield Verdict(Reason.UNREACHABLE, "")
+        yield Diagnosis(Reason.SECRET_MISSING, observed.member_problem)
+    if is_founder_unresponsive(context):
+        yield Diagnosis(Reason.UNREACHABLE, "")
 
 
 def _awaits_its_turn(context: Context, pod: ObservedPod) -> bool:

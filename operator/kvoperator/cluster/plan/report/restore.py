@@ -7,14 +7,14 @@ from kvoperator.cluster.plan.decision import Context, Decision
 from kvoperator.cluster.plan.modes.restore_request import new_request, refusal
 from kvoperator.cluster.plan.remedies import by_deleting
 from kvoperator.manifests.metadata import short_hash
-from kvoperator.model.advice import Outcome, Verdict
+from kvoperator.model.advice import Diagnosis, Outcome
 from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Reason
 from kvoperator.model.messages import shortened
 from kvoperator.model.names import ANNOTATION_RESTORE
 from kvoperator.model.observed import Observed, hex_id
 from kvoperator.model.restore import BEGINS_EMPTY, Phase, Progress
 
-__all__ = ["restore_section", "restore_verdict", "why_empty"]
+__all__ = ["restore_diagnosis", "restore_section", "why_empty"]
 
 _RESULT_FIELDS: Final = (
     "archive",
@@ -28,11 +28,11 @@ _RESULT_FIELDS: Final = (
 )
 
 
-def restore_verdict(context: Context, decision: Decision) -> Verdict:
+def restore_diagnosis(context: Context, decision: Decision) -> Diagnosis:
     observed, progress = context.observed, context.observed.active_restore
     if progress is None or progress.phase is not Phase.SWAPPING or not _is_stuck(context, progress):
         has_failed = any(pod.has_failed for pod in observed.pods if pod.restore.step)
-        return decision.verdict._replace(reason=Reason.RESTORE_FAILED) if has_failed else decision.verdict
+        return decision.diagnosis._replace(reason=Reason.RESTORE_FAILED) if has_failed else decision.diagnosis
     # Only a person may abort now: the restored member may have accepted writes, or may still run.
     old_claims = [claim for claim in observed.claims[1:] if claim.member_id and not claim.is_terminating]
     name = context.pod_name(0)
@@ -44,10 +44,10 @@ def restore_verdict(context: Context, decision: Decision) -> Verdict:
         way_out, outcome = "go back to the data on the other volumes", Outcome.MAY_LOSE_WRITES
     else:
         message = f"{decision.message}. If {name} can't come back, restore a new cluster from the archive"
-        return Verdict(Reason.RESTORE_FAILED, message, decision.remedies)
+        return Diagnosis(Reason.RESTORE_FAILED, message, decision.remedies)
     purpose = f"If {name} can't come back, and runs nowhere, {way_out}"
     remedy = by_deleting(observed, purpose, f"pvc/{claim} pod/{name} --force", outcome)
-    return Verdict(Reason.RESTORE_FAILED, f"{decision.message}. {remedy}", (*decision.remedies, remedy))
+    return Diagnosis(Reason.RESTORE_FAILED, f"{decision.message}. {remedy}", (*decision.remedies, remedy))
 
 
 def _is_stuck(context: Context, progress: Progress) -> bool:

@@ -9,7 +9,7 @@ from kvnode.status import ReasonCode
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.quorum import quorum_of
 from kvoperator.cluster.plan.remedies import by_patch, by_request
-from kvoperator.model.advice import Verdict, advise
+from kvoperator.model.advice import Diagnosis, advise
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
 from kvoperator.model.quantity import quantity_text
@@ -53,9 +53,9 @@ _STATUS: Final[Mapping[str, ConditionStatus]] = {
 def redundancy_conditions(context: Context) -> list[Condition]:
     conditions = []
     for domain in (_NODE, _ZONE):
-        verdict = _diagnose_redundancy(context, domain)
-        status = _STATUS.get(verdict.reason, False)
-        conditions.append(context.condition(domain.kind, status, *verdict))
+        diagnosis = _diagnose_redundancy(context, domain)
+        status = _STATUS.get(diagnosis.reason, False)
+        conditions.append(context.condition(domain.kind, status, *diagnosis))
     return conditions
 
 
@@ -70,27 +70,27 @@ def _voters_by_domain(context: Context, domain: _FailureDomain) -> dict[str, lis
     return places
 
 
-def _diagnose_redundancy(context: Context, domain: _FailureDomain) -> Verdict:
+def _diagnose_redundancy(context: Context, domain: _FailureDomain) -> Diagnosis:
     places = _voters_by_domain(context, domain)
     voters = len(context.view.voter_ids)
     if not places:
-        return Verdict(Reason.NOT_CHECKED, "no quorum of members answers")
+        return Diagnosis(Reason.NOT_CHECKED, "no quorum of members answers")
     if "" in places:
-        return Verdict(Reason.PLACEMENT_UNKNOWN, domain.why_unknown)
+        return Diagnosis(Reason.PLACEMENT_UNKNOWN, domain.why_unknown)
     healthy = sum(map(len, places.values()))
     place, colocated = max(places.items(), key=lambda item: len(item[1]))
     if healthy - len(colocated) >= quorum_of(voters):
-        return Verdict(Reason.SPREAD, f"a quorum remains if any one {domain.name} is lost")
+        return Diagnosis(Reason.SPREAD, f"a quorum remains if any one {domain.name} is lost")
     if healthy < voters or voters != context.spec.replicas:
-        return Verdict(
+        return Diagnosis(
             Reason.TOO_FEW_VOTERS, f"{healthy} of {voters} voters are too few to lose a {domain.name}"
         )
     names = ", ".join(map(context.pod_name, colocated))
     problem = f"the cluster stops if it loses {domain.name} {place}, which has {names}"
     if voters == 1:
-        return Verdict(domain.single, f"{problem}. For redundancy, set spec.replicas to 3")
+        return Diagnosis(domain.single, f"{problem}. For redundancy, set spec.replicas to 3")
     if len(places) == 1 and domain is _ZONE:
-        return Verdict(domain.single, f"all voters are in zone {place}")
+        return Diagnosis(domain.single, f"all voters are in zone {place}")
     purpose = (
         f"If nodes come on demand, require a further {domain.name} with topologySpreadConstraints. Once one "
         "has room, move a member"
@@ -113,8 +113,8 @@ def memory_conditions(context: Context) -> Iterator[Condition]:
                 problem = f"{context.pod_name(ordinal)} {state}: its keys and leases need more memory"
                 purpose = "Delete keys, revoke leases and compact, or raise the limit"
                 remedy = by_patch(observed, purpose, {"resources": {"limits": {"memory": needed}}})
-                verdict = advise(Reason(code), problem, remedy)
-                yield context.condition(ConditionType.MEMORY_SUFFICIENT, False, *verdict)
+                diagnosis = advise(Reason(code), problem, remedy)
+                yield context.condition(ConditionType.MEMORY_SUFFICIENT, False, *diagnosis)
                 return
     for pod in observed.pods:
         used_bytes = observed.statuses[pod.ordinal].memory_bytes if pod.ordinal in observed.statuses else 0
@@ -127,8 +127,8 @@ def memory_conditions(context: Context) -> Iterator[Condition]:
             suggested = {"memory": quantity_text(max(2 << used_bytes.bit_length(), 2 * _MEMORY_STEP))}
             patch = {"resources": {"requests": suggested, "limits": suggested}}
             remedy = by_patch(observed, "Raise the request, and set a limit", patch)
-            verdict = advise(Reason.MEMORY_ABOVE_REQUEST, problem, remedy)
-            yield context.condition(ConditionType.MEMORY_SUFFICIENT, False, *verdict)
+            diagnosis = advise(Reason.MEMORY_ABOVE_REQUEST, problem, remedy)
+            yield context.condition(ConditionType.MEMORY_SUFFICIENT, False, *diagnosis)
             return
 
 

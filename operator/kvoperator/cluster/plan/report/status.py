@@ -13,13 +13,13 @@ from kvoperator.cluster.plan.modes.serving.upgrade import upgrade_conditions
 from kvoperator.cluster.plan.report import risk
 from kvoperator.cluster.plan.report.certificates import certificate_conditions
 from kvoperator.cluster.plan.report.health import ConditionState, health_of
-from kvoperator.cluster.plan.report.ready import judge_ready
+from kvoperator.cluster.plan.report.ready import ready_condition
 from kvoperator.cluster.plan.report.restore import restore_section, why_empty
 from kvoperator.cluster.plan.report.storage import storage_ready
 from kvoperator.cluster.plan.report.units import unit_conditions
 from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
-from kvoperator.model.advice import Advice, Verdict
+from kvoperator.model.advice import Advice, Diagnosis
 from kvoperator.model.conditions import (
     Condition,
     ConditionStatus,
@@ -64,8 +64,8 @@ def report(
     health = health_of(context, decision, operation, refusal)
     core_conditions = {
         **health.conditions,
-        ConditionType.READY: judge_ready(context, health, features),
-        ConditionType.SPEC_INVALID: (False, Verdict(Reason.VALID, "the spec is valid")),
+        ConditionType.READY: ready_condition(context, health, features),
+        ConditionType.SPEC_INVALID: (False, Diagnosis(Reason.VALID, "the spec is valid")),
     }
     conditions = (
         *(context.condition(kind, status, *why) for kind, (status, why) in core_conditions.items()),
@@ -216,16 +216,16 @@ def _peers_protected(context: Context) -> ConditionState:
     if transport_of(spec).peer.serves_plain:
         if problem := peer_port_problem(spec, context.observed):
             message = f"anyone who can connect to the peer port can write anything: {problem}"
-            return False, Verdict(Reason.OPEN, message)
-        return True, Verdict(Reason.NETWORK_POLICY, "only members may connect to the peer port")
+            return False, Diagnosis(Reason.OPEN, message)
+        return True, Diagnosis(Reason.NETWORK_POLICY, "only members may connect to the peer port")
     if tls is not None and context.observed.shares_authority is None:
         message = f"the operator may not read {tls.client_secret} and {tls.peer_secret}"
-        return ConditionStatus.UNKNOWN, Verdict(Reason.UNREADABLE, message)
+        return ConditionStatus.UNKNOWN, Diagnosis(Reason.UNREADABLE, message)
     if tls is not None and context.observed.shares_authority:
         message = (
             f"any client's certificate opens the peer port, because {tls.client_secret} and "
             f"{tls.peer_secret} have the same authority. Use two authorities, or set "
             "spec.tls.peer.hostName to a DNS name that only peers have"
         )
-        return False, Verdict(Reason.SHARED_AUTHORITY, message)
-    return True, Verdict(Reason.CERTIFICATES, "only members have a certificate for the peer port")
+        return False, Diagnosis(Reason.SHARED_AUTHORITY, message)
+    return True, Diagnosis(Reason.CERTIFICATES, "only members have a certificate for the peer port")

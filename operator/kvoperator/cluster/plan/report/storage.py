@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 
 from kvoperator.cluster.plan.decision import Context, Decision
-from kvoperator.cluster.plan.facts.volume_change import Treatment
+from kvoperator.cluster.plan.facts.volume_change import VolumeAction
 from kvoperator.cluster.plan.remedies import by_patch, by_request
-from kvoperator.model.advice import Verdict, advise
+from kvoperator.model.advice import Diagnosis, advise
 from kvoperator.model.causes import means_missing_class, means_not_expandable, means_quota_exceeded
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
@@ -19,29 +19,29 @@ _STORAGE_REASONS = frozenset({Reason.FOREIGN_VOLUME, Reason.RETAINED_VOLUME, Rea
 
 
 def storage_ready(context: Context, decision: Decision) -> Condition:
-    verdict = _diagnose(context, decision)
-    if verdict.reason is Reason.RESIZING and _is_suspended(context):
+    diagnosis = _diagnose(context, decision)
+    if diagnosis.reason is Reason.RESIZING and _is_suspended(context):
         # Report Unknown for now: the resize deadline counts from when the condition becomes False.
         message = "the volumes will be changed once the cluster is neither paused nor hibernated"
         return context.condition(
-            ConditionType.STORAGE_READY, ConditionStatus.UNKNOWN, verdict.reason, message
+            ConditionType.STORAGE_READY, ConditionStatus.UNKNOWN, diagnosis.reason, message
         )
-    return context.condition(ConditionType.STORAGE_READY, verdict.reason in _READY_REASONS, *verdict)
+    return context.condition(ConditionType.STORAGE_READY, diagnosis.reason in _READY_REASONS, *diagnosis)
 
 
 def _is_suspended(context: Context) -> bool:
     return context.spec.is_paused or context.spec.is_hibernated
 
 
-def _diagnose(context: Context, decision: Decision) -> Verdict:
+def _diagnose(context: Context, decision: Decision) -> Diagnosis:
     observed, workload = context.observed, context.observed.workload
     if decision.reason in _STORAGE_REASONS:
-        return decision.verdict
+        return decision.diagnosis
     if workload is not None and workload.warning and len(observed.pods) < workload.replicas:
-        return Verdict(Reason.REFUSED, _with_advice(observed, workload.warning))
+        return Diagnosis(Reason.REFUSED, _with_advice(observed, workload.warning))
     for claim in context.own_claims:
         if claim.is_terminating:
-            return Verdict(Reason.TERMINATING, f"volume claim {claim.name} is being deleted")
+            return Diagnosis(Reason.TERMINATING, f"volume claim {claim.name} is being deleted")
         if claim.phase != "Bound":
             message = f"volume claim {claim.name} is {claim.phase}" + (claim.warning and f": {claim.warning}")
             unbound = Reason.LOST if claim.phase == "Lost" else Reason.PENDING
@@ -51,16 +51,18 @@ def _diagnose(context: Context, decision: Decision) -> Verdict:
                 else Reason.PROVISIONING_FAILED
             )
             reason = failure if claim.warning else unbound
-            return Verdict(reason, _with_advice(observed, message))
+            return Diagnosis(reason, _with_advice(observed, message))
     return _diagnose_sizes(context)
 
 
-def _diagnose_sizes(context: Context) -> Verdict:
+def _diagnose_sizes(context: Context) -> Diagnosis:
     spec, storage, used = context.spec, context.storage, context.used_claims
     if outdated_names := [claim.name for claim in used if claim.ordinal in storage.outdated]:
-        return Verdict(Reason.RESIZING, f"these volume claims will be replaced: {', '.join(outdated_names)}")
+        return Diagnosis(
+            Reason.RESIZING, f"these volume claims will be replaced: {', '.join(outdated_names)}"
+        )
     for claim in used:
-        if storage.changes[claim.ordinal].treatment is Treatment.GROW:
+        if storage.changes[claim.ordinal].treatment is VolumeAction.GROW:
             return _diagnose_growth(context, claim)
     if storage.lacks_room and context.observed.statuses:
         problem = f"{spec.storage_size} leaves too little room. Delete keys and compact"
@@ -69,17 +71,17 @@ def _diagnose_sizes(context: Context) -> Verdict:
     return _diagnose_settled(context, used)
 
 
-def _diagnose_settled(context: Context, claims: Sequence[ObservedClaim]) -> Verdict:
+def _diagnose_settled(context: Context, claims: Sequence[ObservedClaim]) -> Diagnosis:
     """Say how the volumes differ from each other or the spec, although no edit is left to carry out."""
     desired_class = context.spec.storage_class
     if desired_class is None and len({claim.storage_class for claim in claims}) > 1:
         classes = ", ".join(f"{claim.name} has {claim.storage_class or 'none'}" for claim in claims)
         advice = "To give all volumes one class, set spec.storage.storageClassName"
-        return Verdict(Reason.OTHER_STORAGE_CLASS, f"the classes differ: {classes}. {advice}")
+        return Diagnosis(Reason.OTHER_STORAGE_CLASS, f"the classes differ: {classes}. {advice}")
     if others := [claim for claim in claims if desired_class not in (None, claim.storage_class)]:
         classes = ", ".join(f"{claim.name} keeps the class {claim.storage_class}" for claim in others)
         advice = "To replace such volumes, remove spec.storage.storageClassName, and set it again"
-        return Verdict(Reason.OTHER_STORAGE_CLASS, f"{classes}. {advice}")
+        return Diagnosis(Reason.OTHER_STORAGE_CLASS, f"{classes}. {advice}")
     message = f"{len(context.own_claims)} volumes are bound"
     sizes = {claim.name: max(claim.granted_bytes, context.spec.storage_bytes) for claim in claims}
     if len(set(sizes.values())) > 1:
@@ -87,7 +89,7 @@ def _diagnose_settled(context: Context, claims: Sequence[ObservedClaim]) -> Verd
         message += f"; their sizes differ: {listed}"
     elif (size_bytes := max(sizes.values(), default=0)) > context.spec.storage_bytes:
         message += f"; each keeps {quantity_text(size_bytes)}"
-    return Verdict(Reason.BOUND, message)
+    return Diagnosis(Reason.BOUND, message)
 
 
 def _with_advice(observed: Observed, problem: str) -> str:
@@ -104,13 +106,13 @@ def _with_advice(observed: Observed, problem: str) -> str:
     return problem
 
 
-def _diagnose_growth(context: Context, claim: ObservedClaim) -> Verdict:
+def _diagnose_growth(context: Context, claim: ObservedClaim) -> Diagnosis:
     spec, observed = context.spec, context.observed
     size_bytes = context.storage.changes[claim.ordinal].size_bytes
     desired_size = spec.storage_size if size_bytes == spec.storage_bytes else quantity_text(size_bytes)
     if not (problem := _why_stuck(context, claim)):
         detail = claim.warning and f"; the driver tries again after: {claim.warning}"
-        return Verdict(Reason.RESIZING, f"volume claim {claim.name} is growing to {desired_size}{detail}")
+        return Diagnosis(Reason.RESIZING, f"volume claim {claim.name} is growing to {desired_size}{detail}")
     size = quantity_text(claim.granted_bytes)
     remedies = []
     is_unexpandable = means_not_expandable(claim.resize_refusal)

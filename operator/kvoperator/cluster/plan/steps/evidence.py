@@ -35,10 +35,10 @@ from kvoperator.model.advice import Remedy
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import ObservedClaim, hex_id
 
-__all__ = ["foreign_member_problem", "hold_back", "why_unused"]
+__all__ = ["block_if_unsafe", "foreign_member_problem", "why_unused"]
 
 
-def hold_back(context: Context, decision: Decision) -> Decision:
+def block_if_unsafe(context: Context, decision: Decision) -> Decision:
     """Return the decision, or a reason to wait if its action isn't safe yet."""
     problem = None if decision.action is None else _problem(context, decision.action)
     return decision if problem is None else replace(problem, reason=Reason.UNEXPLAINED)

@@ -9,7 +9,7 @@ from kvoperator.model import names
 from kvoperator.model.actions import PatchClaim, PatchPod
 from kvoperator.model.names import ANNOTATION_HAS_FOLLOWED
 from kvoperator.model.observed import ObservedClaim, ObservedPod, Role, hex_id
-from kvoperator.model.old_releases import age_annotations
+from kvoperator.model.old_releases import defaults_annotations
 from kvoperator.model.readers import all_members_selector
 
 __all__ = ["home_mark", "label_pods", "mark_claims", "mark_homes", "mark_standby"]
@@ -31,11 +31,15 @@ def label_pods(context: Context) -> Decision | None:
             annotations |= quota_annotations(context.spec)
         # While the StatefulSet is replaced, the KVCluster becomes the pod's owner.
         # Otherwise the pod would outlive a deleted cluster.
-        needs_owner = is_replacing or (pod.is_held and pod.is_orphan)
-        is_held = None if needs_owner == pod.is_held else needs_owner
-        if labels or annotations or is_held is not None:
+        needs_owner = is_replacing or (pod.is_owned_by_cluster and pod.is_orphan)
+        is_owned_by_cluster = None if needs_owner == pod.is_owned_by_cluster else needs_owner
+        if labels or annotations or is_owned_by_cluster is not None:
             action = PatchPod(
-                name=pod.name, uid=pod.uid, labels=labels, annotations=annotations, is_held=is_held
+                name=pod.name,
+                uid=pod.uid,
+                labels=labels,
+                annotations=annotations,
+                is_owned_by_cluster=is_owned_by_cluster,
             )
             if not context.is_backing_off(action):
                 return act(action, f"labelling pod {pod.name}")
@@ -76,7 +80,7 @@ def mark_claims(context: Context) -> Decision | None:
                 annotations={
                     names.ANNOTATION_MEMBER_ID: hex_id(member.id),
                     names.ANNOTATION_CLUSTER_ID: hex_id(membership.cluster_id),
-                    **age_annotations(observed.has_new_defaults),
+                    **defaults_annotations(observed.has_new_defaults),
                 },
             )
             if not context.is_backing_off(action):

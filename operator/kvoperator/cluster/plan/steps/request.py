@@ -14,7 +14,7 @@ from kvoperator.model.conditions import Reason
 from kvoperator.model.names import ordinal_of
 from kvoperator.model.status import Operation, OperationType, Step
 
-__all__ = ["Request", "accept", "give_up", "refuse", "request_of", "under_way"]
+__all__ = ["Request", "accept", "give_up", "operation_in_progress", "refuse", "request_of"]
 
 _MAX_VALUE_LENGTH: Final = 80
 """Messages show at most this many characters of an annotation's value. No pod name is longer."""
@@ -46,7 +46,7 @@ def request_of(context: Context, annotation: str, operation_type: OperationType)
     )
 
 
-def under_way(context: Context, request: Request) -> Operation | None:
+def operation_in_progress(context: Context, request: Request) -> Operation | None:
     """The current operation, if it has the request's type and has begun.
 
     An operation that is only requested doesn't count. It may come from this same request, if the operator

@@ -21,7 +21,7 @@ from kvoperator.model.advice import Remedy
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import Observed, ObservedClaim, ObservedPod
 
-__all__ = ["SurvivorSteps", "other_choice", "with_data"]
+__all__ = ["SurvivorSteps", "suggest_other_survivor", "with_data"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +88,7 @@ def with_data(context: Context, claims: Sequence[ObservedClaim]) -> list[Observe
     return [claim for claim in claims if not claim.is_terminating and claim not in blank]
 
 
-def other_choice(observed: Observed, annotation: str, chosen: int) -> list[Remedy]:
+def suggest_other_survivor(observed: Observed, annotation: str, chosen: int) -> list[Remedy]:
     """A remedy that suggests another member as the survivor, if another volume holds data."""
     others = [claim for claim in observed.claims if claim.ordinal != chosen and not claim.is_terminating]
     used = [claim.ordinal for claim in with_content(Content.DATA, others, observed)]

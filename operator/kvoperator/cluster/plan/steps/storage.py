@@ -5,7 +5,7 @@ Volumes that can't be resized in place are replaced by `modes.serving.new_volume
 
 from kvoperator.cluster.plan.decision import Context, Decision, act
 from kvoperator.cluster.plan.facts.mode import Mode
-from kvoperator.cluster.plan.facts.volume_change import Treatment
+from kvoperator.cluster.plan.facts.volume_change import VolumeAction
 from kvoperator.model.actions import DeleteObject, ResizeClaim
 from kvoperator.model.causes import means_not_expandable
 from kvoperator.model.conditions import Reason
@@ -47,7 +47,7 @@ def resize_volumes(context: Context) -> Decision | None:
     for claim in context.own_claims:
         treatment, size_bytes, _ = context.storage.changes[claim.ordinal]
         if (
-            treatment is Treatment.GROW
+            treatment is VolumeAction.GROW
             and claim.requested_bytes != size_bytes
             and claim.phase == "Bound"
             and not claim.is_terminating

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from kvoperator.cluster.plan.decision import Context, Decision, act, wait
 from kvoperator.cluster.plan.facts.network import wanted_policy
-from kvoperator.manifests.metadata import Manifest, drift, stamped
+from kvoperator.manifests.metadata import Manifest, drift, with_applied_hash
 from kvoperator.model.actions import ApplyChild, ScaleWorkload
 from kvoperator.model.observed import ChildKind, Observed
 
@@ -53,7 +53,7 @@ def correction(kind: ChildKind, manifest: Manifest, observed: Observed) -> Apply
 
 
 def with_replicas(workload: Manifest, replicas: int) -> Manifest:
-    return stamped({**workload, "spec": {**workload["spec"], "replicas": replicas}})
+    return with_applied_hash({**workload, "spec": {**workload["spec"], "replicas": replicas}})
 
 
 def scale_to(context: Context, replicas: int, why: str) -> ScaleWorkload:

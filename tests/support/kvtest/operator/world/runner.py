@@ -156,7 +156,7 @@ class World(SafetyRules, Faults, Controllers):
         try:
             delay_s = await self.reconciler.run_pass(NAMESPACE, NAME)
             if delay_s is None and await self.cache.get(CLUSTERS, NAMESPACE, NAME) is None:
-                memory = self.reconciler._memories
+                memory = self.reconciler._histories
                 self._require(not memory, f"the operator remembers a deleted cluster: {memory}")
             for user in list(self.kube.all(USERS, NAMESPACE)):
                 await self.users.run_pass(NAMESPACE, user["metadata"]["name"])

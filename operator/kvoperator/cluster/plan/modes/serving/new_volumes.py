@@ -26,7 +26,7 @@ from kvoperator.model.names import ANNOTATION_APPLIED_HASH
 from kvoperator.model.status import OperationType
 from kvoperator.model.storage import Method
 
-__all__ = ["dismiss_spare", "end_trial", "free_node", "replace_outdated", "run_trial"]
+__all__ = ["end_trial", "free_node", "remove_unneeded_spare", "replace_outdated", "run_trial"]
 
 
 def free_node(context: Context) -> Decision | None:
@@ -53,7 +53,7 @@ def free_node(context: Context) -> Decision | None:
     return None
 
 
-def dismiss_spare(context: Context) -> Decision | None:
+def remove_unneeded_spare(context: Context) -> Decision | None:
     """Remove an unneeded spare early: a new member may be waiting for the spare's node or volume."""
     view, storage, count = context.view, context.storage, context.spec.replicas
     if storage.method is None or storage.member_count > count or max(view.by_ordinal, default=0) > count:

@@ -17,7 +17,7 @@ from kvoperator.cluster.plan.facts.view import Health
 from kvoperator.cluster.plan.modes.serving.placement import shares_node, was_placed_too_early
 from kvoperator.cluster.plan.steps.drain import drain
 from kvoperator.cluster.plan.steps.evidence import why_unused
-from kvoperator.cluster.plan.steps.request import accept, give_up, refuse, request_of, under_way
+from kvoperator.cluster.plan.steps.request import accept, give_up, operation_in_progress, refuse, request_of
 from kvoperator.cluster.plan.steps.volumes import delete_volume
 from kvoperator.model.actions import DeletePod, MoveLeader, RemoveMember, UpdateMember
 from kvoperator.model.causes import means_missing_class
@@ -30,10 +30,10 @@ from kvoperator.model.status import Operation, OperationType, Step
 
 __all__ = [
     "correct_peer_url",
+    "discard_misplaced_volume",
     "discard_volume",
     "faults",
     "move_leader_off",
-    "place_again",
     "remove_to_replace",
     "repair",
     "take_replace_request",
@@ -82,7 +82,7 @@ def take_replace_request(context: Context) -> Decision | None:
     request = request_of(context, ANNOTATION_REPLACE_MEMBER, OperationType.REPLACE)
     if request is None:
         return None
-    current = under_way(context, request)
+    current = operation_in_progress(context, request)
     # After its deadline, a replacement no longer blocks a new request.
     if current is not None and context.now_s < current.deadline_s:
         return refuse(context, request, f"a replacement of {context.pod_name(current.ordinal)} is under way")
@@ -214,7 +214,7 @@ def remove_to_replace(
     return act(action, f"replacing {name}: {fault.why}", reason=Reason.REPAIRING, operation=operation)
 
 
-def place_again(context: Context) -> Decision | None:
+def discard_misplaced_volume(context: Context) -> Decision | None:
     """Discard the next member's empty volume if it may be on another member's node or in its zone.
 
     `membership.grow` then adds the member on a new volume.

@@ -61,7 +61,7 @@ def roll_out(context: Context) -> Decision | None:
         if leader_transfer is not None:
             return replace(leader_transfer, reason=Reason.ROLLING_OUT)
     why = "a restart was requested" if pod.spec_hash == context.wanted_hash else "its spec has changed"
-    if pod.holds_backup:
+    if pod.has_backup_access:
         why = "it still holds the volume with the snapshot"
     action = DeletePod(name=pod.name, uid=pod.uid, why=why)
     return act(action, f"restarting {pod.name}", reason=Reason.ROLLING_OUT, operation=operation)

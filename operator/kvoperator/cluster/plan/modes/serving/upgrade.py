@@ -226,8 +226,8 @@ def conclude(context: Context) -> Decision | None:
 def upgrade_conditions(context: Context, upgrade: Upgrade | None) -> tuple[Condition, ...]:
     if upgrade is None:
         return ()
-    verdict = _status_decision(context, upgrade).verdict
-    return (context.condition(ConditionType.UPGRADED, False, *verdict),)
+    diagnosis = _status_decision(context, upgrade).diagnosis
+    return (context.condition(ConditionType.UPGRADED, False, *diagnosis),)
 
 
 def _check_version(context: Context, upgrade: Upgrade) -> Decision | None:

@@ -13,7 +13,7 @@ from kvnode.apply.levels import FEATURE_LEVEL, encode_level
 from kvnode.apply.written import as_message
 from kvnode.base.steps import finish
 from kvnode.mvcc import journal
-from kvnode.mvcc.busy_keys import MAX_BYTES, BusyKeys
+from kvnode.mvcc.record_cache import MAX_BYTES, RecordCache
 from kvnode.mvcc.revision import pack
 from kvnode.mvcc.watch import WatchHub, WatchSpec
 from kvnode.pb import rpc_pb2 as rpc
@@ -147,15 +147,15 @@ def test_updates_of_busy_keys_and_their_compaction_read_no_record(monkeypatch) -
         machine.put(key)
     machine.compact(machine.revision)
     hub.create(WatchSpec(b"\0", b"\0", prev_kv=True), sink)
-    read, outlines = [], MemoryEngine.outlines
+    read, stubs = [], MemoryEngine.stubs
 
     def recording(engine, start, stop):
-        for row in outlines(engine, start, stop):
+        for row in stubs(engine, start, stop):
             read.append(row[0])
             yield row
 
     monkeypatch.setattr(MemoryEngine, "get", lambda _, key: pytest.fail(f"{key} was read"))
-    monkeypatch.setattr(MemoryEngine, "outlines", recording)
+    monkeypatch.setattr(MemoryEngine, "stubs", recording)
     machine.batch(*(rpc.PutRequest(key=key) for key in KEYS * 3))
     list(hub.notify_batch(machine.batches[-1].changes))
     machine.compact(machine.revision)
@@ -170,7 +170,7 @@ def test_the_cache_takes_no_more_memory_than_its_limit(keys: int, value_bytes: i
     gc.collect()
     tracemalloc.start()
     try:
-        cache = BusyKeys()
+        cache = RecordCache()
         cache.resize(limit_bytes)
         for revision in range(2, 10_000):
             number, record = revision % keys, b"\x0a%d" % revision + bytes(value_bytes)

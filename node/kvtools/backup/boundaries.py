@@ -15,15 +15,15 @@ from kvnode.storage.errors import SnapshotError
 
 from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Catalog, Point, Segment, Window, time_text
-from kvtools.backup.cut import Cut
+from kvtools.backup.cut import WindowReader
 from kvtools.backup.notes import Hole, Origin
 from kvtools.backup.unproven import is_unchecked
-from kvtools.backup.users import MAX_DOUBT_MS, may_withdraw_access
+from kvtools.backup.users import MAX_UNKNOWN_USERS_MS, may_withdraw_access
 from kvtools.backup.window import HoleError
 from kvtools.changes.errors import BackupError, DamagedFileError
 from kvtools.changes.threads import map_ahead
 
-__all__ = ["refuse_lost_users", "report_inexact_time", "report_interruptions", "settle_users"]
+__all__ = ["refuse_lost_users", "report_inexact_time", "report_interruptions", "resolve_users"]
 
 logger = logging.getLogger(__name__)
 
@@ -36,7 +36,7 @@ def report_inexact_time(point: Point, catalog: Catalog, revision: int) -> None:
         )
 
 
-def report_interruptions(reader: Cut, catalog: Catalog, window: Window) -> None:
+def report_interruptions(reader: WindowReader, catalog: Catalog, window: Window) -> None:
     """Warn if a version 0.2.0 archiver had an outage, during which the cluster may have been replaced."""
     later = next((snapshot for snapshot in catalog.snapshots if snapshot > window.snapshot), None)
     if reader.interruptions.any_since(0) and is_unchecked(catalog, window, later):
@@ -46,9 +46,9 @@ def report_interruptions(reader: Cut, catalog: Catalog, window: Window) -> None:
         )
 
 
-def settle_users(point: Point, reader: Cut, replay: Replay) -> None:
+def resolve_users(point: Point, reader: WindowReader, replay: Replay) -> None:
     """Set the replay's users to their state at the point.  Warn or refuse if they are uncertain."""
-    if unknown_period := reader.settle_users(replay):
+    if unknown_period := reader.resolve_users(replay):
         _report_unknown_users(
             point, unknown_period, replay.revision, may_revive_access=reader.may_revive_access
         )
@@ -60,7 +60,7 @@ def settle_users(point: Point, reader: Cut, replay: Replay) -> None:
 
 
 def refuse_lost_users(
-    archive: Archive, catalog: Catalog, window: Window, point: Point, reader: Cut, replay: Replay
+    archive: Archive, catalog: Catalog, window: Window, point: Point, reader: WindowReader, replay: Replay
 ) -> None:
     """Refuse the restore if a damaged or missing file may have held a revocation of access."""
     known_ms = reader.users_known_until()
@@ -108,7 +108,7 @@ def _unknown_users_error(point: Point, alternative: str, cause: str = "") -> Bac
 
 
 def _report_unknown_users(point: Point, period: Hole, revision: int, *, may_revive_access: bool) -> None:
-    if point.time_ms is not None and period.to_ms - period.from_ms > MAX_DOUBT_MS:
+    if point.time_ms is not None and period.to_ms - period.from_ms > MAX_UNKNOWN_USERS_MS:
         reason = (
             f"the users of that time were not archived (revision {revision} has its keys, with earlier users)"
         )

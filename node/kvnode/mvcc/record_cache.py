@@ -18,12 +18,12 @@ from collections.abc import Collection
 from itertools import islice
 from typing import Final, TypeAlias
 
-from kvnode.base.dictionaries import shrunk
+from kvnode.base.dictionaries import shrink_if_sparse
 from kvnode.mvcc.journal import NEW_KEY, Journal, pack_sizes
-from kvnode.mvcc.revision import scattered
-from kvnode.storage.values.references import outline_size
+from kvnode.mvcc.revision import dict_key_of
+from kvnode.storage.values.references import stub_size
 
-__all__ = ["MAX_BYTES", "BusyKeys"]
+__all__ = ["MAX_BYTES", "RecordCache"]
 
 #: The upper limit for the cache and its journal.  The Leases of 5,000 Kubernetes nodes take 7 MiB.
 MAX_BYTES: Final = 16 * 2**20
@@ -52,11 +52,11 @@ class BusyKey:
         self.cached = b""
         #: The record's sizes with and without a large value, from ``pack_sizes``.
         self.sizes = 0
-        #: ``BusyKeys._clock_bytes`` at its last write.
+        #: ``RecordCache._clock_bytes`` at its last write.
         self.written_at = 0
 
 
-class BusyKeys:
+class RecordCache:
     """The record cache of one store.
 
     Only ``trim`` evicts.  While a write batch is open, the cache has the only readable copy of its records.
@@ -173,7 +173,10 @@ class BusyKeys:
             else:
                 for cache_key in _oldest(self._other_records):
                     self._pop_other(cache_key)
-        self._busy_keys, self._other_records = shrunk(self._busy_keys), shrunk(self._other_records)
+        self._busy_keys, self._other_records = (
+            shrink_if_sparse(self._busy_keys),
+            shrink_if_sparse(self._other_records),
+        )
 
     def clear(self) -> None:
         """Drop everything for good.  ``limit_bytes`` stays, for the store that takes over."""
@@ -202,9 +205,9 @@ def _oldest(queue: Collection[_CacheKey]) -> list[_CacheKey]:
 
 
 def _cache_key(packed: int) -> _CacheKey:
-    return scattered(packed)
+    return dict_key_of(packed)
 
 
 def _sizes(record: bytes, stored: bytes) -> int:
     """Pack a record's sizes with and without a large value."""
-    return pack_sizes(len(record), len(stored) if stored[0] else outline_size(stored))
+    return pack_sizes(len(record), len(stored) if stored[0] else stub_size(stored))

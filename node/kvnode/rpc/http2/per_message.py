@@ -1,4 +1,4 @@
-"""Streams whose messages are answered one by one, such as lease renewals (``api.port.SeriesHandler``).
+"""Streams whose messages are answered one by one, such as lease renewals (``api.port.PerMessageHandler``).
 
 Each message goes to a unary handler, so the stream needs no task.  A *turn* is one iteration of the event
 loop, in which clients get a limited time.
@@ -19,10 +19,10 @@ from kvnode.server.unexpected import refusal_for
 from kvnode.status import KvError, StatusCode
 
 if TYPE_CHECKING:
-    from kvnode.api.port import SeriesHandler, UnaryHandler
+    from kvnode.api.port import PerMessageHandler, UnaryHandler
     from kvnode.rpc.http2.connection import Connection
 
-__all__ = ["SeriesStream"]
+__all__ = ["PerMessageStream"]
 
 #: The memory of a message that waits for its answer, besides its payload.
 WAITING_BYTES: Final = 256
@@ -33,7 +33,7 @@ class _Message:
 
     __slots__ = ("answer", "error", "on_cancelled", "size_bytes", "stream")
 
-    def __init__(self, stream: SeriesStream, size_bytes: int) -> None:
+    def __init__(self, stream: PerMessageStream, size_bytes: int) -> None:
         self.stream = stream
         self.size_bytes = size_bytes
         self.answer: bytes | None = None
@@ -72,7 +72,7 @@ class _Message:
         return self.stream.is_cancelled
 
 
-class SeriesStream(Call):
+class PerMessageStream(Call):
     """One stream.  Each message is processed when it arrives; the answers keep the messages' order."""
 
     __slots__ = (
@@ -87,10 +87,10 @@ class SeriesStream(Call):
     )
 
     def __init__(
-        self, connection: Connection, stream_id: int, head: RequestHead, route: Route[SeriesHandler]
+        self, connection: Connection, stream_id: int, head: RequestHead, route: Route[PerMessageHandler]
     ) -> None:
         super().__init__(connection, stream_id, head)
-        self.cost_bytes += 2 * 1024  # the two queues
+        self.overhead_bytes += 2 * 1024  # the two queues
         self._route = route
         self._handler: UnaryHandler | None = None
         #: Size of processed messages whose answers the client has not read yet.  Until it does, they count
@@ -113,7 +113,7 @@ class SeriesStream(Call):
         self.head.client(route.host.stats).streams += 1
         self._watch_deadline(route.host.deadlines)
         try:
-            encoding_error = self._refuse_encoding()
+            encoding_error = self._encoding_error()
             if encoding_error is not None:
                 raise encoding_error
             self._handler = route.handler(self)
@@ -125,7 +125,7 @@ class SeriesStream(Call):
     def receive(self, data: bytes, start: int, stop: int, is_last: bool) -> None:
         size = stop - start
         if self.is_over or self._has_read_error:
-            self.connection.receiver.give_back(self, size)
+            self.connection.receiver.mark_consumed(self, size)
             return
         # Fast path: the frame holds exactly one uncompressed message.
         if (
@@ -216,15 +216,15 @@ class SeriesStream(Call):
             unanswered.popleft()
             self._route.stats.sent += 1
             self._route.host.stats.sent_bytes += len(answer)
-            if not self.has_begun:
+            if not self.headers_sent:
                 self._send_head()
             self._send_message(self._route.host, [answer], len(answer))
             if self.pending is not None:
                 self._withheld_window_bytes += message.size_bytes
             else:
-                self.connection.receiver.give_back(self, message.size_bytes)
+                self.connection.receiver.mark_consumed(self, message.size_bytes)
         if self._request_ended and self._mark_over(StatusCode.OK):
-            if not self.has_begun:
+            if not self.headers_sent:
                 self._send_head()
             self.connection.sender.finish(self, self.connection.sender.answer_headers.next_ok)
         elif self._is_stopping:
@@ -232,7 +232,7 @@ class SeriesStream(Call):
 
     def writable(self) -> None:
         withheld_bytes, self._withheld_window_bytes = self._withheld_window_bytes, 0
-        self.connection.receiver.give_back(self, withheld_bytes)
+        self.connection.receiver.mark_consumed(self, withheld_bytes)
 
     def discard(self) -> None:
         self._pieces = []

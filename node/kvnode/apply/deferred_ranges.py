@@ -14,7 +14,7 @@ from kvnode.pb.rpc_pb2 import RangeRequest, RangeResponse, TxnResponse
 from kvnode.read import range_read
 from kvnode.read.txn import MAX_RESPONSE_BYTES, RangeReader, RangesTooLargeError
 
-__all__ = ["LateRanges"]
+__all__ = ["DeferredRanges"]
 
 #: Merging a part above this size into the response takes a few milliseconds, so it ends the step.
 PARSED_BYTES: Final = 256 * 1024
@@ -23,7 +23,7 @@ PARSED_BYTES: Final = 256 * 1024
 _MEMORY_FACTOR: Final = 5
 
 
-class LateRanges:
+class DeferredRanges:
     """The response to a transaction, and the ranges that it still lacks.
 
     The caller of ``steps`` must have held compactions back since before the transaction.
