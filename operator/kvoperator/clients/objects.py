@@ -31,13 +31,7 @@ _OVERDUE_S: Final = 30.0
 _RESIZE_ERRORS: Final = ("ControllerResizeError", "NodeResizeError")
 """Other conditions of a claim have messages too, but they are not errors."""
 _VOLUME_SOURCE_FIELDS: Final = ("volumeName", "dataSource", "dataSourceRef", "selector")
-_OWN_INIT_CONTAINERS: Final = (
-    restore.RESTORE_CONTAINER,
-    restore.HOLD_CONTAINER,
-    restore.SWAP_CONTAINER,
-    "restore-discard",
-    names.DETACH_CONTAINER,
-)
+_OWN_INIT_CONTAINERS: Final = (*restore.INIT_CONTAINERS, names.DETACH_CONTAINER)
 
 
 def mounts_claim(pod: Mapping[str, Any], name: str) -> bool:

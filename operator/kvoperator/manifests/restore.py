@@ -97,7 +97,7 @@ class RestoreBuilder:
             )
         if progress.phase is Phase.FAILED:
             copies = [f"{self.data_dir}.{name}" for name in ("prepared", "prepared.restoring", "inspected")]
-            discard = {**self._container("restore-discard", "", copies), "command": ["rm", "-rf"]}
+            discard = {**self._container(restore.DISCARD_CONTAINER, "", copies), "command": ["rm", "-rf"]}
             return RestorePodParts([discard])
         if progress.phase is not Phase.PREPARING or (backup := self.spec.backup) is None:
             return RestorePodParts()

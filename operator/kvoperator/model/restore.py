@@ -14,7 +14,9 @@ from kvoperator.model.status import from_timestamp
 __all__ = [
     "ACCESS",
     "BEGINS_EMPTY",
+    "DISCARD_CONTAINER",
     "HOLD_CONTAINER",
+    "INIT_CONTAINERS",
     "RESTORE_CONTAINER",
     "SWAP_CONTAINER",
     "Access",
@@ -36,6 +38,8 @@ RESTORE_CONTAINER: Final = "restore"
 HOLD_CONTAINER: Final = "restore-hold"
 """The init container that sleeps, to keep the member from starting while a restore is prepared."""
 SWAP_CONTAINER: Final = "restore-swap"
+DISCARD_CONTAINER: Final = "restore-discard"
+INIT_CONTAINERS: Final = (RESTORE_CONTAINER, HOLD_CONTAINER, SWAP_CONTAINER, DISCARD_CONTAINER)
 BEGINS_EMPTY: Final = "beginsEmpty"
 """In the agent's answer: `autoRestore` has found no archive."""
 ACCESS: Final = "KVOPERATOR_ACCESS"

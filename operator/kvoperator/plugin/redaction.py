@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from kvoperator.model import names
+from kvoperator.model import names, restore
 from kvoperator.model.backup import ARCHIVER_CONTAINER
 from kvoperator.model.follow import FOLLOWER_CONTAINER
 from kvoperator.plugin.kubectl import Json, at
@@ -16,7 +16,7 @@ REMOVED: Final = "(removed)"
 
 OWN_CONTAINERS: Final = frozenset(
     {names.CONTAINER, names.DETACH_CONTAINER, ARCHIVER_CONTAINER, FOLLOWER_CONTAINER}
-    | {"restore", "restore-discard", "restore-hold", "restore-swap", "snapshot", "operator", "trial"}
+    | {*restore.INIT_CONTAINERS, "snapshot", "operator", "trial"}
 )
 """The operator's own containers. All others are the user's, whose commands and logs may hold secrets."""
 _FREE_TEXT: Final = frozenset({"httpHeaders", "exec", "volumeAttributes", "options"})

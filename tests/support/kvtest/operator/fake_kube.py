@@ -175,8 +175,7 @@ class FakeKube:
         resource_version: str | None = None,
         subresource: str = "",
     ) -> Manifest:
-        named = {**patch, "metadata": {"name": name}} if resource is CLAIMS and "spec" in patch else patch
-        self.before(f"patch{subresource}", resource.plural, named)
+        self.before(f"patch{subresource}", resource.plural, self._named(resource, name, patch))
         live = self.find(resource, namespace, name)
         if live is None:
             raise KubeNotFoundError(f"patch {name}", code=404)
@@ -189,6 +188,11 @@ class FakeKube:
         stored = self._store_changed(resource, live, merged, is_status=subresource == "status")
         self.after(f"patch{subresource}", resource.plural, stored)
         return _copy(stored)
+
+    @staticmethod
+    def _named(resource: ResourceType, name: str, patch: Manifest) -> Manifest:
+        """Add the name to a claim's patch, because the world looks up a claim that grows."""
+        return {**patch, "metadata": {"name": name}} if resource is CLAIMS and "spec" in patch else patch
 
     async def delete(
         self,

@@ -141,7 +141,7 @@ class ServerKube(FakeKube):
             resource_version=resource_version,
             subresource=subresource,
         )
-        named = {**patch, "metadata": {"name": name}} if resource is CLAIMS and "spec" in patch else patch
+        named = self._named(resource, name, patch)
         return self._dated(await self._ask(f"patch{subresource}", resource, named, request))
 
     async def delete(
