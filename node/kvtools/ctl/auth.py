@@ -29,7 +29,8 @@ def enable() -> None:
         except KvClientError as error:
             if error.text != _NO_ROOT_ROLE:
                 raise
-            await client.auth.add_role(_ROOT)
+            if _ROOT not in (await client.auth.roles()).roles:
+                await client.auth.add_role(_ROOT)
             await client.auth.grant_role(_ROOT, _ROOT)
             await client.auth.enable()
 

@@ -179,3 +179,10 @@ def test_a_password_is_its_whole_line(tmp_path: Path) -> None:
         assert (done.code, "only the first is the password" in done.error_text) == (0, True)
         assert call_kvctl(cluster.endpoints, "auth", "enable").code == 0
         assert call_kvctl(cluster.endpoints, "put", "k", "v", f"--user=root:{password}").text == "OK\n"
+
+
+def test_auth_enable_grants_a_root_role_that_exists_already(tmp_path):
+    with ClusterProcesses(tmp_path, flags={"bcrypt-cost": "4"}) as cluster:
+        for line in "user add root:x", "role add root", "auth enable", "put k v --user=root:x":
+            assert call_kvctl(cluster.endpoints, *line.split()).code == 0, line
+        assert call_kvctl(cluster.endpoints, "put", "k", "v").code != 0
