@@ -67,7 +67,8 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     items.sort(key=_place)
     for item in items:
-        item.add_marker(pytest.mark.timeout(STEP_TIMEOUT_S))
+        if not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(STEP_TIMEOUT_S))
         item.add_marker(pytest.mark.xdist_group(str(_place(item)[0])))
     if folder := os.environ.get("E2E_RUN_DIR"):
         config.stash[_SHARING] = Sharing(Path(folder))

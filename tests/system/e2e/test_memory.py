@@ -5,7 +5,7 @@ from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import Kubernetes, eventually
 from kvtest.e2e.pods import restricted_pod
 
-pytestmark = pytest.mark.nightly
+pytestmark = [pytest.mark.nightly, pytest.mark.alone]  # the flood takes all CPU time
 
 LEAK = """
 import sys, grpc
