@@ -16,10 +16,11 @@ T = TypeVar("T")
 
 
 class Repeater:
-    """Sends one write until it is answered, for ``timeout_s`` or else for the client's timeout.
+    """Sends one write until it is answered.  It retries only after an attempt whose outcome is unknown.
 
-    An attempt on a frozen member uses up the whole timeout.  So without ``timeout_s``, a majority of the
-    endpoints is tried however long that takes, and a single endpoint twice.
+    ``timeout_s`` is a hard deadline.  Without it, the retries end when the client's timeout has passed and a
+    majority of the endpoints was tried, with at least two attempts.  The timeout alone would not do, because
+    one attempt on a frozen member uses it up.
     """
 
     def __init__(self, connections: Connections, timeout_s: float | None = None) -> None:
@@ -49,7 +50,7 @@ class Repeater:
                 if is_out_of_time or not (self.is_in_doubt and is_temporary(error)):
                     error.is_maybe_applied = self.is_in_doubt
                     raise
-                without_frames(error)
+                without_frames(error)  # clears the error's traceback
             await asyncio.sleep(backoff.take_s())
 
 

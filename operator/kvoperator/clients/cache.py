@@ -287,7 +287,7 @@ class Cache:
 class LiveReader:
     """Reads the objects that a harmful action depends on from the API server, and others from the cache.
 
-    A list of claims includes those without the operator's labels, so none has to be read by name afterwards.
+    List the claims before you get one: `get` answers from that list, which includes unlabelled claims.
     """
 
     def __init__(self, cache: Cache, kube: KubeReader) -> None:

@@ -1,4 +1,4 @@
-"""Tells whether the folder ``member`` is etcd's or ours, so that no member starts empty beside other data.
+"""Detects etcd's data in the folder ``member``, so that kvnode doesn't create an empty store beside it.
 
 etcd has a real log in ``member/wal``.  We have a short placeholder there, which ``etcd_scripts`` writes.
 """
@@ -14,7 +14,7 @@ __all__ = ["DATABASE", "FIRST_WAL", "has_content", "has_etcd_data", "has_etcd_lo
 
 DATABASE: Final = "member/snap/db"
 FIRST_WAL: Final = f"member/wal/{0:016x}-{0:016x}.wal"
-#: Any real database, log or snapshot is longer.
+#: No release has written a longer placeholder.  Any real database, log or snapshot is longer.
 _MAX_PLACEHOLDER_BYTES: Final = 87
 
 
@@ -28,6 +28,11 @@ def has_etcd_log(data_dir: Path) -> bool:
 
 
 def has_etcd_data(paths: DataPaths) -> bool:
+    """Whether etcd has left data here.
+
+    In the nested layout, our own files are in ``member/snap``, so only a real database or log counts.
+    Otherwise any log counts, and a ``member/snap`` that has files or can't be read.
+    """
     root = paths.root
     if has_log_placeholder(root):
         return False
@@ -39,7 +44,7 @@ def has_etcd_data(paths: DataPaths) -> bool:
 
 
 def has_content(file: Path) -> bool:
-    """Whether a file is more than a placeholder.  Version 0.5.0 also used symlinks into ``/sys``."""
+    """Whether a file is more than a placeholder.  In 0.5.0, a placeholder could be a link into ``/sys``."""
     try:
         is_long = file.is_file() and file.stat().st_size > _MAX_PLACEHOLDER_BYTES
     except OSError:
