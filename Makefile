@@ -68,8 +68,8 @@ test: $(VENV)/.installed ## run the unit tests and the features' main paths, whi
 
 # Most of these wait for other processes.
 test-rest: JOBS = 6
-test-rest: compiled ## run the tests of CI that `make test` leaves out, on compiled members
-	KVTEST_FORM=compiled $(call PYTEST,costly and $(COMPILABLE)); status=$$?; \
+test-rest: compiled ## run the member's tests on its compiled modules, and the tests of CI that `make test` leaves out
+	KVTEST_FORM=compiled $(call PYTEST,$(COMPILABLE)); status=$$?; \
 	  $(call PYTEST,(costly or outside) and not ($(COMPILABLE))) && exit $$status
 
 test-outside: $(VENV)/.installed ## run the tests that need etcd, kube-apiserver, helm, Chromium, Prometheus, git or root
