@@ -1,6 +1,7 @@
 """Container images: built with buildah, stored as archives, and loaded into every node's containerd."""
 
 import fcntl
+import hashlib
 import os
 import shutil
 from collections.abc import Iterator
@@ -10,7 +11,7 @@ from pathlib import Path
 
 from kubelab import layout
 from kubelab.binaries import make_base_files
-from kubelab.shell import run, say, succeeds
+from kubelab.shell import LabError, run, say, succeeds
 
 BUSYBOX = Path("/bin/busybox")
 PAUSE_MARK = b"2147483647"
@@ -82,9 +83,43 @@ def build_image(
         options += ["--target", target]
     archive = _archive_of(tag)
     with _locked("images"):
-        _build(context, tag, *options, *_flags_for(layout.base_images(file)))
+        bases = layout.base_images(file)
+        options += _flags_for(bases)
+        inputs = [target, arguments, file.read_text(), *(_id_of(base.tag) for base in bases)]
+        inputs += map(_digest_of, [context, *(Path(volume.partition(":")[0]) for volume in volumes)])
+        # Even with all layers cached, a build takes up to a minute.
+        last_build = archive.with_suffix(".inputs")
+        if not _has_text(last_build, repr((inputs, _id_of(tag)))):
+            _build(context, tag, *options)
+            last_build.write_text(repr((inputs, _id_of(tag))))
         _archive(tag, archive)
     return archive
+
+
+def _digest_of(folder: Path) -> str:
+    """Hash the files that a build can see. If .dockerignore excludes "*", those are its exceptions."""
+    ignore_file = folder / ".dockerignore"
+    rules = ignore_file.read_text().splitlines() if ignore_file.exists() else []
+    patterns = [rule[1:] for rule in rules if rule.startswith("!")] if "*" in rules else ["*"]
+    roots = [root for pattern in patterns for root in folder.glob(pattern)]
+    digest = hashlib.sha256()
+    for path in sorted(path for root in roots for path in (root, *root.rglob("*"))):
+        if path.is_file() and "__pycache__" not in path.parts:
+            digest.update(f"\0{path.relative_to(folder)} {path.stat().st_mode}\0".encode())
+            digest.update(path.read_bytes())
+    return digest.hexdigest()
+
+
+def _id_of(tag: str) -> str:
+    """Return an empty string if there is no such image."""
+    try:
+        return run("buildah", "inspect", "--type", "image", "--format", "{{.FromImageID}}", tag)
+    except LabError:
+        return ""
+
+
+def _has_text(file: Path, text: str) -> bool:
+    return file.exists() and file.read_text() == text
 
 
 def import_image(oci_archive: Path, tag: str) -> Path:
@@ -103,8 +138,11 @@ def _archive_of(tag: str) -> Path:
 
 def load_everywhere(tag: str, archive: Path) -> None:
     """Load an image into every node of the running lab. A node keeps it when it is stopped."""
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda node: _load(node, archive), layout.node_names()))
+    loaded, image_id = layout.STATE / f"{archive.stem}.loaded", archive.with_suffix(".id").read_text()
+    if not _has_text(loaded, image_id):
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda node: _load(node, archive), layout.node_names()))
+        loaded.write_text(image_id)
     say(f"loaded {tag}, {archive.stat().st_size / 1e6:.0f} MB")
 
 
@@ -159,9 +197,9 @@ def _registry_access() -> list[str]:
 
 def _archive(tag: str, archive: Path) -> None:
     """Write the image to a file, unless the file has this image already."""
-    image_id = run("buildah", "inspect", "--type", "image", "--format", "{{.FromImageID}}", tag)
+    image_id = _id_of(tag)
     mark = archive.with_suffix(".id")
-    if archive.exists() and mark.exists() and mark.read_text() == image_id:
+    if archive.exists() and _has_text(mark, image_id):
         return
     mark.unlink(missing_ok=True)
     archive.unlink(missing_ok=True)
