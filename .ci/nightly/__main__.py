@@ -36,6 +36,8 @@ class Runner:
         self._limit_s = limit_s
         #: For each preparation that has run: whether it succeeded.
         self._prepared: dict[str, bool] = {}
+        #: Consecutive slices on Kubernetes share one lab.
+        self._has_lab = False
 
     def run(self, slices: Sequence[Slice], seed: int | None = None, budget_s: float = inf) -> bool:
         """Run slices, even after a failure. Return whether all that ran have passed.
@@ -44,19 +46,33 @@ class Runner:
         """
         deadline_s = time.monotonic() + budget_s
         done: dict[str, Result] = {}
-        for slice_ in slices:
-            last = self._results.of(slice_)
-            if done and time.monotonic() + (last.seconds if last else 0) > deadline_s:
-                break
-            # With the last seed, a new failure comes from a change, and an old one can't vanish by chance.
-            last_seed = last.seed if last else 0
-            done[slice_.name] = self._run_slice(slice_, last_seed if seed is None else seed)
+        try:
+            for slice_ in slices:
+                last = self._results.of(slice_)
+                if done and time.monotonic() + (last.seconds if last else 0) > deadline_s:
+                    break
+                if slice_.part.is_on_kubernetes:
+                    self._has_lab = True
+                else:
+                    self._stop_lab()
+                # With the last seed, a new failure comes from a change, and no old one vanishes by chance.
+                last_seed = last.seed if last else 0
+                done[slice_.name] = self._run_slice(slice_, last_seed if seed is None else seed)
+                if done[slice_.name].failure:
+                    self._stop_lab()  # a node may still be down
+        finally:
+            self._stop_lab()
         for name, result in done.items():
             print(
                 f"{result.seconds:5} s  make nightly PART={name} SEED={result.seed}:",
                 result.failure or "passed",
             )
         return not any(result.failure for result in done.values())
+
+    def _stop_lab(self) -> None:
+        if self._has_lab and not (os.environ.get("E2E_KEEP") or os.environ.get("KUBECONFIG")):
+            _shell("tests/tools/kube/kube down", {}, None)
+        self._has_lab = False
 
     def _run_slice(self, slice_: Slice, seed: int) -> Result:
         print(f"=== make nightly PART={slice_.name} SEED={seed}", flush=True)
@@ -78,6 +94,7 @@ class Runner:
 def _variables(slice_: Slice, seed: int) -> dict[str, str]:
     return {
         "E2E_GROUPS": ",".join(slice_.part.groups),
+        "E2E_KEEP": "1",
         "SEED": str(seed * slice_.part.slices + slice_.number),
         "SLICE": str(slice_.number),
         "SLICES": str(slice_.part.slices),

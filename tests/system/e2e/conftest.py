@@ -156,7 +156,9 @@ def release(environment: Environment, timeline: Timeline, pytestconfig: pytest.C
     )
 
     def install() -> None:
-        release.uninstall()
+        if environment.lab:
+            _delete_test_namespaces()
+        release.remove()
         _create_namespace(OPERATOR.namespace)
         with timeline.step("helm install, two operators ready"):
             release.install()
@@ -256,6 +258,13 @@ def _place(item: pytest.Item) -> tuple[int, int]:
     subject = item.path.stem.removeprefix("test_")
     places = ((number, group.index(subject)) for number, group in enumerate(GROUPS) if subject in group)
     return next(places, (len(GROUPS), 0))
+
+
+def _delete_test_namespaces() -> None:
+    """In a lab that was kept, the clusters of the last run would take CPU time."""
+    names = (namespace["metadata"]["name"] for namespace in WORKLOAD.list("namespaces"))
+    if old := [name for name in names if name.startswith("e2e-")]:
+        WORKLOAD.kubectl("delete", "namespace", *old, "--ignore-not-found", "--wait=false")
 
 
 def _create_namespace(name: str) -> None:
