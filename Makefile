@@ -141,7 +141,7 @@ test-images: $(VENV)/.installed ## start the members' images in each way that us
 	tests/system/e2e/run images
 	$(BIN)/python -m pytest -q tests/system/containers/test_starts.py
 
-fire: $(VENV)/.installed ## kill the operator, nodes and a quorum in a Kubernetes like that of `make e2e`
+fire: $(VENV)/.installed ## kill the operator and nodes in a Kubernetes like that of `make e2e`
 	E2E_TESTS=tests/system/e2e/fire tests/system/e2e/run
 
 same-plans: $(VENV)/.installed ## check that the operator decides as that of another commit does; SINCE=HEAD, SEEDS=30
