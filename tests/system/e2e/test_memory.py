@@ -20,17 +20,17 @@ while True:
 """
 
 
-@pytest.mark.timeout(1500)
+@pytest.mark.timeout(900)
 def test_a_client_leaks_leases(workload: Kubernetes, environment):
     cluster = Cluster(kubernetes=workload, name="leaky")
     storage = {"size": "1Gi", "retention": {"whenDeleted": "Delete"}}
-    memory = {"memory": "256Mi"}
+    memory = {"memory": "128Mi"}  # about 190,000 leases fill it
     try:
         cluster.create(replicas=3, storage=storage, resources={"requests": memory, "limits": memory})
         cluster.wait_settled(3, 240)
         pods, command = cluster.pod_uids(), ["python", "-c", LEAK, cluster.endpoint]
         workload.apply(restricted_pod("leak", image=environment.node_image, command=command, node=None))
-        eventually("MemoryFull", lambda: "MemoryFull" in workload.kubectl("get", "kvcluster", "leaky"), 1000)
+        eventually("MemoryFull", lambda: "MemoryFull" in workload.kubectl("get", "kvcluster", "leaky"), 600)
         eventually("the client is refused", lambda: "revoke leases" in workload.kubectl("logs", "leak"), 120)
         print(workload.kubectl("get", "kvcluster,pods"), workload.kubectl("logs", "leak"), sep="\n")
         assert cluster.pod_uids() == pods
