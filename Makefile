@@ -82,7 +82,7 @@ smoke: $(VENV)/.installed ## run a few tests, to see that a new environment work
 	$(BIN)/python -m pytest -q -m 'not slow and not nightly' tests/kvnode/api/test_kv_service.py tests/kvnode/cli/test_node.py
 
 NIGHTLY := $(BIN)/python -m nightly
-nightly: $(VENV)/.installed ## run the tests and hunts that are too long for CI, for hours; PART=sim or PART=sim/2 runs a part or a slice
+nightly: $(VENV)/.installed ## run the tests and hunts that are too long for CI, for hours; PART=sim or PART=operator/2 runs a part or a slice
 	@$(NIGHTLY) run $(PART) $(if $(SEED),--seed $(SEED))
 
 nightly-due: MINUTES = 60

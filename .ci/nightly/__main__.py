@@ -51,17 +51,14 @@ class Runner:
                 last = self._results.of(slice_)
                 if done and time.monotonic() + (last.seconds if last else 0) > deadline_s:
                     break
-                if slice_.part.is_on_kubernetes:
-                    self._has_lab = True
-                else:
-                    self._stop_lab()
+                self._use_lab(slice_.part.is_on_kubernetes)
                 # With the last seed, a new failure comes from a change, and no old one vanishes by chance.
                 last_seed = last.seed if last else 0
                 done[slice_.name] = self._run_slice(slice_, last_seed if seed is None else seed)
                 if done[slice_.name].failure:
-                    self._stop_lab()  # a node may still be down
+                    self._use_lab(False)  # a node may still be down
         finally:
-            self._stop_lab()
+            self._use_lab(False)
         for name, result in done.items():
             print(
                 f"{result.seconds:5} s  make nightly PART={name} SEED={result.seed}:",
@@ -69,10 +66,11 @@ class Runner:
             )
         return not any(result.failure for result in done.values())
 
-    def _stop_lab(self) -> None:
-        if self._has_lab and not (os.environ.get("E2E_KEEP") or os.environ.get("KUBECONFIG")):
+    def _use_lab(self, is_needed: bool) -> None:
+        """Stop the lab when its use ends, and an older one when it begins. A slice starts the lab."""
+        if is_needed != self._has_lab and not (os.environ.get("E2E_KEEP") or os.environ.get("KUBECONFIG")):
             _shell("tests/tools/kube/kube down", {}, None)
-        self._has_lab = False
+        self._has_lab = is_needed
 
     def _run_slice(self, slice_: Slice, seed: int) -> Result:
         print(f"=== make nightly PART={slice_.name} SEED={seed}", flush=True)
@@ -159,6 +157,8 @@ def main() -> int:
     slices = [slice_ for slice_ in slices if slice_.part.gates_release or not options.release]
     results = Results(Path(__file__).with_name("results.json"))
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup ignores it
+        signal.signal(signal.SIGHUP, signal.default_int_handler)
     # The commands of a background job would ignore it.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 

@@ -71,7 +71,7 @@ NOT_RUN = {
         "it needs Docker; `make e2e` builds both images"
     ),
     "make local-cluster   # builds the images, installs the operator and starts three members": (
-        "it needs Kubernetes; the nightly part `images` runs it"
+        "it needs Kubernetes; the nightly part `kube-risks` runs it"
     ),
     **dict.fromkeys(ON_KUBERNETES, "it needs Kubernetes with the operator"),
 }

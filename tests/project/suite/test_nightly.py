@@ -140,3 +140,29 @@ def test_ci_stops_a_stage_at_its_first_failure_and_runs_the_next(tmp_path: Path)
     assert run("e2e") == (0, ["e2e"])
     assert run("chaos", "e2e") == (1, ["compiled", "e2e"])
     assert run("e2e", "misspelled") == (1, [])
+
+
+def test_slices_share_a_new_lab_until_one_fails_or_needs_none(record, tmp_path, monkeypatch):
+    scripts = {
+        "tests/tools/kube/kube": "[ $1 = build ] || echo $1 >> calls",
+        "tests/system/e2e/run": "[ $1 = images ] && exit; echo $SLICE >> calls; [ $E2E_KEEP -a $SLICE != 2 ]",
+    }
+    for name, script in scripts.items():
+        (tmp_path / name).parent.mkdir(parents=True)
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setattr("nightly.__main__.ROOT", tmp_path)
+    for name in "E2E_KEEP", "KUBECONFIG":
+        monkeypatch.delenv(name, raising=False)
+    parts = [part("kube", "", files=["tests/system/e2e/x"], slices=3), part("other", "echo other >> calls")]
+    assert not Runner(record, "a").run(select(parts))
+    assert (tmp_path / "calls").read_text().split() == [
+        "down",
+        "1",
+        "2",
+        "down",
+        "down",
+        "3",
+        "down",
+        "other",
+    ]

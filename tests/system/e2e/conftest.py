@@ -197,6 +197,8 @@ def demo(release: Release, environment: Environment, timeline: Timeline) -> Clus
         cluster.wait_available(180)
     with timeline.step("... and all 3 members voting"):
         cluster.wait_settled(3, 180)
+    if not os.environ.get("KVNODE_PURE"):  # the build only warns if the compiler fails
+        assert "Compiled: yes" in WORKLOAD.execute("demo-0", "kvnode", "--version").splitlines()
     return cluster
 
 

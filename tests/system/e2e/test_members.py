@@ -1,7 +1,6 @@
 """Members are added, removed, killed and replaced, but no write of another process is lost."""
 
 import json
-import os
 import time
 
 import pytest
@@ -48,11 +47,6 @@ def test_the_shortest_manifest_creates_three_voters_and_their_objects(demo: Clus
     budget = demo.kubernetes.list("poddisruptionbudget", "kvcluster.dev/cluster=demo")
     assert len(budget) == 1
     assert demo.kubernetes.find("networkpolicy", "demo-peers") is not None
-
-
-@pytest.mark.skipif(bool(os.environ.get("KVNODE_PURE")), reason="the image was built with KVNODE_PURE")
-def test_the_image_runs_compiled_code(demo: Cluster):
-    assert "Compiled: yes" in demo.kubernetes.execute("demo-0", "kvnode", "--version").splitlines()
 
 
 def test_etcdctl_works_in_a_pod_through_the_service(demo: Cluster, tools: None, timeline: Timeline):

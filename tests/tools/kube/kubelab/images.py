@@ -3,6 +3,7 @@
 import fcntl
 import hashlib
 import os
+import re
 import shutil
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -85,13 +86,16 @@ def build_image(
     with _locked("images"):
         bases = layout.base_images(file)
         options += _flags_for(bases)
-        inputs = [target, arguments, file.read_text(), *(_id_of(base.tag) for base in bases)]
-        inputs += map(_digest_of, [context, *(Path(volume.partition(":")[0]) for volume in volumes)])
+        parents = [*(base.tag for base in bases), *re.findall(r"localhost/\S+", file.read_text())]
+        folders = [context, *(Path(volume.partition(":")[0]) for volume in volumes)]
+        digests = [*map(_digest_of, folders)]
+        inputs = [target, arguments, file.read_text(), *map(_id_of, parents), *digests]
         # Even with all layers cached, a build takes up to a minute.
         last_build = archive.with_suffix(".inputs")
         if not _has_text(last_build, repr((inputs, _id_of(tag)))):
             _build(context, tag, *options)
-            last_build.write_text(repr((inputs, _id_of(tag))))
+            if digests == [*map(_digest_of, folders)]:  # nothing was edited meanwhile
+                last_build.write_text(repr((inputs, _id_of(tag))))
         _archive(tag, archive)
     return archive
 
