@@ -68,8 +68,8 @@ test: $(VENV)/.installed ## run the unit tests and the features' main paths, whi
 
 # Most of these wait for other processes.
 test-rest: JOBS = 6
-test-rest: compiled ## run the tests of CI that `make test` leaves out, on compiled members
-	KVTEST_FORM=compiled $(call PYTEST,costly and $(COMPILABLE)); status=$$?; \
+test-rest: compiled ## run the member's tests on its compiled modules, and the tests of CI that `make test` leaves out
+	KVTEST_FORM=compiled $(call PYTEST,$(COMPILABLE)); status=$$?; \
 	  $(call PYTEST,(costly or outside) and not ($(COMPILABLE))) && exit $$status
 
 test-outside: $(VENV)/.installed ## run the tests that need etcd, kube-apiserver, helm, Chromium, Prometheus, git or root
@@ -82,7 +82,7 @@ smoke: $(VENV)/.installed ## run a few tests, to see that a new environment work
 	$(BIN)/python -m pytest -q -m 'not slow and not nightly' tests/kvnode/api/test_kv_service.py tests/kvnode/cli/test_node.py
 
 NIGHTLY := $(BIN)/python -m nightly
-nightly: $(VENV)/.installed ## run the tests and hunts that are too long for CI, for hours; PART=sim or PART=sim/2 runs a part or a slice
+nightly: $(VENV)/.installed ## run the tests and hunts that are too long for CI, for hours; PART=sim or PART=operator/2 runs a part or a slice
 	@$(NIGHTLY) run $(PART) $(if $(SEED),--seed $(SEED))
 
 nightly-due: MINUTES = 60
@@ -141,7 +141,7 @@ test-images: $(VENV)/.installed ## start the members' images in each way that us
 	tests/system/e2e/run images
 	$(BIN)/python -m pytest -q tests/system/containers/test_starts.py
 
-fire: $(VENV)/.installed ## kill the operator, nodes and a quorum in a Kubernetes like that of `make e2e`
+fire: $(VENV)/.installed ## kill the operator and nodes in a Kubernetes like that of `make e2e`
 	E2E_TESTS=tests/system/e2e/fire tests/system/e2e/run
 
 same-plans: $(VENV)/.installed ## check that the operator decides as that of another commit does; SINCE=HEAD, SEEDS=30
