@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 from kvoperator.clients.kube import CLAIMS, DISRUPTION_BUDGETS, JOBS, PODS, STATEFUL_SETS, has_labels
-from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
+from kvoperator.model.names import ANNOTATION_QUOTA, ANNOTATION_REPLACE_MEMBER
 from kvtest.operator.cloud import severity
 from kvtest.operator.mistakes import annotate, identities, pod_uids, storage_classes, turns
 from kvtest.operator.site import THREE_ZONES, Site, production_spec
@@ -231,3 +231,53 @@ async def test_a_scale_out_without_nodes_leaves_an_evicted_member_its_node() -> 
     evict(world, "demo-1")
     await turns(world, 30)
     assert before <= set(world.running_ids()), world.describe()
+
+
+@pytest.mark.parametrize(("size", "reason"), [("10Gi", "ResizeFailed"), ("20Gi", "AllGood")])
+async def test_a_corrected_size_keeps_the_quota_above_the_data(size, reason):
+    world = await cluster(storage={"size": "2Gi", "storageClassName": "static"})
+    edit(world, size="20Gi", storageClassName="static")
+    await world.settle()
+    world.data_bytes = 5 * 2**30
+    for step in "30Ti", size:
+        edit(world, size=step, storageClassName="static")
+        await turns(world, 15, seconds=4)
+    quotas = [
+        int(pod["metadata"]["annotations"][ANNOTATION_QUOTA]) for pod in world.kube.all(PODS, NAMESPACE)
+    ]
+    assert min(quotas) > world.data_bytes
+    assert world.condition("Ready")["reason"] == reason
+
+
+async def test_a_member_on_a_stopped_node_keeps_its_volume_although_the_selector_changes():
+    world = await cluster()
+    world.change_spec({"podTemplate": {"spec": {"nodeSelector": {"pool": "node"}}}})
+    edit(world, storageClassName="fast")
+    await run(world, lambda: list(world.kube.all(JOBS, NAMESPACE)), is_calm=False)
+    before = identities(world)
+    world.switch_off(world.node_of("demo-1"))
+    await turns(world, 25, seconds=4)
+    assert identities(world) == before
+    world.switch_all_on()
+    await run(world, is_calm=False)
+    assert classes(world) == ["fast"] * 3
+
+
+async def test_a_size_that_had_to_wait_for_less_data_is_tried_first():
+    def provision_unless_small(claim):
+        if claim["spec"]["resources"]["requests"]["storage"] == "5Gi":
+            return world._warn(claim, "ProvisioningFailed", "the minimum size is 10Gi")
+        return provision(claim)
+
+    world = await cluster()
+    provision, world._provision = world._provision, provision_unless_small
+    world.data_bytes = 2 * 2**30
+    edit(world, size="5Gi", storageClassName="fast")
+    await run(
+        world, lambda: classes(world) == ["fast"] * 3 and not world.status().get("operation"), is_calm=False
+    )
+    await turns(world, 3)
+    world.data_bytes = 2**29
+    await run(
+        world, lambda: world.condition("Ready")["reason"] == "ProvisioningFailed", copies=3, is_calm=False
+    )

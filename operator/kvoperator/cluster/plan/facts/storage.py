@@ -103,8 +103,7 @@ def storage_goal(
 def _changes(
     spec: ClusterSpec, observed: Observed, edit: StorageEdit, new_bytes: int, quota_bytes: int
 ) -> Iterator[tuple[int, VolumeChange]]:
-    # The volume size that the quota needs. Rounding up to whole MiB undoes the quota's rounding down.
-    bytes_for_quota = min(-(-quota_bytes * _VOLUME_PARTS // 2**20) * 2**20, new_bytes)
+    bytes_for_quota = min(_bytes_for_quota(quota_bytes), new_bytes)
     for claim in own_claims(observed):
         holds_quota = claim.capacity_bytes // _VOLUME_PARTS >= quota_bytes
         sizes = Sizes(max(spec.storage_bytes, 0 if holds_quota else bytes_for_quota), new_bytes)
@@ -133,6 +132,8 @@ def _with_method(
         method = Method.TRIAL
     elif method is Method.TRIAL and tested_storage == (spec.storage_class, _bytes(goal.size)):
         method = Method.IN_PLACE
+    elif method is Method.IN_PLACE and goal.lacks_room and not (goal.outdated or observed.status.operation):
+        method = Method.TRIAL  # the smaller size that is still to come has not been tried
     has_spare = (
         method is Method.SPARE
         and any(ordinal < spec.replicas and ordinal in view.by_ordinal for ordinal in goal.outdated)
@@ -164,6 +165,9 @@ def _new_size(
         return spec.storage_bytes, False
     if min((claim.capacity_bytes for claim in claims), default=0) >= former_bytes:
         largest_bytes = former_bytes  # the quota is based on this size, even if no claim has requested it
+    elif not spec.config.quota_bytes and _may_exceed_quota(observed, largest_bytes):
+        # The former size was never reached, so only the running members know what their quota is based on.
+        largest_bytes = _bytes_for_quota(_current_quota(observed))
     return largest_bytes, largest_bytes > spec.storage_bytes
 
 
@@ -207,10 +211,26 @@ def _quota_bytes(spec: ClusterSpec, observed: Observed, new_bytes: int) -> int |
         if claim.ordinal < min(count, spec.replicas)
     )
     supported_quota = min(filter(None, usable_sizes), default=spec.storage_bytes) // _VOLUME_PARTS
+    kept_quota = min(_current_quota(observed), new_bytes // _VOLUME_PARTS)
+    return min(max(supported_quota, kept_quota), _MAX_QUOTA_BYTES)
+
+
+def _current_quota(observed: Observed) -> int:
     # Skip pending pods: no volume is known to be large enough for their quota.
     quotas = (pod.quota or "" for pod in observed.pods if pod.phase != "Pending")
-    current_quota = max((int(quota) for quota in quotas if quota.isdecimal()), default=0)
-    return min(max(supported_quota, min(current_quota, new_bytes // _VOLUME_PARTS)), _MAX_QUOTA_BYTES)
+    return max((int(quota) for quota in quotas if quota.isdecimal()), default=0)
+
+
+def _bytes_for_quota(quota_bytes: int) -> int:
+    """The volume size that a quota needs. Rounding up to whole MiB undoes the quota's rounding down."""
+    return -(-quota_bytes * _VOLUME_PARTS // 2**20) * 2**20
+
+
+def _may_exceed_quota(observed: Observed, volume_bytes: int) -> bool:
+    """Whether such volumes would lower the quota, and the data isn't known to stay below it."""
+    quota_bytes = volume_bytes // _VOLUME_PARTS
+    sizes = [status.data_bytes for status in observed.statuses.values()]
+    return quota_bytes < _current_quota(observed) and (not sizes or max(sizes) > quota_bytes)
 
 
 def _is_reached(goal: StorageGoal, spec: ClusterSpec, observed: Observed) -> bool:

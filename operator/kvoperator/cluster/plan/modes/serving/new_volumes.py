@@ -132,7 +132,7 @@ def replace_outdated(context: Context) -> Decision | None:
     pod = context.observed.pod(ordinal)
     may_be_down = (
         storage.method is not Method.IN_PLACE
-        or is_changing_nodes(context.observed)
+        or (pod and not pod.node and is_changing_nodes(context.observed))
         or (pod and pod.has_failed)
     )
     if unavailable_member := not_serving(context, besides=(ordinal,) if may_be_down else ()):
