@@ -74,7 +74,8 @@ class ForkError(_Picklable, RuntimeError):
 class ClientClosedError(_Picklable, RuntimeError):
     """The client was closed, before or during the call.
 
-    It is not a `KvClientError`, because repeating the call can't help.
+    It is not a `KvClientError`, because repeating the call can't help.  A write that was under way may have
+    been applied.
     """
 
     def __init__(self) -> None:

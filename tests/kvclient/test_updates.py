@@ -3,12 +3,15 @@
 import asyncio
 import itertools
 import json
+import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from unittest.mock import Mock
 
 import pytest
 from kvclient import Credentials, KvClientError, NoSpaceError, PermissionDeniedError, aio, methods, sync
+from kvclient._recipes.receipts import Receipts
 from kvnode.pb.rpc_pb2 import NOSPACE, AlarmRequest
 from kvtest.commands import call_kvctl
 from kvtest.faulty_relay import FaultyRelay
@@ -230,3 +233,16 @@ async def test_slow_functions_that_change_nothing_run_together(client, space, lo
 
     updates = (client.update(space, function, timeout_s=3600) for function in (lambda _: None, *[meet] * 3))
     assert await asyncio.wait_for(asyncio.gather(*updates), DEADLINE_S) == [None] * 4
+
+
+async def test_updates_that_wait_for_the_receipts_lease_share_its_failure(monkeypatch):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        async with aio.Client(
+            f"127.0.0.1:{silent.getsockname()[1]}", timeout_s=0.1, dial_timeout_s=0.1
+        ) as client:
+            grant, pool = Mock(wraps=client.lease.grant), Receipts()
+            monkeypatch.setattr(client.lease, "grant", grant)
+            for attempts in 1, 2:
+                errors = await asyncio.gather(*(pool.take(client) for _ in range(5)), return_exceptions=True)
+                assert all(isinstance(error, KvClientError) for error in errors)
+                assert grant.call_count == attempts

@@ -6,7 +6,7 @@ from typing import Any, Final, TypeVar
 
 from kvclient.errors import without_frames
 
-__all__ = ["Releases", "first_of", "in_background", "isolated", "result_of", "stop_renewing"]
+__all__ = ["Releases", "first_of", "forget", "in_background", "isolated", "result_of", "stop_renewing"]
 
 T = TypeVar("T")
 
@@ -62,7 +62,7 @@ def in_background(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Start a task that nobody has to keep or to await."""
     task = asyncio.create_task(work)
     _background.add(task)
-    task.add_done_callback(_forget)
+    task.add_done_callback(forget)
     return task
 
 
@@ -96,7 +96,7 @@ async def isolated(work: Awaitable[T]) -> T:
         return task.result()
     except asyncio.CancelledError:
         task.cancel()
-        task.add_done_callback(_forget)
+        task.add_done_callback(forget)
         raise
     finally:
         del task  # Its error refers to this frame, and the cycle would keep grpc running during a fork.
@@ -113,7 +113,12 @@ async def result_of(call: Awaitable[T]) -> T:
     return await call
 
 
-def _forget(task: asyncio.Future[Any]) -> None:
+def forget(task: asyncio.Future[Any]) -> None:
+    """Let go of a finished task, and of its error's frames, which would keep grpc running during a fork."""
     _background.discard(task)
-    if not task.cancelled() and (error := task.exception()):
+    try:
+        error = task.exception()
+    except asyncio.CancelledError as cancellation:
+        error = cancellation
+    if error:
         without_frames(error)

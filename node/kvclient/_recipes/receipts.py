@@ -7,13 +7,14 @@ key that only its sender uses.  A client has one receipt for each concurrent upd
 import asyncio
 import os
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from typing import Final, NamedTuple
 
 from kvclient._base.real_time import monotonic
 from kvclient._base.receipt_keys import NESTED_RECEIPTS, RECEIPTS
 from kvclient._services.client import Client
-from kvclient.errors import LeaseNotFoundError, PermissionDeniedError
+from kvclient.errors import KvClientError, LeaseNotFoundError, PermissionDeniedError
 from kvclient.keys import prefix as prefix_range
 
 __all__ = ["RECEIPTS", "Receipt", "Receipts"]
@@ -35,6 +36,7 @@ class Receipts:
         self._lock = asyncio.Lock()
         self._lease_id = 0
         self._lease_usable_until_s = 0.0
+        self._grant_error: KvClientError | None = None
         self._free: list[Receipt] = []
         #: The default prefix for receipts, once the cluster has denied this user a write there.
         self.denied: str | None = None
@@ -43,9 +45,18 @@ class Receipts:
         self._deletes_on_close = False
 
     async def take(self, client: Client) -> Receipt:
+        earlier_error = self._grant_error
         async with self._lock:
             if not self._lease_id or monotonic() > self._lease_usable_until_s:
-                self._lease_id = (await client.lease.grant(_TTL_S)).ID
+                # Share the failure of a grant that this caller has waited for.  In an outage, the callers
+                # would otherwise time out one after another.
+                if self._grant_error and self._grant_error is not earlier_error:
+                    raise copy(self._grant_error)
+                try:
+                    self._lease_id = (await client.lease.grant(_TTL_S)).ID
+                except KvClientError as error:
+                    self._grant_error = copy(error)  # without its traceback
+                    raise
                 self._lease_usable_until_s = monotonic() + _TTL_S / 2
                 self._free = []
                 self.written.clear()

@@ -11,7 +11,7 @@ from queue import SimpleQueue
 from typing import Any, Final, Generic, TypeVar
 
 from kvclient._base.real_time import monotonic
-from kvclient._base.tasks import stop_renewing
+from kvclient._base.tasks import forget, stop_renewing
 from kvclient._transport.blocking import BlockingCalls
 from kvclient._transport.connection import Connections
 from kvclient._transport.forking import FORKS
@@ -158,6 +158,7 @@ class _Call(Generic[T]):
             # Let the task take its first step, in which the release of a lock shields itself from
             # cancellation.
             self._task.get_loop().call_soon(self._task.cancel)
+            self._task.add_done_callback(forget)
 
 
 class _Loop(asyncio.SelectorEventLoop):

@@ -47,6 +47,11 @@ sys.modules["uwsgi"] = SimpleNamespace(worker_id=lambda: 0)  # test_web_servers.
 fork_from_c = ctypes.PyDLL(None).fork
 in_worker(fork_from_c, lambda: kv.put("k", "before the parent's first call"))
 
+with kv.view("") as closed_view:
+    kv.put("watched", "")
+    closed_view.wait(lambda state: "watched" in state)
+in_worker(os.fork, lambda: kv.get("k"))
+
 view = kv.view("web/", callback=lambda _: told.set())
 told.wait()
 os.kill(member_pid, signal.SIGSTOP)
