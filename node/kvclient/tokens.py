@@ -9,13 +9,13 @@ If authentication is turned on later, a server attributes a call without a token
 certificate.  So a client with a password also logs in when such a call is refused.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final
 
 from kvnode.pb import rpc_pb2
 
+from kvclient._base.single_flight import SingleFlight
 from kvclient.errors import AuthenticationFailedError, KvClientError
 
 __all__ = ["STAND_IN_SUFFIX", "Credentials", "Metadata", "Tokens", "token_metadata"]
@@ -64,7 +64,7 @@ class Tokens:
         self.authenticate = authenticate
         self._token = ""
         self._is_known = credentials is None
-        self._locks: dict[asyncio.AbstractEventLoop, asyncio.Lock] = {}
+        self._logins = SingleFlight()
 
     @property
     def known(self) -> str | None:
@@ -78,9 +78,7 @@ class Tokens:
             AuthenticationFailedError: the user or the password is wrong.
         """
         if not self._is_known:
-            async with self._lock:
-                if not self._is_known:
-                    await self._fetch()
+            await self._logins.run(self._fetch, lambda: not self._is_known)
         return self._token
 
     def expire(self) -> None:
@@ -99,18 +97,9 @@ class Tokens:
         """
         if not self.is_refused(error, used):
             return False
-        async with self._lock:
-            if self._token == used:
-                await self._fetch()
+        await self._logins.run(self._fetch, lambda: self._token == used)
         # With a certificate there is no token to renew, and the next attempt uses the new revision.
         return bool(self._token or (used and self.has_certificate)) or error.text == _OLD_REVISION
-
-    @property
-    def _lock(self) -> asyncio.Lock:
-        """The lock of the running event loop.  A client may outlive a loop, and a lock can't."""
-        if (loop := asyncio.get_running_loop()) not in self._locks:
-            self._locks = {loop: asyncio.Lock()}
-        return self._locks[loop]
 
     async def _fetch(self) -> None:
         previous = self._credentials

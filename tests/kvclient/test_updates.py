@@ -235,14 +235,18 @@ async def test_slow_functions_that_change_nothing_run_together(client, space, lo
     assert await asyncio.wait_for(asyncio.gather(*updates), DEADLINE_S) == [None] * 4
 
 
-async def test_updates_that_wait_for_the_receipts_lease_share_its_failure(monkeypatch):
+@pytest.mark.parametrize("needed", ["lease", "login"])
+async def test_callers_do_not_time_out_one_after_another(monkeypatch, needed):
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        async with aio.Client(
-            f"127.0.0.1:{silent.getsockname()[1]}", timeout_s=0.1, dial_timeout_s=0.1
-        ) as client:
-            grant, pool = Mock(wraps=client.lease.grant), Receipts()
-            monkeypatch.setattr(client.lease, "grant", grant)
-            for attempts in 1, 2:
-                errors = await asyncio.gather(*(pool.take(client) for _ in range(5)), return_exceptions=True)
+        endpoint, login = f"127.0.0.1:{silent.getsockname()[1]}", Credentials("a", "b")
+        async with aio.Client(endpoint, timeout_s=0.1, dial_timeout_s=0.1, credentials=login) as client:
+            tokens, receipts = client._connections.tokens, Receipts()
+            service, method, call = {
+                "lease": (client.lease, "grant", lambda: receipts.take(client)),
+                "login": (tokens, "authenticate", tokens.current),
+            }[needed]
+            monkeypatch.setattr(service, method, request := Mock(wraps=getattr(service, method)))
+            for requests in 2, 4:  # one for the first caller, and one for all that came during it
+                errors = await asyncio.gather(*(call() for _ in range(9)), return_exceptions=True)
                 assert all(isinstance(error, KvClientError) for error in errors)
-                assert grant.call_count == attempts
+                assert request.call_count == requests

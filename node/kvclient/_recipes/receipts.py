@@ -4,17 +4,16 @@ The updated keys can't show that: two workers that increment 7 both write 8.  So
 key that only its sender uses.  A client has one receipt for each concurrent update, all on one lease.
 """
 
-import asyncio
 import os
 from contextlib import suppress
-from copy import copy
 from functools import partial
 from typing import Final, NamedTuple
 
 from kvclient._base.real_time import monotonic
 from kvclient._base.receipt_keys import NESTED_RECEIPTS, RECEIPTS
+from kvclient._base.single_flight import SingleFlight
 from kvclient._services.client import Client
-from kvclient.errors import KvClientError, LeaseNotFoundError, PermissionDeniedError
+from kvclient.errors import LeaseNotFoundError, PermissionDeniedError
 from kvclient.keys import prefix as prefix_range
 
 __all__ = ["RECEIPTS", "Receipt", "Receipts"]
@@ -33,10 +32,9 @@ class Receipts:
     """The pool of receipts of one client in one event loop."""
 
     def __init__(self) -> None:
-        self._lock = asyncio.Lock()
+        self._grants = SingleFlight()
         self._lease_id = 0
         self._lease_usable_until_s = 0.0
-        self._grant_error: KvClientError | None = None
         self._free: list[Receipt] = []
         #: The default prefix for receipts, once the cluster has denied this user a write there.
         self.denied: str | None = None
@@ -45,22 +43,17 @@ class Receipts:
         self._deletes_on_close = False
 
     async def take(self, client: Client) -> Receipt:
-        earlier_error = self._grant_error
-        async with self._lock:
-            if not self._lease_id or monotonic() > self._lease_usable_until_s:
-                # Share the failure of a grant that this caller has waited for.  In an outage, the callers
-                # would otherwise time out one after another.
-                if self._grant_error and self._grant_error is not earlier_error:
-                    raise copy(self._grant_error)
-                try:
-                    self._lease_id = (await client.lease.grant(_TTL_S)).ID
-                except KvClientError as error:
-                    self._grant_error = copy(error)  # without its traceback
-                    raise
-                self._lease_usable_until_s = monotonic() + _TTL_S / 2
-                self._free = []
-                self.written.clear()
+        await self._grants.run(partial(self._grant_lease, client), self._needs_lease)
         return self._free.pop() if self._free else Receipt(self._lease_id, os.urandom(8).hex())
+
+    def _needs_lease(self) -> bool:
+        return not self._lease_id or monotonic() > self._lease_usable_until_s
+
+    async def _grant_lease(self, client: Client) -> None:
+        self._lease_id = (await client.lease.grant(_TTL_S)).ID
+        self._lease_usable_until_s = monotonic() + _TTL_S / 2
+        self._free = []
+        self.written.clear()
 
     def give_back(self, receipt: Receipt) -> None:
         if receipt.lease_id == self._lease_id:
@@ -85,7 +78,7 @@ class Receipts:
         This revokes their leases.  If only the keys were deleted, a running update could miss its receipt and
         conclude that it was not applied.
         """
-        async with self._lock:
+        async with self._grants.lock:
             lease_ids = set()
             if self.written:
                 lease_ids.add(self._lease_id)
