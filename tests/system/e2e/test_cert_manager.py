@@ -26,7 +26,8 @@ KNOCK = """
 import socket, ssl, sys
 from kvnode.transport.frames import FrameType, frame
 from kvnode.transport.handshake import Hello, Purpose
-context = ssl.create_default_context(cafile="/etc/kvcluster/peer-tls/ca.crt")
+context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+context.load_verify_locations("/etc/kvcluster/peer-tls/ca.crt")
 context.load_cert_chain(f"{sys.argv[2]}/tls.crt", f"{sys.argv[2]}/tls.key")
 hello = Hello(purpose=Purpose.JOIN, cluster_id=0, from_id=0, to_id=0, peer_urls=())
 plain = socket.create_connection((sys.argv[1], 2380), 30)
