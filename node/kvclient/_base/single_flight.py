@@ -10,7 +10,7 @@ __all__ = ["SingleFlight"]
 
 
 class SingleFlight:
-    """Runs one attempt at a time.  An attempt that fails does so for all callers that waited when it began.
+    """Runs one attempt at a time.  If it fails, all callers that were waiting at its start get the error.
 
     With a plain lock, the callers would time out one after another during an outage.
     """

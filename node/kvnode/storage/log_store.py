@@ -61,7 +61,7 @@ _METADATA: Final = struct.Struct(">QQHH4x")
 _ENTRY_HEAD: Final = struct.Struct(">QB")
 _ENTRY_HEAD_BYTES: Final = _ENTRY_HEAD.size
 _KINDS: Final = tuple(EntryKind)
-#: Look up this many entries at a time.  A member may be a million entries behind, but each message carries
+#: Look up this many entries at a time.  A member may lag by a million entries, but each message carries
 #: only some of them.
 _STEP_ENTRIES: Final = 1000
 #: Memory that an entry uses besides its data.

@@ -1,4 +1,4 @@
-"""Makes the watch hub read old events for watchers that are behind.
+"""Schedules the replay of past events to lagging watchers.
 
 A watcher is *behind* (etcd: unsynced) if it starts at an old revision, or if its stream had no room for
 events.  The hub has no timers, so this module schedules that work, in short steps between other requests.
