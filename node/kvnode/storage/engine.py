@@ -12,9 +12,10 @@ of ``sync`` has returned.  A batch is applied as a whole or not at all.
 
 Threads: one thread may call ``write`` and ``sync`` while others read.
 
-The event loop avoids waiting for the disk to read a large value: it asks only for what is in the page cache.
-After a miss, a thread runs a *prefetch* for that value and the next ones.  The loop then reads the first
-value even if that blocks, so it makes progress however small the page cache is.
+The event loop should not block on the disk, so it first tries to read a large value from the page cache only.
+After a cache miss, a thread runs a *prefetch*, which loads that value and the following values into the
+cache.  The loop then retries the missed value with a blocking read.  This guarantees progress even if the
+kernel has already evicted the value again.
 
 A *list* is a range request over many keys, like a LIST in Kubernetes.
 """
@@ -110,8 +111,11 @@ class RevisionsView(ReadView, Protocol):
         """Return the records for a leading part of ``keys``, in order; ``b""`` for a missing record.
 
         Stops after the record that takes the total above ``room_bytes``.  Only the first ``blocking_reads``
-        records may wait for the disk to read a large value.  If a later one would, this stops before it.
-        ``references`` saves look-ups: for each key, what ``Engine.with_value`` would take, or ``b""``.
+        records may block on the disk.  After those, the result ends before the first record whose large value
+        is not in the page cache.
+
+        A caller that already has the keys' references from ``put_value`` can pass them as ``references``,
+        with ``b""`` for an unknown reference.  That saves the database look-ups.
         """
 
     def plan_prefetch(self, keys: Iterable[bytes]) -> Prefetch:
@@ -136,7 +140,10 @@ class Engine(RevisionsView, Protocol):
 
     @property
     def moved_revision(self) -> int:
-        """Values up to this revision may have moved, so their references from ``put_value`` are stale."""
+        """The highest revision whose value ``free_space`` has moved from its file into the database.
+
+        For revisions up to this one, the references that ``put_value`` returned may be stale.
+        """
 
     def with_value(self, reference: bytes, may_wait: bool) -> bytes:
         """Resolve a reference from ``put_value``: like ``get`` if it ``may_wait``, else ``get_cached``."""
@@ -180,7 +187,7 @@ class Engine(RevisionsView, Protocol):
         """
 
     def locate(self, keys: list[bytes]) -> None:
-        """Look up where the large values of these sorted revisions are, if that is faster now than later.
+        """Cache the references of these sorted revision keys, if one scan is cheaper than single look-ups.
 
         The cached locations speed up ``sizes`` and ``get_many``, also for snapshots and later lists.  On a
         closed engine this is a no-op, because the list may continue in the engine that has replaced it.

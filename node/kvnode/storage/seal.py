@@ -1,13 +1,15 @@
 """The *seal* is the commit record of a write batch: it has the revision, the applied index and the hash.
 
-Each batch ends with a seal, whose key follows the keys of the batch's revisions.  So everything that a batch
-writes comes after all older records, and LevelDB does not have to merge it: a table with only new revisions
-overlaps no other.  If, say, the applied index had a separate key, that key would be in every table.
+Each batch ends with a seal, whose key sorts just after the keys of the batch's revisions.  So a batch appends
+to the end of the key space.  New LevelDB tables then don't overlap older tables, and never need to be merged
+with them.  If the applied index were stored under a fixed key instead, every table would contain that key,
+and all tables would overlap.
 
 Only the last seal counts.  The next compaction deletes the earlier ones.
 
-A large deletion writes its tombstones ahead of its batch, or they would all be in memory at once.  They count
-only once the seal follows them.  After a crash they are discarded, and the log repeats the deletion.
+To limit memory use, a large deletion writes its tombstones in parts, before the batch that has the seal.  The
+tombstones are uncommitted until that seal is written.  After a crash, ``discard_unsealed`` removes them, and
+the deletion is applied again from the Raft log.
 """
 
 import struct

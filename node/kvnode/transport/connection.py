@@ -22,8 +22,8 @@ from kvnode.transport.frames import (
 
 __all__ = ["PeerConnection", "dial"]
 
-#: When this many bytes wait for a slow peer, further messages to it are dropped.  Raft repeats lost
-#: messages, but can't help a process that runs out of memory.
+#: When this many bytes are buffered for a slow peer, further messages to it are dropped.  Raft retransmits
+#: lost messages, whereas an unbounded buffer could exhaust this member's memory.
 WRITE_HIGH_BYTES = 64 * 2**20
 
 #: Close a connection whose sent bytes stay unacknowledged for this long.  If a peer's node has vanished and
@@ -58,7 +58,9 @@ class PeerConnection:
         self._on_open = on_open
         #: Called again and again while the connection should be replaced, because its CA was removed.
         self.on_retire: Callable[[PeerConnection], None] | None = None
-        #: Gets all bytes of a caller that begins with HTTP's GET or HEAD.  A HELLO begins with a zero.
+        #: If the caller speaks HTTP (GET or HEAD), this callback gets all its bytes instead of the frame
+        #: reader.  The first byte tells the protocols apart, because a peer's HELLO frame begins with a zero
+        #: byte.
         self.on_http: Callable[[PeerConnection, bytes], None] | None = None
         self._reader = FrameReader(HELLO_LIMIT_BYTES)
         self._transport: asyncio.Transport | None = None
@@ -67,7 +69,7 @@ class PeerConnection:
         self.is_blocked = False
         #: The feature level that the accepting side has named in its WELCOME.  Version 0.1.0 names none.
         self.feature_level = 0
-        #: Without the overhead of TLS, so that both sides count the same.
+        #: Bytes before encryption, so that the counts of both sides can be compared (see ``hangs``).
         self.sent_bytes = 0
         self.received_bytes = 0
 

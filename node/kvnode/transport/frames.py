@@ -44,7 +44,8 @@ RETIRE: Final = RESPONSE_HEAD.pack(0, 0) + b"retire"
 #: Bytes of a frame before its body: length, checksum and type.
 FRAME_HEAD_BYTES: Final = _HEAD.size
 
-#: The method that every member answers at once, with ``Hello.signature``; version 0.1.0 with an empty body.
+#: The name of the ping call.  A member responds at once with its ``Hello.signature``, which identifies its
+#: process.  Version 0.1.0 responds with an empty body.
 PING = "ping"
 
 #: Only a broken or hostile peer sends a larger frame: the largest valid one is an AppendEntries with

@@ -4,6 +4,10 @@ The main connection to a peer carries log entries; the counts travel on a separa
 
 A proxy or a firewall may stop forwarding one connection while others work.  If it still acknowledges the
 packets, TCP never notices.  Pings can't tell either, because on a slow network they wait behind entries.
+
+So the member periodically compares the bytes that one side has sent with the bytes that the other side has
+received.  On a slow connection, the received count keeps growing.  On a hung connection, it stays the same
+although bytes are outstanding.
 """
 
 import struct
@@ -16,8 +20,8 @@ COUNTS: Final = struct.Struct(">QQ")
 
 #: The pause between two comparisons while a connection is in use.
 CHECK_S = 0.5
-#: A connection hangs if no byte has arrived during this many pauses.  With 10 % packet loss, that takes four
-#: losses of the same packet in a row, or more.
+#: A connection hangs if this many comparisons in a row show no progress.  Even with 10 % packet loss, a false
+#: alarm requires the same packet to be lost at least four times in a row.
 HANG_COUNT = 4
 
 

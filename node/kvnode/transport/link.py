@@ -373,7 +373,7 @@ class PeerLink:
         compared_bytes = 0
         while not (outbound.hangs or inbound.hangs):
             is_waiting = outbound.is_waiting or inbound.is_waiting
-            # A pause that may count towards a hang must have its whole length.
+            # Aligning to a tick may shorten the sleep.  With bytes in flight, that could fake a hang.
             await asyncio.sleep(hangs.CHECK_S if is_waiting else align_to_tick(hangs.CHECK_S))
             # Between followers, both connections are idle apart from the main one's pings.  Those trigger a
             # comparison too, which notices if a firewall has silently dropped the control connection.

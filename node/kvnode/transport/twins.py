@@ -29,7 +29,8 @@ from kvnode.transport.link import PeerLink, connect_to_peer
 
 __all__ = ["Twins"]
 
-#: How long a caller waits if its URL leads to a machine that is gone.  The caller gives up after 2 s.
+#: Timeout for pinging a caller's peer URL.  The caller's handshake waits for the ping, so this must be well
+#: below the caller's own timeout of 2 s.
 ASK_TIMEOUT_S: Final = 0.5
 #: If nothing answered at a caller's URL, the check is repeated at this interval.
 RECHECK_S: Final = 2.0
@@ -38,8 +39,8 @@ _BOTH_WAYS_S: Final = 1.0
 #: Number of twins to remember, so that they stay out while their member restarts.
 _MAX_TWINS: Final = 64
 
-#: Finds stale connections.  It answers a call that was never made, so a live process ignores it.  If the
-#: process is dead, its machine resets the connection.
+#: A frame that is sent to detect stale connections.  It is a response to a call that was never made, so a
+#: live process ignores it.  If the process is dead, its machine resets the connection.
 _PROBE: Final = frame(FrameType.RESPONSE, RESPONSE_HEAD.pack(0, 0))
 
 
@@ -86,7 +87,10 @@ class Twins:
         self._task.cancel()
 
     def needs_check(self, hello: Hello) -> bool:
-        """Whether ``refusal`` must decide.  A member that this one doesn't know yet has no URL to ask."""
+        """Whether the caller must be checked with ``refusal``.
+
+        A caller that is joining, or is not a known peer yet, can't be checked: there is no URL to ping.
+        """
         return hello.purpose is not Purpose.JOIN and self._link_to(hello.from_id) is not None
 
     async def refusal(self, connection: PeerConnection, hello: Hello) -> RefusedError | None:
@@ -133,7 +137,11 @@ class Twins:
         return process_id != listener.process_id
 
     def _has_likelier_caller(self, caller: _Caller, listener: _Listener) -> bool:
-        """Whether another open connection is more likely the real member's.  For peers of version 0.1.0."""
+        """Whether another open connection is more likely the real member's.  For peers of version 0.1.0.
+
+        Without process IDs, this is a heuristic.  It prefers the caller whose IP address answered the ping,
+        then a caller that advertises one of the member's URLs, and then the older connection.
+        """
         link = self._link_to(caller.hello.from_id)
         if link is None or link.connected_since_s is None or caller.hello.purpose is not Purpose.RAFT:
             return False
@@ -183,7 +191,8 @@ class Twins:
             async with asyncio.timeout(ASK_TIMEOUT_S):
                 signature, host = await self._ping(link.url)
             process_id = hello.process_in(signature)
-            # Without a signature, only the link shows that the process there is this member.
+            # Version 0.1.0 sends an empty response, which doesn't say which member it is.  Trust it only if
+            # our own link to the URL is connected, because that handshake has verified the member ID.
             if process_id or (not signature and link.is_connected):
                 self._confirmed_processes[hello.from_id] = process_id
                 self._needs_recheck.set()
@@ -193,7 +202,8 @@ class Twins:
     async def _ping(self, url: str) -> tuple[bytes, str]:
         """Ping over a new connection, because the link may still lead to an earlier process's address."""
         frames: asyncio.Queue[bytes | None] = asyncio.Queue()
-        # Connect without an ID, which skips this check.  Otherwise two members could wait for each other.
+        # Connect as a joining process, so that the other side doesn't run its twin check on us.  Otherwise
+        # two members could deadlock, each waiting for the other to accept its ping.
         connection = await connect_to_peer(
             url,
             Hello(purpose=Purpose.JOIN, cluster_id=0, from_id=0, to_id=0, peer_urls=()),

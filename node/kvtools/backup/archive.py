@@ -203,8 +203,9 @@ class Archive:
         catalog = catalog or self.catalog()
         names = list[str]()
         later_snapshots = list[Snapshot]()
-        # The files after an unproven boundary may belong to a new history.  The last window (a snapshot and
-        # its segments) before each recent boundary is kept, in case it is the end of the old history.
+        # An unproven boundary marks where the archiver couldn't verify that the cluster still had the same
+        # history.  If the history did change there, the last window (a snapshot and its segments) before the
+        # boundary is the final state of the old history.  So keep that window for the most recent boundaries.
         windows_to_keep = KEPT_BOUNDARIES
         earlier = self.catalogs()[::-1] if catalog.generation > 1 else []
         # Skip generations that were written concurrently with this one: their own writers prune them.
@@ -237,7 +238,8 @@ class Archive:
     def _delete(self, names: list[str], kept: Snapshot) -> list[str]:
         if names:
             self.check(kept)
-        # An interrupted deletion must leave no snapshot that seems usable but isn't.
+        # Delete the manifests first.  A snapshot counts only while it has a manifest, so an interruption
+        # can't leave a snapshot that is listed but has no data.
         for name in names:
             if name.endswith(".json"):
                 self.store.delete(name)
@@ -295,7 +297,7 @@ class Archive:
     def problem_of(self, snapshot: Snapshot, *, tries_key: bool) -> str:
         """Return why a snapshot can't be used, if that shows without reading all of it.
 
-        With ``tries_key`` this reads its beginning, unless the key is a public one.
+        With ``tries_key``, this reads its beginning, unless the key is a public one.
         """
         try:
             if not self.store.exists(file := self.manifest(snapshot).file):

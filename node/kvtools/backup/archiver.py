@@ -54,7 +54,7 @@ class Archiver:
         self._settings = settings
         self.status = Status()
         self._needs_snapshot = asyncio.Event()
-        #: Whether a snapshot that was needed has begun, but is not stored yet.
+        #: True from the start of a snapshot that ``_needs_snapshot`` has requested until it is stored.
         self._is_base_snapshot_pending = False
         #: Callers of `snapshot_now` whose snapshot has not begun, and those whose snapshot has.
         self._queued_requests: list[asyncio.Future[Snapshot]] = []
@@ -166,9 +166,11 @@ class Archiver:
         if catalog is None or not catalog.snapshots:
             return
         if await in_thread(partial(self._archive.has_changed, catalog)):
-            # The witness is the recorder's connection.  While it stays open, the history is unchanged.
-            if witness := self._recorder.witness:  # a new snapshot may be a clone's
-                with suppress(ClientClosedError):  # the recorder then joins on its next connection
+            # The unexpected files may come from a clone of the cluster, so check again which generation is
+            # ours.  Use the recorder's connection (the witness): while it stays open, the cluster behind it
+            # can't have been replaced.  If it closes, the recorder does this check when it reconnects.
+            if witness := self._recorder.witness:
+                with suppress(ClientClosedError):
                     catalog = await self._join_generation(witness.client)
             await self.status.refresh(self._archive, catalog.generation)
             if self.status.refusal:

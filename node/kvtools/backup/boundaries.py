@@ -1,8 +1,9 @@
 """Warns or refuses if the state to restore is not known exactly.  All calls block.
 
-Users are polled, so their state at the point (the revision or time to restore) may be unknown.  Restoring an
-earlier state could bring back access that was revoked.  `WindowReader` collects the evidence while it reads
-the changes.
+The archiver polls users and roles, so it may not know their exact state at the point (the revision or time to
+restore).  Falling back to an earlier state could bring back access that was revoked.  `WindowReader` collects
+the polls around the point while it reads the changes.  The functions here use them to decide whether the
+restore may go ahead.
 """
 
 import logging
@@ -29,7 +30,11 @@ logger = logging.getLogger(__name__)
 
 
 def report_inexact_time(point: Point, catalog: Catalog, revision: int) -> None:
-    """Warn if the cluster recorded no times, so that the archive has only the times of reading."""
+    """Warn if the cluster did not record the times of its writes.
+
+    Each change then has the time at which the archiver read it.  A write made just before the point may have
+    been read after it, and is then missing from the restore.
+    """
     if not any(origin.history_id and origin.revision <= revision for origin in catalog.notes(Origin)):
         logger.warning(
             "the cluster recorded no times, so the last few seconds before %s may be missing", point

@@ -97,7 +97,8 @@ class Catalog:
             del self._packed_segments[index]
         self.segments = Segments.join(listed.cluster_id, self._packed_segments) if strays else listed
         self._packed_segments = []
-        #: The segments up to this number are from version 0.2.0, which noted no holes.
+        #: The number of the last segment before the first `Claim`.  Segments up to it are from version 0.2.0,
+        #: which wrote neither claims nor `Hole` notes, so their holes are inferred from their times.
         self.unclaimed = min(claim.segment for claim in claims) - 1 if claims else self.last_number
         inferred_holes = outages(self.until(self.unclaimed).segments)
         self._boundaries = self.notes(UnprovenBoundary)
@@ -131,7 +132,8 @@ class Catalog:
         origins = self.notes(Origin)
         ids = self.last_history_ids
         last = max((origin for origin in origins if origin.history_id in ids), default=Origin(0, 0, 0, 0))
-        # An origin is noted before its snapshot or segment, which may still arrive.
+        # An `Origin` note is stored before its snapshot or segment.  That file may still be uploading, so the
+        # note's revision counts even if no file has it yet.
         return last._replace(
             revision=max(last.revision, self.last_revision),
             auth_revision=max((origin.auth_revision for origin in origins), default=0),
@@ -196,8 +198,9 @@ class Catalog:
     def since(self, kept: Snapshot) -> "Catalog":
         """Return the files that this snapshot and the later ones need.
 
-        That includes the segment just before the first needed one.  Its number distinguishes a gap in
-        revisions from a missing file.  And if it is the newest segment, the next upload continues from it.
+        The result also has the segment just before the first needed segment.  Without its number, a missing
+        file could not be told from revisions that were compacted before they were archived.  And if it is the
+        newest segment, the next upload continues from it.
         """
         subset = copy(self)
         subset.snapshots = [file for file in self.snapshots if file[:2] >= kept[:2]]
@@ -301,7 +304,8 @@ class Catalog:
             if problem:
                 return _Run(start, index, revision, end_ms, problem, lacks_files)
             if later is not None and index == later.start:
-                # Taking the later run's end also drops the times of a clock that was ahead before it.
+                # The remaining segments were already checked for the later snapshot, so reuse that result.
+                # This also discards ``end_ms``, which may come from a clock that was ahead.
                 return later._replace(start=start)
             revision = max(revision, last)
             end_ms = max(end_ms, time_ms)

@@ -3,9 +3,10 @@
 A segment is a numbered file of changes.  A claim is an empty file whose name says which process writes the
 next segments.
 
-A writer looks for a higher claim before each upload.  So after a takeover, the former writer can finish only
-the one upload that it had begun, however long it was frozen.  That segment has the same number as the new
-writer's first.  The claim holds the digest of the valid segment, so readers ignore the former writer's.
+Claims are numbered, and the highest wins.  A writer checks for a higher claim before each upload.  So after a
+takeover, the former writer can finish at most the one upload that it had begun, however long it was frozen.
+The store then has two segments with the same number: the former writer's last and the new writer's first.
+The new claim holds the digest of the new writer's segment, so readers know which one to ignore.
 """
 
 import asyncio
@@ -93,8 +94,9 @@ class ClaimGuard:
         with suppress(KvClientError, TimeoutError):
             await self.note_origin(segment.last, auth_revision)
             return
-        # The cluster doesn't answer.  It may have been restored to the archive's last revision, and another
-        # process may have saved a snapshot of its new history.  Look for that snapshot's origin.
+        # The cluster is unreachable.  Meanwhile it may have been restored to the archive's last revision, and
+        # another process may have archived a snapshot of the new history.  Uploading our buffered changes
+        # would then mix two histories.  Such a snapshot shows as a later `Origin` note that is not ours.
         notes = await in_thread(partial(self._archive.list_notes, self._cluster_id, "notes"))
         for origin in notes.notes(Origin):
             is_ours = origin == self._origin or 0 != origin.term_id == self._origin.term_id

@@ -100,6 +100,8 @@ class WindowReader:
                 continue
             self.may_revive_access = may_withdraw_access(replay.users, records)
             period = period_of_change(progress.data, before, after)
+            # If the cluster has not logged the time of the change, we only know that it happened between two
+            # polls.  That matters only if the point lies between the same two polls.
             if period is None:
                 since = self._last_poll
                 is_later = index > 0 or self._point.time_ms == since.time_ms
@@ -114,9 +116,11 @@ class WindowReader:
         return None
 
     def last_poll_before_end(self, replay: Replay) -> Change | None:
-        """Return the last poll, unless it began after the replay's last write.
+        """Return the last poll if it may have read the users before the replay's last write, else None.
 
-        The result carries the previous poll's revision: the highest that certainly precedes the last poll.
+        A poll's revision is read when the poll ends, so the users may have been read at an earlier revision.
+        Only the previous poll's revision is certain to precede that read.  So that revision is used for the
+        comparison, and is put into the result.
         """
         *_, former, last = (
             self._previous_poll,

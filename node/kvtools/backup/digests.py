@@ -65,7 +65,11 @@ def digests_of(replay: Replay, window: Window) -> Digests:
 
 
 def could_lead_to(pairs: Sequence[KeyValue], replay: Replay, _: Window) -> bool:
-    """Return whether the replay has these later pairs, or earlier versions of them."""
+    """Return whether ``pairs``, read from the cluster now, are consistent with the replayed backup.
+
+    A pair that was not modified after the backup's revision must be identical in the backup.  A pair that was
+    modified later must at least have the same create revision.
+    """
     archived = {pair.key: KeyValue() for pair in pairs}
     for db_key, record in replay.records():
         is_pair = db_key.startswith(REVISION_PREFIX) and not is_seal_key(db_key)

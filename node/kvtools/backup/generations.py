@@ -36,7 +36,8 @@ __all__ = ["VerifiedConnection", "check_cluster", "check_end", "join"]
 
 logger = logging.getLogger(__name__)
 
-#: How many of the latest generations a cluster may return to.  Each may cost a replay.
+#: How many of the latest generations `join` compares with the cluster.  Each comparison may have to download
+#: a snapshot and replay its changes.
 _TRIED_GENERATIONS: Final = 4
 #: How many keys are compared if the archive's end is compacted.  Each may have a large value.
 _SAMPLED_KEYS: Final = 32
@@ -73,7 +74,9 @@ async def join(
     async def find_mismatch(catalog: Catalog) -> Mismatch | None:
         if witness is not None and witness.generation == catalog.generation and not catalog.history_ids:
             with suppress(KvClientError, ClientClosedError):
-                # The cluster is the same, but a clone may have added files.
+                # The witness connection is still open, so the cluster has not been replaced and needs no full
+                # comparison.  But a clone may have added files since, so check that the archive's end doesn't
+                # contradict the cluster.
                 manifest = await in_thread(lambda: _manifest_at(archive, catalog, catalog.last_revision))
                 mismatch = await check(
                     witness.client,
@@ -114,18 +117,27 @@ async def join(
     logger.warning(
         "%s; backups go on in generation %d, and the earlier ones stay", mismatch.text, new_catalog.generation
     )
-    return await join(client, archive, scratch)  # another writer may have begun it too
+    # Check again, because another writer may have begun the same generation concurrently.
+    return await join(client, archive, scratch)
 
 
 async def _current_term_wrote(client: Client, catalog: Catalog) -> bool:
-    """Whether the current term has written to the generation.  A restart from other disks ends a term."""
+    """Whether the generation has a revision from the cluster's current leader term.
+
+    If so, the cluster has not been restored since that revision, because a restart from other disks begins a
+    new term.  Any conflicting files must then come from a clone that runs at the same time.
+    """
     status = await history_of(client)
     term_id = status.lineage.terms[-1].id if status else 0
     return term_id != 0 and any(origin.term_id == term_id for origin in catalog.notes(Origin))
 
 
 async def _diverged_before_archived(client: Client, catalog: Catalog, mismatch: Mismatch) -> bool:
-    """Whether the cluster made its own version of a generation's last revision before it was archived."""
+    """Whether the cluster had already diverged while the generation was still being written.
+
+    That is the case if the cluster's own write at the generation's last revision is older than the
+    generation's last file.  The two histories then ran concurrently, so one of them is a clone.
+    """
     if mismatch.cause is Cause.DIFFERENT:
         with suppress(NoHistoryError):
             for stamp in await client.history.stamps(catalog.end.revision, catalog.end.revision):
@@ -141,7 +153,9 @@ async def check_end(
         return None
     end = catalog.end
     if len(ids := catalog.last_history_ids) > 1:
-        status = await history_of(client)  # version 0.3.0 recorded no `Branch` notes
+        # Two history IDs are fine if one is the parent of the other.  Version 0.3.0 didn't record that in a
+        # `Branch` note, so ask the cluster.
+        status = await history_of(client)
         if status is None or ids != {status.lineage.id, status.lineage.parent_id}:
             return Mismatch(
                 Cause.OTHER_HISTORY, f"two histories were written to generation {catalog.generation}"

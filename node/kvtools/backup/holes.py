@@ -31,7 +31,11 @@ def outages(segments: Segments) -> Iterator[Hole]:
 
 
 def clock_jumps(segments: Segments) -> Iterator[Hole]:
-    """Yield each forward clock jump that overlaps a backward jump.  One of the two was an error."""
+    """Yield each forward clock jump that overlaps a backward jump.
+
+    For example, segments have the times 10:00, 15:00 and 10:01.  On its own, the first step could be a pause.
+    The step back shows that one of the two steps was a clock error, so 10:00 to 15:00 is a hole.
+    """
     times_ms = (time_ms for _, _, _, time_ms in segments.spans())
     repeated_periods = [(later, former) for former, later in pairwise(times_ms) if is_ahead(former, later)]
     for interval in _intervals(segments) if repeated_periods else ():

@@ -116,8 +116,9 @@ def _check_window(
         raise _mixed_histories_error(
             archive, f"revision {digests.inconsistent_at} doesn't fit the keys before it"
         )
-    # Keys without their lease count only after two polls.  A standby reports its source's leases, which end a
-    # moment before the standby deletes their keys.
+    # A key whose lease has ended suggests mixed histories.  But it also occurs briefly on a standby, which
+    # reports its source's leases: they end a moment before the standby deletes their keys.  So raise only if
+    # such a key is still there two polls after the last change of leases.
     if is_unproven and digests.has_orphans and reader.polls_since_leases > 1:
         raise _mixed_histories_error(archive, f"revision {replay.revision} has keys whose lease has ended")
     if is_unproven and (regressed_at := reader.auth_regression_revision(replay)) > window.snapshot.revision:

@@ -20,7 +20,8 @@ __all__ = ["PROBE", "Barrier", "History", "Listing"]
 
 #: An empty file that is written to see whether the store lists it.
 PROBE: Final = "listing-probe"
-#: If two clusters ran at once, one counts as gone after this long without a file: a missed weekly backup.
+#: If two clusters ran at the same time, the one that has written no file for this long counts as shut down.
+#: Eight days is long enough for a cluster with weekly backups to have missed one.
 _ABANDONED_AFTER_MS: Final = 8 * 86_400_000
 _ARCHIVE_FILE: Final = re.compile(
     r"(?:([^/]+)/)??(?:generation-([1-9]\d{0,8})/)?(v\d+-[0-9a-f]{16}/.+|reason\.txt)"
@@ -98,8 +99,9 @@ class Listing:
     def _rank(self, history: History) -> tuple[int, bool]:
         """Return the sort key of a history among the generations of its folder.
 
-        That is usually ``(its number, False)``.  If it was resumed after generation N, and N has ended, it is
-        ``(N, True)``, which sorts just after N.
+        The key is usually ``(generation number, False)``.  But suppose that a clone began generation 3, the
+        original cluster then resumed generation 2, and the clone stopped writing.  Generation 2 is now the
+        current one, so it gets the key ``(3, True)``, which sorts just after generation 3.
         """
         others = self._catalogs[history.folder]
 

@@ -40,7 +40,10 @@ class Claim(NamedTuple):
 
 
 class Origin(NamedTuple):
-    """The history and the term that made a revision.  It also holds up to the next such note."""
+    """The history ID and the leader's term ID under which ``revision`` was written.
+
+    They also apply to the following revisions, up to the next `Origin`.
+    """
 
     revision: int
     auth_revision: int
@@ -85,8 +88,9 @@ class Resumed(NamedTuple):
     """A cluster has continued this generation after the later ``generation`` began."""
 
     generation: int
-    #: The other generation's `Catalog.files_written` at that time.  If it grows, both clusters still run.  It
-    #: is 0 if both are already known to run.
+    #: How many files the later generation had at that time (`Catalog.files_written`).  If it has more files
+    #: now, another cluster has kept writing to it. 0 means that both clusters were already known to be
+    #: running.
     files: int
 
 

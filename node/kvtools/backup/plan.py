@@ -224,9 +224,14 @@ def _history_of_lost_cluster(request: Request, listing: Listing) -> History:
 
 
 def _first_revision(request: Request, listing: Listing, history: History) -> tuple[int, int]:
-    """Return the restored cluster's first revision, and its value without the cap from ``max_revision``."""
+    """Return the restored cluster's first revision, and its value without the cap from ``max_revision``.
+
+    Clients must never see the revision go backwards, so the new cluster starts above every revision that the
+    old cluster may have served.  ``max_revision`` caps that jump.
+    """
     highest = max(request.present_revision, *(other.catalog.last_revision for other in listing.histories))
-    # Only a lost cluster may have gone on after its archive's end.
+    # A lost cluster may have accepted writes after its last backup, and can't be asked for its revision.
+    # Assume that it wrote at the maximum rate from the end of its archive until now.
     is_lost = history.catalog.cluster_id != request.cluster_id and history in listing.unreplaced(
         request.ignored
     )

@@ -63,6 +63,8 @@ class Recorder:
         self._needs_snapshot = needs_snapshot
         #: Set while changes are recorded.  A snapshot that begins then is followed by segments without a gap.
         self.is_recording = asyncio.Event()
+        #: The current connection, once its cluster is verified to continue the archive.  Other jobs use it as
+        #: evidence that the cluster has not been replaced since.
         self.witness: VerifiedConnection | None = None
         self._claim: Claim | None = None
         self._generation = 0
@@ -122,7 +124,9 @@ class Recorder:
             return
         writer = self._writer = await self._open_writer(client, catalog)
         if self._status.unproven:
-            await self._status.refresh(self._archive)  # the claim has proven the archive's end
+            # `join` has compared the archive's end with the cluster, and our claim records that.  List the
+            # archive again, so that the status stops reporting those revisions as unproven.
+            await self._status.refresh(self._archive)
         newest = next(catalog.windows(), None)
         if newest is None or newest.problem or catalog.unproven_boundary_after(newest.snapshot):
             self._needs_snapshot.set()
@@ -176,7 +180,9 @@ class Recorder:
             try:
                 await self._read_until_compacted(client, writer, auth_revision)
             except ForeignArchiveError as error:
-                raise BackupError(str(error)) from error  # the next connection's check decides
+                # ForeignArchiveError would stop the archiver.  Raise a retryable error instead: after the
+                # reconnect, `join` decides whether to begin a new generation.
+                raise BackupError(str(error)) from error
             except CompactedError:
                 now_ms = self._status.clock.now_ms()
                 revision = (await current(client)).revision
@@ -252,7 +258,9 @@ class Recorder:
             logger.warning("the clock was set back; taking a new snapshot")
             self._needs_snapshot.set()
         if status.snapshot and former.time_ms <= status.snapshot.time_ms < writer.stored.time_ms:
-            await status.refresh(self._archive)  # the last listing has a gap before that snapshot
+            # The segments have just caught up with the newest snapshot.  The cached listing lacks them, and
+            # would show a gap before that snapshot.
+            await status.refresh(self._archive)
         # Don't advance the restorable time during a hole: a period in which write times are unknown.
         if writer.hole_number < writer.stored.number:
             if writer.hole_number:

@@ -64,8 +64,9 @@ def files_before(catalog: Catalog, kept: Snapshot, spared: Sequence[Window] = ()
     # Also keep the previous segment; see `Catalog.since`.
     spared_segments |= {number - 1 for number in spared_segments}
     oldest_kept = min([kept.number, *(window.snapshot.number for window in spared)])
-    # The last claim (who uploads) and the last origin (which history) before the kept files still apply to
-    # them.  The first claim tells which of the spared segments are from version 0.2.0.
+    # A `Claim` (which process uploads) and an `Origin` (which history) apply until the next note of their
+    # kind.  So keep the last of each before the kept files.  If windows are spared, also keep the very first
+    # claim: segments before it are recognized as written by version 0.2.0.
     claims = [claim for claim in catalog.notes(Claim) if claim.segment < first_kept][bool(spared) : -1]
     holes = [hole for hole in catalog.notes(Hole) if hole.segment < first_kept]
     notes: set[Note] = {
@@ -99,7 +100,8 @@ def _first_needed(times_ms: list[int], now_ms: int, period_ms: float) -> int:
         if is_ahead(times_ms[index], max(present_ms)):
             times_ms[index] = times_ms[index + 1]
     times_ms = list(accumulate(times_ms, max))
-    # The period ends at the snapshot before the newest, so it takes two runs to let a backup expire.
+    # Count the period back from the earliest of the current time and the last two snapshots' times.  That
+    # way, a single run with a clock far in the future can't expire the backups.
     index = max(bisect_right(times_ms, min(present_ms) - period_ms) - 1, 0)
     if index + 1 < len(times_ms) and times_ms[index + 1] - times_ms[index] > 2 * period_ms:
         # The clock may have jumped.  Keep the snapshots that were needed before the jump, until a whole

@@ -106,7 +106,7 @@ class SegmentWriter:
             self.is_full.set()
 
     def finish(self) -> None:
-        """Have the next flush upload everything, even if it only says that nothing was written."""
+        """Have the next flush upload all buffered changes, even if they are only PROGRESS changes."""
         self._needs_upload = bool(self._changes)
 
     async def skip_to(self, revision: int, time_ms: int = 0) -> None:
@@ -118,7 +118,7 @@ class SegmentWriter:
         )
 
     async def flush(self) -> None:
-        """Upload what was added.  After a StoreError, the next call repeats the same upload."""
+        """Upload what was added.  After a StoreError, the next call retries the same upload."""
         await self._send()
         if self._needs_upload:
             name, data = self._archive.pack_segment(self.cluster_id, self.open, self._changes)

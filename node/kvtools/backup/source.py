@@ -53,8 +53,9 @@ class BarrierRecorder:
     async def update(self) -> None:
         """Ask the cluster, and record what has changed."""
         status = await _follow_status(self._client)
-        # Below feature level 2 (older members), the fence is an alarm.  This process owns no fence, so
-        # `has_rival` detects every fence.
+        # Older members (below feature level 2) don't report a fence in their status; they store it as an
+        # alarm.  `has_rival` looks for a fence of any other owner.  This process owns none, so it finds every
+        # fence.
         is_fenced = (
             bool(status.state.fenced_by) if status.has_level_2 else await Fence(self._client, 0).has_rival()
         )

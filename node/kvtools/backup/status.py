@@ -98,10 +98,12 @@ class Status:
 
     async def refresh(self, archive: Archive, generation: int = 0) -> Catalog:
         """List a generation; by default, the same one again."""
-        async with self._listing:  # or a slow listing could replace a newer one
+        # List one at a time.  Otherwise a slow listing could overwrite the result of a newer one.
+        async with self._listing:
             former = self.generation
             catalog = await in_thread(lambda: archive.catalog(generation=generation or former))
-            if self.generation in (former, catalog.generation):  # the recorder may have moved on
+            # Discard the result if the archiver has switched to another generation during the listing.
+            if self.generation in (former, catalog.generation):
                 self.show(catalog)
         return catalog
 

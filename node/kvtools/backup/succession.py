@@ -29,7 +29,8 @@ __all__ = ["Archives"]
 
 logger = logging.getLogger(__name__)
 
-#: The largest clock skew that S3 accepts.  An archive whose last write seems older is certainly idle.
+#: The largest clock skew that S3 accepts.  If an archive's last file is older than this by our clock, skew
+#: can't explain its age, so `require_quiet` need not watch for new files.
 _SKEW_S: Final = 900
 
 

@@ -43,13 +43,17 @@ class Timekeeper:
         self._client = client
         self._clock = clock
         self._poll_ms = int(1000 * poll_s)
-        #: The period between the last two status requests.  The revisions in it were made during that period.
+        #: The times and revisions of the last two status requests.  They bound the time of every revision
+        #: between them.  This becomes a real hole only if such a revision is read late and has no stamp.
         self._interval = Hole(end.time_ms, end.time_ms, end.last, end.last)
         self._stamps = deque[Stamp]()
         self._last_change = self._last_poll = Change(Kind.PROGRESS, end.last, end.time_ms)
+        #: A revision without a stamp causes a hole if it may have been read more than this long after its
+        #: write.
         self._allowed_delay_ms = PRECISION_MS
         self._hole_end_ms = 0
-        #: The end of the last period that the cluster's clock has repeated.  Later times are known again.
+        #: After the cluster's clock is set back, some seconds occur twice, so their times are ambiguous.
+        #: This is the revision and time at which the last such period ended.
         self._repeated_until = TimePoint()
         #: The period since a standby fell behind its source.
         self._lag: LagHole | None = None
@@ -81,7 +85,11 @@ class Timekeeper:
         return change, holes
 
     async def _lag_until(self, change: Change) -> list[Hole]:
-        """Return the hole up to this change if the cluster is a lagging standby, which only looks idle."""
+        """If the cluster is a lagging standby, return a hole from the start of the lag up to this change.
+
+        Without the hole, the archive would suggest that nothing was written in that period, although the
+        standby's source may have had writes.
+        """
         lag = self._lag
         if change.kind is Kind.PROGRESS:
             if lag_ms := await standby_lag_ms(self._client):
@@ -121,7 +129,7 @@ class Timekeeper:
             self._interval = self._interval._replace(from_ms=stamp_ms, from_revision=change.revision)
             time_ms = min(change.time_ms, end_of_second(stamp_ms))
             return change._replace(time_ms=max(time_ms, stamp_ms, self._hole_end_ms))
-        # The change came before the next one whose time is known.
+        # This revision has no timestamp.  The next revision that has one gives an upper bound.
         if next_ms := next((stamp.time_ms for stamp in stamps if stamp.time_ms), 0):
             change = change._replace(time_ms=min(change.time_ms, end_of_second(next_ms)))
         is_late = change.time_ms - self._interval.from_ms > self._allowed_delay_ms

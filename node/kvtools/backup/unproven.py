@@ -1,8 +1,10 @@
 """Names the revisions of an archive that can be restored, but not verified.
 
-Either their encryption key is missing, or the archiver of version 0.2.0 wrote them (see
-`kvtools.old_releases`).  Its segments of changes have the numbers up to `Catalog.unclaimed`.  A window is a
-snapshot with the segments after it.
+There are two causes.  The key to decrypt the revisions may be missing.  Or version 0.2.0 archived them, which
+could continue an archive with the changes of a replaced cluster (see `kvtools.old_releases`).
+
+A segment is a numbered file of changes.  The segments up to number `Catalog.unclaimed` are from version
+0.2.0.  A window is a snapshot with the segments after it.
 """
 
 from enum import StrEnum
@@ -52,7 +54,9 @@ def is_unchecked(catalog: Catalog, window: Window, later: Snapshot | None) -> bo
         return window.segments[0].number <= catalog.unclaimed
     last = window.segments[-1].number
     if later is not None and later.segment == last <= catalog.unclaimed:
-        # With two snapshots of the revision, the origin may be the second one's.
+        # The window was checked if the writer of ``later`` stored an `Origin`.  But an `Origin` names only a
+        # revision.  If two snapshots have that revision, it may belong to the other snapshot, and proves
+        # nothing.
         has_duplicate = sum(snapshot.revision == later.revision for snapshot in catalog.snapshots) > 1
         return has_duplicate or all(origin.revision != later.revision for origin in catalog.notes(Origin))
     return last <= catalog.unclaimed

@@ -43,7 +43,7 @@ class Upkeep:
         await self._prune(await self._prove() if self._settings.proves else None)
 
     async def run(self) -> None:
-        """Work until cancelled.  A failed deletion is repeated after the next snapshot or proof."""
+        """Work until cancelled.  A failed deletion is retried after the next snapshot or proof."""
         settings, status = self._settings, self._status
         is_unproven = status.snapshot is not None and status.proven_ms < status.snapshot.time_ms
         retry_at_s = 0.0
@@ -99,8 +99,9 @@ class Upkeep:
                 )
                 retained = retained.since(later.snapshot)
                 break
-        # The proofs of version 0.2.0 didn't look for an archive that mixes two histories, so they don't
-        # count.
+        # A routine proof only samples the files from before the previous proof.  But that proof may have been
+        # run by version 0.2.0, which didn't check for mixed histories.  So if the archive has segments of
+        # that version, the first proof of this process reads everything.
         has_old_segments = any(segment.number <= retained.unclaimed for segment in retained.segments[:1])
         since_ms = None if has_old_segments and not self._has_proven else self._status.proven_ms
         scratch = self._settings.scratch

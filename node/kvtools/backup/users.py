@@ -45,7 +45,8 @@ def period_of_change(log: bytes, before: AuthState, after: AuthState) -> UsersHo
         return None
     found = []
     for former, change in pairwise(changes):
-        # Only turning authentication on leaves the auth revision as it is.
+        # The log has no flag for whether authentication is on.  But enabling it is the only change that
+        # doesn't increase the auth revision, so an unchanged revision stands in for that flag.
         if before < (change.auth_revision, change.auth_revision == former.auth_revision) <= after:
             found.append(change)
     if not found or not all(change.time_ms for change in found):

@@ -162,8 +162,8 @@ def _hash_and_test_write(data_dir: Path, revision: int) -> int:
 def _undecryptable_revisions(archive: Archive, catalog: Catalog, *, tries_all: bool) -> Iterator[Unproven]:
     """Yield the revisions that the present keys can't decrypt.
 
-    A retired key has encrypted the oldest files.  So without ``tries_all``, stop at the first snapshot that
-    can be decrypted.
+    After a key rotation, only the oldest files need the retired key.  So without ``tries_all``, stop at the
+    first snapshot that can be decrypted.
     """
     for snapshot, later in pairwise(catalog.snapshots):
         if _needs_other_key(archive, snapshot):

@@ -109,9 +109,10 @@ class OtherHistoryError(ForeignArchiveError):
 async def check(source: Client, mark: Mark, compare: Compare | None = None) -> Mismatch | None:
     """Return None if the source's history is proven to include ``mark``, the copy's position.
 
-    The term IDs in the source's history prove this even after a compaction.  Without them, ``compare``
-    decides.  The fingerprint covers only one revision, so a matching fingerprint is accepted only if the mark
-    has no term ID and there is no ``compare``.
+    There are three kinds of evidence, strongest first.  If the source has the mark's term ID for that
+    revision, that is proof, even after a compaction.  Otherwise ``compare`` compares all keys.  The last
+    resort is the fingerprint, which covers the events of only one revision.  A different fingerprint is a
+    mismatch, but an equal one counts as proof only if the mark has no term ID and there is no ``compare``.
 
     Raises: KvClientError, BackupError: The source has not answered.  That says nothing about its history.
     """

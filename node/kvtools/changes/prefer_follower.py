@@ -26,8 +26,9 @@ async def spare_leader(client: Client, timeout_s: float = _TIMEOUT_S) -> None:
         return
     answers = await asyncio.gather(*map(is_follower, endpoints))
     if any(answers):
-        # `avoid_endpoint` only moves on from the current endpoint.  Two passes are needed, because the client
-        # wraps around from the last endpoint to the first.
+        # `avoid_endpoint` advances the client to the next endpoint, but only if it is given the current one.
+        # Go through the list twice: the first pass may wrap the client around to the first endpoint, which
+        # may not be a follower either.
         for endpoint, is_voting_follower in 2 * list(zip(endpoints, answers, strict=True)):
             if not is_voting_follower:
                 client.avoid_endpoint(endpoint)

@@ -180,7 +180,8 @@ class ChangeReader:
                 await self._is_poll_due.wait()
 
     async def _poll(self, is_whole: bool) -> _Poll:
-        await self._current_revision()  # so that the member's list of leases is up to date
+        # This linearizable read makes the member catch up, so that its list of leases is not stale.
+        await self._current_revision()
         listed_leases = {lease.ID for lease in (await self._client.lease.list()).leases}
         granted = await self._ttls(listed_leases if is_whole else listed_leases - self._leases.keys())
         others = await self._poll_others(is_whole)
@@ -282,7 +283,8 @@ class ChangeReader:
     async def _fetch_compact_revision(self) -> int:
         """Return the compact revision.
 
-        A failing read shows that it has advanced.  Only the error of a watch includes the new value.
+        A read at the last known compact revision fails if there was another compaction, but its error lacks
+        the new value.  A watch from the same revision then fails with an error that includes it.
         """
         known = max(self._compact_revision, 1)
         try:

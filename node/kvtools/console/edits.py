@@ -72,7 +72,8 @@ async def set_ttl(store: Store, key: bytes, revision: int, ttl_s: int) -> Answer
     try:
         response = await store.client.txn([compare_mod(key, "=", revision)], [write])
     except (PermissionDeniedError, QuotaExceededError):
-        # After other errors the write may have been applied, and revoking would delete the key.
+        # These two errors guarantee that the put was not applied.  After any other error, the key may be
+        # attached to the new lease, and revoking the lease would delete the key.
         await _revoke_unused(store, lease_id)
         raise
     if not response.succeeded:

@@ -14,11 +14,14 @@ __all__ = ["export"]
 
 async def export(store: Store, key: bytes, is_yaml: bool = False) -> Answers:
     """Answer with the parts of the file, which is whole only if the call ends without an error."""
-    # A file with a part of the folder would look complete, and an import that prunes would delete the rest.
+    # If the user may read only some keys, the file would still look complete.  Importing it with pruning
+    # would then delete all the other keys.
     if not store.sees_all(key):
         raise RefusedError("you may not read all of this folder; export a folder inside it")
-    await store.get(prefix(key).key)  # finds a member that answers
-    # One connection, because a cluster that is restored meanwhile may have other keys at this revision.
+    # This read makes the client fail over to a reachable member before the connection is pinned.
+    await store.get(prefix(key).key)
+    # A pinned client never reconnects.  After a reconnect, the cluster might have been restored from a
+    # backup, and have different keys at the same revision.
     async with pinned(store.client) as client:
         counted = await client.range(prefix(key), count_only=True)
         progress = {"scanned": 0, "total": counted.count, "revision": counted.header.revision}

@@ -1,9 +1,13 @@
 """Finds a member's data in its data directory.
 
-There are two layouts.  A *nested* directory has its data in ``HOME``, inside the folder ``member``, because
-scripts for etcd copy, move or delete that folder.  Its top level has a symlink to each entry of ``HOME``; see
-``old_releases``.  A *flat* directory has its data at the top level.  It is never converted automatically,
-because the manual of 0.4.0 says to delete ``member`` after an import from etcd.
+The data consists of *entries*: the files and folders that ``is_data`` accepts, such as ``log``, ``state-1``
+and ``identity.json``.  There are two layouts.
+
+A *nested* directory has its entries in ``member/snap/kvnode`` (``HOME``), because scripts written for etcd
+copy, move or delete the folder ``member``.  Its top level has a symlink to each entry; see ``old_releases``.
+
+A *flat* directory has its entries at the top level.  It is never converted automatically: the manual of
+version 0.4.0 tells users to delete ``member`` after an import from etcd, which would then delete their data.
 
 A nested directory may have real entries at its top level too: they have not been moved yet, or an earlier
 version has written them.  But archiving tools also turn symlinks into copies, empty folders, short files or
@@ -59,7 +63,7 @@ class DataPaths:
     root: Path
     #: The folder that gets new entries: ``root``, or ``HOME`` in it.
     home: Path
-    #: The entries of a nested directory that are in ``root`` nevertheless.
+    #: The entries that must be read from ``root`` instead of ``HOME``, although the directory is nested.
     at_top: frozenset[str] = frozenset()
 
     @classmethod
@@ -72,7 +76,9 @@ class DataPaths:
         except PermissionError:
             if is_own_link(root / IDENTITY) or not os.path.exists(root / IDENTITY):
                 raise
-            return cls(root, root)  # An imported folder may belong to etcd's user.
+            # The directory is flat.  ``member`` may be left over from an import, and still be owned by etcd's
+            # user.
+            return cls(root, root)
         return cls(
             root,
             home,
@@ -98,12 +104,20 @@ class DataPaths:
         return [path for path in map(self.entry, ordered) if os.path.lexists(path)]
 
     def foreign_links(self) -> list[Path]:
-        """Return the symlinks through which a copy would use the data of its original."""
+        """Return the top-level symlinks that lead into another data directory.
+
+        A tool that copies a data directory may make our relative symlinks absolute.  If the copy lacks an
+        entry in its own ``HOME``, a member that runs on the copy would use the original's data.
+        """
         links = filter(_is_rewritten_link, entries_in(self.root))
         return [link for link in links if link.exists() and not (self.root / HOME / link.name).exists()]
 
     def has_two_stores(self) -> bool:
-        """Whether the top-level data and the data in ``HOME`` are neither parts nor copies of one store."""
+        """Whether the top level and ``HOME`` hold two different stores.
+
+        Data in both places is fine if the two are identical copies, or if they are parts of one store, such
+        as the log at the top level and the state in ``HOME``.
+        """
         tops = [
             top_entry
             for top_entry in entries_in(self.root)
@@ -145,7 +159,10 @@ def has_data(folder: Path) -> bool:
 
 
 def _head_file(folder: Path) -> Path | None:
-    """Return the file that differs between two copies of a database once a member has run on one."""
+    """Return the log's newest segment or LevelDB's ``CURRENT``; None if there is no database.
+
+    This file changes when a member runs, so comparing it shows whether two copies have diverged.
+    """
     if folder.name == LOG:
         return max(segment_files(folder), default=None)
     return folder / "CURRENT" if (folder / "CURRENT").exists() else None

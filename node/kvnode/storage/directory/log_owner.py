@@ -1,4 +1,4 @@
-"""Ties a log to its state, so that no member replays a log onto other data.
+"""Ties a Raft log to its state database, so that a member never replays a log onto the wrong data.
 
 The two can be separated: by ``--wal-dir``, by a restore, or by a copy.  So the log has a record that names
 its owner, and the directory of each state generation has the same bytes in a file.
@@ -41,7 +41,8 @@ class LogOwner(NamedTuple):
 
     cluster_id: int
     member_id: int
-    #: Random.  The IDs alone repeat when a cluster is founded or restored again with the same flags.
+    #: A random number.  The two IDs are not unique: a cluster that is bootstrapped or restored again with the
+    #: same flags gets the same IDs.
     token: int
 
     @classmethod
@@ -99,7 +100,9 @@ def mismatch_of(log: LogStore, state: ReadView, cluster_id: int) -> str:
         return ""  # the member has joined, and has not received a state yet
     if (found := int.from_bytes(stored, "big")) != cluster_id:
         return f"the state belongs to cluster {found:x}"
-    # A state never forgets a member's ID, and is never older than the log's last snapshot.
+    # The state keeps the ID of every member, even after its removal, and is never older than the log's last
+    # snapshot.  So if that snapshot lists a member that the state doesn't know, the log is from another
+    # cluster.
     voters, learners = log.snapshot().conf_state
     for member in (*voters, *learners):
         if state.get(member_key(member)) is None and state.get(removed_key(member)) is None:

@@ -44,7 +44,11 @@ def has_etcd_data(paths: DataPaths) -> bool:
 
 
 def has_content(file: Path) -> bool:
-    """Whether a file is more than a placeholder.  In 0.5.0, a placeholder could be a link into ``/sys``."""
+    """Whether a file has real data, as opposed to being missing or one of our placeholders.
+
+    Version 0.5.0 could create a placeholder as a symlink into ``/sys``.  Such a file counts as a placeholder
+    whatever size it reports.
+    """
     try:
         is_long = file.is_file() and file.stat().st_size > _MAX_PLACEHOLDER_BYTES
     except OSError:

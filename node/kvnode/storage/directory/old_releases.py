@@ -38,7 +38,8 @@ def move_into_home(paths: DataPaths) -> DataPaths:
                     _set_aside(inner, paths.root)
                 top.replace(inner)
                 sync_directory(paths.home)
-                # After `tar -h`, both are hard links to one file, and the rename has done nothing.
+                # After `tar -h`, ``top`` and ``inner`` are hard links to the same file.  In that case
+                # rename(2) succeeds without removing ``top``.
                 top.unlink(missing_ok=True)
             sync_directory(paths.root)
     update_links(paths)
@@ -82,7 +83,9 @@ def follow_moved_link(paths: DataPaths, moved: Path) -> None:
 def _remove_link_substitute(top: Path, root: Path) -> None:
     """Remove or set aside whatever an archiving tool has put in the place of one of our symlinks."""
     if top.name == LOG and top.is_dir() and not has_data(top):
-        top.rmdir()  # Only if it is empty: people also use this name for `--log-outputs`.
+        # Users may keep the files of `--log-outputs` in a folder named "log".  ``rmdir`` fails unless the
+        # folder is empty, so those files stay.
+        top.rmdir()
     elif top.is_symlink() or is_link_text(top):
         top.unlink()
     else:

@@ -5,8 +5,8 @@ Where plyvel or LevelDB differ from the engine protocol, and what this module do
 - ``compact_range`` without bounds compacts the range from "" to "", which is empty.
 - After a failed append, the end of the write-ahead log is unknown, yet LevelDB would append the next batch
   there.  So the engine refuses all writes after the first failed one.
-- A synced write syncs only the current log file, and LevelDB can't tell damage from what a power failure
-  leaves.  See ``leveldb.sync`` and ``leveldb.recovery``.
+- A synced write syncs only the current log file, and LevelDB can't tell corruption from a write torn by a
+  power failure.  See ``leveldb.sync`` and ``leveldb.recovery``.
 - Closing a database while another thread is inside it (plyvel releases the GIL there) frees memory in use.
   So ``close`` waits for such calls, and long ones are made in parts.
 - LevelDB merges a table as soon as a few hundred ``get`` calls have missed in it.  A table with new
@@ -15,7 +15,7 @@ Where plyvel or LevelDB differ from the engine protocol, and what this module do
 - With ``create_if_missing``, LevelDB creates a new database over the files of one whose CURRENT is missing.
   So creating and opening are separate here.
 
-Large values stay in the Raft log's files, and their records hold a *reference* (``values.files``).  An
+Large values stay in the Raft log's files, and their records hold a *reference* (``values.files``).  A
 *stub* is a record without its large value.  A *pin* keeps the values that a reader may need from being
 freed.  A *seal* is the commit record of a write batch.
 """
@@ -304,7 +304,7 @@ class LevelDbEngine(LevelDbView):
                 raise storage_error(self.path, error) from error
 
     def snapshot(self) -> LevelDbSnapshot:
-        pin = self._values.pin()  # before the snapshot, which may be older than a deletion
+        pin = self._values.pin()  # Pin first, so that no value that the snapshot sees can be freed.
         try:
             return LevelDbSnapshot(self.path, self._db.snapshot(), self._guard, self._values, pin)
         except RuntimeError as error:
@@ -417,7 +417,7 @@ class LevelDbEngine(LevelDbView):
         files = files_to_check(self._values, is_thorough, last_revision)
         if not files:
             return False
-        # No later reader needs a value that this view doesn't refer to.
+        # A value that this snapshot doesn't refer to is deleted for all later readers, so it can be freed.
         view = self.snapshot()
         for file in files:
             file.is_busy = True

@@ -51,6 +51,7 @@ class Ending(Enum):
     SHORT = auto()
     #: A record with a sector that was never written.
     ZEROS = auto()
+    #: An invalid record that neither truncation nor an unwritten sector explains.
     GARBLED = auto()
 
 

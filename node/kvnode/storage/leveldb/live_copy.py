@@ -7,7 +7,7 @@ are inspected in a copy, which is made without the lock:
 - The manifest and the logs only grow, and are copied.  The manifest comes first, then the logs from the
   newest to the oldest, because a log that has a successor is complete.
 - Files with large values are hard-linked like tables, both before and after everything else is copied.  While
-the copy has a link to such a file, the member frees no space in it.
+  the copy has a link to such a file, the member frees no space in it.
 - LevelDB may delete obsolete files meanwhile.  If the manifest names a missing file, it is outdated, and the
   copy starts again.
 
@@ -59,7 +59,9 @@ def copy_database(source: Path, target: Path) -> None:
                 recover(target)
                 return
         except StorageCorruptError as error:
-            damage = error  # or a file disappeared at the wrong moment: try again
+            # A file that LevelDB deletes during the copy also looks like corruption.  So retry, and report
+            # the error only if no attempt succeeds.
+            damage = error
         except OSError as error:
             raise StorageError(str(source), f"can't be copied: {error}") from error
         shutil.rmtree(target)
@@ -69,7 +71,8 @@ def copy_database(source: Path, target: Path) -> None:
 def _copy_once(source: Path, target: Path) -> bool:
     """Copy the current files.  Return whether they belong together."""
     with suppress(FileNotFoundError):
-        # First, so that the other files have all bytes that the sync marker names.
+        # The sync marker records how many bytes of each log are on disk.  Copy it before the logs.  Otherwise
+        # it could cover bytes that our copies lack, and ``recover`` would report corruption.
         shutil.copyfile(source / MARKER_FILE, target / MARKER_FILE)
     _link_values(source, target)
     _link_tables(source, target)

@@ -93,7 +93,9 @@ def _ends_of_logs(
     next_sequence = 0
     for at, file in enumerate(logs):
         records = RecordFile(file)
-        # After an empty log, only the marker can tell that nothing was in it.
+        # Sequence numbers must be consecutive, but the very first record has no predecessor to compare with.
+        # If that record is not in the oldest log, the earlier logs are empty and may have lost their records.
+        # Accept it only if the marker lists its log, which proves that the earlier logs were synced.
         may_be_first = at == 0 or file.name in (marker or ())
         for record in records:
             sequence, count = _BATCH.unpack_from(record.ljust(_BATCH.size, b"\0"))
@@ -113,7 +115,10 @@ def _ends_of_logs(
 
 
 def _has_torn_end(records: RecordFile, marker: dict[str, SyncedPart] | None) -> bool:
-    """Whether a file that was read has an end that LevelDB would not simply drop."""
+    """Whether a file ends in a torn record that must be truncated.  Call this after reading all records.
+
+    A record that is merely cut short doesn't count, because LevelDB drops it by itself.
+    """
     if records.ending is Ending.GARBLED and marker is None:
         raise records.damage()
     return records.ending in (Ending.ZEROS, Ending.GARBLED)

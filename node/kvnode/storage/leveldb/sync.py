@@ -1,11 +1,14 @@
 """Syncs LevelDB's logs, and records in a *sync marker* file how much of each is on disk.
 
-LevelDB syncs no log when it begins the next one, and can't tell a damaged log from one whose end a power
-failure has spoiled.  With the marker, ``leveldb.recovery`` can.
+LevelDB does not sync a log when it switches to the next one.  It also can't tell a corrupt log from a log
+whose tail was torn by a power failure.  The marker lets ``leveldb.recovery`` tell them apart: an error in the
+synced bytes is corruption, and an error after them is a torn write.
 
-The marker is one sector, which is overwritten in place.  So it changes atomically, and needs no free space.
-It has a CRC-32C and a JSON object.  Versions up to 0.4.0 ignore it.  After such a version has run, the marker
-is void: it names the manifest, and LevelDB begins a new one whenever it opens a database.
+The marker is one sector with a CRC-32C and a JSON object.  It is overwritten in place, so an update is atomic
+and needs no free space.
+
+Versions up to 0.4.0 don't update the marker, so it is stale after such a version has run.  To detect that,
+the marker includes the name of the manifest, which changes whenever LevelDB opens the database.
 """
 
 import json

@@ -235,7 +235,7 @@ class LevelDbView:
                         if skipped > max_skipped or room_bytes < 0:
                             break
                 if at < first + _RUN_RECORDS:
-                    at += 4 * _RUN_RECORDS  # scattered revisions must not pay for many attempts
+                    at += 4 * _RUN_RECORDS  # The keys here are too scattered for a scan, so skip ahead.
         except (plyvel.Error, RuntimeError) as error:
             raise_for_read(self.path, error, self._guard.on_damage)
         finally:
@@ -330,7 +330,7 @@ class LevelDbView:
                             scan.close()
                             scan, is_done = None, False
                         else:
-                            scan.seek(last)  # raises that error
+                            scan.seek(last)  # If it was an error, plyvel raises it now.
                 yield from records
                 if is_done:
                     return

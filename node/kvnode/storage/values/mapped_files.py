@@ -31,10 +31,11 @@ __all__ = ["MAX_EXTENTS", "PAGE_SHIFT", "MappedFiles"]
 PAGE_SHIFT: Final = mmap.PAGESIZE.bit_length() - 1
 #: The most that one system call takes (IOV_MAX).
 MAX_EXTENTS: Final = 1024
-#: A file is mapped, or its pages are checked again, after this many single reads, which take about as long.
-#: These four are not ``Final``, so that tests can change them.
+#: After this many single reads from a file, map the file, or refresh its ``mincore`` result if it is already
+#: mapped.  That costs about as much time as the reads did.  This constant and the next three are not
+#: ``Final``, so that tests can change them.
 SINGLE_READS = 48
-#: For this long, a page that was cached is expected to be still there.
+#: How long a result of ``mincore`` is trusted.  After that, the pages may have been evicted.
 TRUSTED_S = 0.25
 #: A file is unmapped once no list has needed it for this long, because its pages count as resident memory.
 IDLE_S = 5.0
@@ -129,7 +130,8 @@ class MappedFiles:
 
     def unmap_idle(self) -> Steps[None]:
         """Unmap the files that no list has needed lately, in a step for each."""
-        self._single_reads.clear()  # rare reads must not add up
+        # Reset the counts.  Otherwise even a rarely read file would reach SINGLE_READS eventually.
+        self._single_reads.clear()
         since_s = monotonic() - IDLE_S
         for number in [number for number, mapping in self._mappings.items() if mapping.checked_s <= since_s]:
             self.unmap(number)

@@ -43,7 +43,8 @@ def prefetch(ranges: list[FileRange]) -> None:
         del merged[:count]
         took_s = perf_counter() - begun_s
         if count == 1:
-            # A network disk may be slow for one read, and yet handle many at once.
+            # On a network disk, a single read may exceed the target although parallel reads take hardly
+            # longer.  Raise the target for such a disk, or the batch size would stay at 1.
             target_s = min(max(2 * took_s, _BATCH_S), 3 * _BATCH_S)
         # Grow by at most a factor of two: a fast batch may have come from the cache.
         count = max(round(count * target_s / max(took_s, target_s / 2)), 1)

@@ -150,7 +150,9 @@ class ValueReader:
         try:
             return os.preadv(descriptor, [buffer], offset, _NO_WAIT) == len(buffer)
         except OSError as error:
-            # Some file systems don't know the flag.  The read that waits will report any other error.
+            # EAGAIN is a cache miss.  Any other error may mean that the file system doesn't support
+            # RWF_NOWAIT, so stop using the flag.  If it is a real I/O error, the blocking read that follows
+            # reports it.
             self._can_avoid_waiting = error.errno == errno.EAGAIN
             return False
 

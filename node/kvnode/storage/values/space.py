@@ -1,10 +1,15 @@
 """Frees the space of deleted values in the value files, which are hard links to the log's segments.
 
-Once the log has unlinked a segment, a *check* punches holes in the blocks without live values.  That leaves
-two kinds of dead bytes: the holes, which tar and rsync fill again, and *waste* in blocks that also have a
-live value.  To get rid of both, a file's values *move* into LevelDB, and the file is deleted.
+LevelDB holds only a *reference* to each large value.  Once the Raft log has unlinked a segment, its space is
+reclaimed in two stages.
 
-Moves cost writes, and most values are deleted soon anyway.  So the limits apply to all files together, and
+A *check* collects all references to the file, and punches holes in the blocks without live values.  Two kinds
+of overhead remain.  *Waste* is the dead bytes in blocks that also hold a live value.  The holes take no space
+here, but they do in a copy made with tar or rsync.
+
+A *move* removes both kinds: it copies the file's live values into LevelDB, so that the file can be deleted.
+
+Moves cost writes, and most values are deleted soon anyway.  So waste and holes are limited in total, and
 only the emptiest files are moved.
 """
 
@@ -46,8 +51,9 @@ _SPARSE_DIVISOR: Final = 16
 #: bytes divided by this.
 _DELETED_DIVISOR: Final = 16
 _FILES_AT_ONCE: Final = 64
-#: One round moves at most _MOVED_BYTES, and at most the free space / _MOVED_FREE_DIVISOR.  Until the next
-#: round, the values are in their file, in LevelDB's log, and in the input and output of its merges.
+#: One round moves at most _MOVED_BYTES, and at most the free space / _MOVED_FREE_DIVISOR.  The margin is
+#: needed because a moved value is on disk several times until the next round: in its old file, in LevelDB's
+#: log, and in the input and output tables of LevelDB's compactions.
 _MOVED_BYTES: Final = 32 << 20
 _MOVED_FREE_DIVISOR: Final = 8
 
@@ -101,7 +107,9 @@ def files_to_check(values: ValueFiles, is_thorough: bool, last_revision: int) ->
 def check_files(values: ValueFiles, files: list[ValueFile], references: References) -> Steps[None]:
     """Free the bytes of ``files`` that no record refers to, and measure what is left.
 
-    The snapshot of ``references`` must be synced, and ``released_bytes`` must count from then on.
+    ``references`` reads from a database snapshot.  The caller must reset each file's ``released_bytes`` when
+    it takes that snapshot, and then sync the database.  Without the sync, a power failure could bring back a
+    record whose value has been freed.
     """
     yield values.sync_log_names
     for file in files:

@@ -14,8 +14,9 @@ PREFETCH_RECORDS: Final = 64
 class ValuePin:
     """While this object exists, no value is freed that was live at its creation.
 
-    Iterators are often not read to their end.  Compiled ones then never run their ``finally``, but release
-    their objects.  This class is in this module because only uncompiled classes have a ``__del__``.
+    The pin is released in ``__del__``, because callers often abandon an iterator that holds a pin.  An
+    abandoned generator that mypyc has compiled never runs its ``finally`` block, but it does drop its
+    references.  Compiled classes don't support ``__del__``, so this module must stay uncompiled.
 
     Args:
         number: A sequence number, higher than any earlier pin's or deletion's.

@@ -1,14 +1,17 @@
 """Reads the Raft log at startup.
 
-A write torn by a power failure must be distinguished from damage.  A broken record is damage if the sync
-marker (``sync_marker``) or a later record shows that it was synced.  Otherwise it counts as never
-acknowledged, and is dropped.  A log without a marker gives less evidence, so there the record must also have
-a sector of zeros, as preallocated space usually does.
+An invalid record is either a write torn by a power failure, or corruption.  A torn write was never
+acknowledged, so it can be dropped.  Corruption must be reported.  The record counts as corrupt if there is
+evidence that it was synced: either a later record, or the sync marker, a file that records how far the log is
+synced (``sync_marker``).
 
-One kind of damage looks like a torn write: damage that extends to the very last record, when a power failure
-has also undone the marker's last update.  Only a second sync before each acknowledgement would reveal it.
-``log_owner`` detects the loss if the state has applied these records, and a leader sends them again if it has
-them.
+If the log has no marker, the test is stricter.  The record counts as torn only if it also contains a sector
+of zeros, which is how preallocated space usually looks before it is written.
+
+Corruption is mistaken for a torn write in one case: it extends to the very last record, and a power failure
+has also lost the marker's last update.  Detecting that would take a second sync before each acknowledgement.
+``log_owner`` still notices the loss if the state has applied the dropped records, and a leader that has them
+sends them again.
 """
 
 import logging
@@ -137,8 +140,10 @@ def _looks_interrupted(
     """Whether an unfinished write can explain a broken record after ``synced_end``, which is 0 if unknown."""
     if synced_end and not _precedes_synced(segment, data, at):
         return True
-    # Version 0.1.0 had no marker, and one sync could cover several records.  And while another process writes
-    # to the log, later writes may be visible before this one.
+    # A synced record after the invalid one normally proves corruption, with two exceptions.  In a log of
+    # version 0.1.0, which has no marker, one sync could cover several records.  And a read-only reader of a
+    # running member's log may see a later write before an earlier one.  In both cases, the record counts as
+    # torn only if it has a sector of zeros.
     return (not synced_end or is_read_only) and _has_unwritten_sector(data, at, end, limit)
 
 

@@ -60,18 +60,22 @@ _SEGMENT_HEAD: Final = struct.Struct(">8sQQQ")
 _CRC: Final = struct.Struct(">I")
 SEGMENT_HEAD_BYTES: Final = _SEGMENT_HEAD.size + _CRC.size
 
+#: The first byte of every record.  Recovery searches for it to find the records after an invalid one.
 MARK: Final = 0xA7
 _END: Final = 0x5A
 END_MARK: Final = bytes([_END])
-#: A record's flags: it was written with a sync; it ends its segment, and the next segment exists.
+#: Record flag: the record was written with a sync.
 SYNCED: Final = 1
+#: Record flag: this is the last record of its segment, and the next segment exists.
 CONTINUED: Final = 2
-#: Mark, flags, operations, bytes of keys and of values, CRC of the rest; CRC of these and the offset; mark.
+#: The record header; the module docstring lists its fields.
 _HEADER: Final = struct.Struct(">BBIIIIIB")
 HEADER_BYTES: Final = _HEADER.size
+#: The input of the header's CRC: the segment's number, the record's offset, and the header's fields.
 _CHECKED: Final = struct.Struct(">QQBIIII")
 #: Bytes for the sizes of one operation's key and value.
 SIZES_BYTES: Final = 6
+#: Stored in place of a value's size if the operation deletes a range.
 RANGE_DELETED: Final = 0xFFFFFFFF
 #: A record without operations: header and mark.
 EMPTY_RECORD_BYTES: Final = HEADER_BYTES + 1
@@ -105,7 +109,8 @@ class Segment:
         self.descriptor = descriptor
         #: Where the records of this segment end so far.
         self.end = SEGMENT_HEAD_BYTES
-        #: Where the synced records end, and ``SyncedEnd.head_crc``.
+        #: The values for the sync marker: the offset at which the synced records end, and the CRC of the
+        #: segment's first bytes.
         self.synced_end = self.head_crc = 0
         #: End offset of this process's writes, including the padding.
         self.written_end = 0

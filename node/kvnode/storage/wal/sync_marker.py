@@ -2,12 +2,13 @@
 
 Recovery needs it to tell damage from a torn write at the end of the log.
 
-The marker is written after a sync, so it never claims unsynced bytes.  Syncing it each time would double the
-time of a write.  So it is synced once the log is idle, and until then a power failure can set it back.  While
-writes go on, each record shows that those before it were synced.
+The marker is written after each sync of the log, so it never covers unsynced bytes.  Syncing the marker each
+time too would double the write latency, so that is deferred until the log is idle.  Until then, a power
+failure can leave a stale marker.  A busy log depends less on the marker, because each synced record proves
+that the earlier records are on disk.
 
-It is overwritten in place, within one sector.  Versions up to 0.4.0 ignore it.  They only append to the log,
-so it stays true.
+The marker is overwritten in place, within one sector.  Versions up to 0.4.0 don't update it.  That is safe:
+they only append to the log, so the bytes that the marker covers are still synced.
 """
 
 import os

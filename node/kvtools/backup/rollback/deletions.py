@@ -1,7 +1,8 @@
 """Notices keys that others delete during a rollback.
 
-To a transaction's comparison, a key that was created and deleted again looks as if nobody had touched it.
-Only a watch shows the difference.
+A rollback puts a missing key back only if its mod revision is still 0.  That is also true if another client
+has meanwhile created the key and deleted it again, in which case the key should stay deleted.  Only a watch
+can tell the two cases apart.
 """
 
 import asyncio

@@ -3,9 +3,12 @@
 After each round, it checks for two things that a transaction can't detect: a key that somebody has created
 and deleted again, and a cluster that was restored or replaced.
 
-The next round begins during that check.  After a failure, the unchecked batches are repeated on another
-connection, if the cluster there still has the checked batches.  If the cluster can't prove that (see
-`can_reconnect`), the whole run must use one connection.
+The next round's transactions are already in flight during that check.  A batch (the steps of one transaction)
+is *unchecked* until the check after its round has passed.
+
+After a transient error, the unchecked batches are retried on a new connection.  The cluster must first prove,
+by its history and term IDs, that it still has the checked writes.  If it doesn't record these IDs (see
+`can_reconnect`), the whole rollback must use one connection.
 """
 
 import asyncio
@@ -148,7 +151,8 @@ async def _undo_late_put(client: Client, step: Step, deleted_revision: int, put_
     if put_revision:
         await write_batch(client, [step._replace(outcome=Outcome.REMOVED, seen_revision=put_revision)])
     current = await client.get(step.key)
-    # Somebody else may have written the same value, so the key stays.
+    # A newly created key with our value may come from a put of ours whose response was lost.  But another
+    # client could have written the same value, so leave the key and only tell the user.
     may_be_ours = current is not None and (current.version, current.value) == (1, step.value)
     return step._replace(outcome=Outcome.CHANGED, reason=_MAY_BE_BACK if may_be_ours else "")
 
