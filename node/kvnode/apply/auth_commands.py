@@ -86,10 +86,10 @@ class AuthCommands:
     While auth is on, the table has guarded handlers: they treat a command without a user as anonymous, and
     refuse it if it touches data.  While auth is off, the table has the plain handlers, so auth costs nothing.
 
-    Commands that only members propose (lease expiries, checkpoints) need no user.  Alarms and compactions
-    come from clients too, so members propose their own as the caller ``MEMBER``.  A missing user would not
-    prove that a member is the author: a member that has not yet applied AUTH_ENABLE proposes its clients'
-    commands without a user.
+    Commands that only members propose (lease expiries, checkpoints) are never checked.  Alarms and
+    compactions can come from either a member or a client, so a member marks its own with the special caller
+    ``MEMBER``.  Trusting every command without a user would be unsafe: a lagging member that has not yet
+    applied AUTH_ENABLE proposes its clients' commands without a user too.
 
     Args:
         auth: the users and roles.

@@ -2,10 +2,13 @@
 
 A backup leaves out the replication state (``following``), the feature level and the usage of quotas.
 
-A restored cluster is a new cluster, which must accept writes and needs a history (a timeline of revisions
-with its own ID).  So the history in a backup is marked as ended.  These edits can't be left to the restore,
-because version 0.1.0 may do the restoring.  They would then take effect only after an upgrade, at a different
-time on each member.
+A restored cluster is a new cluster.  It must accept writes, even if the original was a standby.  It also
+needs its own *history*, a timeline of revisions with a unique ID, so the backup marks the original's history
+as ended.
+
+These edits are made during the backup because the restore tool may be version 0.1.0, which would copy the
+records unchanged.  Each member would then begin to act on them when it is upgraded, at a different time than
+the others.
 
 A *stamp* is a record with the leader's time.  The *seal* is the commit record of the last write batch.
 """
@@ -56,7 +59,8 @@ class BackupView:
         for record in self._scan():
             key = record[0]
             if key >= REVISION_PREFIX:
-                # Ending the history has packed the stamps into meta records, which are among the edits.
+                # Skip the individual stamps.  ``History.end`` has copied them into meta records, which the
+                # backup gets from ``edits``.
                 if not is_stamp_key(key):
                     yield record
             elif key not in edits and not key.startswith((FOLLOW_KEY, USAGE_KEY)):

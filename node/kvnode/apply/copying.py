@@ -39,7 +39,8 @@ __all__ = ["Copying", "DivergedError"]
 #: The limit for a copied key version or auth revision.  It leaves room for later increments in a signed
 #: 64-bit number.
 _MAX_NUMBER: Final = 1 << 62
-#: Deletions that the source has compacted away get sub-revisions from here on, after all real ones.
+#: A refill has to make up the deletions that the source has compacted away.  Their sub-revisions start at
+#: this number, so that they can't collide with the source's real changes in the same revision.
 _SYNTHETIC_SUB: Final = (MAX_SUB + 1) // 2
 _KEPT_REVISION: Final = struct.Struct(">QQ")
 
@@ -85,7 +86,8 @@ class Copying:
     def _decode_changes(self, data: bytes) -> list[Change]:
         with _refuse_if_malformed("changes"):
             changes = list(decode_changes([data]))
-        # Older members refuse the whole command if one change has an unknown kind, so all members must.
+        # Below this feature level, the cluster may have older members that don't know QUOTAS and refuse the
+        # whole command.  This member must refuse it too, or their states would diverge.
         if self._features.level < HISTORY_LEVEL and any(change.kind is Kind.QUOTAS for change in changes):
             raise MalformedCommandError(f"quotas below feature level {HISTORY_LEVEL}")
         return changes
@@ -113,11 +115,13 @@ class Copying:
     def refill(self, data: bytes, kept: bytes, *, must_have_kept: bool) -> Steps[None]:
         """Add the records of the next revision, and delete the older keys that a new snapshot lacks.
 
-        The source has compacted away the deletions of those keys.  Here they get the next revision, which
-        ends up compacted too.
+        If a key exists here but not in the snapshot, the source has deleted it and compacted the tombstone.
+        The revision of that deletion is unknown, so the key is deleted at the next revision.  That revision
+        is compacted here too by the end of the refill.
 
-        ``kept`` lists the (main, sub) revisions of the older versions that the snapshot still has.  With
-        ``must_have_kept``, all of them must be live here.
+        ``kept`` identifies the keys that survive.  It lists the (main, sub) revisions of the snapshot's
+        records that precede the next revision.  With ``must_have_kept``, each must be the current version of
+        a key here, or else the two clusters have diverged.
         """
         store = self._store
         main = self._store.writer_revision + 1

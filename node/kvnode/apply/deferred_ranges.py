@@ -26,7 +26,8 @@ _MEMORY_FACTOR: Final = 5
 class DeferredRanges:
     """The response to a transaction, and the ranges that it still lacks.
 
-    The caller of ``steps`` must have held compactions back since before the transaction.
+    The deferred ranges are read at the transaction's revision.  So the caller must keep compactions from
+    deleting old versions, from before the transaction is applied until ``steps`` has finished.
     """
 
     def __init__(self, store: Store, room_bytes: int) -> None:
@@ -74,7 +75,9 @@ class DeferredRanges:
     def _is_short(self, request: RangeRequest) -> bool:
         if not request.range_end:
             return True
-        # An old revision may have many more keys, and a sort by value reads values that it doesn't return.
+        # The current number of keys doesn't predict the cost of these two kinds of request.  At an old
+        # revision, the range may have had many more keys.  A sort by value reads even the values that it
+        # doesn't return.
         if request.revision > 0 or request.sort_target == RangeRequest.VALUE:
             return False
         keys = range_read.keys_to_walk(self.view.store, request)
@@ -97,6 +100,8 @@ class DeferredRanges:
         self._limit_bytes = limit_bytes
         for request, answer, changes in self.missing:
             view.revision = answer.header.revision
+            # The range must see only the writes that precede it in the transaction. 0 shows the whole
+            # revision.
             view.changes = changes if changes < self._change_count else 0
             yield from _merge_parts(answer, (yield from self.reader.read(request, view)))
             if self.reader.room_bytes < 0:

@@ -26,7 +26,8 @@ __all__ = ["Footprint", "Growth", "Part", "estimate_bytes", "footprint_of", "gro
 
 #: The memory of each key, leased key and quota account, in addition to the bytes of its key or prefix.
 KEY_BYTES: Final = 38
-#: This part of ``KEY_BYTES`` is kept free.  A deletion needs it for its event, or for wider revision numbers.
+#: The part of ``KEY_BYTES`` that is only reserved, so that the key can always be deleted.  A deletion needs
+#: memory for its watch event, or because revision numbers then take more bytes.
 _DELETION_BYTES: Final = 8
 LEASED_KEY_BYTES: Final = 180
 ACCOUNT_BYTES: Final = 250

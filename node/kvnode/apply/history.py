@@ -43,8 +43,9 @@ def parse_stamp(payload: bytes) -> LeaderStamp:
 class History:
     """The replicated lineage and revision times.  Pass the store's current revision as ``revision``.
 
-    A cluster below ``levels.HISTORY_LEVEL`` may have an ended history from a backup.  That record must stay
-    unchanged, because members of older versions would not make the same change.
+    A cluster below feature level ``levels.HISTORY_LEVEL`` keeps no history, but may have inherited an ended
+    one from a backup.  Its older members never update that record, so updating it here would make the
+    members' states diverge.  That is why most methods do nothing unless ``is_open``.
     """
 
     def __init__(self, view: ReadView) -> None:
@@ -84,7 +85,11 @@ class History:
             self._save(batch)
 
     def begin_term(self, revision: int, batch: Writes) -> None:
-        """Record a new leader, so that no write before its first stamp gets the last leader's ID or time."""
+        """Record the start of a new Raft term.
+
+        The term has no ID and no time until its leader's first stamp.  Without this call, the writes before
+        that stamp would get the previous leader's term ID and time.
+        """
         if self.is_open:
             terms = self._record.lineage.terms
             # Drop the previous term if it wrote no revision.

@@ -59,7 +59,9 @@ class HistoryCommands:
         phase = self._following.writer_phase
         revision = self._store.writer_revision
         if phase != FollowState.FILLING:
-            if phase != FollowState.FOLLOWING:  # a copied change may be much older than its stamp
+            # A standby records no times.  It may apply a change long after the source made it, so this
+            # leader's clock doesn't tell when the change happened.
+            if phase != FollowState.FOLLOWING:
                 history.times.add(stamp, revision, batch, begins_history=not history.is_open)
                 self._store.record_stamp()
             if not history.is_open:

@@ -8,9 +8,10 @@ above its own.  So no member ever skips a command that others apply.
 To add a kind of command, raise ``FEATURE_LEVEL`` and list the kind in ``COMMAND_LEVELS``.  A known command
 that gets a new meaning needs a new kind.
 
-The tools of 0.1.0 restore a snapshot of any level.  So backups store no level, and their newer records must
-be safe for older members to ignore (``backup_view``).  If a level adds records that can't be ignored, it must
-also raise the version of the snapshot format.
+Backups need care, because the tools of 0.1.0 restore a snapshot without checking its level.  A backup
+therefore stores no level (see ``backup_view``), and may contain only records that an older member understands
+or can safely ignore.  If a new level adds other records, raise the version of the snapshot format too, so
+that old tools refuse the file.
 """
 
 import struct

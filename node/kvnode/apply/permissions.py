@@ -100,8 +100,10 @@ class Permissions:
         lease = self._lessor.get(lease_id)
         if lease is None:
             return
-        # This runs for every put with the lease and every renewal.  So a lease with many keys (a set, not a
-        # tuple) caches the check that they have passed.
+        # Checking every key of the lease at each put and each renewal would be slow.  So a lease with many
+        # keys caches the last permission predicate that all its keys have passed.  The lessor clears that
+        # cache when it attaches a key that fails the predicate.  A lease with few keys stores them in a
+        # tuple, and is checked each time.
         check = self._auth.write_check(caller) if isinstance(lease.keys, set) else None
         if check is None or check != lease.passed_check:
             self._auth.check_write_keys(caller, lease.keys, (lease.first_key, lease.last_key))

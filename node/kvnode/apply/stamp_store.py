@@ -2,10 +2,17 @@
 
 A stamp's *base* is the store's revision when the stamp was applied.
 
-A meta record for each stamp would make all tables of LevelDB overlap (see ``storage.seal``).  So a new stamp
-is stored among the revisions, and points to the base of the previous stamp.  This linked list, the *chain*,
-leads back to the *anchor*, a stamp in a meta record.  From time to time the chain is packed into one record,
-a *block*, and its last stamp becomes the anchor.  Only the chain and the blocks' keys are in memory.
+A busy cluster writes a stamp every second.  LevelDB is cheapest if new keys sort after all older ones,
+because its tables then don't overlap and need no merging (see ``storage.seal``).  Revision records have such
+keys, but meta records don't.  So stamps are stored in two stages.
+
+A new stamp is written among the revision records.  It points to the previous stamp, so that a restart can
+find the stamps without scanning all revisions.  This linked list is the *chain*.  Its oldest stamp, the
+*anchor*, is in a meta record.
+
+When the chain gets long, or a compaction would delete part of it, it is packed into one meta record, a
+*block*.  The newest stamp becomes the anchor of a new chain.  Only the chain and the blocks' keys are kept in
+memory.
 """
 
 import struct
@@ -38,7 +45,8 @@ BLOCK_STAMPS = 1024
 _SCANNED_CHANGES: Final = 100
 _ANCHOR_KEY: Final = meta_key("history/anchor")
 _BLOCK_PREFIX: Final = meta_key("history/block/")
-#: A base and a time.  In the chain, a record has the previous stamp's base.
+#: A base and a time.  The anchor's record holds its own base.  Any other stamp of the chain has its own base
+#: in its key, and the previous stamp's base in the record.
 _RECORD: Final = struct.Struct(">qq")
 
 

@@ -4,9 +4,10 @@ The leaders' timestamps are grouped into *runs*.  A run ends when the leader cha
 Times never go back within a run.  If they go back between runs, a clock was wrong.  All stamps are kept,
 because only a later leader may show which clock that was.
 
-A small step back, as NTP makes, costs only the overlap.  If one run lasts from 09:00:00 to 12:00:02 and the
-next begins at 12:00:00, both are trusted except for those two seconds.  If the next begins at 11:00:00, one
-clock was an hour off for an unknown time, and its whole run is untrusted.
+After a small step back, such as an NTP correction, only the times that occurred twice are untrusted.  If one
+run lasts from 09:00:00 to 12:00:02 and the next begins at 12:00:00, both are trusted except for those two
+seconds.  But if the next begins at 11:00:00, one clock was an hour off for an unknown time, and its whole run
+is untrusted.
 """
 
 from collections.abc import Sequence
@@ -95,10 +96,13 @@ class TimeMap:
 def trusted_runs(runs: Sequence[ClockRun]) -> list[int]:
     """Return the indexes of the runs whose clocks are trusted.  Their start times ascend.
 
-    When the time goes far back, the earlier clock counts as wrong, so it can't spoil later times.  But if the
-    time then jumps forward as far, the runs in between may have had the wrong clock instead.  That is certain
-    if a clock was set at the jump, or if the jump lands near the time before the step back.  Otherwise the
-    cluster may only have been idle, and the runs on both sides of the step back are untrusted.
+    Suppose that run A ends at 12:00 and run B begins at 11:00.  One of the two clocks was wrong.  By default
+    A is distrusted, so that one clock that ran far ahead can't invalidate all later runs.
+
+    Now suppose that the time jumps forward by an hour or more between B and a later run C.  Either B's clock
+    was the wrong one, or the cluster was just idle.  If C began because a clock was set, or began shortly
+    after 12:00, the jump is taken as a correction: A is trusted and B is not.  Otherwise there is no way to
+    tell, and neither A nor B is trusted.
     """
     trusted: list[int] = []
     index = 0

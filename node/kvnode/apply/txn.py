@@ -27,7 +27,8 @@ MAX_COMPARED_KEYS: Final = 100_000
 def check_comparisons(store: Store, request: TxnRequest) -> None:
     """Raise TooManyOpsError if the comparisons of a request cover too many keys.
 
-    The proposing member checks this, because at apply time every member must do all comparisons.
+    The check runs before the transaction is proposed.  Once it is in the log, every member has to evaluate
+    all its comparisons, however long that takes.
     """
     compared = sum(
         store.index.count(compare.key, stop_of(compare.range_end))

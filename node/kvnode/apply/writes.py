@@ -77,7 +77,9 @@ class KeyWriter:
         leases = store.leases
         old_lease = leases.get(key, 0) if leases else 0
         if old_lease and lease != old_lease:
-            del leases[key]  # so that the store and the new lease share one copy of the key
+            # Assigning to an existing dict entry keeps the old key object.  Delete the entry first, so that
+            # the store and the new lease share one ``bytes`` object instead of holding two copies.
+            del leases[key]
         previous = store.put(key, value, lease)
         if self._ledger.is_on:
             self._ledger.record(key, len(key) + len(value), previous)

@@ -129,11 +129,13 @@ def restore(
         def fill(engine: Engine) -> None:
             opened.load(engine)
             batch = engine.batch()
-            # End the history and drop the quotas' usage.  In a backup that is done already, but not in the
-            # state of a copied volume.
+            # The new cluster needs its own history ID, so mark the old history as ended.  Also drop the saved
+            # usage of quotas, which is then recounted: loading it needs old versions of keys, which
+            # ``mark_compacted`` would delete.  A backup has both edits already, but a state that comes from a
+            # copied volume does not.
             History(engine).end(opened.header.revision, batch)
             for key, _ in engine.iterate(USAGE_KEY, prefix_end(USAGE_KEY), include_value=False):
-                batch.delete(key)  # the quotas' usage needs versions that ``mark_compacted`` would drop
+                batch.delete(key)
             _replace_membership(engine, batch, cluster_id, member_ids, initial_cluster)
             batch.put(*seal_record(revision, GENESIS_INDEX, GENESIS_TERM, revision, 0))
             if mark_compacted:

@@ -11,8 +11,9 @@ __all__ = ["Beat", "align_to_tick"]
 
 #: A tick that is late by more than this fraction of its interval moves all later ones.
 LATE_FRACTION: Final = 0.1
-#: A long delay is rounded to a multiple of n ticks, where n ticks are at most this fraction of the delay.  So
-#: long timers also expire together with each other.
+#: Long delays are rounded to a coarser grid than one tick, so that long timers tend to expire together too.
+#: The grid is a whole number of ticks, and at most this fraction of the delay.  With ticks of 100 ms, a timer
+#: of 5 s expires on a multiple of 500 ms.
 GRANULARITY_FRACTION: Final = 0.1
 _ATTRIBUTE: Final = "kvnode_beat"
 

@@ -18,9 +18,10 @@ _MAX_CACHE_BYTES: Final = 64 * 2**20
 
 
 def may_be_tool_of_0_1_0(user_agent: str) -> bool:
-    """Whether a client may be a tool of 0.1.0, which only its gRPC library gives away.
+    """Whether a client may be one of the tools of version 0.1.0.
 
-    Those tools request no particular snapshot format, but can read only kvcluster's.
+    Those tools can read only kvcluster's snapshot format, but don't ask for it.  They can be recognized only
+    by the user agent of their gRPC library, which other clients may use too.
     """
     return user_agent.startswith("grpc-python-asyncio/")
 

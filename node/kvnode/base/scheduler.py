@@ -25,8 +25,8 @@ from kvnode.base.turn import TURN_S, Turn
 
 __all__ = ["MIN_S", "Priority", "Scheduler", "Waits", "Work", "settle", "this_scheduler"]
 
-#: Long work gets at least this many seconds per turn.  A write takes about six turns, and is delayed by this
-#: much in each.
+#: Long work gets at least this many seconds per turn.  Keep it small: a write needs about six turns, so long
+#: work adds six times this much to its latency.
 MIN_S: Final = 0.001
 
 ResultT = TypeVar("ResultT")
@@ -37,7 +37,7 @@ Thread: TypeAlias = Callable[[Callable[[], object]], "asyncio.Future[Any]"]
 
 
 class Priority(IntEnum):
-    """Who waits for the work.  The value is its weight."""
+    """The priority of work, chosen by who waits for it.  The value is its weight in sharing the time."""
 
     #: All writes and linearizable reads.
     APPLY = 16
@@ -97,7 +97,9 @@ class Scheduler:
         #: When long work last stopped, or None if no turn is scheduled.
         self._stopped_s: float | None = None
         self._budget_s = MIN_S
-        #: Time that this turn has reserved for coroutines, and when the running one must stop; see ``pause``.
+        #: A coroutine that waits in ``pause`` resumes only after the scheduler's turn, so its time slice is
+        #: deducted from the budget in advance.  ``_reserved_s`` is the sum of this turn's slices.
+        #: ``_pause_at_s`` is when the running coroutine's slice ends.
         self._reserved_s = self._pause_at_s = 0.0
         #: The CPU time of all upkeep so far.
         self.upkeep_us = 0
@@ -193,7 +195,8 @@ class Scheduler:
         """Queue the next step, once the call or future that the last step has yielded is done."""
         if step is None:
             priority = work.priority
-            # A priority earns no credit while it is idle.
+            # The virtual time of an idle priority falls behind.  Move it up to the present, or that priority
+            # would starve the others until it had caught up.
             self._virtual_time_s[priority] = max(self._virtual_time_s[priority], self._last_virtual_time_s)
             self._queues[priority].append(work)
             if self._stopped_s is None:

@@ -84,7 +84,11 @@ def slices_of(keys: Iterable[bytes], limit: int) -> Iterator[list[bytes]]:
 
 
 def releasing_gil(items: Iterable[ResultT]) -> Iterator[ResultT]:
-    """Wrap items in an interpreted generator, so that a long compiled loop over them releases the GIL."""
+    """Yield the same items, but let other threads run in between.
+
+    A loop that mypyc has compiled holds the GIL until it ends.  This generator runs in the interpreter, which
+    hands the GIL to waiting threads.
+    """
     return (item for item in items)
 
 

@@ -19,9 +19,10 @@ __all__ = ["CANCEL_S", "TURN_S", "URGENT_SHARES", "Turn"]
 TURN_S: Final = 0.01
 #: Lease renewals are postponed only once a turn has taken this many times its limit.
 URGENT_SHARES: Final = 2.0
-#: Time charged for waking a task, which runs only later: probes take 0.2 ms, /metrics 3 ms.
+#: A woken task runs later, so its time can't be measured when it is woken.  This estimate is charged to the
+#: turn instead.  For comparison, a health probe takes 0.2 ms and /metrics 3 ms.
 TASK_S: Final = 0.001
-#: Time charged for cancelling a task, which ends only later: one that serves a watch takes 20 to 50 us.
+#: The same kind of estimate for cancelling a task.  A watch's task takes 20 to 50 us to end.
 CANCEL_S: Final = 0.00005
 
 
@@ -38,8 +39,9 @@ class Turn:
         self._clock = clock
         #: When clients first asked for anything in this turn, or None if they haven't yet.
         self._begun_s: float | None = None
-        #: Two queues: postponed work of connections, and tasks that wait in ``next``.  They alternate in
-        #: going first, so that an accepted call doesn't wait behind a thousand connections again.
+        #: Work that waits for a later turn: callbacks of connections (``postpone``), and tasks (``next``).
+        #: The two queues alternate in being served first.  With a single queue, a call that has already
+        #: waited behind a thousand connections to be accepted would wait behind them again to run.
         self._postponed_work: deque[Callable[[], None]] = deque()
         self._waiting_tasks: deque[Callable[[], None]] = deque()
         self._is_postponed_first = False

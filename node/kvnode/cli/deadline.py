@@ -10,8 +10,9 @@ __all__ = ["EXIT_WITHIN_S", "ExitDeadline"]
 
 logger = logging.getLogger(__name__)
 
-#: Counted from the first signal, not including the time for requests that may return many keys.  A member
-#: should stop within 1.5 s, and the exit itself takes some time.
+#: Seconds from the first signal until the process is forced to exit.  The goal is to stop within 1.5 s, and
+#: the exit itself takes some time.  ``cli.node`` extends the deadline while large range requests are
+#: finishing.
 EXIT_WITHIN_S = 1.3
 
 

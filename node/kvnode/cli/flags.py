@@ -50,8 +50,9 @@ class CommandLine(NamedTuple):
     root_password: str = ""
     #: Whether this is the image ``kvcluster-etcd``.
     replaces_etcd: bool = False
-    #: Set if this member ignores Bitnami's variables for protecting data: the error that they would cause in
-    #: a new cluster.
+    #: The error message if Bitnami's variables, such as ETCD_ROOT_PASSWORD, ask for a protection that can't
+    #: be given.  A new cluster fails with this error.  A cluster from before 0.4.0 ignores the variables, and
+    #: logs the message as a warning.
     unprotected: str = ""
 
 

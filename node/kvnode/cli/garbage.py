@@ -18,9 +18,10 @@ LONG_PAUSE_S: Final = 0.01
 #: The threshold of the youngest generation.  With the default of 700, the collector would scan the objects of
 #: a thousand requests while they are still in use.
 YOUNG_CONTAINERS: Final = 10_000
-#: The thresholds of the two older generations.  With the default of 10, the middle one would reach 120,000
-#: containers while the log grows, and collecting them takes up to 80 ms.  Full collections stay as rare as by
-#: default: one per 3 x 43 collections, instead of one per 12 x 11.
+#: The thresholds of generations 1 and 2.  With the default of 10, generation 1 is collected at every 12th
+#: collection.  While the Raft log grows, it would then hold 120,000 containers and take up to 80 ms.  A
+#: threshold of 1 makes that every 3rd collection.  The 42 compensates, so that full collections stay as rare
+#: as by default: one in 3 x 43 collections instead of one in 12 x 11.
 OLDER_THRESHOLDS: Final = (1, 42)
 
 

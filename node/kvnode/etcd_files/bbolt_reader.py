@@ -71,8 +71,9 @@ class BboltReader:
     def right_edge(self, root: int) -> tuple[list[list[Child]], list[tuple[bytes, bytes]]]:
         """Return what ``BboltWriter.tree`` needs to append to a tree.  Each branch must fit into one page.
 
-        The result has the nodes to the left of the rightmost path, by level, and the pairs of the last leaf.
-        If that leaf is large, it is returned as one of the nodes instead, so that it isn't rewritten.
+        Appending rewrites only the path from the root to the last leaf.  The first result lists the nodes
+        that can be reused: the left siblings along that path, lowest level first.  The second has the pairs
+        of the last leaf, which must be written again.  A large last leaf is listed as reusable instead.
         """
         visited = bytearray(self.meta.page_count // 8 + 1)
         edge: list[list[Child]] = []
@@ -117,7 +118,8 @@ class BboltReader:
                     raise self._damaged(page, "is a branch that leads to no leaf")
                 table = data[HEADER.size : HEADER.size + count * BRANCH_ELEMENT.size]
                 elements = list(BRANCH_ELEMENT.iter_unpack(table))
-                # The keys follow the table.  If the count is too low, whole subtrees would be missing.
+                # The first key must begin right after the table of elements.  This detects a corrupt element
+                # count, which would otherwise silently drop whole subtrees.
                 if elements[0][0] != len(table):
                     raise self._damaged(page, "has a wrong element")
                 children = [element[2] for element in elements]

@@ -95,7 +95,8 @@ class BboltWriter:
             self._levels.append([])
         nodes = self._levels[level]
         nodes.append((key, page))
-        # Keep two nodes for the next branch: bbolt panics when it rebalances below a branch with one child.
+        # Write a full branch only when two more nodes are left over, so that the last branch of a level has
+        # at least two children. bbolt panics when it rebalances a node that has no sibling.
         if len(nodes) == _CHILDREN + 2:
             self._add(level + 1, nodes[0][0], self._branch(nodes[:_CHILDREN]))
             del nodes[:_CHILDREN]

@@ -81,8 +81,8 @@ class EtcdSnapshot:
         self._buckets = self._file.buckets()
         if not {b"key", b"meta"} <= self._buckets.keys():
             raise SnapshotError(name, "it is a bbolt database, but not one of etcd")
-        # An unknown bucket together with a missing one suggests a damaged name.  Ignoring it could lose all
-        # leases, or turn authentication off.
+        # If one of etcd's buckets is missing and an unknown one is present, a bucket's name is probably
+        # corrupt.  Treating the missing bucket as empty could lose all leases, or turn authentication off.
         if self._buckets.keys() - set(BUCKETS) and (missing := set(BUCKETS) - self._buckets.keys()):
             raise self._damaged(f"the bucket {min(missing).decode()}")
         self._finished_compact_revision = self._read_compact_revision(FINISHED)
@@ -232,8 +232,9 @@ class EtcdSnapshot:
             records.append((ENABLED_KEY, is_enabled))
         if any(revision):
             records.append((REVISION_KEY, revision))
-        # Skip our own bucket if etcd has used the file, which adds ``consistent_index``: etcd keeps the
-        # bucket without updating it.
+        # Files that kvcluster exports have an extra bucket with the history and the quotas.  If etcd has
+        # since used the file, that bucket is stale, because etcd keeps it without updating it.  Only etcd
+        # writes ``consistent_index``, so skip the bucket if that key exists.
         if self._is_verified and not self._get(b"meta", b"consistent_index"):
             records += [record for record in self._pairs(OWN_BUCKET) if record[0].startswith(OWN_PREFIXES)]
         return sorted(records)

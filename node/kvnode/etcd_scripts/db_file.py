@@ -137,7 +137,11 @@ class DbFileJob:
             await wait_for_event(self._catch_up_requested, align_to_tick(pause_s))
 
     async def _open(self) -> Feed:
-        """At startup, resume the file.  After an error, which the file may have caused, prefer a new one."""
+        """Reopen the existing file or write a new one, and return its feed.
+
+        At startup, an intact file is reused.  After an error, the file itself may be the cause, so it is
+        reused only if the disk has no room for a new one.
+        """
         self._require_data()
         is_intact = await self._check_file()
         has_room = await self._has_room_for_new_file()
@@ -228,9 +232,10 @@ class DbFileJob:
         return self._loop.time() < deadline_s
 
     def _is_oversized(self, feed: Feed) -> bool:
-        """Whether the file's garbage exceeds the disk's spare space, so it must be rewritten or stop growing.
+        """Whether the obsolete data in the file exceeds the disk's spare space.
 
-        Otherwise it would take the space that each compaction frees, and that the member soon needs again.
+        Such a file must be rewritten, or else no longer updated.  It is append-only, so it would grow into
+        the disk space that each compaction frees, and the member soon needs that space for new writes.
         """
         stats = self._member.stats
         limit_bytes = spare_bytes(stats.disk_free_bytes, stats.disk_reserve_bytes, is_new=False)

@@ -1,7 +1,9 @@
 """Feeds a running member's changes to a ``Mirror``, which writes ``member/snap/db`` in etcd's format.
 
-An update reads from a snapshot of the state, and the next update needs all revisions since then.  Both delay
-compactions, so a long update is abandoned as soon as the member needs to compact.
+Each update of the file reads from a snapshot of the state database.  While it runs, it hinders compactions in
+two ways.  The snapshot pins the disk space of compacted records.  And revisions after the snapshot can't be
+deleted, because the next update has to copy them.  So a long update is abandoned if the member needs to
+compact.
 """
 
 import sys
@@ -23,7 +25,8 @@ from kvnode.storage.errors import StorageClosedError
 
 __all__ = ["CompactionNeededError", "Feed"]
 
-#: A time slice of the thread, which writes both the old and the new file during a rewrite.
+#: During a rewrite, one thread writes both the old and the new file.  It builds the new file in slices of
+#: this many seconds, so that updates of the old file can run in between.
 _SLICE_S: Final = 0.02
 #: An update is never abandoned before it has run this long.
 _SHORT_S: Final = 0.5
@@ -133,8 +136,8 @@ class Feed:
         compacted_revision = store.compacted_revision
         begun_s = unblocked_s = time.monotonic()
         quota_bytes = state.quota_bytes or sys.maxsize
-        # Meanwhile, the data may take a third of the remaining quota, but must stay below the size at which
-        # a NOSPACE alarm is cleared.
+        # The database size above which this update gives way to a compaction.  It allows growth by a third of
+        # the remaining quota, but never beyond the size at which a NOSPACE alarm is cleared.
         max_bytes = min((2 * state.db_size_bytes + quota_bytes) / 3, quota_bytes * DISARM_QUOTA_FRACTION)
 
         def check() -> None:

@@ -1,4 +1,9 @@
-"""Creates, replaces and removes the files in the folder ``member`` that scripts for etcd look at."""
+"""Creates, replaces and removes the files in the folder ``member`` that scripts for etcd look at.
+
+Start scripts check ``member/wal/*.wal`` or ``member/snap/db`` to tell a restart from a first start, and
+backup jobs copy the latter.  So kvnode keeps a placeholder for the WAL, and a copy of its data in etcd's
+format.  In this module, "the database" is that copy.
+"""
 
 import os
 import shutil
@@ -31,7 +36,8 @@ __all__ = [
 #: The marker file of ``importing``.  While it exists, every version of kvnode treats an unknown write-ahead
 #: log as a sign that etcd has written here.
 IMPORT_MARKER: Final = "member/imported-by-kvnode"
-#: An empty file beside a missing database, so that ``--etcd-db-file=auto`` still writes one after a restart.
+#: ``--etcd-db-file=auto`` maintains the database if it exists.  While the database is temporarily missing,
+#: this empty file stands in for it, so that a restarted member still knows to write one.
 _PENDING_MARKER: Final = "db.pending"
 #: The content of the placeholder for etcd's write-ahead log.  Version 0.5.0 also created links with this name
 #: beside the database.
@@ -39,7 +45,7 @@ _PLACEHOLDER_TEXT: Final = "no-backup-use-snapshot-save"
 
 
 def is_own_folder(paths: DataPaths) -> bool:
-    """Whether a member has made the folder.  Otherwise it is missing, or has etcd's files."""
+    """Whether kvnode has created the folder ``member``.  False if it is missing or has etcd's files."""
     root = paths.root
     if os.path.exists(root / IMPORT_MARKER):
         return False

@@ -35,7 +35,7 @@ __all__ = ["FollowService"]
 
 _PATH = "/kvcluster.Follow/"
 
-#: A message to the follower takes no more calls once it has this size.
+#: Relayed calls are sent to the follower in batches of about this size.
 MESSAGE_BYTES: Final = 256 << 10
 _OTHER_HISTORY: Final = FollowState.Verdict.Name(FollowState.OTHER_HISTORY)
 _RIVAL_MESSAGE: Final = (
@@ -97,15 +97,17 @@ class FollowService:
             if not following.has_level_2:
                 raise LevelTooLowError
         elif following.state.phase == FollowState.NONE:
-            # A step that is refused anyway must not raise the feature level.
+            # Validate the step first.  ``allow_in_empty_cluster`` raises the cluster's feature level, which
+            # can't be undone, so it must not run for a step that will be refused.
             if request.step != FollowRequest.ATTACH:
                 raise FollowRefusedError("this cluster follows no source")
             following.check_empty()
             await member.leveling.allow_in_empty_cluster(CommandKind.FOLLOW)
         elif request.step == FollowRequest.ATTACH:
-            # If the source was found to have another history, a follower may attach only by naming the
-            # current revision, which gives up the copy.  A follower of 0.2.0 doesn't know that problem, and
-            # would clear it.
+            # OTHER_HISTORY means that the source's history no longer matches this cluster's copy.  Attaching
+            # clears the recorded problem, and a follower of 0.2.0 would do that without understanding it.  So
+            # the follower must confirm that the copy may be given up, by sending this cluster's current
+            # revision.
             is_given_up = request.revision == member.applier.store.current_revision
             if following.state.problem.startswith(_OTHER_HISTORY) and not is_given_up:
                 raise FollowRefusedError(following.state.problem)
@@ -139,7 +141,10 @@ class FollowService:
             raise RpcError(StatusCode.RESOURCE_EXHAUSTED, text)
 
     async def relay(self, call: StreamCall) -> None:
-        """Send calls, and take answers and reports, until the follower leaves or the member stops."""
+        """Relay clients' calls to the follower, and receive its responses and status reports.
+
+        The stream lasts until the follower leaves or this member stops.
+        """
         forwarder = self._member.forwarder
         link = forwarder.relay.open()
         sending = asyncio.create_task(_send(link, call))

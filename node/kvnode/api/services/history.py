@@ -1,6 +1,8 @@
 """The History service: the identity of the cluster's history, and the times of its revisions.
 
-The leader writes its time into the log.  Such a stamp tells when the revisions after it were written.
+A *history* is one timeline of revisions, with a random ID.  A restore begins a new history, because it may
+reuse revision numbers.  The leader writes its wall-clock time into the Raft log.  Such an entry, a *stamp*,
+gives the time of the revisions that follow it.
 """
 
 from collections.abc import Sequence
@@ -27,7 +29,10 @@ _PATH: Final = "/kvcluster.History/"
 
 
 class HistoryService:
-    """kvcluster.History.  Any user may call it, because any user can watch the revision grow."""
+    """kvcluster.History.
+
+    It needs no special permission: any user could learn the same times by polling the current revision.
+    """
 
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
@@ -99,7 +104,11 @@ class HistoryService:
         return now_ms, TimeLookup(applier.history.times, store.current_revision, store.compact_revision)
 
     def _is_readable(self) -> bool:
-        """Whether the leader's first stamp is applied (within a tick), and no batch is half applied."""
+        """Whether the history can be read now.
+
+        The current leader's first stamp must have been applied, which happens within a Raft tick.  Also, no
+        write batch may be partly applied.
+        """
         self._gate.check_data_complete()
         applier = self._member.applier
         return applier.history.is_stamped and not applier.store.is_open

@@ -143,8 +143,8 @@ class KvService:
             if intent.has_ranges:
                 check_comparisons(self._gate.applier.store, request)
         except TooManyOpsError:
-            # This error reveals how many keys a range has.  A caller without permission is refused later
-            # instead.
+            # This error reveals that the compared ranges have many keys, so only a caller with permission for
+            # them may see it.  Other requests continue, and fail the permission check later.
             if is_permitted(self._gate, call, intent):
                 raise
         if not intent.puts and is_read_only(request):
@@ -180,6 +180,7 @@ class KvService:
         _CompactionWaiter(self._member, partial(write.send, response)).check()
 
     def _reply_with_ranges(self, write: UnaryWrite, response: Message) -> None:
+        """Read the long ranges that were deferred when the transaction was applied, then respond."""
         late = write.late
         if late is None:
             self._reply_with_pairs(write, response)
@@ -194,7 +195,8 @@ class KvService:
 def _is_serializable(request: TxnRequest) -> bool:
     """Whether a read-only transaction may be answered from local state.
 
-    Only its ranges can ask for that.  So a transaction with only comparisons is linearizable, unlike in etcd.
+    A transaction has no ``serializable`` flag of its own, so all of its range requests must set theirs.  A
+    transaction that has only comparisons is linearizable, unlike in etcd.
     """
     ops = [*request.success, *request.failure]
     return bool(ops) and all(op.request_range.serializable for op in ops)

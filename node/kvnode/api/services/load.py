@@ -1,4 +1,9 @@
-"""The Load service: who loads this member, which prefixes grow, and when the store will be full."""
+"""The Load service: who loads this member, which prefixes grow, and when the store will be full.
+
+It serves `kvctl top`.  The ``Meter`` counts requests in tables, by client and by key prefix, and starts new
+tables in each *period*.  A report lists the heaviest rows.  Rows beyond the limit, and rows that the caller
+may not see, are summed up in one row, ``REST``.
+"""
 
 import asyncio
 from collections import Counter, defaultdict, deque
@@ -30,8 +35,8 @@ PERIOD_S: Final = 5.0
 GROWTH_PERIODS: Final = 6
 TREND_PERIODS: Final = 120
 DEFAULT_ROWS: Final = 100
-#: Rows per scheduler step, about a millisecond.  Steps alternate with other work, so with one row per step,
-#: ``top`` could take minutes.
+#: How many rows of a report are processed in one scheduler step, which takes about a millisecond.  Other work
+#: runs between any two steps, so with only one row per step a report could take minutes.
 STEP_ROWS: Final = 64
 
 #: The rows are sorted by the first field.
@@ -45,7 +50,7 @@ _Estimates = dict[bytes, dict[str, Any]]
 
 
 class LoadService:
-    """kvcluster.Load.  It also begins the meter's periods."""
+    """kvcluster.Load.  It also owns the timer that starts each new period of the meter."""
 
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
@@ -117,8 +122,8 @@ class LoadService:
     ) -> Steps[tuple[_Estimates, _Estimates]]:
         """Add up sampled requests by key, and by folder: the key up to its first slash from offset ``start``.
 
-        Keys that the caller may not read get no summary row, because it would let a user guess them letter by
-        letter.
+        Keys that the caller may not read are dropped, and not even summed up in a ``REST`` row.  Such a row
+        would show whether any key has the requested prefix, so a user could guess keys one letter at a time.
         """
         folders: _Estimates = defaultdict(lambda: defaultdict(float))
         keys: _Estimates = defaultdict(lambda: defaultdict(float))

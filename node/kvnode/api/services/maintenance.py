@@ -109,9 +109,9 @@ class MaintenanceService:
         stops_writes = request.action == AlarmRequest.ACTIVATE and request.alarm == AlarmType.CORRUPT
         if stops_writes:
             self._check_not_fenced()
-            # A member that the alarm names exits, and the operator replaces it.  Only members may name one,
-            # because they compare their data.  An alarm from a client only makes the cluster refuse writes,
-            # as in etcd.
+            # If a CORRUPT alarm names a member, that member exits and the operator replaces it.  This should
+            # happen only after the members have compared their data, so ignore the member ID that a client
+            # sends.  The alarm then only makes the cluster refuse writes, as in etcd.
             request.memberID = UNKNOWN_MEMBER
         response = await self._member.consensus.propose_and_wait(
             CommandKind.ALARM, request.SerializeToString(), self._gate.caller(call)
@@ -140,7 +140,9 @@ class MaintenanceService:
     def _check_not_fenced(self) -> None:
         """Refuse a CORRUPT alarm if this cluster is already fenced.
 
-        `kvctl migrate` of 0.2.0 knows only alarms, not fences, and would let a second cluster take over.
+        `kvctl migrate` of 0.2.0 stops a source's writes by raising a CORRUPT alarm, and doesn't know about
+        fences.  If the alarm succeeded here, its target cluster would take over although another cluster
+        already has.
         """
         if (following := self._member.applier.following).state.fenced_by:
             raise following.refusal()

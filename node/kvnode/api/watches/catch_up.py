@@ -1,7 +1,8 @@
 """Schedules the replay of past events to lagging watchers.
 
 A watcher is *behind* (etcd: unsynced) if it starts at an old revision, or if its stream had no room for
-events.  The hub has no timers, so this module schedules that work, in short steps between other requests.
+events.  The watch hub, which delivers the store's events, can replay the missed ones but has no timers.  So
+this module calls the hub, in short steps between other requests.
 """
 
 from __future__ import annotations

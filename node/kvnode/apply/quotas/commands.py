@@ -25,8 +25,9 @@ __all__ = ["QUOTA_CHANGE_KINDS", "QuotaCommands", "QuotaHandler"]
 QuotaHandler: TypeAlias = Callable[[bytes, WriteBatch], Steps[Message]]
 
 QUOTA_CHANGE_KINDS: Final = (CommandKind.QUOTA_SET, CommandKind.QUOTA_DELETE)
-#: Setting a rule counts this many existing keys, so that a small prefix has its exact usage at once.  The
-#: number must be the same on all members.
+#: A new rule has to count the keys that already exist under its prefix.  QUOTA_SET counts up to this many
+#: itself, so a small prefix has its exact usage at once.  Later QUOTA_COUNT commands count the rest.  The
+#: usage is replicated state, so this number must be the same on all members.
 FIRST_KEYS = 1000
 
 

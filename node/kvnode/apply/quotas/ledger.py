@@ -1,12 +1,16 @@
 """Keeps the usage of quotas exact, and stores it.  An *account* is one prefix's usage under a rule.
 
-Saving the usage in every batch would make all tables of LevelDB overlap (see ``storage.seal``).  So it is
-saved only from time to time, and at startup the member adds the changes made since.  That needs the sizes of
-the versions that those changes replaced, so a compaction beyond the saved revision saves the usage too.
+The usage is updated in memory at each write, but saved only from time to time.  If every batch rewrote the
+same usage records, the key ranges of all LevelDB tables would overlap, and LevelDB would have to keep merging
+them (see ``storage.seal``).
 
-A new rule's existing keys are counted in slices, one command per slice.  That way other writes go on,
-and all members have the same usage even while it is incomplete.  The same commands delete the stored
-accounts of a deleted rule.
+At startup, the member loads the saved usage and replays the later revisions.  To replay an update, it needs
+the size of the key's previous version, which a compaction may delete.  So the usage is also saved whenever a
+compaction passes the revision of the last save.
+
+A new rule must count the keys that already exist.  Each QUOTA_COUNT command in the Raft log counts one slice
+of them.  So other writes can run in between, and all members agree on the partial count.  After a rule is
+deleted, these commands also delete its stored accounts, a slice at a time.
 
 A rule's *cursor* is the first key that is not counted yet.  A *packed* revision is main and sub-revision in
 one integer, and identifies a version of a key.
@@ -56,8 +60,10 @@ class Ledger:
         for message in self.stored_rules.rules:
             self.table.add(Rule(message))
         self.has_rates = any(rule.rate for rule in self.table.by_pattern.values())
-        #: Not replicated: whether the current command adds to ``Rule.remote_bytes``, for rate limits.  It
-        #: does if another member has proposed it and its time is after ``recent_ms``.
+        #: Each member enforces rate limits by itself, but also counts recent writes that other members have
+        #: proposed.  The applier sets ``is_remote`` while it applies such a write, whose size is then added
+        #: to ``Rule.remote_bytes``.  A write is recent if its time is after ``recent_ms``.  Neither field is
+        #: replicated.
         self.is_remote = False
         self.recent_ms = 1 << 60
         self._unsaved_accounts: list[tuple[Rule, Account]] = []
@@ -65,7 +71,8 @@ class Ledger:
         self._saved_revision = int.from_bytes(store.engine.get(USAGE_KEY) or b"", "big")
         #: Whether counting has begun.  Until then, rules from a backup have no effect on the state.
         self.is_on = self._saved_revision > 0
-        #: By pattern, the dropped accounts that are still stored.  Their rule has no stored cursor.
+        #: Accounts that ``forget`` has dropped, but whose records are still on disk, by rule pattern.  After
+        #: a restart, they are recognized because no cursor is stored for their rule.
         self.obsolete: dict[bytes, dict[bytes, Account]] = {}
         #: The total size of all accounts' prefixes, including obsolete accounts.
         self.prefix_bytes = 0
@@ -76,7 +83,8 @@ class Ledger:
         self._load()
         if self.is_on:
             self._count_unsaved_changes()
-        # Load these last, because the stored overdrafts already include the later changes.
+        # Overdrafts are saved after every entry, so they are already up to date.  Load them after the replay
+        # above, which would otherwise apply the same changes to them a second time.
         self.overdrafts.load(store.engine)
 
     @property
@@ -101,7 +109,8 @@ class Ledger:
                 self._count_remote(key, size_bytes)
             store = self._store
             if size_bytes and store.has_changes:  # no transaction is open at startup
-                # ``store.room`` is the number of sub-revisions left, so this is the latest change's revision.
+                # Cache the size under the revision of the change that was just made.  ``store.room`` counts
+                # the unused sub-revisions, so that change has the sub-revision ``MAX_SUB - store.room``.
                 self._sizes.add(pack(store.read_revision, MAX_SUB - store.room, False), size_bytes)
             keys = (1 if size_bytes else 0) - (1 if previous else 0)
             size_bytes -= self.size_of(key, previous)

@@ -3,9 +3,10 @@
 A write is judged by its net effect on each prefix, so a write that adds nothing is always allowed.  Far
 from a limit, ``has_room`` decides without looking at the stored keys.
 
-An *overdraft* lets a Kubernetes object exceed a quota while it is being deleted (``overdrafts``).
-Bytes that pay back an overdraft make no room for other keys.  Otherwise a client could move them to another
-key, and overdraw again without end.
+Kubernetes updates an object before it deletes it, so such an update may exceed the quota.  The excess is
+recorded as the key's *overdraft* (see ``overdrafts``).  When a transaction shrinks or deletes that key, the
+overdrawn bytes don't count as freed.  Otherwise the transaction could spend them on another key, and a client
+could grow a full prefix without limit by overdrawing again and again.
 """
 
 from collections.abc import Iterator

@@ -1,8 +1,12 @@
 """Tracks how far each Kubernetes object has grown beyond a quota while it is being deleted.
 
-Kubernetes updates an object before it deletes it, so a full prefix must allow some growth: an *overdraft*.
-Members can't tell such updates from imitations, or from other updates of an encrypted object.  So each key
-has its own allowance: the growth is bounded, and no object can use up what another one needs.
+Kubernetes updates an object before it deletes it, for example to set ``deletionTimestamp``.  If a full prefix
+refused that update, it could never be emptied.  So the object may grow beyond the quota, and the excess is
+its *overdraft*.
+
+A member can't be sure that an update is part of a deletion: a client can forge the field, and an encrypted
+object can't be inspected at all.  So overdrafts are capped.  The cap is per key, so that one object can't use
+up the allowance that another needs for its deletion.
 """
 
 from typing import Final

@@ -79,7 +79,8 @@ class Rule:
         if prefix is None:
             return None
         account = self.accounts.get(prefix)
-        # Don't cache a truncated prefix: a key that is in no child may begin with it too.
+        # The cache above matches with ``startswith``.  A truncated prefix lacks its final slash, so it would
+        # also match keys that belong to no child.  Don't cache its account.
         if len(prefix) < _MAX_CHILD_BYTES:
             self._last_account = account
         return account
@@ -102,7 +103,11 @@ class Rule:
 
 
 class RuleTable:
-    """All rules.  Their bases cut the keys into ranges, so that one search finds a key's rules."""
+    """All rules, indexed by the keys that they cover.
+
+    The key space is split wherever a rule's base prefix begins or ends.  All keys in one of the resulting
+    ranges have the same rules, so one binary search finds the rules for a key.
+    """
 
     def __init__(self) -> None:
         self.by_pattern: dict[bytes, Rule] = {}
@@ -146,7 +151,8 @@ class RuleTable:
     def is_overridden(self, rule: Rule, prefix: bytes) -> bool:
         """Whether this child of a wildcard rule has a rule of its own.
 
-        A child that is literally named ``*`` would find a wildcard rule, which doesn't count.
+        For example, a rule for ``/apps/shop/`` overrides ``/apps/*/`` for that child.  If a child is
+        literally named ``*``, the lookup finds a wildcard rule, which is not an override.
         """
         child_rule = self.by_pattern.get(prefix) if rule.depth else None
         return child_rule is not None and not child_rule.depth

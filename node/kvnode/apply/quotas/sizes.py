@@ -13,7 +13,8 @@ __all__ = ["RecentSizes"]
 
 #: At 16 bytes per slot, the cache takes 4 MiB.
 _SLOTS: Final = 1 << 18
-#: Spreads the changes of one transaction evenly: half of the slots, divided by the golden ratio.
+#: The hash multiplier for sub-revisions, which spreads the changes of one transaction evenly over the slots.
+#: It is half of ``_SLOTS`` divided by the golden ratio, as in Fibonacci hashing.
 _STRIDE: Final = 81_007
 _SUB_MASK: Final[int] = (1 << MAIN_SHIFT) - 1
 #: A revision this far from the first cached one is not cached: the difference must fit the 64-bit array.

@@ -1,7 +1,7 @@
 """Handles the environment variables that Bitnami's image adds to etcd's.
 
-A variable that protects data, such as root's password, either takes effect or keeps a new cluster from
-starting.
+Silently ignoring a variable such as ETCD_ROOT_PASSWORD would leave the data unprotected.  So if such a
+variable is invalid or unsupported, a new cluster refuses to start.
 """
 
 from collections.abc import Mapping
@@ -99,7 +99,8 @@ def with_protections(line: CommandLine, environment: Mapping[str, str]) -> Comma
 def _is_new_cluster(line: CommandLine) -> bool:
     """Whether the cluster was created by 0.4.0 or later, so that these variables are enforced.
 
-    False for a joining member, which can learn this only from its peers.  So ``open_databases`` checks again.
+    A member that is about to join can't know this until it has asked its peers.  It gets False here, and
+    ``open_databases`` checks again later.
     """
     from kvnode.storage.directory.data_dir import is_of_new_cluster  # slow to import
 

@@ -46,7 +46,9 @@ def read_in_image(command: Sequence[str], environment: Mapping[str, str], volume
         line = _with_flag(line, "data-dir", choose_data_dir(volumes, candidates, volumes.mounts))
     else:
         return line
-    # etcd's own default is loopback, and a sidecar or a container in the host's network relies on that.
+    # The image normally listens on all interfaces.  But etcd listens only on loopback by default, and a
+    # sidecar or a container in the host's network relies on that to stay private.  So keep loopback when
+    # started as `etcd` or in Kubernetes, unless the settings were written for Bitnami's image.
     is_private = is_called_etcd or "KUBERNETES_SERVICE_HOST" in environment
     return line if line.config_file else _with_client_urls(line, is_public=for_bitnami or not is_private)
 
@@ -72,7 +74,8 @@ def _etcd_data_dir(line: CommandLine, volumes: Volumes) -> Path:
     if not _has_data_dir_flag(line):
         candidates += [bitnami_dir, root / "etcd-data", root / _OWN_DATA_DIR]
         return choose_data_dir(volumes, candidates, volumes.mounts)
-    # Bitnami's image may have overridden this variable, so that the data are in its own directory.
+    # If Bitnami's image ran here before, it may have overridden ETCD_DATA_DIR with its own directory.  So
+    # look there too if the configured directory has no data.
     if line.sources.get("data-dir") == "ETCD_DATA_DIR" and not any(map(holds_data, candidates)):
         candidates.append(bitnami_dir)
     return choose_data_dir(volumes, candidates)

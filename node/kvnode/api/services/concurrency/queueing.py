@@ -4,10 +4,13 @@ Each read or write needs the same permissions as if the caller sent it directly.
 gets its error message, but with the code Unknown.  etcd does the same, because there these services are
 clients of their own member.
 
-Calls with the same lease share one key, perhaps through different members.  A call that gives up must not
-delete the key if another call holds the lock with it.  So a call that finds the key at version 1 rewrites it,
-which marks it as shared.  The call that created the key deletes it only at version 1.  Other calls delete it
-only while it isn't first in the queue.
+The key is named after the caller's lease, so calls with the same lease share one key, even on different
+members.  A cancelled call normally deletes its key.  If the key is shared, that could release a lock that
+another call holds.
+
+To prevent this, a call that finds an existing key at version 1 writes it again.  A version above 1 therefore
+means "shared".  When the call that created the key gives up, it deletes the key only if the version is still
+1.  Any other call deletes the key only if it is not first in the queue, and so doesn't hold the lock.
 """
 
 from __future__ import annotations
@@ -108,12 +111,14 @@ class Queueing:
         place, but keeps a lock that it had before.
         """
         if len(prefix) > self._member.config.max_request_bytes:
-            # The transaction below repeats the prefix.  Building it only to refuse it took 34 ms for 2 MB.
+            # Refuse an oversized name early.  The transaction below contains the prefix several times, and
+            # takes 34 ms to build for a prefix of 2 MB.
             raise RpcError(StatusCode.UNKNOWN, RequestTooLargeError().message)
         key = prefix + b"%x" % lease_id if lease_id >= 0 else prefix + b"-%x" % -lease_id
         put = RequestOp(request_put=PutRequest(key=key, value=value or b"", lease=lease_id))
         get = RequestOp(request_range=RangeRequest(key=key, keys_only=value is None))
-        # The count costs nothing, and fails if the caller may not read the queue.
+        # Counting the queue's keys is cheap.  It also serves as a permission check: the transaction fails if
+        # the caller may not read the queue.
         everyone = RangeRequest(key=prefix, range_end=prefix_end(prefix) or b"\0", count_only=True)
         count = RequestOp(request_range=everyone)
         request = TxnRequest(compare=[is_created_at(key, 0)], success=[put, count], failure=[get, count])
@@ -123,7 +128,8 @@ class Queueing:
                 return place
 
     async def _take_place(self, prefix: bytes, key: bytes, request: TxnRequest, call: Call) -> Place:
-        # Otherwise this call could find the place of a cancelled call, and fail when its key is deleted.
+        # A cancelled call with the same lease may be about to delete this key.  Wait for that cleanup, or
+        # this call could adopt the key and then lose it.
         while key in self._cleanup_tasks:
             await self._cleanup_done[key].wait()
         txn_task = asyncio.create_task(self.txn(request, call))
@@ -136,7 +142,8 @@ class Queueing:
     async def _adopt(self, place: Place, value: bytes | None, call: Call) -> bool:
         """Take over an earlier call's key.  Return False if it has changed since it was found."""
         found = place.response.responses[0].response_range.kvs[0]
-        # Drop the value, because the memory budget doesn't count a waiting call's copy.
+        # The response contains the key's value, and this call may wait for a long time.  Keep only the
+        # header, because the memory budget doesn't account for that copy of the value.
         place.response = TxnResponse(header=place.response.header)
         if found.version > 1 and value in (None, found.value):
             return True
@@ -221,13 +228,16 @@ class Queueing:
     async def _read(self, request: RangeRequest, call: Call, check: Callable[[], None]) -> RangeResponse:
         check_range(request)
         await self._gate.confirm_linearizable()
-        # Queue fairly: one ReadIndex round releases thousands of reads, and each may sort a thousand keys.
+        # One ReadIndex round can wake thousands of these reads at once, and each may sort a thousand keys.
+        # So range reads wait in the fair queue of admission control.  Their measured CPU time goes to
+        # ``correction``, which adjusts the cost estimates for this client.
         correction = None
         if request.range_end:
             correction = await self._gate.take_turn(self._gate.flow(call), Place)
             await this_scheduler().turn.next()
         check()
-        # The name may be a prefix of all keys, and finding the oldest of 100,000 takes a second.
+        # Read in steps, so as not to block the event loop.  The name of a lock or election may be a prefix of
+        # every key in the store, and finding the oldest of 100,000 keys takes a second.
         reading = AwaitedCall(call)
         begun_s = time.thread_time()
         answer = self._long_ranges.read(reading, request, check)
