@@ -59,7 +59,12 @@ class Proposals:
             raise
 
     def may_have_work(self, lane: str, context: Context) -> bool:
-        """Whether the cluster must not become Ready before this lane has answered."""
+        """Whether Ready must wait for this lane, which has not returned its proposal yet.
+
+        The lane might still ask for changes, so reporting Ready could be premature. There is no need to wait
+        if the cluster was already Ready with this spec, or if the lane's last proposal had no work and is
+        still valid.
+        """
         return not context.observed.was_ready and self._idle_keys.get(lane) != _validity_key(context)
 
     def cancel(self) -> None:

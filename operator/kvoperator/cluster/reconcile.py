@@ -1,11 +1,12 @@
-"""One pass over one cluster: observe, plan every lane, write the status, and let each lane act once.
+"""Reconciles a KVCluster.
 
-A pass reads the cache. Actions that could do harm need a recheck: the operator confirms its Lease, reads
-the KVCluster, its StatefulSet, pods and volumes again from the API server, and acts only if the second plan
-has the same action.
+The work is split into lanes: independent areas such as backups or certificates. The serial lane changes
+members, pods and volumes, one step at a time. Each run of the reconcile loop (a pass) observes the cluster,
+plans every lane, writes the status, and executes at most one action per lane.
 
-A pass is one run of the reconcile loop. A lane is an independent area of work on a cluster, such as backups.
-The serial lane changes members, pods and volumes, one step at a time.
+A pass reads from the cache, which may be stale. So an action that could do harm needs a recheck: the operator
+confirms its Lease, reads the KVCluster, its StatefulSet, pods and volumes from the API server, and plans
+again. It acts only if the second plan has the same action.
 """
 
 import logging
@@ -239,8 +240,8 @@ class _Pass:
             else:
                 is_wanted = (
                     current_plan.action == refusal.change.action
-                    # Refused steps are retried in turn, so another step doesn't mean that this one was
-                    # dropped.
+                    # If the API server rejects several small patches, the planner retries them in turn. So
+                    # the plan may hold a different patch although the rejected one is still wanted.
                     or isinstance(current_plan.action, BriefAction)
                     or context.attempts.is_backing_off(refusal.change, context.now_s)
                 )

@@ -14,11 +14,16 @@ from kvoperator.model.status import ClusterStatus, from_timestamp, to_timestamp
 __all__ = ["write_status"]
 
 _ALWAYS_REPORTED: Final = (Reason.SHARED_NODE, Reason.SHARED_ZONE)
-"""Bad placement persists, so it gets an Event. The brief loss of redundancy during a restart doesn't."""
-_OTHER_LEASE_S: Final = 15.0
-"""The wait before confirming a status that an operator with another Lease wrote.
+"""Reasons that get an Event even though their conditions have `Trait.QUIET`.
 
-Without it, two such operators would keep triggering each other's writes.
+Every restart briefly reduces redundancy, which isn't worth an Event. But voters that share a node or zone
+stay there until somebody moves them.
+"""
+_OTHER_LEASE_S: Final = 15.0
+"""The minimum age at which to refresh a `checkTime` written by an operator with a different Lease.
+
+Two installations of the operator may watch the same cluster. If each wrote its own Lease name into the status
+at once, they would trigger each other's writes in a tight loop.
 """
 
 

@@ -38,8 +38,9 @@ def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Coll
     member, *others = pod["containers"]
     member = {**member, "env": [*member["env"], *_quota_compaction_env(spec)]}
     if spec.follow is not None:
-        # Not in the spec's hash: the variable has no effect after a standby's initial copy (the fill), so
-        # removing it needs no restart.
+        # This variable matters only until a standby has finished its initial copy of the source (the fill).
+        # It is left out of the pod's spec hash, so that removing `spec.follow` later doesn't restart the
+        # members.
         member["env"].append({"name": "ETCD_WAIT_FOR_FILL", "value": "true"})
     if spec.volume_quota_bytes:
         source = annotation_ref(names.ANNOTATION_QUOTA)
@@ -72,7 +73,8 @@ def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Coll
         is_restoring = spec.restore is not None and spec.restore.service_account == pod["serviceAccountName"]
         if extras.service_account is not None and not is_restoring:
             pod["serviceAccountName"] = extras.service_account
-            del pod["automountServiceAccountToken"]  # the account decides
+            # Let the user's ServiceAccount decide whether its token is mounted.
+            del pod["automountServiceAccountToken"]
     return {**pod, "containers": [member, *others]}
 
 

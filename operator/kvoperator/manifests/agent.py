@@ -243,11 +243,13 @@ def with_archiver_affinity(pod: Manifest) -> Manifest:
 def agent_resources(
     members: Mapping[str, Mapping[str, str]], bounded: Collection[str], **defaults: str
 ) -> Manifest:
-    """An agent's requests and limits: the members' values, capped.
+    """An agent's requests and limits: the members' values, capped at `_MAX_REQUESTS` and `_MAX_LIMITS`.
 
-    The agent names the same resources as the members, because a ResourceQuota may require them. The resources
-    in ``bounded`` are not capped: their LimitRange might reject lower values, but has admitted the members'
-    values. ``defaults`` are the requests for resources that the members don't name.
+    A ResourceQuota may reject pods that omit a request or limit, so the agent sets every resource that the
+    members set. ``defaults`` adds requests for resources that the members don't set.
+
+    ``bounded`` lists the resources that a LimitRange constrains. These keep the members' values, which are
+    known to be accepted, because a capped value might be below the minimum.
     """
     limits = members.get("limits", {})
     requests = {name: value for name, value in defaults.items() if name not in bounded}

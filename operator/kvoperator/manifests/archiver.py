@@ -1,9 +1,10 @@
-"""The archiver's StatefulSet, Service and NetworkPolicy.
+"""The StatefulSet, Service and NetworkPolicy of the archiver, the pod that writes a cluster's backups.
 
-A StatefulSet starts no new pod while the old one exists, so two archivers run at once only if a node seems
-lost. A Deployment would start one as soon as the old one is told to stop.
+Only one archiver should run at a time. A Deployment would start a new pod while the old one is still
+terminating. A StatefulSet waits until the old pod is gone, so two archivers overlap only if a node is wrongly
+considered lost.
 
-The archiver is the pod that writes a cluster's backups. A proof is a trial restore that verifies the backups.
+The archiver also verifies the backups with trial restores, which are called proofs.
 """
 
 from collections.abc import Collection
@@ -120,7 +121,11 @@ class Archiver:
         return self._object("networking.k8s.io/v1", "NetworkPolicy", spec)
 
     def service(self) -> Manifest:
-        """A headless Service for Istio: with strict mTLS, sidecars reach a pod IP only on such a TCP port."""
+        """A headless Service, needed only with Istio.
+
+        The operator fetches the archiver's report from the pod's IP. With strict mTLS, a sidecar can reach a
+        pod IP only on a port that a headless Service declares as TCP.
+        """
         port = {"name": "tcp-report", "port": ARCHIVER_PORT, "targetPort": ARCHIVER_PORT, "protocol": "TCP"}
         spec = {
             "clusterIP": "None",
@@ -196,7 +201,8 @@ class Archiver:
             resources={key: dict(quantities) for key, quantities in self.backup.resources.items()}
             or agent_resources(spec.resources, self.limited_resources, cpu="50m", memory="128Mi"),
         )
-        # If the members stop at the same time, they accept writes for a few more seconds. Keep archiving.
+        # When all pods are deleted together, the members accept writes for a few more seconds. Delay the
+        # archiver's shutdown, so that it archives those writes too.
         container["lifecycle"] = {"preStop": {"exec": {"command": ["sleep", "4"]}}}
         container["ports"] = [{"name": "report", "containerPort": ARCHIVER_PORT, "protocol": "TCP"}]
         container["livenessProbe"] = {

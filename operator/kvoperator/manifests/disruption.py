@@ -11,10 +11,13 @@ __all__ = ["disruption_budget"]
 def disruption_budget(
     cluster: str, namespace: str, uid: str, *, voters: int, can_drain: bool = False
 ) -> Manifest:
-    """Keep a quorum of ``voters`` running.
+    """A budget that keeps a quorum of ``voters`` running.
 
-    The budget of a single member allows its eviction: it would otherwise block the drain forever.
-    With ``can_drain``, a voter stops counting as soon as it leaves the client Service to be removed.
+    A single-member cluster gets minAvailable 0, because it would otherwise block a node drain forever.
+
+    ``can_drain`` means that all pods have the serving label, which the operator changes shortly before it
+    removes a member. The budget then selects on that label, so a voter that is about to be removed doesn't
+    count as available.
     """
     return with_applied_hash(
         {

@@ -75,8 +75,9 @@ class Follower:
             annotations[names.ANNOTATION_CLIENT_AUTHORITIES] = authorities
         annotations[names.ANNOTATION_SPEC_HASH] = short_hash([labels, annotations, pod, secrets_hash])
         if self.follow.auth_secret is not None and (login := self.spec.auth_secret) is not None:
-            # Not in the hash: the old password matters only after the source's password changes, and that
-            # change replaces the pod anyway.
+            # Add this variable after computing the hash, so that it never causes a restart by itself. The
+            # follower needs the old password only after the source's password has changed, and that change
+            # replaces the pod anyway.
             old_password = secret_env(login, {"KVCTL_OLD_PASSWORD": "password"}, is_optional=True)
             pod["containers"][0]["env"] += old_password
         operator_labels |= {names.LABEL_CLUSTER: self.cluster}
@@ -132,7 +133,8 @@ class Follower:
         return pod
 
     def _standby_flags(self) -> list[str]:
-        # A copy of this pod in another namespace must not take over from the original.
+        # Resolve the namespace at run time. If a backup tool copies this pod into another namespace, a fixed
+        # URL would make the copy connect to the original standby and displace its follower.
         cluster = self.cluster
         namespace = "$(POD_NAMESPACE)"
         has_tls = self.spec.has_tls
@@ -153,7 +155,8 @@ class Follower:
             env += secret_env(secret, {"KVCTL_FROM_USER": "username", "KVCTL_FROM_PASSWORD": "password"})
         elif self.spec.auth_secret is not None:
             env += secret_env(self.spec.auth_secret, {"KVCTL_USER": "username", "KVCTL_PASSWORD": "password"})
-        if self.follow.replace_copy_at is not None:  # a variable, as older images reject the flag
+        # Use an environment variable, because older images would reject an unknown flag.
+        if self.follow.replace_copy_at is not None:
             env.append({"name": "KVCTL_REPLACE_COPY_AT", "value": str(self.follow.replace_copy_at)})
         return env
 

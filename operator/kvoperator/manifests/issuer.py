@@ -16,7 +16,11 @@ __all__ = ["API_VERSION", "certificates"]
 
 API_VERSION: Final = "cert-manager.io/v1"
 _MIN_DURATION_S: Final = 3600
-"""cert-manager's minimum duration. A shorter lifetime in the spec only brings the renewal forward."""
+"""The shortest duration that cert-manager accepts.
+
+If the spec asks for less, the certificate gets this duration, but is still renewed after two thirds of the
+requested lifetime.
+"""
 
 
 def certificates(spec: ClusterSpec, observed: Observed) -> list[Manifest]:

@@ -14,7 +14,8 @@ __all__ = ["DEFAULT_CONTAINER", "add_kvctl_access"]
 DEFAULT_CONTAINER: Final = {"kubectl.kubernetes.io/default-container": names.CONTAINER}
 """Without this annotation, kubectl takes the first container, which may be an injected sidecar."""
 
-_VOLUME: Final = "kvctl-tls"  # users' own volumes may not end in -tls
+# This name can't collide with a volume from `spec.podTemplate`, where the suffix -tls is rejected.
+_VOLUME: Final = "kvctl-tls"
 _FOLDER: Final = "/etc/kvcluster/client"
 
 
@@ -28,7 +29,7 @@ def add_kvctl_access(pod: Manifest, host: str, transport: Transport, login_secre
     sources = [_source(login_secret, "username", "password")]
     if client.serves_tls:
         sources.append(_source(client.operator_secret or client.secret, "ca.crt", "tls.crt", "tls.key"))
-        # Not localhost, which a user's own certificate may lack.
+        # Connect by the pod's DNS name, because a user-provided certificate may not be valid for localhost.
         member["env"].append({"name": "KVCTL_ENDPOINTS", "value": f"https://{host}:{names.CLIENT_PORT}"})
     pod["volumes"].append({"name": _VOLUME, "projected": {"defaultMode": 0o440, "sources": sources}})
     member["volumeMounts"].append({"name": _VOLUME, "mountPath": _FOLDER, "readOnly": True})

@@ -35,7 +35,11 @@ _EXACT_FIELDS: Final = frozenset({"selector", "podSelector"})
 _QUANTITY_PATH: Final = re.compile(
     r"\bresources\.(limits|requests)\.|\.(emptyDir\.sizeLimit|resourceFieldRef\.divisor)$"
 )
-"""The API server rewrites these fields as quantities. Anywhere else, "1.10" is not "1.1"."""
+"""Paths of the fields that hold quantities.
+
+The API server normalizes quantities, for example "0.5" to "500m", so these fields are compared as numbers.
+All other strings must match exactly: the version "1.10" differs from "1.1".
+"""
 
 
 def annotation_ref(key: str) -> Manifest:
@@ -155,7 +159,8 @@ def drift(desired: object, live: object, path: str = "") -> str | None:
 def _list_drift(desired: list[Any], live: object, path: str) -> str | None:
     if not isinstance(live, list):
         return path
-    # A volume can be mounted twice, so names don't always tell entries apart.
+    # Match entries by name if all have distinct names, and otherwise by position. Names repeat in
+    # volumeMounts, for example, when a volume is mounted twice.
     if len({entry["name"] for entry in desired if isinstance(entry, Mapping) and "name" in entry}) == len(
         desired
     ):

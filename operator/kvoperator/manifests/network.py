@@ -31,9 +31,10 @@ def mesh_rules(trusted: Sequence[Manifest], probe_port: int) -> list[Manifest]:
 
 
 def network_policy(cluster: str, namespace: str, uid: str, *, has_readers: bool = False) -> Manifest:
-    """Restrict the peer port only, because service meshes need other ports.
+    """A policy that restricts the peer port to members, and opens every other port to everyone.
 
-    Policies add up, so this one opens all other ports even if another policy denies them.
+    Opening only the client and metrics ports would break service meshes, which use ports of their own.
+    NetworkPolicies are additive, so the ports are open even if the namespace has a default-deny policy.
     """
     others = [
         # List these ports separately too: some network plugins ignore endPort and allow only the first port.

@@ -1,7 +1,8 @@
-"""The StatefulSet of the readers (non-voting members): the voters' pods, relabeled, on ephemeral volumes.
+"""The StatefulSet of the readers (non-voting members), derived from the voters' StatefulSet.
 
-A reader has nothing that the voters lack. With a volume that never outlives its pod, no reader can start on
-data from before a recovery, and there is nothing to keep, resize or adopt.
+A reader can always copy its data from the voters, so it uses an ephemeral volume that is deleted with its
+pod. It therefore never restarts on stale data from before a quorum recovery, and the operator doesn't have to
+retain, resize or adopt its volume.
 """
 
 from copy import deepcopy

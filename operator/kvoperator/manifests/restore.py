@@ -1,4 +1,12 @@
-"""The init containers that restore the first member's data, and what their pod needs."""
+"""The init containers that restore the first member's data, and what their pod needs.
+
+A new cluster is restored from `spec.bootstrap` (`from_bootstrap`), or from its newest archive if
+`autoRestore` is set (`from_newest`).
+
+An existing cluster is restored in two pod starts (`in_place`). In the first, the agent restores into a second
+directory and archives the old data. A sleeping "hold" container then keeps the member from starting. In the
+second, the agent swaps the restored data in.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -20,8 +28,8 @@ __all__ = ["RestoreBuilder", "RestorePodParts"]
 _HOLD_GRACE_S: Final = 3
 """The termination grace period while a restore is being prepared.
 
-It is short because `sleep`, as PID 1 of the hold container, ignores SIGTERM. The agent needs this long to
-delete its partial work.
+The hold container runs `sleep` as PID 1, which ignores SIGTERM, so deleting the pod takes the whole period.
+The period is therefore only as long as an interrupted agent needs to delete its partial files.
 """
 
 
@@ -82,8 +90,9 @@ class RestoreBuilder:
 
     def from_newest(self, backup: BackupSpec, *, had_data: bool) -> RestorePodParts:
         place = below(backup.target, self.folder)
-        # The agent needs write access, though only for one empty file. Take the read-only environment, whose
-        # Secrets are optional: the member must be able to restart after they are deleted.
+        # Mount the backups writable, because the agent creates one empty file there. But use the environment
+        # variables of a read-only restore, which mark the Secrets as optional. Otherwise the pod couldn't
+        # restart once those Secrets are deleted.
         storage = replace(storage_of(place, is_read_only=False), env=storage_of(place, is_read_only=True).env)
         return RestorePodParts(
             [self._restore_container(storage, self._newest_flags(backup, had_data))], storage.volumes, backup

@@ -45,6 +45,9 @@ def client_service(
 
     With readers, the selector also matches learners. Those get no traffic, because they are never ready. With
     ``is_closed``, the Service selects no pod.
+
+    ``can_drain`` means that all pods have the serving label. The Service then selects on it, so that the
+    operator can take a pod out of the Service by changing that label.
     """
     voters = {**names.selector_labels(cluster), names.LABEL_ROLE: Role.VOTER.value}
     selector = all_members_selector(cluster) if has_readers else voters

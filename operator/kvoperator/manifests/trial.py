@@ -51,14 +51,16 @@ def trial_job(cluster: Observed, spec: ClusterSpec, images: Images, size: str) -
         pod["affinity"] = {"nodeAffinity": nodes}
     name = f"{cluster.name}-volume-trial"
     labels = trial_labels(cluster.name)
-    # With a custom affinity, omit the user's pod labels: its anti-affinity terms may select them.
+    # The user's own anti-affinity rules may select the members by their custom labels. With those labels,
+    # this pod would count as a member for scheduling, so omit them if the user has set an affinity.
     inherited = spec.pod.labels if spec.pod.affinity is None else {}
     metadata = {"labels": {**inherited, **labels}, "annotations": dict(spec.pod.annotations)}
     job = {
         "apiVersion": "batch/v1",
         "kind": "Job",
         "metadata": owned(cluster.name, cluster.namespace, cluster.uid, name=name, labels=labels),
-        # The Job retries forever: the cause of a failure may go away, and only a pod can report that cause.
+        # Retry forever, because the failure may be temporary. A Job that gave up would also leave no pod from
+        # which the operator could read the cause.
         "spec": {"backoffLimit": 2**31 - 1, "template": {"metadata": metadata, "spec": pod}},
     }
     return with_common(with_applied_hash(job), spec.common_metadata)

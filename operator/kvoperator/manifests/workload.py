@@ -59,7 +59,7 @@ STATE_NEW: Final = "new"
 STATE_EXISTING: Final = "existing"
 
 _DATA_MOUNT: Final = "/var/lib/kvnode"
-# Not the volume's root, which may contain lost+found: an empty volume would not look empty.
+# Use a subdirectory, because lost+found in the volume's root would make a new volume look non-empty.
 _DATA_DIR: Final = f"{_DATA_MOUNT}/data"
 
 _TERMINATION_GRACE_S: Final = 30
@@ -312,8 +312,8 @@ def _member_env(cluster: str) -> list[Manifest]:
         field_env("INITIAL_CLUSTER", f"metadata.annotations['{names.ANNOTATION_INITIAL_CLUSTER}']"),
         _initial_state(),
         {"name": "KVNODE_TERMINATION_LOG", "value": "/dev/termination-log"},
-        # A copy of this pod in another namespace refuses to start, even before the operator sees it.
-        # Not as a flag, because members of version 0.1.0 would never start.
+        # ETCD_PEER_DOMAIN keeps a pod that was copied to another namespace from starting, even before the
+        # operator sees it. It is a variable because version 0.1.0 would exit on an unknown flag.
         field_env("POD_NAMESPACE", "metadata.namespace"),
         {"name": "ETCD_PEER_DOMAIN", "value": f"{names.headless_name(cluster)}.$(POD_NAMESPACE).svc"},
     ]
@@ -347,8 +347,8 @@ def _member_container(inputs: WorkloadInputs) -> Manifest:
         "volumeMounts": mounts,
         "lifecycle": delayed_stop(DRAIN_S),
         "startupProbe": _probe("/livez", period_s=1, failures=_STARTUP_BUDGET_S),
-        # Ready means that this member can serve. A lost quorum doesn't count: it would empty the Service, and
-        # clients could not even make serializable reads.
+        # Readiness ignores the quorum. Otherwise losing the quorum would remove every pod from the Service,
+        # and clients could not even make serializable reads.
         "readinessProbe": _probe("/readyz?exclude=linearizable_read", period_s=2, failures=3),
         "livenessProbe": _probe("/livez", period_s=10, failures=6),
     }
@@ -360,7 +360,7 @@ def _member_container(inputs: WorkloadInputs) -> Manifest:
         # rollback. A new cluster has no upgrade to roll back, so skip the delay even if clients write first.
         container["env"].append({"name": "ETCD_FEATURE_LEVEL_DELAY", "value": "0s"})
     if inputs.forced_member:
-        # Not as a flag, because members of version 0.1.0 would refuse to start.
+        # Use an environment variable, because version 0.1.0 would exit on an unknown flag.
         container["env"].append(
             {"name": names.RECOVERY_TIME_VARIABLE, "value": str(inputs.recovery_started_s)}
         )

@@ -212,9 +212,10 @@ Action = KubeAction | MembershipChange
 def needs_recheck(action: Action) -> bool:
     match action:
         case ApplyChild():
-            # A new StatefulSet bootstraps a cluster if there are no volumes. The client Service may route to
-            # pods only once none of them can bootstrap a cluster any more. Both depend on the latest volumes,
-            # pods and status, which the cache may lack.
+            # Two objects are unsafe to apply from a stale cache. Creating the StatefulSet bootstraps a new
+            # cluster if there seem to be no volumes. Applying the client Service too early sends clients to a
+            # pod that could still bootstrap a new cluster. Both decisions need the current volumes, pods and
+            # status.
             is_new = action.resource_version is None
             return action.kind is ChildKind.CLIENT_SERVICE or (
                 is_new and action.kind is ChildKind.STATEFUL_SET

@@ -14,7 +14,7 @@ _PROBES: Final = ("livenessProbe", "readinessProbe")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AgentsSpec:
-    """Fields as in a Pod. Each applies only where the operator sets none."""
+    """PodSpec and container fields. They are defaults: values that the operator sets take precedence."""
 
     pod: Mapping[str, str] = field(default_factory=dict)
     container: Mapping[str, object] = field(default_factory=dict)

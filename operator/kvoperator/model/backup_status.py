@@ -19,7 +19,10 @@ class ArchiverReport:
     location: str = ""
     """The archive's folder. Until the archive has been listed, all fields except ``errors`` are unset."""
     generation: int = 1
-    """The other fields describe this generation of the archive."""
+    """The archive's generation, to which the other fields refer.
+
+    If a cluster has had several histories of revisions, its archive stores each as a separate generation.
+    """
     snapshots: int = 0
     snapshot_ms: int = 0
     snapshot_revision: int = 0

@@ -47,9 +47,10 @@ class CommonMetadata:
         return {**metadata, **added}
 
     def patch_for(self, live: _Json, own: _Json | None = None) -> dict[str, dict[str, str | None]]:
-        """The merge patch for an object's metadata; empty if none is needed.
+        """The merge patch that brings the ``live`` metadata up to date; empty if none is needed.
 
-        Keys in ``own`` are left alone.
+        ``own`` holds the labels and annotations that the operator sets on this object for its own purposes.
+        The patch never changes those keys.
         """
         patch = {}
         before = recorded_in(live)._parts()

@@ -160,9 +160,10 @@ def condition(
 
 
 def overall_severity(conditions: Iterable[Condition]) -> Severity:
-    """The severity of Ready's reason, or of Degraded's while that is True and worse.
+    """The severity of Ready's reason. While Degraded is True, the worse of the two conditions' severities.
 
-    Ready names the cause, such as Unschedulable. Degraded says whether the cluster can wait for it.
+    Ready alone can understate a problem. For example, its reason Unschedulable is only "in progress". If the
+    pending pod leaves the cluster short of a voter, Degraded reports that with a higher severity.
     """
     counted = (
         current.severity
@@ -178,8 +179,8 @@ def merge_conditions(
 ) -> tuple[Condition, ...]:
     """The conditions ``now``, sorted by type, each with the time at which its status last changed.
 
-    For Available, only changes from and to True count. While a lost member is in a crash loop, the
-    status alternates between False and Unknown, and the time still tells how long the quorum has been lost.
+    For Available, False and Unknown count as the same status. A crash-looping member makes the condition flap
+    between the two. Resetting the time on each flap would hide how long the quorum has been lost.
     """
     previous_by_type = {previous.type: previous for previous in before}
     merged = []

@@ -107,7 +107,8 @@ def _target_entries(target: S3Object | VolumeFile) -> set[str]:
         if (bucket.endpoint or "").lower().startswith("http:"):  # Without TLS, a proxy can read the snapshot.
             secrets.append(bucket.proxy_secret)
         path = "/".join(filter(None, (bucket.account, bucket.name, target.key.strip("/"))))
-        # The region becomes part of a host name, so an odd one can name another server.
+        # The region becomes part of the store's host name, so a region with dots or slashes could redirect
+        # the snapshot to another server. Include such a region in the entry, so that it needs consent too.
         region = None if re.fullmatch("[a-z0-9-]*", bucket.region or "") else bucket.region
         place = "@".join(map(_escaped, filter(None, (f"{bucket.scheme}://{path}", bucket.endpoint))))
         place += f"?region={_escaped(region)}" if region else ""

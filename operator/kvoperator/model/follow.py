@@ -1,7 +1,8 @@
-"""`spec.follow` and `status.follow` of a standby, and its members' report on following the source.
+"""`spec.follow` and `status.follow` of a standby, and the replication state that its members report.
 
-The follower is the pod that copies the data. The fill is its first, complete copy, and the switch is the
-standby's promotion.
+A standby is a cluster that replicates another cluster, its source. A separate pod, the follower, copies the
+data. It begins with a full copy (the fill), and then streams changes. The switch is the standby's promotion:
+it fences the source, which blocks writes there, and makes the standby writable.
 """
 
 import re
@@ -75,9 +76,12 @@ class FollowReport:
     has_rival: bool = False
     """The source was fenced by another cluster's switch."""
     has_verdict: bool = False
-    """The follower has found that the source's history doesn't continue the standby's data."""
+    """The follower has found that the source's history has diverged from the standby's data."""
     staged_steps: int = 0
-    """The stored steps of a refill. In the stage FILLING, they are enough to complete the copy."""
+    """How many steps of a refill (a new full copy of the source) the members have stored.
+
+    In the stage FILLING, the members can complete the copy from these steps without the source.
+    """
     fence_id: int = 0
     """The switch for which the source's writes may have been blocked, or 0."""
     is_auth_enabled: bool = False
@@ -124,7 +128,10 @@ def follower_name(cluster: str) -> str:
 
 
 def is_following(follow: FollowSpec | None, status: PreviousStatus) -> bool:
-    """Whether the cluster is still a standby. The operator then adds no user, which would block the fill."""
+    """Whether the cluster is still a standby.
+
+    The operator must not create users in a standby, because the initial copy needs an empty cluster.
+    """
     section = status.sections.get("follow")
     if section is None:
         return follow is not None

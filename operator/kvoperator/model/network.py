@@ -57,7 +57,10 @@ def read_allow_list(reader: Reader) -> AllowList | None:
 
 
 def as_stored(value: object) -> object:
-    """Drop the empty fields that the API server drops, or the live policy would differ for ever."""
+    """Normalize a value as the API server does, by dropping empty lists and empty matchLabels.
+
+    Otherwise the live policy would never equal the desired one, and the operator would keep reapplying it.
+    """
     if isinstance(value, Mapping):
         return {
             key: as_stored(item)

@@ -206,10 +206,7 @@ class ObservedClaim:
 
     @property
     def granted_bytes(self) -> int:
-        """The part of the request that is provisioned.
-
-        The capacity alone won't do: it can exceed the request.
-        """
+        """The provisioned size, capped at the request, because a volume can be larger than requested."""
         return min(self.requested_bytes, self.capacity_bytes)
 
 
@@ -386,14 +383,17 @@ class Observed:
     unresolved: frozenset[int] = frozenset()
     """The ordinals of running pods whose DNS names the operator can't resolve."""
     takeovers: tuple[Takeover, ...] = ()
-    """All promoted standbys, whatever their source: a cluster without volumes doesn't know its former ID."""
+    """The promoted standbys of all clusters.
+
+    They can't be filtered by source here: a cluster that has lost its volumes doesn't know its old ID.
+    """
     upgrade_facts: UpgradeFacts = field(default_factory=UpgradeFacts)
     snapshot_source: SnapshotSource | None = None
     tls: ObservedTls = field(default_factory=ObservedTls)
     certificates: Inspection | None = None
     """None if neither clients nor peers use TLS."""
     shares_authority: bool | None = False
-    """The same authority signs the certificates of clients and of peers. None if the operator can't tell."""
+    """The same CA signs the client and the peer certificates. None if the operator can't tell."""
 
     def pod(self, ordinal: int) -> ObservedPod | None:
         return next((pod for pod in self.pods if pod.ordinal == ordinal), None)

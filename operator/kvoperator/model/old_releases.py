@@ -96,9 +96,10 @@ def can_wait_for_founder(member_image: str, agent_image: str) -> bool:
 
 
 def _is_older(member_image: str, version: tuple[int, int], agent_image: str) -> bool:
-    """Whether the members' image is older than ``version``, judged by its tag: all members might be down.
+    """Whether the members' image is older than ``version``.
 
-    A tag that isn't a version counts as current only if the agent's image has the same tag.
+    The members may all be down, so this reads the image's tag instead of asking them. A tag that isn't a
+    version, such as "dev", counts as old unless the agent's image has the same tag.
     """
     tag = version_of(member_image)
     match = re.match(r"v?(\d+)\.(\d+)", tag)
@@ -134,7 +135,9 @@ def has_new_defaults(cluster: _Json, stateful_set: _Json | None, pods_and_claims
     was_bootstrapped = has_id or namespace == cluster["metadata"]["namespace"]
     if not children and not was_bootstrapped:
         return True
-    # A manifest that was copied from a new cluster may adopt the volumes of an old one.
+    # Only the KVCluster's own annotation is left as evidence, and it can be wrong: a user may copy the
+    # manifest of a new cluster and let it adopt an old cluster's volumes. So trust the annotation only if the
+    # volumes have the cluster ID that the KVCluster records.
     ids_match = all(
         annotations.get(names.ANNOTATION_CLUSTER_ID, cluster_id) == cluster_id
         for annotations in child_annotations
@@ -152,7 +155,8 @@ def has_open_policy(observed: Observed) -> bool:
         return False
     live = observed.children.get(ChildKind.NETWORK_POLICY)
     if live is None:
-        # A manifest from another namespace makes a new cluster, on which no client depends yet.
+        # If the identity names another namespace, the manifest was copied from there. The cluster is then
+        # new, and no client relies on an open policy.
         return observed.annotations.get(names.ANNOTATION_IDENTITY, "").startswith(f"{observed.namespace}/")
     return _annotations(live).get(names.ANNOTATION_RESPECT_POLICIES) is None
 

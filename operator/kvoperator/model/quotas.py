@@ -81,6 +81,7 @@ class UserQuotas:
     generation: int
     rules: tuple[QuotaRule, ...] = ()
     writable: tuple[str, ...] = ()
+    """The prefixes that the KVUser may write. It can set quotas only within them."""
     granted: str = ""
     """For a tenant: the prefix of its grant."""
     error: str = ""
@@ -97,7 +98,7 @@ class UserQuotas:
 class StoredQuotas:
     rules: Mapping[str, QuotaRule] = field(default_factory=dict)
     full: frozenset[str] = frozenset()
-    """The rules under which a prefix is full, or nearly."""
+    """The prefixes of the rules whose quota is used up, or nearly."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -111,7 +112,7 @@ class QuotaCheck:
     failure: str = ""
     """Why the last change has failed."""
     may_change: bool = True
-    """False from a failure until the next listing."""
+    """Whether the operator may change rules. After a failed change, it must list the rules again first."""
 
 
 def read_quotas(spec: Reader, owner: str = CLUSTER_OWNER) -> tuple[QuotaRule, ...]:

@@ -1,8 +1,9 @@
-"""Readers: members that never vote. Their names, labels and condition.
+"""The names and labels of readers, the members that never vote.
 
-Readers share the headless Service with the voters, so the members' certificates are valid for them too. But
-they lack a label of `names.selector_labels`. Existing voters have that selector in their StatefulSet and in
-their anti-affinity, and neither can be changed without a restart.
+Readers share the voters' headless Service, so the members' certificates are valid for them too.
+
+The voters' StatefulSet and anti-affinity select pods by `names.selector_labels`, and can't be changed without
+a restart. To stay out of that selector, readers have a different app.kubernetes.io/name.
 """
 
 from typing import Final

@@ -63,6 +63,8 @@ class Failure(StrEnum):
 
 
 class Phase(StrEnum):
+    """The phases of a restore in place. `cluster.plan.modes.restoring` describes each."""
+
     GATHERING = "Gathering"
     STOPPING = "Stopping"
     PREPARING = "Preparing"
@@ -171,7 +173,8 @@ def parse_progress(text: str | None) -> Progress | None:
 
 def before_archive(backup: Mapping[str, Any], time: str | None, revision: int | None) -> str:
     """An error message if the point is older than the archive in `status.backup`; otherwise ""."""
-    if time and from_timestamp(time) + 1 < from_timestamp(backup.get("earliestTime")):  # the status rounds up
+    # Allow one second of slack, because the status rounds earliestTime up.
+    if time and from_timestamp(time) + 1 < from_timestamp(backup.get("earliestTime")):
         return f"the archive begins later, at {backup['earliestTime']}"
     if revision and revision < backup.get("earliestRevision", 0):
         return f"the archive begins later, at revision {backup['earliestRevision']}"
@@ -181,7 +184,8 @@ def before_archive(backup: Mapping[str, Any], time: str | None, revision: int | 
 def in_gap(backup: Mapping[str, Any], time: str | None) -> str:
     """An error message if the time falls into a gap that `status.backup` lists; otherwise ""."""
     for gap in backup.get("gaps", ()):
-        # The gap's ends are rounded outward, so leave its first and last second for the restore to check.
+        # The status widens each gap to whole seconds, so a time in its first or last second may still be
+        # restorable. Accept such a time here; the restore agent checks it exactly.
         if from_timestamp(gap["from"]) + 1 <= from_timestamp(time) <= from_timestamp(gap["to"]) - 1:
             return f"that time is in a gap of the archive. Restore {gap['from']}, {gap['to']} or a revision"
     return ""

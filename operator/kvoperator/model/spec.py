@@ -364,7 +364,8 @@ def _bytes(reader: Reader, name: str) -> int | None:
 def _auto_compaction(reader: Reader) -> AutoCompaction | None:
     mode, retention = reader.text("mode"), reader.text("retention")
     if mode is not None:
-        # As in v1alpha1. Keep the text: members restart if it changes, and "60m" is not "1h".
+        # This is the v1alpha1 form. Pass the retention on verbatim: normalizing "60m" to "1h" would change
+        # the members' flags and restart them.
         return AutoCompaction(mode=mode.lower(), retention=retention or "0")
     seconds = reader.optional_integer("retentionSeconds")
     revisions = reader.optional_integer("retentionRevisions")

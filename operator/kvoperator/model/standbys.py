@@ -37,8 +37,9 @@ def _name(cluster: Mapping[str, Any]) -> str:
 
 
 def source_digest(cluster_id: int) -> str:
-    """A hash of a cluster ID.
+    """A hash of the ID of a cluster that a standby has replaced.
 
-    It lets a pod recognize its own former cluster without learning the IDs in other namespaces.
+    A restoring pod gets a list of all replaced clusters, to check whether its own former cluster is among
+    them. The list covers other namespaces too, so it holds hashes to avoid disclosing their IDs.
     """
     return hashlib.sha256(b"%x" % cluster_id).hexdigest()[:16]

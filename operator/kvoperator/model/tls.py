@@ -65,7 +65,7 @@ class TlsSpec:
     operator_secret: str
     requires_client_certificate: bool
     peer_host_name: str | None = None
-    """Host name that a peer's certificate must contain. None accepts all certificates of the authority."""
+    """Host name that a peer's certificate must contain. None accepts any certificate from the CA."""
     managed: ManagedTls | None = None
     allows_plaintext: bool = False
     """The client port also serves clients without TLS."""

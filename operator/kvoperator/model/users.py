@@ -26,7 +26,11 @@ __all__ = [
 ]
 
 AWAITED_ROLE_VARIABLE: Final = "KVNODE_AWAITED_ROLE"
-"""A member refuses the KVUsers' accounts until the role that this variable names exists."""
+"""A member refuses the KVUsers' accounts until the role that this variable names exists.
+
+A KVUser may be deleted while all members are stopped. After they restart, the operator removes such accounts
+first, and only then creates the role. See `cluster.plan.facts.access`.
+"""
 AWAITED_ROLE_PREFIX: Final = "kvusers-checked:"
 _USERNAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
 _MAX_NAME_LENGTH: Final = 64
@@ -41,7 +45,11 @@ class Identity:
     cluster: str
     user: str
     role: str
-    """The role also marks the user as managed: the operator creates it only if the user name is unused."""
+    """The KVUser's role, whose existence also shows that the operator manages the user.
+
+    The operator creates the role only while the user name is unused, so it never exists for a user that
+    somebody created by hand.
+    """
     tenant: str
     """The KVUser's namespace; empty if that is the cluster's."""
 
@@ -94,7 +102,9 @@ def _identity(cluster: str, tenant: str, name: str, username: str) -> Identity:
     role = f"kvuser:{_qualified(tenant, name)}" + ("" if username == name else f":{username}")
     user = _qualified(tenant, username)
     if tenant and len(user) > _MAX_NAME_LENGTH:
-        suffix = "~" + hashlib.sha256(user.encode()).hexdigest()[:32]  # no KVUser can choose a tilde either
+        # Truncate the name, and append a hash to keep it unique. `_USERNAME` forbids "~", so the result can't
+        # collide with a name that another KVUser has chosen.
+        suffix = "~" + hashlib.sha256(user.encode()).hexdigest()[:32]
         user = user[: _MAX_NAME_LENGTH - len(suffix)] + suffix
     return Identity(cluster=cluster, user=user, role=role, tenant=tenant)
 

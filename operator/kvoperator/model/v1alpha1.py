@@ -104,8 +104,9 @@ def _set_default(values: dict[str, Any], path: list[str], value: object) -> None
 def _rename_image(spec: dict[str, Any]) -> None:
     """Move `image.digest`, or else `image.tag`, to `version`.
 
-    In v1alpha1, both overrode `version`. They still override 0.1.0, the only version that existed then, so
-    that old clusters don't restart. Any later version was set by the user since, and wins.
+    In v1alpha1, these fields took precedence over `version`, and 0.1.0 was the only release. So they still
+    win if `version` is unset or 0.1.0, which keeps old clusters from restarting with another image. Any other
+    `version` must have been set later by the user, and is kept.
     """
     image = spec.get("image")
     if isinstance(image, dict):

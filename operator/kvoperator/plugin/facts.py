@@ -232,7 +232,7 @@ def _certificates(cluster: Cluster, transport: Transport) -> list[Json]:
             "use": use,
             "secret": name,
             "expires": min(_expiry_times(contents.get(name, {}).get("tls.crt")), default=None),
-            # During a renewal, ca.crt has the old and the new authority.
+            # During a CA rotation, ca.crt holds both the old and the new CA. Show the later expiry.
             "authorityExpires": max(_expiry_times(contents.get(name, {}).get("ca.crt")), default=None),
         }
         for use, name in uses.items()

@@ -29,9 +29,10 @@ Kubernetes would take 30 s to give up on a lost node.
 _RETRY_S: Final = 1.0
 """The pause after a failed start, so that a client's retries don't flood the API server."""
 _NO_DATA_TIMEOUT_S: Final = 4.0
-"""Restart kubectl if a client disconnects after receiving nothing for this long.
+"""A port-forward counts as dead if a client waits this long for its first byte and then disconnects.
 
-Must be less than the dial timeout.
+kubectl is then restarted. This must be less than the client's dial timeout, or the client would always give
+up too early for a dead port-forward to be detected.
 """
 
 

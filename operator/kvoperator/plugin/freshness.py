@@ -29,7 +29,9 @@ def operator_runs(cluster: Cluster) -> bool | None:
 
     if abs((first_s := renewed_s()) - time.time()) < _LEASE_S:
         return True
-    time.sleep(_RENEWAL_S)  # this machine's clock may be wrong
+    # The Lease looks expired, but the local clock may be wrong. Wait and see whether renewTime changes, which
+    # doesn't depend on this clock.
+    time.sleep(_RENEWAL_S)
     return renewed_s() not in (0.0, first_s)
 
 

@@ -22,7 +22,11 @@ from kvoperator.plugin.waiting import WaitOptions, confirm, note, require_operat
 __all__ = ["restore_in_place"]
 
 _REQUEST_TTL_S: Final = 900
-"""How long a request stays valid: enough for an operator restart, but not for a surprise restore later."""
+"""How long a restore request stays valid.
+
+The request must survive an operator restart. But it must also expire, or an operator that comes back much
+later would start a restore that nobody expects.
+"""
 
 
 def restore_in_place(cluster: Cluster, fields: Json, wait: WaitOptions, *, yes: bool, dry_run: bool) -> None:
@@ -89,7 +93,8 @@ def _is_done(cluster: Cluster, request: str) -> bool:
         return False
     if restore["phase"] == Phase.FAILED:
         raise CommandFailedError(f"{cluster} was not restored: {restore.get('error')}")
-    # Until the restored cluster has a backup, a disaster would bring the former state back.
+    # Also wait for the first backup under the new cluster ID. If the volumes were lost before then, the
+    # newest archive would still hold the data from before this restore.
     is_new_archive = str(cluster.status("backup", "folder")).endswith(f"/{cluster.status('clusterID')}")
     is_backed_up = is_new_archive and cluster.holds(ConditionType.BACKUP_READY)
     return restore["phase"] == Phase.RESTORED and cluster.is_settled and is_backed_up

@@ -135,7 +135,9 @@ def promote(name: str | None, force: bool, yes: bool, wait: WaitOptions) -> None
     desired_mode = Promotion.FORCE if force else Promotion.SWITCH
     if current_mode not in (Promotion.FORCE, desired_mode) or _refusal(cluster):
         confirm(cluster, _consequence(cluster, force=force), yes=yes)
-        if current_mode == desired_mode:  # the operator tries once for each change of the spec
+        # The operator attempts a promotion only once per change of the spec. To retry a refused promotion,
+        # clear the field before setting the same value again.
+        if current_mode == desired_mode:
             cluster.patch({"spec": {"follow": {"promote": None}}})
         cluster.patch({"spec": {"follow": {"promote": desired_mode}}})
 

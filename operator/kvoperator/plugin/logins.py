@@ -32,7 +32,11 @@ def login_secret(cluster: Cluster) -> str | None:
 
 
 def operators_login(cluster: Cluster, client_tls: PortTls, *, has_own_user: bool) -> Login:
-    """The operator's credentials. With ``has_own_user``, only those that are needed to connect."""
+    """The operator's credentials.
+
+    ``has_own_user`` means that the caller logs in with --user or --cert. The result then has no password,
+    only the CA and, if the members require one, the client certificate.
+    """
     password_secret = None if has_own_user else login_secret(cluster)
     tls_secret = client_tls.operator_secret or client_tls.secret
     try:

@@ -127,7 +127,7 @@ def _is_private(field: str, parent: Json, name: str) -> bool:
         case "containers" | "initContainers" | "ephemeralContainers":
             return name in ("command", "args") and parent.get("name") not in OWN_CONTAINERS
         case "containerStatuses" | "initContainerStatuses" | "ephemeralContainerStatuses":
-            # They have the container's termination message.
+            # These fields include the termination message, which may hold secrets in a user's container.
             return name in ("state", "lastState") and parent.get("name") not in OWN_CONTAINERS
     return name in _FREE_TEXT
 

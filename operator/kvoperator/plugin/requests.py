@@ -72,6 +72,8 @@ def _refusals(cluster: Cluster, annotation: str, value: str) -> dict[str, str]:
     for event in events:
         message = event.get("message", "")
         refused = request_before_0_3(message) | (at(event, "metadata", "annotations") or {})
-        if refused.get(annotation) in (value, ""):  # a request that has timed out has no value any more
+        # An accepted request can time out after its annotation was removed. The Event then names the
+        # annotation with an empty value.
+        if refused.get(annotation) in (value, ""):
             messages[event["metadata"]["uid"]] = message
     return messages

@@ -21,7 +21,8 @@ __all__ = ["configure", "make_registry"]
 
 def configure(settings: kopf.OperatorSettings) -> None:
     """Configure kopf."""
-    # kopf removes this finalizer from objects that don't seem to need it, so it must not be the operator's.
+    # kopf removes its finalizer from every object that has no deletion handler or daemon. Give it an unused
+    # name, so that it never removes the finalizer that the operator manages itself.
     settings.persistence.finalizer = f"{GROUP}/unused"
     # By default, kopf kills the process ten minutes after kopf has failed, even if it was restarted since.
     settings.process.ultimate_exiting_timeout = None

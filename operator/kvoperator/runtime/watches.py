@@ -76,8 +76,9 @@ class Watches:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
             await _stop(tasks)
-            # When one of its watches fails, kopf leaves the others running. They come last, because a watch
-            # that is cancelled before its first step leaves a coroutine that was never awaited.
+            # When one watch fails, kopf leaks the tasks of the other watches, so cancel them here. Stop the
+            # root tasks first, which gives new watch tasks time to start. Cancelling one before it has
+            # started would cause a "coroutine was never awaited" warning.
             await _stop([task for task in asyncio.all_tasks() if task.get_name().startswith("watcher for ")])
 
     async def _wait_until_restart_needed(self, namespaces: set[str | None]) -> None:

@@ -111,10 +111,10 @@ def _plan_without_job(spec: SnapshotSpec, observed: ObservedSnapshot, now_s: flo
             image=observed.agent_image,
             bounded=observed.bounded,
         )
-        # The phase is written before the Job is created. The write fails if the KVSnapshot has changed since
-        # it was read, and then no Job is created. The status names the Job only once it has been seen, which
-        # tells a deleted Job from one that was never created.
-        # Until then the message stays, because the API server may refuse the Job again.
+        # The reconciler writes this status before it creates the Job. If the KVSnapshot has changed since it
+        # was read, the write fails and no Job is created. `status.job` is set only after a later pass has
+        # seen the Job, so a Job that is named there but missing must have been deleted.
+        # Keep the previous message: it may say why the API server rejected the Job, which can happen again.
         message = Reader(observed.status, "status").text("message") or ""
         status = _status(observed, now_s, SnapshotPhase.PENDING, message)
         return SnapshotPlan(

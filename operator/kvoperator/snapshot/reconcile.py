@@ -65,7 +65,8 @@ class SnapshotReconciler:
         self._events = events
         self._guard = guard
         self._agent_image = agent_image
-        self._consent = consent  # known only when the process holds the Lease
+        # This is a callable because the policy depends on the Lease, which the process acquires later.
+        self._consent = consent
         self._metrics = metrics or Metrics()
         self._clock = clock
 

@@ -1,9 +1,13 @@
 """Plans the changes that make the cluster's users and role match a KVUser.
 
-A user has only one password, and pods see a changed Secret a minute or more late. If they can't log in with a
-certificate meanwhile, a stand-in user gets the new password first, and the Secret names the stand-in. The
-user itself keeps the old password until the grace period ends. The stand-in then stays, because a pod that
-has started in the meantime may have its name in an environment variable.
+A user has only one password, and pods see an updated Secret a minute or more late. Changing the password
+directly would lock them out for that time. Unless they can log in with a certificate, a rotation therefore
+uses a second user with the same role, the stand-in.
+
+For the user "app", the stand-in "app+next" gets the new password first, and the Secret switches to that name.
+"app" keeps the old password until the grace period ends. Then it gets the new one, and the Secret switches
+back. The stand-in is not deleted, because a pod that started during the rotation may still have its name in
+an environment variable.
 """
 
 from dataclasses import dataclass
@@ -72,8 +76,8 @@ def plan_accounts(
         if account is None:
             changes.append(auth.AddUser(name, password))
         elif password is not None and not account.has_password and not is_kept:
-            # Revoke other roles first: SetPassword fails if somebody has recreated the user without a
-            # password.
+            # SetPassword fails if somebody has recreated the user as passwordless, and the changes after it
+            # are then skipped. Revoke unwanted roles first, so that the user loses them even in that case.
             changes += (auth.RevokeRole(name, other) for other in sorted(roles - {role}))
             roles &= {role}
             changes.append(auth.SetPassword(name, password))

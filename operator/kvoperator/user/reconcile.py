@@ -32,6 +32,7 @@ class _UserState:
     checked: object = None
     """`UserSync.checked` from the last pass."""
     renewed_s: float = 0.0
+    """When the certificate was last checked for renewal while the cluster's users couldn't be changed."""
 
 
 class UserReconciler:

@@ -27,7 +27,11 @@ class SecretNotes:
     keys: Mapping[str, str] = field(default_factory=dict)
     """The `spec.secret.keys` that the Secret was written with, so that values survive renaming a key."""
     applied: str = ""
-    """Digest of the password last set. It tells a change in the cluster from a change in the Secret."""
+    """Digest of the password that the operator last set in the cluster.
+
+    If the cluster rejects the Secret's password, this shows which side has changed. A matching digest means
+    that somebody changed the password in the cluster. Otherwise the Secret has a new password.
+    """
     pending: str = ""
     """During a rotation: digest of the new password, which only the stand-in user has; see `user.plan`."""
     pending_until_s: int = 0
@@ -64,7 +68,8 @@ def is_own(secret: Manifest, user: Manifest) -> bool:
     owners = [owner for owner in metadata.get("ownerReferences") or () if owner.get("controller")]
     if owners:
         return (owners[0]["kind"], owners[0]["name"]) == ("KVUser", user["metadata"]["name"])
-    # `kubectl replace` drops all metadata except the uid.
+    # `kubectl replace` can drop the Secret's owner and labels, but keeps its uid. So also accept the uid that
+    # the KVUser's status records.
     is_known = metadata["uid"] == (user.get("status") or {}).get("secretUID")
     return bool(is_known or (metadata.get("labels") or {}).get(LABEL_USER) == user["metadata"]["name"])
 

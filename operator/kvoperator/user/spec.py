@@ -33,7 +33,9 @@ class UserSpec:
     """A Secret and its key."""
     certificate_source: str | None
     is_certificate_anonymous: bool
+    """The client certificate names no user, as the JSON gateway requires. The password is the login."""
     grace_s: int
+    """How long the old password stays valid during a rotation."""
     secret_name: str
     keys: Mapping[str, str]
     mount_path: str

@@ -66,7 +66,11 @@ class UserSync:
             raise BlockedError(error.reason, f"{message}: {error}") from error
 
     async def _sync_permissions(self) -> bool:
-        """Update only the permissions, despite a bad Secret. Return whether the KVUser has an account."""
+        """Update only the permissions. Return whether the KVUser has an account.
+
+        This runs when the full sync is blocked, for example by an invalid Secret. Such an error must not keep
+        a permission that was removed from the spec from being revoked.
+        """
         recorded_id = (self.user.get("status") or {}).get("clusterID")
         if recorded_id is None or recorded_id != hex_id((status := await self._auth_status()).cluster_id):
             return False
@@ -104,6 +108,8 @@ class UserSync:
         notes = replace(notes_of(live), keys=spec.keys)
         is_grace_over = notes.pending and tools.clock() >= notes.pending_until_s
         if is_grace_over or self.checked != self._fingerprint(status, password, notes):
+            # True if the existing Secret was written for the same login method (password or certificate) that
+            # the spec asks for now.
             knows_login = live is not None and bool(notes.applied) == spec.has_password
             async with await cluster.accounts(tools) as accounts:
                 notes = await self._sync_accounts(
@@ -130,7 +136,8 @@ class UserSync:
 
     async def renew_certificate(self) -> None:
         """Keep the certificate valid while no member answers, so that it works as soon as one does."""
-        # Until the KVUser has made its account, the name in the certificate may be somebody else's.
+        # A certificate logs in as the user in its common name. Until this KVUser has created its account in
+        # this cluster, that name may belong to somebody else, so don't issue a certificate for it.
         if self._is_moving or "clusterID" not in (self.user.get("status") or {}):
             return
         live = await self.tools.kube.get(SECRETS, self.user["metadata"]["namespace"], self.spec.secret_name)
@@ -160,7 +167,9 @@ class UserSync:
         if status.cluster_id != cluster.cluster_id:
             message = f"another cluster answers at the addresses of KVCluster {cluster.name}"
             raise BlockedError(Reason.CLUSTER_NOT_READY, message)
-        if cluster.grant is not None and not status.is_enabled:  # a certificate would unlock all keys
+        # A KVUser from another namespace must be confined to its granted prefix. With authentication off, the
+        # members check no permissions, so its client certificate would give it access to all keys.
+        if cluster.grant is not None and not status.is_enabled:
             message = (
                 f"ask the owner of KVCluster {cluster.namespace}/{cluster.name} to set its spec.auth.managed"
             )
@@ -221,11 +230,14 @@ class UserSync:
         is_password_rejected = (
             status.is_enabled and password is not None and existing.user and not existing.user.has_password
         )
-        # In another cluster, such as a restored one, no application relies on the old password.
+        # A rotation keeps the old password valid for running applications. That is needed only if the account
+        # was created in this very cluster (`was_created`). In a cluster with a new ID, such as a restored
+        # one, no application relies on the old password.
         is_rotation = bool(is_password_rejected) and was_created and digest != notes.applied
         if is_password_rejected and was_created and not is_rotation:
-            # Record the drift first: if the reset succeeds but its response is lost, no later pass can detect
-            # it.
+            # Somebody changed the password directly in the cluster. Report this before resetting it: if the
+            # reset succeeded but its response were lost, later passes would find the right password and never
+            # report the change.
             message = f"somebody has changed the password of {identity.user} in the cluster; resetting it"
             fields = {"lastPasswordReset": to_timestamp(now_s)}
             self.user = await write_status(self.tools, self.user, Reason.PASSWORD_DRIFTED, message, fields)

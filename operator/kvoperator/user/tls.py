@@ -42,7 +42,7 @@ async def user_tls(sources: SecretReader, spec: UserSpec, old_values: Mapping[st
             raise BlockedError(Reason.CERTIFICATE_MISSING, message)
         return [content[key] for key in keys]
 
-    # Applications trust the same authorities as the operator, which is a client too.
+    # Give the application the CAs with which the operator itself verifies the members.
     operator_secret = content_of(await tools.kube.get(SECRETS, cluster.namespace, client_tls.operator_secret))
     (ca_certificate,) = required(client_tls.operator_secret, operator_secret, "ca.crt")
     values = {"authority": client_tls.authorities.encode() or ca_certificate}
@@ -68,7 +68,9 @@ async def user_tls(sources: SecretReader, spec: UserSpec, old_values: Mapping[st
         or authority.certificate.strip() not in values["authority"]
     ):
         if spec.has_password and client_tls.is_certificate_optional:
-            # The password is enough, and members refuse a client that shows a bad certificate.
+            # The operator has no usable CA to issue a certificate, but the password alone is enough to log
+            # in. Members reject an invalid certificate even where it is optional, so keep the old one only
+            # while it is trusted and not due for renewal.
             is_valid = is_trusted and facts is not None and now_s < facts.renewal_s
             return UserTls(values | old_pair_values if is_valid else values)
         problem = (
@@ -77,7 +79,9 @@ async def user_tls(sources: SecretReader, spec: UserSpec, old_values: Mapping[st
         )
         return UserTls(values | old_pair_values, problem=problem)
     if ca_secret is not None and not has_labels(ca_secret, names.common_labels(cluster.name, "certificate")):
-        sources.require_consent(ca_secret)  # other servers may trust this authority too
+        # The user provided this CA, so other servers may trust it too. A certificate from it could then give
+        # access to more than this cluster, which needs the consent of the Secret's owner.
+        sources.require_consent(ca_secret)
     name = "" if spec.is_certificate_anonymous else user
     lifetime_s = ((cluster.spec.tls and cluster.spec.tls.managed) or ManagedTls()).lifetime_s
     # During a CA rotation, keep the old certificate until the operator's own is from the new CA. That happens

@@ -80,7 +80,8 @@ def _for_restore_or_detach(inputs: WorkloadInputs, observed: Observed) -> Worklo
     if (progress := observed.active_restore) is not None:
         inputs = replace(inputs, replicas=workload.replicas if workload else 0, in_place=progress)
     elif restoring.has_leftover_copy(observed):
-        # Clean up with the member's image: the restore may have failed because the agent's image is missing.
+        # A failed restore has left partial data, which an init container must delete. Run that container with
+        # the member's image, because the restore may have failed for lack of the agent's image.
         cleanup_images = replace(images, agent=node_image(inputs.spec.image, images.node))
         inputs = replace(inputs, images=cleanup_images, in_place=observed.last_restore)
     if (surviving_claim := copy.chosen_claim(observed)) is None:

@@ -42,11 +42,15 @@ _GENERIC_REASONS: Final = frozenset(
 )
 """Reasons that name a symptom but not its cause."""
 _GRACE_S: Final = 10.0
-"""A new pod normally waits some seconds for its volume and its Secrets, and may need two tries to join."""
-_PLATFORM_LIMITS: Final = (Reason.SINGLE_NODE, Reason.SHARED_ZONE, Reason.OTHER_STORAGE_CLASS)
-"""These count as fine, since the platform may offer nothing better.
+"""How long a fault must last before it is reported as a cause.
 
-Ready still shows them, because AllGood would promise too much.
+A new pod normally waits a few seconds for its volume and Secrets, and may need two attempts to join.
+"""
+_PLATFORM_LIMITS: Final = (Reason.SINGLE_NODE, Reason.SHARED_ZONE, Reason.OTHER_STORAGE_CLASS)
+"""Weaknesses that the user may be unable to fix, such as having only one Kubernetes node.
+
+They don't count as problems, so Ready stays True. Ready still shows them as its reason, because AllGood would
+hide the weakness.
 """
 _CAUSES_WITHOUT_GRACE: Final = (Reason.IMAGE_PULL_FAILED, Reason.INIT_FAILED, Reason.CONTAINER_FAILED)
 
@@ -77,8 +81,9 @@ def ready_condition(context: Context, health: ClusterHealth, features: Iterable[
 def _reported_reason(context: Context, health: ClusterHealth, symptom: str, cause: str) -> str:
     """Choose Ready's reason, which is normally the cause.
 
-    If the cause is merely "in progress" and Degraded isn't True, it could hide a problem. Then report the
-    symptom if that is a problem, or DeadlineExceeded if a pod has been pending for too long.
+    Some causes, such as Unschedulable, have the severity "in progress". Unless Degraded is True, reporting
+    such a cause would make a stuck cluster look merely busy. In that case, report the symptom if its severity
+    marks a problem, or DeadlineExceeded if a pod has been pending for too long.
     """
     if health.conditions[ConditionType.DEGRADED][0] is True or _is_problem(cause):
         return cause

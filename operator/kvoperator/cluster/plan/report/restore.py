@@ -1,4 +1,9 @@
-"""`status.restore`, and the conditions while a restore in place has stopped the members."""
+"""`status.restore`, and the conditions while a restore in place has stopped the members.
+
+A restore in place replaces the data of an existing cluster. In its Swapping phase, member 0 starts on the
+restored data, and the other volumes keep the old data until member 0 serves. `modes.restoring` describes all
+phases.
+"""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -33,7 +38,9 @@ def restore_diagnosis(context: Context, decision: Decision) -> Diagnosis:
     if progress is None or progress.phase is not Phase.SWAPPING or not _is_stuck(context, progress):
         has_failed = any(pod.has_failed for pod in observed.pods if pod.restore.step)
         return decision.diagnosis._replace(reason=Reason.RESTORE_FAILED) if has_failed else decision.diagnosis
-    # Only a person may abort now: the restored member may have accepted writes, or may still run.
+    # Member 0 is stuck in the Swapping phase. It may already have accepted writes on the restored data, or
+    # may still be running, so the operator can't safely roll back. Suggest a command, and let the user
+    # decide.
     old_claims = [claim for claim in observed.claims[1:] if claim.member_id and not claim.is_terminating]
     name = context.pod_name(0)
     claim = observed.claims[0].name

@@ -24,7 +24,9 @@ class _FailureDomain(NamedTuple):
     kind: ConditionType
     name: str
     single: Reason
+    """The reason to report if all voters are in the same node or zone."""
     shared: Reason
+    """The reason to report if the voters are spread, but losing one node or zone would lose the quorum."""
     why_unknown: str
 
 

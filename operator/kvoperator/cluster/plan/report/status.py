@@ -174,7 +174,12 @@ def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterSta
 
 
 def _degraded_by_spec(observed: Observed, problem: str) -> Condition:
-    """Keep OutOfSpace visible, because an attempt to raise the quota can make the spec invalid."""
+    """The condition Degraded while the spec is invalid.
+
+    A user whose cluster is full may raise the quota above the volume size, which makes the spec invalid.
+    Writes are then still refused, so an earlier reason OutOfSpace is kept instead of being replaced by
+    SpecInvalid.
+    """
     kind = ConditionType.DEGRADED
     generation = observed.generation
     if any(old.reason == Reason.OUT_OF_SPACE for old in observed.status.conditions):

@@ -21,7 +21,8 @@ _STORAGE_REASONS = frozenset({Reason.FOREIGN_VOLUME, Reason.RETAINED_VOLUME, Rea
 def storage_ready(context: Context, decision: Decision) -> Condition:
     diagnosis = _diagnose(context, decision)
     if diagnosis.reason is Reason.RESIZING and _is_suspended(context):
-        # Report Unknown for now: the resize deadline counts from when the condition becomes False.
+        # No volume is resized while the cluster is paused or hibernated. The resize deadline starts when this
+        # condition becomes False, so report Unknown to keep the deadline from expiring during the pause.
         message = "the volumes will be changed once the cluster is neither paused nor hibernated"
         return context.condition(
             ConditionType.STORAGE_READY, ConditionStatus.UNKNOWN, diagnosis.reason, message
@@ -72,7 +73,11 @@ def _diagnose_sizes(context: Context) -> Diagnosis:
 
 
 def _diagnose_settled(context: Context, claims: Sequence[ObservedClaim]) -> Diagnosis:
-    """Say how the volumes differ from each other or the spec, although no edit is left to carry out."""
+    """The diagnosis when no resize or replacement is pending.
+
+    The volumes may still differ in class or size, from each other or from the spec. The message lists such
+    differences.
+    """
     desired_class = context.spec.storage_class
     if desired_class is None and len({claim.storage_class for claim in claims}) > 1:
         classes = ", ".join(f"{claim.name} has {claim.storage_class or 'none'}" for claim in claims)

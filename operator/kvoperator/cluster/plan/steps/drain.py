@@ -1,6 +1,10 @@
-"""Takes a voter out of the client Service before its removal, because a removed member exits at once.
+"""Drains a voter: takes its pod out of the client Service before the member is removed.
 
-A pod that is deleted needs none of this: Kubernetes takes it out, and its preStop hook waits.
+A member exits as soon as it is removed from the Raft membership, while the Service would still route clients
+to it. So the operator first changes the pod's serving label, which the Service selects on, and waits
+`DRAIN_S` seconds.
+
+Deleting a pod needs no drain: Kubernetes removes the endpoint, and the preStop hook delays the exit.
 """
 
 from math import ceil, inf
@@ -18,9 +22,11 @@ from kvoperator.model.status import Operation
 __all__ = ["drain", "end_drains", "end_stuck_drains"]
 
 _MAX_DRAIN_S: Final = 30
-"""The longest that a drain may delay a removal, or keep a voter out of the Service.
+"""The timeout of a drain.
 
-The delay arises if an admission policy rejects the label change.
+If the label can't be changed in this time, for example because an admission policy rejects the patch, the
+member is removed without a drain. If a drained member isn't removed in this time, its pod returns to the
+Service.
 """
 
 
@@ -47,7 +53,10 @@ def drain(context: Context, ordinal: int, *, reason: Reason, operation: Operatio
 
 
 def end_drains(context: Context, after_s: float = 0) -> Decision | None:
-    """Put pods back into the Service. This rule comes after those that remove members."""
+    """Put a pod back into the Service if it was drained at least ``after_s`` ago and is still a member.
+
+    The planner tries the rules that remove members first, so that this rule doesn't undo their drains.
+    """
     for pod in context.observed.pods:
         is_drained = pod.serving not in (None, SERVING) and pod.is_ready and not pod.is_terminating
         is_removed = context.view.membership is not None and pod.ordinal not in context.view.by_ordinal

@@ -1,8 +1,11 @@
-"""The last check of every plan: remove nothing while part of the cluster is unexplained.
+"""The final safety check of every plan. It blocks actions that conflict with the observed membership.
 
-An action that removes something is held back while a member can't be matched to a pod, or while a member
-still needs the pod or volume. So is an action that needs a peer URL that another member has. The user is told
-what is unexplained and what to do about it.
+Removing a member, deleting a volume and scaling in are blocked while some member can't be matched to a pod of
+this cluster. A pod or volume is also kept while a member still needs it. Adding or updating a member is
+blocked if another member already has the peer URL.
+
+A blocked action becomes a wait with the reason Unexplained. Its message tells the user what is wrong and what
+to do.
 """
 
 from dataclasses import replace

@@ -29,8 +29,9 @@ def label_pods(context: Context) -> Decision | None:
             annotations = _existing_annotations(context)
         if pod.quota != str(context.spec.volume_quota_bytes):
             annotations |= quota_annotations(context.spec)
-        # While the StatefulSet is replaced, the KVCluster becomes the pod's owner.
-        # Otherwise the pod would outlive a deleted cluster.
+        # To change the claim template, the operator deletes the StatefulSet and orphans its pods. If the
+        # KVCluster were deleted at that point, the pods would never be garbage-collected. So the KVCluster
+        # owns each pod until the new StatefulSet adopts it.
         needs_owner = is_replacing or (pod.is_owned_by_cluster and pod.is_orphan)
         is_owned_by_cluster = None if needs_owner == pod.is_owned_by_cluster else needs_owner
         if labels or annotations or is_owned_by_cluster is not None:

@@ -74,9 +74,10 @@ def _has_corrected_restore(context: Context, pod: ObservedPod) -> bool:
 
 
 def restartable(context: Context) -> list[ObservedPod]:
-    """The pods that a restart may help.
+    """The pods that can be deleted and recreated without losing data.
 
-    If a member's volume claim was deleted, `repair` replaces the member once there is a quorum.
+    A deleted volume claim survives only as long as its pod, so a member's pod with such a claim is excluded.
+    `repair` replaces that member once there is a quorum.
     """
     return [
         pod

@@ -49,8 +49,9 @@ def request_of(context: Context, annotation: str, operation_type: OperationType)
 def operation_in_progress(context: Context, request: Request) -> Operation | None:
     """The current operation, if it has the request's type and has begun.
 
-    An operation that is only requested doesn't count. It may come from this same request, if the operator
-    died before it removed the annotation; otherwise the new request replaces it.
+    An operation at the step REQUESTED is ignored, because it is safe to overwrite. Either this same request
+    created it and the operator crashed before removing the annotation, or it comes from an older request that
+    this one supersedes.
     """
     operation = context.operation
     if operation is None or operation.type is not request.operation_type or operation.step is Step.REQUESTED:

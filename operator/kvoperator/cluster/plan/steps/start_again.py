@@ -31,7 +31,10 @@ class SurvivorSteps:
     reason: Reason
     why: str
     forces_lost_pods: bool
-    """Force-delete pods on lost nodes. They may still run, so the user must have given up their members."""
+    """Whether to force-delete pods on unreachable nodes.
+
+    Their containers may still be running, so set this only if the user has agreed to abandon those members.
+    """
 
     def scale(self, context: Context, count: int) -> Decision | None:
         workload = context.observed.workload
@@ -56,10 +59,12 @@ class SurvivorSteps:
         return wait_for_pods(context, pods, self.reason) if pods else None
 
     def discard(self, context: Context, survivor: int, others: Sequence[ObservedClaim]) -> Decision | None:
-        """Delete the volumes whose members could form the former quorum again.
+        """Delete the other members' volumes, so that those members can't form the old quorum again.
 
-        Each may be the last copy of the data, unless the survivor has answered in this very pass. An earlier
-        answer proves nothing: a pod that vanishes with its node looks like one that has stopped.
+        If the survivor is lost, one of these volumes may hold the last copy of the data. So volumes with data
+        are deleted only if the survivor has responded in the current reconcile pass. An earlier response
+        isn't enough: the operator can't tell whether the survivor's pod has since stopped normally or
+        vanished with its node.
         """
         observed = context.observed
         name = context.pod_name(survivor)

@@ -40,7 +40,8 @@ def delete_volume(context: Context, claim: ObservedClaim, why: str, reason: Reas
         problem = f"volume claim {claim.name} is in the way, and is not marked as this cluster's"
         remedy = by_deleting(observed, "If its data is not needed", f"pvc {claim.name}")
         return wait(problem, remedy, reason=Reason.FOREIGN_VOLUME)
-    # The other modes delete volumes only while their one survivor serves.
+    # Without a healthy quorum, this volume may still be needed for a recovery. Modes that rebuild the cluster
+    # from one member have their own check in `start_again`: that member must be serving.
     if context.mode is Mode.SERVING and not has_quorum(context.view.voter_ids, context.view.healthy_ids):
         return wait(f"volume claim {claim.name} is kept until most voters are healthy", reason=reason)
     return act(deletion_of(claim, why), f"deleting volume claim {claim.name}", reason=reason)

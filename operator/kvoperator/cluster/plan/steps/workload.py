@@ -19,7 +19,8 @@ def apply_workload(context: Context) -> Decision | None:
     tls = context.spec.tls
     is_issued_by_operator = tls is None or (tls.managed is not None and tls.managed.issuer is None)
     if observed.workload is None and not observed.pods and is_issued_by_operator and observed.tls.missing:
-        # The kubelet would retry the mount with growing delays.
+        # The operator is about to create this Secret. A pod created before then would fail to mount it, and
+        # the kubelet's retry backoff would delay the start.
         return wait(f"waiting for the certificate in Secret {min(observed.tls.missing)}")
     if observed.workload is not None and observed.workload.is_terminating:
         return wait("the StatefulSet is being deleted")
