@@ -70,7 +70,9 @@ class RestoreArguments:
             "initial_cluster_token": self.initial_cluster_token,
             "bump_revision": self.bump_revision,
             "is_marked_compacted": self.bump_revision > 0,
-            "in_member_folder": False,  # The member may run 0.4.0, which can't delete a state there.
+            # Use the directory layout of version 0.4.0, because the member may run that version. It can't
+            # delete a state that is stored in the `member` subfolder.
+            "in_member_folder": False,
         }
 
 
@@ -163,10 +165,11 @@ def restore_newest(
     quiet_s: float,
     had_data: bool,
 ) -> dict[str, object]:
-    """Like `restore_snapshot`, for the newest history in a store.
+    """Like `restore_snapshot`, but restore the newest backup in a store.
 
-    Fails if the backed-up cluster still runs, or if a standby has taken over from it. If the store has no
-    backup, this creates nothing, or fails with ``had_data``.
+    Fails if the backed-up cluster still runs, or if a standby has taken over from it, because two clusters
+    would then accept writes. If the store has no backup, no directory is created and the cluster starts
+    empty. That is an error if ``had_data`` says that the cluster had data before.
     """
 
     def restore(staging: Path) -> dict[str, object]:

@@ -36,8 +36,11 @@ _MIN_PAUSE_S: Final = 30.0
 _MAX_PAUSE_S: Final = 3600.0
 """The pause between scans grows to this limit, because a scan costs one request per 1,000 files."""
 _SILENCE_S: Final = 33.0
-"""After a pause in the uploads this long, a restore may have begun elsewhere. An idle archive grows every 28
-s, and an automatic restore considers the cluster lost after 35 s."""
+"""A gap this long between two uploads triggers a new scan.
+
+Even an idle cluster uploads every 28 s. After 35 s without an upload, an automatic restore elsewhere
+considers this cluster lost, and may replace it.
+"""
 _POLL_S: Final = 0.2
 _MAX_REPORTED: Final = 10
 
@@ -65,12 +68,13 @@ class ArchiveScanner:
         due_s = 0.0
         while True:
             if status.stored_ms != stored_ms:
-                if time.time() - stored_s >= _SILENCE_S:  # the monotonic clock stops with a suspended node
+                # Use the wall clock, because the monotonic clock stops while the node is suspended.
+                if time.time() - stored_s >= _SILENCE_S:
                     backoff.reset()
                     due_s = 0.0
                 stored_ms, stored_s = status.stored_ms, time.time()
-            # A generation (one history in the archive) can be compared with the others once it has a
-            # snapshot.
+            # An archive numbers its histories as generations. The current generation can be compared with the
+            # others only after its first snapshot is stored. Until then, use 0.
             generation = status.generation if status.snapshot else 0
             if self.report and self.report.generation != generation:
                 backoff.reset()
@@ -103,7 +107,8 @@ class ArchiveScanner:
                 lambda: self._compare_archives(status.lineage if status else Lineage(), generation)
             )
         except ForeignArchiveError as error:
-            raise BackupError(str(error)) from error  # another folder's fault must not stop these backups
+            # The error is about another cluster's folder, so it must not stop this cluster's backups.
+            raise BackupError(str(error)) from error
         self.report = replace(report, standbys=await self._standbys(report))
 
     def _compare_archives(self, lineage: Lineage, generation: int) -> ArchiverReport:

@@ -1,7 +1,11 @@
-"""Records in a backup target which standbys have taken over, because their KVClusters may be lost too.
+"""Records the promotion of a standby in the backup store.
 
-A standby doesn't know its source's folder. So its archiver writes a marker, the empty file
-``_takeovers/SOURCEID/NAMESPACE/NAME`` beside the namespaces' folders.
+Once a standby has taken over, its source cluster must not be restored automatically, or both would accept
+writes. The standby's KVCluster shows the promotion, but may be lost together with the source's. So the
+standby's archiver (its backup pod) also writes a marker to the store, and a restore checks for markers.
+
+A standby knows its source's cluster ID, but not its backup folder. The marker is therefore the empty file
+``_takeovers/SOURCEID/NAMESPACE/NAME``, next to the namespaces' folders. NAMESPACE/NAME is the standby's.
 """
 
 import asyncio
@@ -94,10 +98,13 @@ async def record_takeover(client: Client, marks: TakeoverMarks) -> None:
             try:
                 state = (await control.status(client)).state
                 is_standby = state.phase in (FollowState.FILLING, FollowState.FOLLOWING)
-                if state.phase == FollowState.SWITCHED:  # each time, in case a lifecycle rule deletes it
+                # SWITCHED means promoted. Add the marker on every poll, because a lifecycle rule of the
+                # bucket may have deleted it.
+                if state.phase == FollowState.SWITCHED:
                     await in_thread(partial(marks.add, state.source_id))
                 pause_s = _POLL_S if is_standby else _IDLE_S
-            except FollowError:  # members of version 0.1.0
+            # Members of version 0.1.0 don't support standbys.
+            except FollowError:
                 pause_s = _IDLE_S
             except StoreError as error:
                 logger.warning("can't record for autoRestore whether the cluster is promoted: %s", error)

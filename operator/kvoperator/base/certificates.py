@@ -1,4 +1,4 @@
-"""Makes CAs (authorities) and certificates, as PEM. Times are seconds since the epoch."""
+"""Creates CAs and issues certificates, as PEM. Times are seconds since the epoch."""
 
 import ipaddress
 from collections.abc import Sequence
@@ -58,12 +58,16 @@ class CertificateInfo:
 
     @property
     def renewal_s(self) -> float:
-        """When renewal is due: after two thirds of the lifetime, or earlier if that is only minutes."""
+        """When renewal is due, normally after two thirds of the lifetime.
+
+        A certificate that is valid for only minutes is renewed earlier, so that the kubelet has time to
+        update the mounted Secret.
+        """
         return self.expires_s - max(self.lifetime_s / 3, min(_SECRET_SYNC_S, self.lifetime_s * 2 / 3))
 
 
 def make_authority(common_name: str, *, now_s: float, lifetime_s: float) -> KeyPair:
-    """Make an authority. Its subject is unique, so that a bundle never has two of the same name."""
+    """Create a CA. Its subject is unique, so that a bundle never has two CAs with the same name."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([_organizational_unit(key.public_key()), *_subject(common_name[:64])])
     builder = _builder(subject, key, now_s, now_s + lifetime_s, is_authority=True).issuer_name(subject)

@@ -1,7 +1,8 @@
 """Finds the grants and KVUsers of a cluster's tenants: the other namespaces in its `spec.grants`.
 
-A namespace that the operator may not read has neither labels nor KVUsers. With `watchNamespaces`, that is how
-a deleted namespace looks, because the operator's Role was deleted with it.
+If the API server refuses a read with 403, the namespace is treated as having no labels and no KVUsers. This
+is expected when the operator is limited to `watchNamespaces`: deleting a namespace also deletes the
+operator's Role there, so reads return 403 instead of 404.
 """
 
 import logging

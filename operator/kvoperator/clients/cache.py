@@ -65,7 +65,7 @@ would need the right to list all of them. There are many Events, and they are ne
 wrong."""
 
 _MAX_ABSENCE_S: Final = 10.0
-"""An object that didn't exist is looked for again after this time, if the watch would not report it."""
+"""How long a 404 is cached for types whose watch has a label selector, and so misses unlabelled objects."""
 
 
 class Cache:
@@ -81,11 +81,14 @@ class Cache:
         on_change: Callable[[ResourceType, Manifest], None] = lambda resource, obj: None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """``watched`` has further types to watch, each with the labels that select its objects.
+        """Set up a feed for each type and namespace.
 
-        The cache doesn't watch the types in ``handled``: the caller lists them and supplies their events.
-        ``on_change`` is called with each object that somebody else created, changed or deleted. For the
-        types in ``handled``, the operator's own writes count too, except status updates.
+        ``watched`` has additional types to watch, each with its label selector. ``handled`` has the types
+        that kopf already watches. For those, the caller triggers the initial list and passes on kopf's
+        events.
+
+        ``on_change`` is called with each object that another client created, changed or deleted. For the
+        types in ``handled``, it is also called for the operator's own writes, except status updates.
         """
         self.feeds = {
             (resource, namespace): WatchedFeed(kube, resource, namespace, on_change, labels)
@@ -162,7 +165,8 @@ class Cache:
         now_s = self._clock()
         cached = await feed.get((namespace, name))
         if cached is None and feed.labels and now_s - self._absent_s.get(key, -inf) >= _MAX_ABSENCE_S:
-            # An object without the operator's labels may have this name.
+            # The watch reports only objects with the operator's labels, so a cache miss doesn't prove that
+            # the name is free. Ask the API server, and cache a 404 briefly.
             cached = await self._kube.get(resource, namespace, name)
             self._absent_s.pop(key, None)
             if cached is None:
@@ -214,7 +218,8 @@ class Cache:
         metadata = manifest["metadata"]
         namespace, name = metadata["namespace"], metadata["name"]
         if resource_version is None and self._feed(resource, namespace).labels:
-            # Somebody may have created an object of this name since the last read.
+            # Without a resourceVersion, the caller means to create the object. If another client has created
+            # it since the last read, server-side apply would overwrite it, so check first.
             self._absent_s.pop((resource, namespace, name), None)
             if await self._kube.get(resource, namespace, name) is not None:
                 raise KubeConflictError(f"{resource.kind} {name} exists", code=409)
@@ -277,7 +282,8 @@ class Cache:
         try:
             written = await request
         except KubeError:
-            # Either the request took effect without an answer, or the copy is too old to change the object.
+            # The cached copy may be stale now. Either the write succeeded and its response was lost, or it
+            # was rejected because the copy was already out of date.
             feed.mark_stale((namespace, name))
             raise
         feed.learn(written)

@@ -148,7 +148,8 @@ class Feed:
         """Store an object that the API server returned to a request."""
         key = key_of(obj)
         version = _version(obj)
-        # If the watch has passed this version, it has reported this state, and perhaps the object's deletion.
+        # Ignore a response that the watch has overtaken. The watch may already have reported the object's
+        # deletion, and storing the response would bring the object back.
         if (
             version > max(self._version, _version(self._objects.get(key)))
             and _uid(obj) not in self._deleted_uids
@@ -199,8 +200,9 @@ class Feed:
         )
         listed = {key_of(obj): obj for obj in items if _uid(obj) not in self._deleted_uids}
         before = self._objects
-        # Keep what the operator wrote after the list was made. An earlier copy has a higher version than the
-        # list only if Kubernetes was restored from a backup, and is then wrong.
+        # The operator may have written objects while the list request was in flight. Keep those copies if
+        # they are newer than the list. A copy from before the request can have a higher version too, but only
+        # if Kubernetes was restored from a backup, so drop such a copy.
         listed |= {
             key: obj
             for key, obj in before.items()
@@ -266,8 +268,9 @@ class WatchedFeed(Feed):
                 if event["type"] != "BOOKMARK":
                     self._update(event["object"], is_deleted=event["type"] == "DELETED")
         except KubeError as error:
-            # 410: events may be missing. After any other error, Kubernetes may have been restored from a
-            # backup. It would then accept a watch from the last version, and report nothing.
+            # List again after every error. 410 Gone says that events were missed. Any other error may mean
+            # that Kubernetes was restored from a backup. The API server would then accept a watch from our
+            # resourceVersion, which it hasn't reached yet, and send no events.
             self.is_complete = False
             if error.code != 410:
                 raise
@@ -280,6 +283,7 @@ class HandledFeed(Feed):
     """The highest version that the handler has seen."""
     _listed_version = 0
     """The highest version of an object in the last list."""
+    # True if a list had a lower resourceVersion than seen before, as after a restore of Kubernetes.
     _was_rewound = False
 
     @property

@@ -76,7 +76,8 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         awaited_role=_env_value(pod["spec"], AWAITED_ROLE_VARIABLE),
         spec_hash=annotations.get(names.ANNOTATION_SPEC_HASH),
         restarted_at=annotations.get(names.ANNOTATION_KUBECTL_RESTART),
-        # An admission policy may add a volume of this name to every pod, but is unlikely to give it a claim.
+        # The volume's name alone doesn't show that the pod mounts a backup, because an admission policy may
+        # inject a volume of that name into every pod. An injected volume is unlikely to use a claim.
         has_backup_access=names.ANNOTATION_BORROWS_IDENTITY in annotations
         or any(
             volume.get("name") == names.BACKUP_VOLUME and "persistentVolumeClaim" in volume

@@ -61,7 +61,8 @@ class PodState:
         self.ready_changed_s = from_timestamp(ready.get("lastTransitionTime"))
         self.is_unscheduled: bool = scheduled.get("status") == "False"
         self.why_unscheduled: str = (scheduled.get("message") or "") if self.is_unscheduled else ""
-        # When a node fails, the node controller changes only Ready. Unlike a kubelet, it gives no reason.
+        # Detect a failed node from the pod alone. The node controller sets Ready to False but leaves
+        # ContainersReady True. A kubelet can report the same pair, but then gives a reason of its own.
         self.is_node_unreachable: bool = ready.get("status") == "Unknown" or (
             ready.get("status") == "False"
             and (conditions.get("ContainersReady") or {}).get("status") == "True"
@@ -147,7 +148,8 @@ def _last_exit(container: Mapping[str, Any]) -> ContainerExit | None:
     for state_field in ("state", "lastState"):
         terminated = (container.get(state_field) or {}).get("terminated")
         if terminated is not None:
-            # Without a message, the reason may be OOMKilled. Most reasons say nothing.
+            # If there is no termination message, fall back on the reason, such as OOMKilled. The generic
+            # reasons "Completed" and "Error" add nothing to the exit code.
             reason = "" if terminated.get("reason") in ("Completed", "Error") else terminated.get("reason")
             return ContainerExit(
                 code=int(terminated.get("exitCode", 0)),

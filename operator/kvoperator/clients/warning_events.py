@@ -45,7 +45,7 @@ class WarningReader:
         # Earlier warnings had other causes.
         since_s = max(self._last_complete_s or 0.0, now_s - _MAX_AGE_S)
         warnings_by_uid: Mapping[str, str] = {}
-        # Do without the warnings: an operator that is newer than its chart may lack the right to read Events.
+        # Continue without warnings if Events can't be read. An older Helm chart may not grant that right.
         with contextlib.suppress(KubeError):
             warnings_by_uid = await latest_warnings(self._kube, observed.namespace, since_s)
         return replace(
@@ -87,8 +87,9 @@ async def latest_warnings(kube: KubeReader, namespace: str, since_s: float = 0.0
         event
         for event in events
         if event.get("type") == "Warning"
-        # A pod's status has a more current FailedScheduling. Kyverno's PolicyViolation stops nothing.
-        # ExternalExpanding only says that a driver will resize the volume.
+        # Skip warnings that don't help. For FailedScheduling, the pod's status has a newer message. Kyverno's
+        # PolicyViolation only reports, and blocks nothing. ExternalExpanding only says that a driver will
+        # resize the volume.
         and event.get("reason") not in ("FailedScheduling", "PolicyViolation", "ExternalExpanding")
         # Most Events have their time in whole seconds, so compare with whole seconds.
         and _time_s(event) >= int(since_s)

@@ -1,7 +1,7 @@
-"""Carries out one action.
+"""Carries out one action that the planner has chosen.
 
-Every action can be repeated. Objects are applied, or deleted by uid. Members are looked up by ID in a fresh
-member list. An action whose effect is already there succeeds.
+Every action is idempotent, so it is safe to retry. Objects are written with server-side apply and deleted by
+uid, and members are looked up by ID in a fresh member list.
 """
 
 from collections.abc import Sequence
@@ -46,12 +46,14 @@ __all__ = ["act", "act_on_cluster", "cluster_accounts", "healthy_endpoints"]
 
 async def act_on_cluster(action: Action, context: Context, tools: Tools) -> Sequence[Event]:
     """`act` on the cluster for which the action was planned."""
-    if isinstance(action, MembershipChange):  # all other actions must work without the members' Secrets too
+    # Connect to the members only for membership changes. Connecting needs their Secrets, and all other
+    # actions must work even if those are missing.
+    if isinstance(action, MembershipChange):
         return [await _change_membership(action, context, tools)]
     if isinstance(action, CreateSnapshot):
         action = replace(action, metadata=context.spec.common_metadata.added_to({}))
     events = await act(action, context.observed, tools.cache)
-    # The Event Bootstrapping stands for all objects of a new cluster.
+    # A new cluster gets a single Bootstrapping Event instead of a Created Event for each object.
     return [] if context.mode is Mode.FOUNDING and isinstance(action, ApplyChild) else events
 
 

@@ -90,7 +90,7 @@ class Executor:
             if isinstance(error, MemberRefusedError):
                 await self.warn_once("MembersRefused", f"{change.description}: {error}")
             return RETRY_UNAVAILABLE_S
-        # Only after success: if the request was lost, it may be repeated at once.
+        # Start the backoff only after a success, so that a lost request can be retried at once.
         memory.attempts[self.lane].note_success(change, tools.clock())
         refusal = memory.refusals.get(self.lane)
         if refusal is not None and refusal.change.action == change.action:
@@ -104,9 +104,10 @@ class Executor:
         return REQUEUE_ACTED_S
 
     async def warn_once(self, reason: str, message: str) -> None:
-        """Post a warning Event unless it repeats the lane's last one.
+        """Post a warning Event, unless it is the same as the lane's previous warning.
 
-        After every restart, members refuse changes for some seconds.
+        Members refuse changes for some seconds after every restart, and each retry would otherwise post an
+        Event.
         """
         if self.memory.reported.get(self.lane) != message:
             self.memory.reported[self.lane] = message

@@ -71,9 +71,11 @@ async def patch_metadata(
 def _missing_annotations(
     cluster: Manifest, spec: ClusterSpec, observed: Observed, status: ClusterStatus
 ) -> dict[str, str | None]:
-    """The missing annotations. They record what a restored KVCluster needs, because a backup has no status.
+    """The annotations to set on the KVCluster. A value of None removes the annotation.
 
-    Before there is a cluster, there is nothing to restore. A copy keeps the annotations of its original.
+    A backup of Kubernetes objects drops the status, so facts that a restored KVCluster needs, such as its
+    cluster ID, are also stored in annotations. They are written once the cluster has an ID. A copy (a
+    KVCluster on another cluster's volumes) keeps the annotations of its original.
     """
     wanted: dict[str, str | None] = {}
     if only_pods_show_copy(observed):

@@ -28,7 +28,8 @@ async def observe_readers(
 ) -> ObservedReaders:
     name, namespace = observed.name, observed.namespace
     is_expected = wanted_replicas > 0 or "readers" in observed.status.sections
-    # If the status was lost, the headless Service still tells: it selects readers until the last is gone.
+    # Readers may exist although neither the spec nor the status mentions them, if the status was lost. The
+    # headless Service selects readers until the last one is gone, so check its selector too.
     service: Any = observed.children.get(ChildKind.HEADLESS_SERVICE)
     if not is_expected and service and service["spec"].get("selector") == names.selector_labels(name):
         return ObservedReaders()
@@ -47,7 +48,8 @@ async def observe_readers(
         pod_name = reader_name(name, ordinal)
         # A StatefulSet orphans a pod that has lost its labels, and can't create another of that name.
         pod = None if pod_name in by_name else await kube.get(PODS, namespace, pod_name)
-        # A voter of the cluster `NAME-reader` has a reader's name, but another headless Service.
+        # The pod `db-reader-0` can be a reader of the cluster `db`, or a voter of a cluster named
+        # `db-reader`. Its subdomain, the headless Service, tells which.
         if pod is not None and pod["spec"].get("subdomain") == names.headless_name(name):
             by_name[pod_name] = pod
             if not has_labels(pod, selector):

@@ -27,7 +27,10 @@ def end_s(certificate: x509.Certificate) -> float:
 
 @lru_cache(maxsize=1024)
 def decode(content: bytes) -> Chain | None:
-    """The certificates of a file. None if one can't be decoded here: members are less strict."""
+    """Decode the certificates in a PEM file, or return None if any of them can't be decoded.
+
+    None doesn't prove that the file is invalid, because the members' parser is less strict.
+    """
     try:
         certificates = tuple(map(x509.load_der_x509_certificate, certificates_in(content)))
         for certificate in certificates:
@@ -91,5 +94,7 @@ def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool
     except InvalidSignature:
         return False
     except (ValueError, TypeError, UnsupportedAlgorithm):
-        pass  # can't be checked here, and a false alarm would hold up restarts
+        # The library can't verify this signature. Assume that it is valid, because the operator restarts no
+        # member while it considers a certificate invalid.
+        pass
     return True

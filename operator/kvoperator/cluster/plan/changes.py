@@ -51,7 +51,9 @@ class Change(Generic[_A_co]):
     message: str = ""
     """What the status says until the change is made, if not the description."""
     is_brief: bool = False
-    """One of many short steps, which the API server refuses if the object was replaced."""
+    """A quick step, such as patching a label, that doesn't need the status to be written first. The API
+    server rejects it if the object was replaced in the meantime.
+    """
     is_optional: bool = False
     """The cluster can do without the change for a while."""
     is_routine: bool = False
@@ -92,7 +94,7 @@ class Attempts:
         return change.is_optional and now_s < self._cooldown_until_s.get(change.subject, -inf)
 
     def note_success(self, change: Change[Any], now_s: float) -> None:
-        # A change without a delay must not wait even if the clock is set back.
+        # Store -inf for "no delay". With `now_s`, a clock that jumps back would delay the change.
         self.back_off(change, now_s + change.repeat_after_s if change.repeat_after_s else -inf)
         self._cooldown_until_s[change.subject] = now_s + change.cooldown_s if change.cooldown_s else -inf
 
@@ -115,13 +117,14 @@ def change_of(action: _Action, observed: Observed, message: str = "") -> Change[
         return change
     change = replace(change, is_brief=True, is_optional=_is_optional(action, observed))
     if isinstance(action, PatchPod | PatchClaim):
-        # Several rules annotate the same claim. With one subject, the lane would remember only the last of
-        # them.
+        # Backoff is tracked per subject, and several rules annotate the same claim. Put the annotation names
+        # into the subject, so that one rule's patch doesn't erase the backoff of another's.
         annotation_names = sorted(action.annotations) if isinstance(action, PatchClaim) else []
         return replace(
             change, subject=" ".join([action.name, *annotation_names]), repeat_after_s=PATCH_RETRY_S
         )
-    # An update names the object's version, so the same update can never have another effect.
+    # An update includes the object's resourceVersion. If the identical update is planned again after it
+    # succeeded, it changed nothing, so never retry it.
     repeat_after_s = 0.0 if action.resource_version is None else inf
     return replace(
         change, subject=action.kind, repeat_after_s=repeat_after_s, cooldown_s=_CORRECTION_COOLDOWN_S

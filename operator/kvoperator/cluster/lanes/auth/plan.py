@@ -1,4 +1,10 @@
-"""Plans managed authentication. One Secret holds root's desired password, and another its current one."""
+"""Plans managed authentication: the operator enables auth and keeps root's password equal to a Secret.
+
+Changing the password requires a login with the old one, so there are two Secrets. The root Secret
+(``wanted``) has the desired password, and the user may edit it. The login Secret (``applied``) has the
+password that the members accept now. During a change it also has the new password, so that the operator can
+still log in if it crashes halfway.
+"""
 
 from dataclasses import dataclass, field
 from typing import Final
@@ -28,7 +34,9 @@ __all__ = [
 ]
 
 _INSTANCE_LABEL: Final = "app.kubernetes.io/instance"
-"""Argo CD 2 prunes an object without an owner if this label has the name of an Application."""
+"""This label is left off root's Secret, which may have no owner. Argo CD 2 would prune an ownerless Secret if
+the label's value matched the name of an Application.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +82,7 @@ class SetUpRoot:
 
     secrets: RootSecrets = field(repr=False)
     logins: Logins
+    # True if the members reject every known password, so the operator resets it using its certificate.
     is_drift: bool
 
 
@@ -210,7 +219,8 @@ def plan_following(
         )
         return _report_problem(context, Reason.PASSWORD_DRIFTED, message)
     if password and password != secrets.applied_password:
-        # Unless the user has chosen another password, root keeps this one after the promotion.
+        # Copy the source's password to root's Secret first, unless the user has put another password there.
+        # Otherwise the operator would change root's password after the promotion.
         wanted = secrets.wanted
         secret = login_secret(context, password, secrets.applied)
         if wanted and _is_own(context, wanted) and secrets.wanted_password == secrets.applied_password:

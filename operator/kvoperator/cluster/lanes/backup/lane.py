@@ -102,7 +102,8 @@ async def _observe(context: Context, tools: Tools) -> ObservedArchiver:
     if workload is None or not is_own(context, workload):
         return live
     should_run = workload["spec"]["replicas"] > 0
-    # Only `get` finds a pod that has lost its labels, but it asks the API server if there is none.
+    # Try `list` first, which is served from the cache. `get` also finds a pod that has lost its labels, but a
+    # cache miss costs an API request, so use it only if a pod should exist.
     listed = await cache.list(PODS, namespace, stem=name)
     pod = next((candidate for candidate in listed if candidate["metadata"]["name"] == f"{name}-0"), None)
     if pod is None and should_run:
@@ -123,9 +124,10 @@ async def _observe(context: Context, tools: Tools) -> ObservedArchiver:
 
 
 async def _secrets_hash(archiver: Archiver, tools: Tools) -> str:
-    """A hash of the passwords, keys and certificates that the pod reads at startup.
+    """Hash the passwords, keys and certificates that the pod reads at startup, so that a change restarts it.
 
-    The Secret's uid goes in too, so that nobody who only reads pods can use the hash to guess a password.
+    The hash is salted with each Secret's uid, so that somebody who can read only pods can't use it to guess a
+    password.
     """
     parts = []
     for name, keys in archiver.secret_keys().items():

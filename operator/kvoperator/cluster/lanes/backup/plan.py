@@ -84,11 +84,13 @@ def archiver_of(context: Context) -> Archiver | None:
 
 
 def is_suspended(context: Context) -> bool:
-    """Whether the archiver must stop.
+    """Whether the archiver must be stopped in the cluster's current mode.
 
-    It checks only at startup whether a recovery has rolled revisions back.
+    A recovery can roll revisions back. The archiver checks for that only at startup, so it must not keep
+    running through a recovery.
     """
-    # Members take writes until they have stopped, so the archiver stops after them.
+    # Members still accept writes in the first phase of a restore, and while they shut down for hibernation.
+    # Keep the archiver running so that those writes are backed up.
     if (restore := context.observed.active_restore) and restore.phase is Phase.GATHERING:
         return False
     if context.mode is Mode.HIBERNATED and context.observed.pods:
@@ -145,7 +147,8 @@ def changes(context: Context, live: ObservedArchiver) -> Iterator[Change[Action]
         yield eviction
     elif "deletionTimestamp" not in live.pod["metadata"]:
         yield from _pod_changes(context, live.pod, live.workload, old_status.get("lastRequest", ""))
-    # Only Istio's sidecars need the Service, and a ResourceQuota may have no room for it.
+    # Create the Service only for a pod with an Istio sidecar. Nothing else needs it, and an extra Service
+    # could exceed a ResourceQuota.
     if "sidecar.istio.io/status" in (live.pod["metadata"].get("annotations") or {}):
         yield from correction(archiver.service(), live.service)
 

@@ -84,7 +84,8 @@ def report(context: Context, backup: BackupSpec, live: ObservedArchiver) -> Back
     old_condition = context.observed.status.condition(ConditionType.BACKUP_READY)
     diagnosis = Diagnosis(*_diagnose(context, backup, live, status, old_condition))
     reason = diagnosis.reason
-    # An archive that lags gets no new revisions either, but its lag keeps growing.
+    # An idle cluster's status is refreshed less often. An unchanged revision can also mean that the archiver
+    # is stuck. That doesn't count as idle, because the status must show the growing lag.
     is_idle = (
         status.get("latestRevision") == old_status.get("latestRevision") and reason != Reason.BACKUP_LAGGING
     )
@@ -95,7 +96,8 @@ def report(context: Context, backup: BackupSpec, live: ObservedArchiver) -> Back
         key for key in {*status, *old_status} - {"checkTime"} if status.get(key) != old_status.get(key)
     }
     is_due = is_due or status.get("atRiskSeconds", 0) > old_status.get("atRiskSeconds", 0)
-    is_due |= context.mode is Mode.HIBERNATED  # the members stop once their last writes are archived
+    # Hibernation waits until the status shows that the last writes are archived, so don't throttle then.
+    is_due |= context.mode is Mode.HIBERNATED
     relevant = changed if is_due or not has_report else changed - _VOLATILE_FIELDS
     has_changed = bool(relevant) or status.keys() != old_status.keys()
     condition = context.condition(
@@ -103,7 +105,8 @@ def report(context: Context, backup: BackupSpec, live: ObservedArchiver) -> Back
     )
     keeps_old_status = not has_changed and old_condition is not None and old_condition.reason == reason
     if keeps_old_status and old_condition is not None and reason == Reason.BACKUP_FAILING:
-        condition = replace(condition, message=old_condition.message)  # errors have request IDs and durations
+        # Keep the old message. Errors contain request IDs and durations, so each retry would change it.
+        condition = replace(condition, message=old_condition.message)
     return BackupSummary(
         old_status if keeps_old_status else status, condition, _metrics(context, backup, live, status)
     )
@@ -147,12 +150,14 @@ def _status_of(
     }
     if archive.generation > 1:
         status["generation"] = archive.generation
-    # A failed listing shows none.
+    # Predecessors are the earlier clusters that this one has replaced. The archiver reports none if it fails
+    # to list the store, so keep the previous count in that case.
     if predecessors := len(archive.predecessors) or old_status.get("predecessors"):
         status["predecessors"] = predecessors
     if archive.snapshots:
         status |= {
-            # Round inward, so that both ends can be restored as they are shown.
+            # The status shows whole seconds. Round the earliest time up and the latest time down, so that a
+            # user can restore to either time exactly as shown.
             "earliestTime": _time(min(archive.earliest_ms + 999, archive.latest_ms)),
             "earliestRevision": archive.earliest_revision,
             "latestTime": _time(archive.latest_ms),

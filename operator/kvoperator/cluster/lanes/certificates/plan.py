@@ -1,7 +1,9 @@
-"""Decides which certificates and CAs (authorities) to issue. The plan never contains a private key.
+"""Decides which certificates and CAs to issue. The plan never contains a private key.
 
-An authority is replaced in three steps: trust the next one, issue with it, and stop trusting the old one.
-Between the steps, the kubelets and the clients get time to load the changed Secrets.
+A CA (``authority`` in the code) is rotated in three steps, so that no member or client sees a certificate
+that it doesn't trust yet. PREPARE adds the next CA to the bundle in ca.crt, PROMOTE starts issuing with it,
+and RETIRE removes the old CA from the bundle. Between the steps, the kubelets and the clients get time to
+load the changed Secrets.
 """
 
 from collections.abc import Iterator, Mapping
@@ -79,7 +81,9 @@ class SecretState:
     old Secret is restored."""
     is_user_supplied: bool = False
     """A person has put their own authority into the operator's Secret. It may be the key's last copy."""
+    # The value of `tls.authorityGeneration` for which the newest CA was made. Raising it requests a rotation.
     generation: int = 0
+    # The Secret also holds the next CA, which doesn't issue certificates yet.
     has_next: bool = False
     is_replaced_early: bool = False
     """The authority is replaced on request or after a loss, and not because of its age."""
@@ -204,7 +208,8 @@ def _writes(context: Context, group: CertificateGroup, stored: Mapping[str, Secr
         yield Write(step=step, group=group, version=authority.version if authority else None)
         return
     leaves = [stored[leaf.secret] for leaf in group.leaves if leaf.secret in stored]
-    # During a move to other Secrets, pods trust a fixed list, which may lack the next authority.
+    # While the cluster switches to other TLS Secrets, pods trust a fixed list of CAs instead of ca.crt. That
+    # list may lack the next CA, so the bundle doesn't count as trusted until the switch ends.
     is_moving = any(
         transport.client.authorities or transport.peer.authorities
         for transport in present_transports(context.observed)
@@ -292,6 +297,6 @@ def _authority_step(
         )
         if now_s >= max(former) or (authority.is_replaced_early and is_unused):
             return Step.RETIRE
-    # Make the next CA at half of the lifetime. It issues from two thirds on, so clients with a copy of ca.crt
-    # have a sixth of the lifetime to fetch it.
+    # Create the next CA halfway through the current CA's lifetime. It starts issuing at two thirds, so
+    # clients that keep a copy of ca.crt have a sixth of the lifetime to update their copy.
     return Step.PREPARE if now_s >= certificate.issued_s + certificate.lifetime_s / 2 else None

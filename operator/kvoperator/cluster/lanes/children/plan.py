@@ -26,7 +26,8 @@ ChildAction = ApplyChild | DeleteObject
 
 
 def plan_children(context: Context) -> Proposal[ChildAction]:
-    # The deletion comes first: the policy must not keep overriding the namespace's policies.
+    # Delete an unwanted NetworkPolicy first. Policies are additive, so while it exists, it allows connections
+    # that the namespace's own policies are meant to block.
     changes = list(_delete_network_policy(context))
     observed = context.observed
     # Keep clients out until the accounts of deleted KVUsers are removed; see `facts.access`.
@@ -77,7 +78,10 @@ def _wanted_children(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
 
 
 def _with_existing_protocol(spec: ClusterSpec, observed: Observed) -> ClusterSpec:
-    """Keep an existing Service's appProtocol. With the default, a mesh would drop its rules for HTTP."""
+    """If the spec sets no appProtocol, keep the value of the existing Service.
+
+    Changing it to the operator's default would make a service mesh stop applying its HTTP rules.
+    """
     live = observed.children.get(ChildKind.CLIENT_SERVICE) or observed.children.get(
         ChildKind.HEADLESS_SERVICE
     )

@@ -46,7 +46,9 @@ _POLL_INTERVAL_S: Final[dict[str, float]] = {
     Reason.FOLLOWER_FAILED: 15.0,
     Reason.OTHER_HISTORY: 15.0,
 }
-"""By the reason of the condition Following. No watch reports the progress, or the loss of the source."""
+"""The poll interval for each reason of the condition Following. Polling is needed because no Kubernetes watch
+reports the standby's progress, or the loss of its source.
+"""
 
 
 async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
@@ -103,7 +105,10 @@ async def _observe(context: Context, tools: Tools) -> plan.ObservedFollower:
 
 
 async def _connect_to_standby(context: Context, tools: Tools) -> AbstractAsyncContextManager[FollowingApi]:
-    """Connect to the leader if possible. A member that has just restarted may lack the follower's stream."""
+    """Connect to one voter of the standby, preferably the leader.
+
+    The follower pod may not have reconnected yet to a member that has just restarted.
+    """
     observed, view = context.observed, context.view
     voters = [ordinal for ordinal, status in observed.statuses.items() if status.is_linearizable]
     if view.membership is None or observed.status.cluster_id is None or not voters:
@@ -169,7 +174,8 @@ async def _with_secrets(
             elif context.spec.root_secret is not None and user != ROOT.encode():
                 problems.append(f"with spec.auth.managed, the username in Secret {name} must be root")
             else:
-                # With the uid, nobody who only reads pods can use the hash to guess the password.
+                # The hash is visible on the pod. Salt it with the Secret's uid, so that somebody who can read
+                # only pods can't use it to guess the password.
                 login = [secret["metadata"]["uid"], user, password]
     return replace(
         live, source_tls_keys=keys, secrets_hash=short_hash(login), secret_problem="; ".join(problems)

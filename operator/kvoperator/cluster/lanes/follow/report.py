@@ -116,7 +116,7 @@ def summarize(context: Context, live: ObservedFollower) -> FollowSummary:
         return FollowSummary(status)  # without the condition, later passes skip this work
     kind = ConditionType.FOLLOWING
     is_healthy = diagnosis.reason is Reason.FOLLOWING
-    # The message may come from an earlier pass.
+    # Throttling may have kept an older message. List only the remedies that this message mentions.
     remedies = tuple(remedy for remedy in diagnosis.remedies if remedy.command in status["message"])
     return FollowSummary(
         status, context.condition(kind, is_healthy, diagnosis.reason, status["message"], remedies)
@@ -164,8 +164,8 @@ def _progress_fields(context: Context, report: FollowReport) -> dict[str, Any]:
     if report.stage is Stage.FOLLOWING:
         progress |= {**_lag(context, report), "sourceClusterID": f"{report.source_id:x}"}
     if follow is not None and follow.promote is Promotion.SWITCH:
-        # A request to switch clears the last refusal. So the next refusal belongs to this generation of the
-        # spec.
+        # Record which spec generation asked for the switch, so that a refused switch isn't retried until the
+        # spec changes. Keep the old value while a refusal stands; a new request clears the refusal.
         generation = old_status.get("switchGeneration") if report.refusal else context.observed.generation
         progress |= {"switchGeneration": generation} if generation else {}
     elif is_force_refused(context, report):
@@ -224,7 +224,7 @@ def _diagnose_without_report(context: Context, old_condition: Condition | None) 
         return waiting
     if "syncTime" in old_status and context.now_s - from_timestamp(old_status.get("checkTime")) > MAX_LAG_S:
         return waiting
-    # One call has failed, as it does during an election.
+    # The members failed to answer only briefly, as during an election, so keep the last diagnosis.
     last = _Diagnosis(
         Phase(old_status.get("phase", Phase.STOPPED)), Reason(old_condition.reason), old_condition.message
     )

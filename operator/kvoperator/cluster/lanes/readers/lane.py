@@ -34,7 +34,9 @@ __all__ = ["LANE"]
 _POLL_INTERVAL_S: Final = 2.0
 """Used while the readers aren't ready. No watch reports the member list, or the end of a delay."""
 _ROLLBACK_WINDOW_POLL_S: Final = 15.0
-"""Readers wait minutes for an upgrade's rollback window, and each pass may cost a password check."""
+"""Used while the members refuse the first reader so that an upgrade can still be rolled back. That lasts
+minutes, and each poll may cost a member a password check.
+"""
 
 
 async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
@@ -96,7 +98,8 @@ async def _involved_uids(readers: Readers, ordinal: int, tools: Tools) -> list[s
         return []
     if pod.waiting_reason not in (None, "Unschedulable"):
         return [] if pod.message else [pod.uid]
-    # The scheduler says only that the volume is missing, or nothing while it waits for the volume.
+    # The pod may be waiting for its volume. The scheduler doesn't say why a volume is missing, so look at the
+    # claim's Events.
     claim = await tools.cache.get(CLAIMS, context.observed.namespace, f"{pod.name}-data")
     if claim is None:
         return [pod.uid]

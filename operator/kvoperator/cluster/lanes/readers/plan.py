@@ -37,7 +37,9 @@ _ADD_RETRY_S: Final = 5.0
 _MIN_POD_AGE_S: Final = 10.0
 """A pod whose data is unusable is replaced only at this age, in case each new pod fails in the same way."""
 _JOIN_TIMEOUT_S: Final = 900.0
-"""A new member waits at most 10 minutes to be added. A pod that runs longer has another member's data."""
+"""A pod that has run this long without joining is replaced. A reader with an empty volume waits at most 10
+minutes to be added, so this pod must be running on another member's data.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -99,7 +101,8 @@ class Readers:
             return Blocker(Reason.READERS_NOT_IN_CERTIFICATE, certificate_problem)
         if must_stop or context.view.membership is None:
             return Blocker(Reason.READERS_WAITING, "readers start when the voters serve")
-        # A reader needs its DNS name, and its peer port must never be open.
+        # Start no reader until the headless Service and the NetworkPolicy select reader pods too. Otherwise
+        # the reader would have no DNS name, and its peer port would be unprotected.
         for kind, field in (
             (ChildKind.HEADLESS_SERVICE, "selector"),
             (ChildKind.NETWORK_POLICY, "podSelector"),
@@ -256,7 +259,8 @@ class Readers:
             member = self._member(ordinal)
             if member is None or pod.transport is None or pod.is_terminating:
                 continue
-            # A pod finds its new member by the URL in its flags.
+            # A joining reader looks itself up in the member list by the peer URL in its flags. So until it
+            # has started, its URL must keep the scheme that its pod was created with.
             url = self._url(ordinal, has_tls=has_tls if member.has_started else pod.transport.has_peer_tls)
             if member.peer_urls != (url,) and url.partition(":")[0] in schemes(pod.transport.peer):
                 action = UpdateMember(
@@ -279,7 +283,8 @@ class Readers:
                     subject=f"AddReader {pod.name}",
                     description=f"add reader {url}",
                     needs_recheck=False,
-                    is_routine=True,  # the lane's condition says more, also while the members refuse
+                    # The cluster stays Ready. ReadersReady reports the progress, and any refusal.
+                    is_routine=True,
                     repeat_after_s=_ADD_RETRY_S,
                 )
 

@@ -32,8 +32,9 @@ from kvoperator.model.users import Identity, identity_of
 __all__ = ["LANE"]
 
 _TENANTS_POLL_S: Final = 10.0
-"""Changes in other namespaces start no pass, but removing the label that a grant selects must end the access
-within 30 s."""
+"""How often a cluster with grants is reconciled. A namespace must lose its access within 30 s of losing the
+label that a grant selects, and that change triggers no reconcile.
+"""
 
 
 async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
@@ -49,7 +50,8 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
         tools.known_roles.pop(key, None)
         return plan.plan_without_members(context, has_kvusers=has_kvusers)
     if not (has_kvusers or key in tools.known_roles or spec.auth_secret or spec.has_tls):
-        # The members have let the operator in without a login, so accounts mean nothing.
+        # The operator connects with neither a password nor a certificate, so authentication is off and there
+        # is no need to list the roles.
         return replace(plan.plan_users(context, {}, kvusers, grants), sections={"tenants": None})
     try:
         roles = await _roles(context, tools)
@@ -73,8 +75,8 @@ async def _kvusers(
 ) -> set[Identity]:
     """The accounts that KVUsers ask for.
 
-    ``skips_new`` leaves out KVUsers that have made no account yet. An account with such a name still has the
-    password of a deleted KVUser.
+    ``skips_new`` leaves out KVUsers whose account hasn't been created yet. If an account of that name exists
+    anyway, it belonged to a deleted KVUser and still has the old password, so it must be removed.
     """
     identities = set()
     for user in await users_of(tools.cache, kube, context.observed.namespace, tenants):

@@ -1,11 +1,14 @@
 """Compares the accounts (etcd users and roles) that the operator has made with the KVUsers that exist.
 
-Only the accounts themselves record what the operator has made, so the comparison also holds for data that was
-hibernated, restored or copied from another cluster.
+An account without a KVUser is an orphan, and is removed. The operator recognizes its accounts by their role
+names and keeps no separate list, so this also works for data that was hibernated, restored or copied.
 
-A tenant is another namespace that `spec.grants` gives a prefix. A fenced cluster refuses writes, because a
-standby has taken over. After all members were stopped, they refuse the KVUsers' accounts until the operator
-has made this comparison and added the awaited role (see `facts.access`).
+A KVUser may be deleted while all members are stopped. After such a stop, the members therefore refuse all
+KVUser accounts until a marker role exists, the awaited role. The operator creates it once the orphans are
+gone (see `facts.access`).
+
+A tenant is another namespace to which `spec.grants` gives a key prefix. A fenced cluster refuses writes,
+because a standby has taken over.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -214,7 +217,9 @@ def _remove(context: Context, orphans: tuple[Identity, ...], *, has_moved: bool)
         action=RemoveAccounts(orphans),
         subject="accounts",
         description=f"removing the users {_names(orphans)}",
-        # The lane itself lists the KVUsers again, but the members may have answered just before a fence.
+        # The lane lists the KVUsers again before it removes an account, which is normally enough. But users
+        # that moved to a standby get a grace period if this cluster is fenced, and it may have been fenced
+        # since the members last answered. So observe the members again in that case.
         needs_recheck=has_moved,
         # A cluster that wakes or is restored becomes Ready only afterwards.
         is_routine=before.holds(ConditionType.READY),
@@ -239,8 +244,9 @@ def _propose_revocation(
     context: Context, change: Change[Action], reason: Reason, message: str
 ) -> Proposal[Action]:
     has_matched = context.observed.status.holds(ConditionType.USERS_MATCH)
-    # Withdrawing access is ordinary, so warn only if the next pass still finds it. Without a login in the
-    # spec, the condition must stay: it tells `plan_without_members` that there are accounts.
+    # Revoking access is routine, so omit UsersMatch for now, and set it to False only if the next pass finds
+    # the change still pending. A cluster without an auth Secret must keep the condition, because
+    # `plan_without_members` relies on it to know that the cluster has accounts.
     if has_matched and change.is_routine and context.spec.auth_secret:
         return Proposal(changes=(change,), requeue_after_s=_RETRY_S)
     return Proposal(changes=(change,), conditions=_conditions(context, reason, message))

@@ -45,8 +45,9 @@ def role_to_await(spec: ClusterSpec, observed: Observed) -> str:
     may_have_data = observed.claims or spec.restore or (spec.backup and spec.backup.has_auto_restore)
     if not (may_have_data and (spec.auth_secret or spec.has_tls)):
         return ""
-    # Each stop needs a new role name. Hibernation changes the generation, and between any other two stops the
-    # condition Available has changed.
+    # Each stop needs a new role name, because the role from the previous stop still exists and would let
+    # clients in at once. So hash values that differ between stops: hibernation changes the generation, and
+    # any other stop changes the transition time of the condition Available.
     transition_times = [
         condition.last_transition
         for condition in status.conditions

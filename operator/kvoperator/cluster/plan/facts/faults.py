@@ -63,8 +63,9 @@ def holds_deleted_volume(observed: Observed, view: ClusterView, pod: ObservedPod
     if claim is None or not claim.is_terminating:
         return False
     if view.membership is None:
-        # The status may be lost. The pods of a copied cluster must stop in any case, as they may disturb the
-        # original.
+        # Without a member list, assume that the volume has data if the cluster was ever bootstrapped. The
+        # status may be lost, so the initial cluster state "existing" counts as evidence too. It doesn't count
+        # for a copy of another cluster, whose pods must stop before they disturb the original.
         has_existed = STATE_EXISTING in (pod.initial_state, initial_state(observed))
         return observed.status.cluster_id is not None or (has_existed and not is_copy(observed))
     return member is not None and member.has_started

@@ -55,10 +55,10 @@ def _keeps_open_policy(spec: ClusterSpec, observed: Observed) -> bool:
 
 
 def network_annotations(spec: ClusterSpec, observed: Observed) -> dict[str, str]:
-    """The annotations that the KVCluster must get no later than its identity annotation.
+    """The annotation which records that the cluster doesn't use the allow-all policy of version 0.1.0.
 
-    The identity annotation records the namespace and cluster ID. Having it without these annotations means
-    that the cluster has the allow-all policy from version 0.1.0.
+    A KVCluster that has the identity annotation (its namespace and cluster ID) but not this one is assumed to
+    use that policy. So the caller must not write the identity annotation first.
     """
     return {} if _keeps_open_policy(spec, observed) else {ANNOTATION_RESPECT_POLICIES: "true"}
 

@@ -36,7 +36,11 @@ def is_copy(observed: Observed) -> bool:
 
 
 def _volumes_with_valid_marks(observed: Observed) -> list[Volume]:
-    """Leave out volumes into which a tool has restored foreign files: their marks are still the old ones."""
+    """The volumes whose claim annotations still describe their content.
+
+    A backup tool can restore another cluster's files into an existing volume without updating its claim. The
+    member then exits because of the copied data, and its volume is left out here.
+    """
     overwritten = {pod.ordinal for pod in observed.pods if _refuses_copy(pod) and not pod.is_copied}
     return [classify(claim, observed) for claim in observed.claims if claim.ordinal not in overwritten]
 

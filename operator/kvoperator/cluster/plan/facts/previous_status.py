@@ -19,7 +19,8 @@ __all__ = ["corrected_status"]
 def corrected_status(spec: ClusterSpec, observed: Observed, now_s: float) -> PreviousStatus:
     status = observed.status
     if is_copy(observed):
-        # The status describes the original. Without volumes, `is_copy` still needs its ID as evidence.
+        # This KVCluster is a copy, so its status describes the original, and most of it is dropped. Keep the
+        # cluster ID until there are claims, because `is_copy` needs it to recognize the copy.
         cluster_id = None if observed.claims else status.cluster_id
         return PreviousStatus(cluster_id=cluster_id, images=status.images, conditions=status.conditions)
     if (restored_id := _restored_id(observed)) is not None:

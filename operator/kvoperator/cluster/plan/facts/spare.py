@@ -70,7 +70,8 @@ def has_spare_failed(spec: ClusterSpec, observed: Observed, view: ClusterView, n
         unschedulable_pods = (other for other in observed.pods if other.lacks_room)
         return any(now_s - other.created_s >= _NODE_WAIT_S for other in unschedulable_pods)
     if pod is not None:
-        # Don't wait for room: the pod would take the node of the next member that is evicted.
+        # Give up at once if no node has room for the spare. Left pending, its pod would take the node of the
+        # next member that is evicted.
         member = view.by_ordinal.get(spec.replicas)
         is_late = now_s - pod.created_s >= spec.progress_deadline_s and not (member and member.has_started)
         return pod.lacks_room or is_late
@@ -87,11 +88,12 @@ def _is_pod_blocked(spec: ClusterSpec, observed: Observed, workload: ObservedWor
 
 
 def place_of_spare(spec: ClusterSpec, observed: Observed, view: ClusterView) -> dict[str, str] | None:
-    """The spare's zone or node, if a member is being replaced and that place has the fewest other members.
+    """The zone or node where a replacement member should run, or None to leave that to the scheduler.
 
-    With three zones and three members, the spare shares a zone with one member. When that member is replaced,
-    the scheduler sees a pod in each zone, and picks any. The new volume could then pin the member to another
-    member's zone for good.
+    Suppose three members run in zones A, B and C, and the spare also runs in A. When the member in A is
+    replaced, the scheduler sees one pod in each zone and may pick B. The new volume would pin the member
+    there, and A would be empty once the spare is gone. So return the spare's zone or node if it has the
+    fewest remaining members.
     """
     spare = observed.pod(spec.replicas) if spec.replicas in view.by_ordinal else None
     started = {ordinal for ordinal, member in view.by_ordinal.items() if member.has_started}

@@ -46,10 +46,11 @@ def storage_record(spec: ClusterSpec, observed: Observed) -> StorageRecord:
 def _edited_size(
     spec: ClusterSpec, previous: StorageRecord, claims: Sequence[ObservedClaim]
 ) -> tuple[int | None, tuple[int, ...]]:
-    """Return the largest size before the edit, and the outgrown sizes.
+    """Return the spec's largest size before the edit, and the updated list of outgrown sizes.
 
-    A former size of the spec is outgrown if a volume was already larger. Going back to such a size shrinks
-    nothing, so the first result is then None.
+    A size is outgrown if a volume was already larger while the spec had that size. For example, the spec says
+    1Gi, somebody expands the volumes to 5Gi, and the spec is then raised to match. A Helm rollback to 1Gi is
+    not a request to shrink the volumes, so the first result is None in that case.
     """
     pending_former_bytes = previous.edit.former_bytes if previous.edit else None
     if previous.size_bytes == spec.storage_bytes:

@@ -32,7 +32,8 @@ def present_transports(observed: Observed) -> list[Transport]:
     transports = [pod.transport for pod in pods if pod.transport is not None and not pod.is_copied]
     workload = observed.workload
     template = workload.transport if workload is not None and not workload.is_copied else None
-    # `kubectl rollout undo` can bring back a template whose pods could talk to no other.
+    # Ignore the template if a pod made from it couldn't connect to any existing pod. For example, `kubectl
+    # rollout undo` can bring back a plaintext template when all pods serve only TLS.
     if template is not None and not (
         transports and all(_is_incompatible(template, transport) for transport in transports)
     ):
@@ -193,14 +194,20 @@ def _shared_host_name(wanted: PortTls, present: Sequence[PortTls], observed: Obs
 
 
 def _is_overlapping(present: Sequence[PortTls], step: PortTls) -> bool:
-    """Whether all pods serve clients in two ways, and the step would change that."""
+    """Whether ``step`` would end an overlap, in which all pods accept both old and new clients.
+
+    During an overlap, pods serve both TLS and plaintext, or trust both the old and the new CAs.
+    """
     last = present[-1]
     ends_overlap = (last.serves_both and not step.serves_both) or (last.authorities and last != step)
     return bool(ends_overlap) and all(port == last for port in present)
 
 
 def _pods_exist_since(observed: Observed, since_s: float) -> bool:
-    """Whether all pods have existed since that time. If none can start, waiting would help no client."""
+    """Whether all pods have existed since ``since_s``, so that clients have had time to switch.
+
+    Also True if all pods are in a crash loop, because a longer wait would help no client.
+    """
     pods = observed.pods
     replicas = observed.workload.replicas if observed.workload is not None else 0
     if pods and all(pod.waiting_reason == "CrashLoopBackOff" for pod in pods):

@@ -52,8 +52,9 @@ def _why_replaced(claim: ObservedClaim, edit: StorageEdit, sizes: Sizes) -> str:
         return f"its volume doesn't have the class {edit.storage_class or 'of the others'}"
     if edit.former_bytes is None:
         return ""
-    # `granted_bytes` is the smaller of request and capacity. The capacity alone would mislead, because local
-    # volumes report their whole disk. A volume above the spec's former size was expanded by somebody else.
+    # If the spec's size was lowered, replace a volume that is now too large. Keep a volume that exceeds even
+    # the former size, because somebody else has expanded it. Compare `granted_bytes`, the smaller of request
+    # and capacity, because a local volume reports its whole disk as its capacity.
     if sizes.new_bytes < claim.granted_bytes <= edit.former_bytes:
         return f"its volume is larger than {quantity_text(sizes.new_bytes)}"
     if 0 < claim.capacity_bytes < sizes.min_bytes and means_not_expandable(claim.resize_refusal):

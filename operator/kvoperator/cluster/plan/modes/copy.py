@@ -77,7 +77,8 @@ def keep_copies_out(context: Context) -> Decision | None:
 def detach(context: Context) -> Decision:
     observed = context.observed
     marked = (claim for claim in _usable_claims(observed) if context.volume(claim).home is Home.DETACHED)
-    # Up to 0.3.0, the mark was set before the other volumes were deleted.
+    # A claim counts as detached only if no other volume still has data. The annotation alone doesn't prove
+    # that, because operators up to 0.3.0 set it before they delete the other volumes.
     detached = next(
         (claim for claim in marked if not with_data(context, _other_claims(context, claim))), None
     )
@@ -121,7 +122,7 @@ def _refuse(context: Context, annotation: str, why: str) -> Decision | None:
 
 
 def _delete_copied_pods(context: Context) -> Decision | None:
-    """A pod from another namespace has the original's addresses in its flags, whatever its volume holds."""
+    """Delete pods that were copied from another namespace, because their flags name the original's peers."""
     for pod in context.observed.pods:
         if pod.is_copied and not (pod.is_ready or pod.is_terminating or _may_be_restoring(context, pod)):
             deletion = DeletePod(name=pod.name, uid=pod.uid, why="it was made for another namespace")

@@ -142,8 +142,9 @@ def apply_spec_corrections(context: Context) -> Decision | None:
     """Apply edits of the spec to a founder that doesn't serve yet. No client has used it, so that is safe."""
     observed = context.observed
     pod = context.observed.pod(0)
-    # Replacing the template deletes the StatefulSet. Don't do that if the volumes would then look like those
-    # of a founded cluster.
+    # Changing the claim template means deleting and recreating the StatefulSet. Without the StatefulSet,
+    # `initial_state` may conclude from the claims that the cluster already exists, and no member could
+    # bootstrap it any more. Change nothing in that case.
     if context.view.membership is not None or initial_state(replace(observed, workload=None)) != STATE_NEW:
         return None
     if pod and is_founder_unresponsive(context) and context.is_outdated(pod) and not pod.is_terminating:
@@ -157,8 +158,9 @@ def apply_spec_corrections(context: Context) -> Decision | None:
 def _may_be_edited(context: Context) -> bool:
     """Whether an edit of the spec is the likely reason that the claim template is outdated.
 
-    An admission policy may also change the storage class in each new StatefulSet. So first give the volume
-    time to be provisioned.
+    The other possible reason is an admission policy that rewrites the storage class of every new StatefulSet,
+    and recreating the StatefulSet wouldn't fix that. So wait until Kubernetes reports a warning, or the
+    volume has had START_S to be provisioned.
     """
     observed, workload = context.observed, context.observed.workload
     if workload is None or observed.generation == 1:

@@ -59,7 +59,8 @@ def _why_not_now(context: Context, ordinal: int | None, recovery: Operation | No
         return f"a recovery from {context.pod_name(recovery.ordinal)} is under way"
     if context.view.membership is not None:
         return "the cluster still has a quorum"
-    # Somebody may have removed an older claim's mark.
+    # The user may also choose a member that the current recovery has abandoned. Its claim normally has
+    # `forced_member`. Somebody may have removed that, so any claim older than the recovery counts too.
     recovery_started_s = recovery.started_s if recovery else 0
     abandoned = {
         claim.ordinal
@@ -95,7 +96,8 @@ def _risk_of_choice(context: Context, ordinal: int, *, was_given_up: bool) -> st
     elif pod is not None and pod.is_node_lost:
         problem = "its node doesn't report. Start that node, or choose a member that answers"
     elif was_given_up:
-        return ""  # it refuses to start until it is chosen, so it can't answer
+        # An abandoned member refuses to start until it is chosen, so it isn't expected to answer.
+        return ""
     elif fault := fault_of(pod):
         problem = f"{fault.why}. Choose a member that answers"
     else:
@@ -196,7 +198,7 @@ def _ready_quorum(context: Context) -> str:
 
 
 def _needs_unknown_voters(context: Context) -> bool:
-    """Whether the members that are left have no leader, so that they need the votes of unknown members.
+    """Whether the remaining members seem to lack a leader because of a voter unknown to the operator.
 
     A voter that somebody adds by hand counts for the quorum even if it never starts. A one-member cluster
     then loses its quorum at once, and a three-member cluster after one failure.

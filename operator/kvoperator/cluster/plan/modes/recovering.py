@@ -35,8 +35,8 @@ __all__ = [
 
 _REASON: Final = Reason.RECOVERING
 _STEPS: Final = SurvivorSteps(_REASON, "recovery from one member", forces_lost_pods=True)
-#: The scheduler tries a waiting pod again within 10 s. Only after that delay is the chosen member's pod first
-#: in line for a freed node.
+# `_free_node` deletes only pods of at least this age. The scheduler backs off for up to 10 s before it
+# retries the chosen member's pod, so a node that is freed sooner could go to another pod again.
 _SCHEDULER_BACKOFF_S: Final = 15.0
 
 
@@ -51,7 +51,8 @@ def forced_member(observed: Observed) -> str:
     ):
         return ""
     if operation.step in (Step.REQUESTED, Step.STOP_POD):
-        # If the user chose again, keep the old flag. Without it, abandoned members could start.
+        # The user may have restarted the recovery with another member. Keep the previous
+        # --force-new-cluster-member until all pods have stopped, or abandoned members could start.
         return observed.workload.forced_member if observed.workload else ""
     return pod_name(observed.name, operation.ordinal)
 

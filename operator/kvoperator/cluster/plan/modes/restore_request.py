@@ -34,7 +34,7 @@ _NEEDED_REVISIONS: Final = 2_000_000_000
 
 
 def new_request(observed: Observed) -> str:
-    """The annotation, unless the operator has answered it."""
+    """The text of the restore annotation, or "" if the operator has already accepted or refused it."""
     text = observed.annotations.get(ANNOTATION_RESTORE, "")
     progress = observed.last_restore
     if not text or (progress is not None and progress.request == text):
@@ -196,7 +196,11 @@ def _advise_standby(context: Context, *, is_proven: bool) -> Decision:
 
 
 def _is_unusable(context: Context, claim: ObservedClaim) -> bool:
-    """Whether the volume is damaged, is a removed member's, or never gets a pod for lack of its label."""
+    """Whether no member can start on the volume.
+
+    That is so if its data is corrupt or belongs to a removed member. It is also so if the claim lacks this
+    cluster's label and is beyond the StatefulSet's replicas, because no pod is created for it.
+    """
     pod = context.observed.pod(claim.ordinal)
     workload = context.observed.workload
     if pod is not None:

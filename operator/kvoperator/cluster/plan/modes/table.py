@@ -53,15 +53,20 @@ SETTLED: Final = Decision(
 
 
 def _annotate_claims_early(context: Context) -> Decision | None:
-    """Annotate a standby's volume claims early, since it may never reach the last rule.
+    """Record on the volume claims that they belong to a standby, if the cluster is not Ready.
 
-    A standby that is Ready leaves this to `_annotate_claims_last`, which keeps it Ready.
+    `_annotate_claims_last` does the same, but an unready cluster may never get to the last rule. A Ready
+    cluster waits for that rule, because acting here would make it unready for a moment.
     """
     return None if context.observed.was_ready else marks.mark_standby(context)
 
 
 def _annotate_claims_last(context: Context) -> Decision | None:
-    """Annotate volume claims while still reporting Reconciled: only a future KVCluster needs this."""
+    """Record on the volume claims which cluster they belong to, and whether it is a standby.
+
+    Only a later KVCluster that finds these volumes needs the annotations, so this cluster keeps reporting
+    Reconciled while they are written.
+    """
     marking = marks.mark_homes(context) or marks.mark_standby(context)
     return marking and replace(SETTLED, action=marking.action, requeue_after_s=marking.requeue_after_s)
 

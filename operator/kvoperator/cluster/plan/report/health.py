@@ -144,9 +144,9 @@ def _available(context: Context, decision: Decision) -> ConditionState:
     if context.mode is Mode.RECOVERING and observed.status.cluster_id is None and view.membership is None:
         return False, Diagnosis(Reason.QUORUM_LOST, decision.message, decision.remedies)
     has_service = ChildKind.CLIENT_SERVICE in observed.children
-    # Members may answer before the client Service exists, which still counts as bootstrapping. Without a
-    # quorum it doesn't count: a Service that waits for authentication would then never be created, and would
-    # hide the loss of the quorum.
+    # The cluster is bootstrapping until it has an ID and a client Service. But if it loses its quorum before
+    # the Service exists, report the lost quorum. The Service may be waiting for authentication to be enabled,
+    # which needs a quorum, so the status would otherwise say Bootstrapping forever.
     if observed.status.cluster_id is None or (not has_service and view.membership is not None):
         # A new pod's name needs some seconds to appear in DNS.
         is_early = observed.unresolved and not is_founder_unresponsive(context)

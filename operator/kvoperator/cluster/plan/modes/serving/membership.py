@@ -83,7 +83,7 @@ def start_missing_pods(context: Context) -> Decision | None:
     """Start a pod for every member, even without a quorum: the quorum may need these pods."""
     workload, operation = context.observed.workload, context.operation
     if context.mode is Mode.FOUNDING and workload is not None and workload.replicas > 0:
-        # Only the first pod is needed, and the members of older images fail with this pod template.
+        # Bootstrap needs only pod 0. With an older image, other pods would fail on the bootstrap template.
         return None
     needed = (
         _pod_count_from_status(context)
@@ -151,7 +151,7 @@ def _advance_learner(context: Context, ordinal: int, member: MemberView) -> Deci
 
     is_overdue = current is not None and current.ordinal == ordinal and context.now_s >= operation.deadline_s
     if is_overdue and _is_tied_to_bad_node(context, ordinal):
-        # Only a new volume can move to another node. A running learner may copy for as long as it needs.
+        # The volume pins the pod to its node, so replace both. A learner that is just slow is never removed.
         return _remove_stuck_learner(context, ordinal, member, operation)
 
     if not member.has_started:

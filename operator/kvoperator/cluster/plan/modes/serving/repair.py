@@ -59,8 +59,9 @@ def _member_fault(context: Context, ordinal: int, member: MemberView) -> Fault |
     # A member that answers is alive, no matter what the pod's status says.
     if is_healthy:
         return None
-    # If a learner has not started yet, the pod's last exit code is the former member's. A voter that has not
-    # started was added by hand, and can't use the former member's volume.
+    # Ignore the exit code for a learner that hasn't started, because it comes from the pod's previous member.
+    # A voter that hasn't started is different: it was added by hand and can't use the previous member's
+    # volume, so it must be replaced.
     fault = fault_of(pod) if member.has_started or not member.is_learner else None
     if fault is not None:
         return fault

@@ -117,7 +117,8 @@ def _continue_upgrade(
         recorded if is_same and not (recorded.has_failed and _is_forced(spec, recorded)) else new_upgrade
     )
     if is_applied and not upgrade.has_failed:
-        # An old status was restored. The members must not go back to the image that it names.
+        # The StatefulSet already has the new image, so the status comes from an old backup. Skip to the
+        # rollout, because an earlier phase would put the members back on the old image.
         return replace(upgrade, phase=UpgradePhase.ROLLING_OUT)
     return upgrade
 
@@ -248,8 +249,9 @@ def _take_snapshot(context: Context, upgrade: Upgrade) -> Decision | None:
     facts = context.observed.upgrade_facts
     name = upgrade.snapshot
     if upgrade.phase is UpgradePhase.CHECKING:
-        # Don't lengthen the suffix: with the longest cluster name, this name is at a KVSnapshot's limit. It
-        # goes into the status first, so that a restarted operator takes no second snapshot.
+        # Record the snapshot's name in the status before creating it, so that a restarted operator doesn't
+        # take a second snapshot. Don't lengthen the suffix: with the longest cluster name, the result is
+        # already as long as a KVSnapshot's name may be.
         name = f"{observed.name}-up-{int(context.now_s):x}"
         return _enter_phase(context, replace(upgrade, phase=UpgradePhase.SNAPSHOTTING, snapshot=name))
     if facts.snapshot_phase is None:
