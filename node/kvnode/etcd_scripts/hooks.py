@@ -1,4 +1,10 @@
-"""Startup and shutdown hooks that maintain the files which scripts for etcd expect in ``member``."""
+"""Startup and shutdown hooks that maintain the files which scripts for etcd expect in ``member``.
+
+Start scripts look into ``<data-dir>/member`` to tell a restart from a first start, and backup jobs copy
+``member/snap/db``.  kvnode has its own storage format, so it keeps that file (the *database*) only as a copy
+in etcd's format, and never reads data from it.  The member's real data are either inside ``member`` or beside
+it.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +59,8 @@ class EtcdScripts:
         #: Set by ``start``, if the member has a folder ``member``.
         self._member: Member | None = None
         self._job: DbFileJob | None = None
-        #: Set once ``check`` has found no foreign database.
+        #: Set once ``check`` has verified that the database is not a backup that somebody wants to restore.
+        #: Until then, the file must not be deleted.
         self._checked_paths: DataPaths | None = None
 
     @property
@@ -100,7 +107,10 @@ class EtcdScripts:
         self._checked_paths = paths
 
     async def start(self, member: Member) -> None:
-        """Create the files.  Wait for the database: a job may copy it as soon as the member serves."""
+        """Create the files, and wait for the database to catch up.
+
+        A backup job may copy the database as soon as the member serves clients.
+        """
         config = self._config
         is_requested = config.etcd_db_file is DbFileMode.ALWAYS or config.runs_as_etcd
         keeps_database = not self._is_disabled and (is_requested or folder.keeps_database(self._database))
@@ -139,14 +149,16 @@ class EtcdScripts:
             folder.remove_database(self._database)
 
     async def _count_run(self, paths: DataPaths, timeout_s: float) -> None:
-        """Count this start or stop (see ``run_count``).
+        """Increment the counter of starts and stops, which detects stale copies (see ``run_count``).
 
-        The database must get the new count first, or it would look like an old copy.
+        The database is updated before the counter files.  In the other order, a crash in between would leave
+        the database with the lower count, and the next start would refuse it as a stale copy.
         """
         run = next_run(paths)
         if self._job is not None:
             if await self._job.catch_up(run, timeout_s):
                 record_run(paths, run)
-        # If the data are inside ``member``, only the directory's ID is needed, which the first run records.
+        # There is no database to update.  If the real data are inside ``member``, the counter file is needed
+        # only for the directory's ID, so it is written just once.
         elif not os.path.lexists(self._database) and not os.path.exists(paths.root / HOME / RUN_COUNT):
             record_run(paths, run)

@@ -33,12 +33,13 @@ log = logging.getLogger(__name__)
 
 _MARKER_TEXT: Final = b"kvnode has imported these files. They lack all later writes, and may be deleted.\n"
 _STAGING_DIR: Final = "importing"
-#: Covers bbolt's two meta pages, one of which each transaction changes.
+#: The marker has a hash of this many leading bytes of the database.  They include bbolt's two meta pages, and
+#: every transaction rewrites one of these, so any write changes the hash.
 _HEAD_BYTES: Final = 128 << 10
 #: The buckets that are the same on all members.
 _CONTENT_BUCKETS: Final = frozenset({b"auth", b"authRoles", b"authUsers", b"key", b"lease"})
-#: The marker's mtime is set to 2000-01-01.  Any other mtime shows that the files were copied without their
-#: times.
+#: The marker's mtime is set to 2000-01-01.  If it has another mtime later, the directory was copied without
+#: preserving timestamps.  A changed mtime of the database then doesn't indicate a new restore.
 _MARKER_MTIME_S: Final = 946_684_800
 
 
@@ -48,10 +49,13 @@ class UsedByEtcdError(Exception):
 
 class _RestoredDatabase(EtcdSnapshot):
     def sha256(self) -> str:
-        """Hash the content, not the pages: all members must derive the same new IDs, but their pages differ.
+        """Hash the database's keys and values instead of the file's bytes.
 
-        The IDs are needed before the first record is loaded.  So this takes the pairs as they are stored, and
-        only `load` decodes and checks them.
+        The new cluster and member IDs are derived from this hash, so it must be equal on all members.  Their
+        restored files have the same content, but different pages.
+
+        The IDs are needed before the first record is loaded, so the pairs are hashed undecoded.  ``load``
+        decodes and checks them later.
         """
         digest = hashlib.sha256(b"%d" % self.header.compact_revision)
         for name in sorted(_CONTENT_BUCKETS & self._buckets.keys()):
@@ -137,7 +141,8 @@ def _build(staging_dir: Path, database: Path, first_log: RestoreWal) -> None:
         except BlockingIOError as error:
             raise UsedByEtcdError from error
         snapshot = _RestoredDatabase(str(database), file.fileno(), os.fstat(file.fileno()).st_size)
-        # A restore writes one entry per member.  Any other index means that etcd ran with its log elsewhere.
+        # A restore writes one Raft entry per member, so the applied index equals the number of members.  Any
+        # other index means that etcd has run on this database, with its WAL in another directory.
         if snapshot.applied_index() != len(first_log.peer_urls):
             raise UsedByEtcdError
         log.warning("importing revision %d from %s", snapshot.header.revision, database)

@@ -1,13 +1,14 @@
 """Keeps a copy of a member's state in etcd's format, for jobs that back up ``member/snap/db``.
 
-A transaction appends its pages, syncs them, and then writes a meta page.  No page is used again.  So the file
-is valid after a power cut, and so is a copy that reads it from front to back while it changes.
+The file is a bbolt database that is only appended to: a transaction appends its pages, syncs them, and then
+writes a meta page.  Data pages are never reused.  So the file is valid after a power cut, and so is a copy
+that is read from front to back while the file changes.
 
-Compacted revisions and replaced pages stay until a new file takes this one's place.  The file names the
-compact revision, so a restore finishes the compaction.
+Compacted revisions and replaced pages therefore accumulate as garbage, until the whole file is rewritten.
+The file records the compact revision, so a restore from it finishes the compaction.
 
-The file's ``Position`` tells whose data it has, and up to which revision.  That revision comes from the
-*seal*, the commit record of the state's last write batch.
+The file also stores a ``Position``: the member that wrote it, and its latest revision.  That revision comes
+from the *seal*, the commit record of the state's last write batch.
 """
 
 import errno
@@ -63,7 +64,8 @@ _MIN_RESERVE_BYTES: Final = 32 << 20
 def spare_bytes(free_bytes: int, reserve_bytes: int, *, is_new: bool) -> int:
     """Return by how much a file may grow, so that it stays well clear of the member's NOSPACE alarm.
 
-    A new file may take more, so that it can replace one that has reached its limit.
+    A new file (``is_new``) may leave less space free.  Otherwise a file that has reached its limit could
+    never be replaced by a smaller one.
     """
     return free_bytes - int(max(reserve_bytes, _MIN_RESERVE_BYTES) * (1.5 if is_new else 2))
 
@@ -77,8 +79,9 @@ def needed_bytes(retained_bytes: int, key_count: int) -> int:
 def _with_margin(size_bytes: int) -> int:
     """Add padding of a quarter of the size, between 4 and 64 MiB.
 
-    ``tar`` and uploads take the file's length before they read it.  Pages that are appended in between must
-    lie within that length.
+    ``tar`` and upload tools get the file's length first, and then read only that many bytes.  If the file
+    grew in between, the copy's meta page would refer to pages that the copy lacks.  With padding, new pages
+    lie within the old length.
     """
     return size_bytes + (min(max(size_bytes >> 22, 4), 64) << 20)
 
@@ -281,7 +284,11 @@ class Mirror:
             self._synced_bytes = end
 
     def _grow(self, size_bytes: int) -> None:
-        """Extend the file without making it sparse: ``cp`` skips a hole even if it is filled meanwhile."""
+        """Extend the file, and allocate its disk blocks.
+
+        The file must not be sparse.  ``cp`` skips the holes that it has found, so it would miss pages that
+        are written into a hole during the copy.
+        """
         if self._room_bytes(self._is_temporary) < size_bytes - self._file_bytes:
             raise OSError(errno.ENOSPC, NO_SPACE)
         allocate(self._descriptor, size_bytes, self._file_bytes)

@@ -42,8 +42,8 @@ def prepare_upgraded(data_dir: str) -> None:
             if has_content(data.path / DATABASE) or not (states := data.paths.states()):
                 return
             mark_pending(data.path / DATABASE)
-            # Work on a copy.  After a crash only the member may open the state, because only its flags say
-            # where the Raft log is.
+            # Open a copy of the state database.  After a crash, the original may only be opened together with
+            # the Raft log, and the log's location is in the member's flags, which are unknown here.
             scratch = data.path / "state-copy.tmp"
             shutil.rmtree(scratch, ignore_errors=True)
             try:

@@ -49,11 +49,12 @@ class Position(NamedTuple):
     rolling_hash: int = 0
     #: The revision of the last pair in the bucket ``key``.
     last_revision: int = FIRST_REVISION
-    #: The compact revision whose deletions were done when the file was begun.
+    #: The latest revision that was physically compacted when the file was created.
     compacted_revision: int = NEVER_COMPACTED
     #: The file's size minus the size of its revisions, when it was first written.
     overhead_bytes: int = 0
-    #: If these two differ from the file's, another program has changed it.
+    #: The bbolt transaction ID and the root page of the bucket ``key`` after the member's last write.  If the
+    #: file's actual values differ, another program has written to it.
     transaction: int = 1
     key_root: int = 0
 
@@ -66,7 +67,11 @@ class Position(NamedTuple):
 
 
 def read_position(reader: BboltReader) -> Position | None:
-    """Return None unless a member has written the file, and etcd has neither restored nor used it."""
+    """Return the ``Position`` that a member has stored in the database.
+
+    Return None if it is missing or corrupt, or if etcd has restored or run on the file since.  etcd leaves
+    the key ``consistent_index`` behind in both cases.
+    """
     buckets = reader.buckets()
     own, meta = (
         dict(chain.from_iterable(reader.leaves(buckets[name]))) if name in buckets else {}

@@ -1,11 +1,13 @@
 """Detects that ``member/snap/db`` or the folder ``member`` was replaced with a copy.
 
-Such a copy restores nothing, unless the folder contains the member's real data.  So the member must not start
-as if it had been restored.
+With etcd, people restore a backup by copying that file or folder back.  kvnode never reads data from the
+file, and its real data may be outside the folder.  The copy then restores nothing, so the member refuses to
+start instead of silently ignoring it.
 
-Each start and stop increments a counter that is written to three places in order: the database file, the
-folder, and beside the real data.  If one of the first two is behind the third, it is an old copy.  Neither a
-crash nor copying the whole data directory can cause that, unless the member starts or stops during the copy.
+Each start and stop increments a counter.  It is written first into ``member/snap/db``, then to a file in the
+folder, and last to a file beside the real data.  So if the database or the folder has a lower count than the
+real data, it is a stale copy.  A crash can't cause a false alarm.  Neither can copying the whole data
+directory, unless the member starts or stops during the copy.
 """
 
 import os
@@ -28,7 +30,8 @@ _FOLDER_COUNT_FILE: Final = f"member/wal/{RUN_COUNT}"
 class Run(NamedTuple):
     """Identifies one start or stop of a member."""
 
-    #: Random, because a member that is bootstrapped again with the same flags gets the same IDs.
+    #: A random ID of the data directory.  The cluster and member IDs can't serve as one, because a member
+    #: that is bootstrapped again with the same flags gets the same IDs.
     directory_id: int = 0
     number: int = 0
 
@@ -51,7 +54,8 @@ def record_run(paths: DataPaths, run: Run) -> None:
 
 def refuse_stale_folder(paths: DataPaths) -> None:
     found_run = _read(paths.root / _FOLDER_COUNT_FILE)
-    # A folder without a count is new, unless 0.4.0 has imported it.
+    # A folder without a counter file is normally new, and needs no check.  The exception is a folder that
+    # kvnode 0.4.0 has imported from etcd: it has an import marker, but no counter.
     if found_run or os.path.exists(paths.root / IMPORT_MARKER):
         refuse_stale_copy(paths, "member", found_run or Run())
 

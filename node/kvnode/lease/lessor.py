@@ -105,10 +105,10 @@ class Lessor:
         self._new_leases: list[Lease] = []
         #: The time at that call.
         self._now_s = 0.0
-        #: When to check each lease with an expiry.  The time may be before the expiry, because a renewal
-        #: doesn't update it.  It is after the expiry only while the lease is being revoked.
+        #: When to check each lease for expiry.  Renewals don't update this queue, so ``expired`` requeues
+        #: renewed leases.  It also requeues expired leases, to retry their revocation.
         self._expiries: Deadlines[Lease] = Deadlines()
-        #: The same for checkpoints, only for leases with a TTL above ``CHECKPOINT_INTERVAL_S``.
+        #: When each lease may need a checkpoint.  Only for TTLs above ``CHECKPOINT_INTERVAL_S``.
         self._checkpoints: Deadlines[Lease] = Deadlines()
         #: How many checkpoints of each lease were proposed and not applied yet.
         self._checkpointing: dict[int, int] = {}
@@ -403,7 +403,7 @@ class Lessor:
             self._checkpointing[lease_id] = self._checkpointing.get(lease_id, 0) + 1
 
     def checkpoints_applied(self, lease_ids: Iterable[int]) -> None:
-        """Record that these checkpoints were applied.  Don't call it if that is unknown."""
+        """Record that these checkpoints were applied.  Don't call this if their outcome is unknown."""
         for lease_id in lease_ids:
             count = self._checkpointing.pop(lease_id, 0)
             if count > 1:

@@ -1,8 +1,12 @@
 """Deletes the records that the compact revision has made unreadable.
 
 Applying a compaction only moves the compact revision.  Each member then deletes the records in steps, at its
-own pace, and waits for readers that still need them.  It finds the changes in the ``journal``, an in-memory
-list of recent writes, and reads from the engine only where the journal has gaps.
+own pace, and waits for readers that still need them.
+
+The *target* is the compact revision that the member is working on.  The *walk* visits each change between the
+previous target and this one, and deletes the versions that the change has superseded.  It finds the changes
+in the ``journal``, an in-memory list of recent writes, and reads from the engine only where the journal has
+gaps.
 
 It also deletes the *trailers* of old revisions: seals, which end a write batch, and stamps with the time.
 
@@ -95,12 +99,13 @@ class Compactor:
         #: The compact revision of the running or last compaction.  Records of older revisions may be gone.
         self.intact_revision = read_compact_revision(engine, COMPACT_KEY)
         self.held: set[Hold] = set()
-        #: The next target, which waits for older holds to be released.  New holds can't be older, so the
-        #: compaction never starves.
+        #: The next target, which waits for the holds on older revisions to be released.  It stays fixed while
+        #: it waits.  If it followed the compact revision, overlapping readers could starve the compaction.
         self._next_target = self.intact_revision
         #: Where the running compaction continues, as a packed revision, and where it began.
         self._cursor = self._walk_start = max(0, self.compacted_revision) << MAIN_SHIFT
-        #: Whether an earlier process may have deleted records that the index still has.
+        #: Whether a restart has interrupted this compaction.  If so, the index may list records that are
+        #: already deleted.
         self._is_resumed = self.compacted_revision < self.intact_revision
         #: See DROPPED_KEY.
         self.dropped_bytes = read_dropped_bytes(engine)
@@ -188,7 +193,8 @@ class Compactor:
     ) -> None:
         """Delete a change's record if it is unreadable.  ``replaced_sizes`` is 0 if it is unknown."""
         work.records_left -= 1 + stub_bytes // STEP_RECORD_BYTES
-        # A key's history is pruned at its first record.  Its other unreadable records skip ``_prune``.
+        # When the walk first meets a key, ``_prune`` removes all its unreadable versions from the index.  So
+        # a record that the index no longer has is known to be unreadable, and needs no second ``_prune``.
         is_retained = replaced_sizes == NEW_KEY or self._index.retains(key, packed)
         if is_retained and self._prune(work, key, packed, replaced_sizes) < packed:
             return

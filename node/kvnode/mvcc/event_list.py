@@ -46,7 +46,8 @@ class EventList:
         self._revisions.append(packed)
         self._previous_revisions.append(previous)
         if len(self._revisions) == _CHUNK_EVENTS:
-            # The differences between neighbours are small or repeat, however high the revisions are.
+            # Use delta encoding.  The differences between neighbouring revisions are small or repetitive, so
+            # they compress well however high the revisions are.
             differences = [
                 list(map(sub, column, [0, *column])) for column in (self._revisions, self._previous_revisions)
             ]

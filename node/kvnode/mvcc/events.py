@@ -59,7 +59,7 @@ class Change:
 class StoredChanges:
     """The changes of a revision that has too many to keep in memory, so they are read from disk.
 
-    They can be read once its batch has ended.  Deletions come without ``previous``.
+    They can be read only after the store's write batch has ended.  For deletions, ``Change.previous`` is 0.
     """
 
     def __init__(self, count: int, read: Callable[[], Iterator[Change | Prefetch]]) -> None:
@@ -146,7 +146,7 @@ class EventBatch:
 
     @property
     def memory_bytes(self) -> int:
-        """The estimated memory: the records, each event's encoding, and the batch's."""
+        """The estimated memory.  The data exist three times: as records, encoded events, and one message."""
         if self.versions is not None:
             return EVENT_BYTES + self.versions.memory_bytes
         return 3 * self.size_bytes + EVENT_BYTES * (len(self.events) + 1)

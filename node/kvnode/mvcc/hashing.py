@@ -69,7 +69,8 @@ class RevisionHash:
 
     def _hashed_key(self, db_key: bytes, record: bytes) -> bytes:
         """Return a record's key in etcd's layout, or an empty key if the record isn't part of the hash."""
-        # The index knows what is readable at `revision` only until that is compacted.
+        # The check below asks the index which version was live at ``revision``.  The index can't tell that
+        # any more once a compaction has passed ``revision``.
         if self._store.compact_revision > self.revision:
             raise CompactedError
         if is_seal_key(db_key):

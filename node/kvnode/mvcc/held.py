@@ -14,15 +14,21 @@ class MemoryAccount(Protocol):
 
 
 class HeldEvents:
-    """Charges each object once, however many watchers wait for it.  Without an account, there is no limit."""
+    """Reference-counts shared events, so that their memory is charged once for all watchers.
+
+    If ``account`` is None, nothing is counted and there is no limit.
+    """
 
     def __init__(self, account: MemoryAccount | None = None) -> None:
         self._account = account
-        #: By the object's ID: the number of its holders, and its size.
+        #: Maps ``id(item)`` to its reference count and its size in bytes.
         self._held: dict[int, tuple[int, int]] = {}
 
     def hold(self, item: object, size_bytes: int, *, may_refuse: bool = False) -> bool:
-        """Count one more holder, which must keep ``item`` until ``release``.  False means no memory."""
+        """Add a reference to ``item``.  Return False if ``may_refuse`` is set and the budget has no room.
+
+        The caller must keep ``item`` alive until ``release``, because it is tracked only by its ``id()``.
+        """
         if self._account is None:
             return True
         holders, size_bytes = self._held.get(id(item), (0, size_bytes))

@@ -5,8 +5,8 @@ minutes with tens of gigabytes.  So members save the index from time to time, an
 records after the saved revision.
 
 The copy is made in pieces, while the store goes on changing.  It shows every key as of the revision at which
-copying began.  If the key has changed since, the copy lacks its version number and create revision.
-The later record has the new ones.
+copying began.  The index knows a key's ``version`` and ``create_revision`` only for its latest change, so the
+copy lacks them for a key that was written during copying.  Startup gets them from the record of that write.
 
 A *flip* is the creation or deletion of a key.  The index keeps recent ones, to count keys at past revisions.
 

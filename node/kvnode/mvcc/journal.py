@@ -90,7 +90,8 @@ class Journal:
     def __init__(self) -> None:
         self.limit_bytes = self.memory_bytes = 0
         self._pages: deque[Page] = deque()
-        #: The page with the store's last change, unless that was skipped.
+        #: The page that ``add`` appends to.  None if the last change was left out, because a page must not
+        #: have a gap.
         self._open_page: Page | None = None
         self._open_numbers: list[int] = []
 
@@ -131,7 +132,8 @@ class Journal:
     def first_page(self, moved_revision: int) -> Page | None:
         """Return the oldest page that has entries left, and drop the pages before it.
 
-        The engine may have rewritten the records up to ``moved_revision``, so their sizes here are useless.
+        Pages that begin at or below ``moved_revision`` are dropped too.  The engine may have rewritten those
+        records to move their values, so the sizes in the journal may be stale.
         """
         while self._pages:
             page = self._pages[0]

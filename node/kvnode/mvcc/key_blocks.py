@@ -40,8 +40,8 @@ BLOCK_KEYS = 48
 _BLOCK_BYTES: Final = 32_768
 #: Blocks are in groups of at most this many, so that a new block or a count has to touch few of them.
 GROUP_BLOCKS = 512
-#: Number of hints in a group.  Each says where a key with its hash was last found: ``block << 6 | position``.
-#: Without them, a look-up would miss the CPU's cache about twenty times.  They take up to 10 bytes a key.
+#: Slots in a group's *hints*, a cache from a key's hash to its last known ``block << 6 | position``.  A hit
+#: saves a binary search with about twenty CPU cache misses.  Hints take up to 10 bytes per key.
 _HINTS: Final = 1 << 16
 #: To add or remove at least this many keys, rebuilding the block is faster than changing it key by key.
 _MIN_KEYS_TO_REBUILD: Final = 4
@@ -101,8 +101,8 @@ class KeyBlocks:
     def memory_bytes(self, long_key_bytes: int = 0) -> int:
         """Estimate the memory of all blocks.
 
-        Each block's first key is held twice.  The estimate assumes that these keys have average size.  If the
-        long keys (``long_key_bytes``) add up to more, it uses their size, because most of them begin a block.
+        Each block's first key has a second copy in ``first_keys``.  These copies count at the average size,
+        but in total at least as ``long_key_bytes``, because most long keys are the first of their block.
         """
         if not self._count:
             return 0
@@ -417,7 +417,7 @@ class UnloadedBlocks(KeyBlocks):
 
 
 def _split_point(size: int, added_at: int) -> int:
-    """Return where to split: at the end after an append, or ascending keys would leave blocks half empty."""
+    """Split in the middle, except after an append: ascending inserts would leave all blocks half empty."""
     return size - 1 if added_at == size - 1 else size // 2
 
 

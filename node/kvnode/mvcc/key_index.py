@@ -174,7 +174,7 @@ class KeyIndex:
 
     def _finish_creation(self, key: bytes, meta: KeyMeta) -> None:
         """Finish adding a live key that had no history."""
-        # Most new keys were never deleted, and ``has`` tells that sooner.
+        # Most new keys were never deleted.  ``has`` finds that out faster than ``_deleted_history``.
         deleted = self._deleted_history(key) if len(self._deleted) and self._deleted.has(key) else None
         if deleted is not None:
             self._deleted.remove(key)
@@ -511,7 +511,7 @@ class KeyIndex:
             at += count
             if isinstance(entry, list):
                 entry = versions_of(entry)
-            # Most are live keys whose versions no compaction has reached.
+            # Fast path: the key is live, and none of its versions was compacted since the copy.
             if (
                 position < live_count
                 and count > _FIRST + 1

@@ -94,7 +94,8 @@ class Loaded:
     def _may_collect(self, count: int, key_bytes: int) -> bool:
         """Whether to go on collecting changes in memory.
 
-        About eight times their size must be free, because Python may never return that memory to the system.
+        Indexing collected changes in bulk is faster, but Python may never return their memory to the system.
+        So this continues only while about eight times their size is free.
         """
         try:
             self._check_memory(8 * (300 * count + key_bytes))
@@ -115,9 +116,9 @@ class Loaded:
             saved = decode_first(first)
             if saved.revision > current_revision:
                 return None
-            # A later compaction may have deleted tombstones that the copy lacks, and their keys would come
-            # back.  Compactions go in order of revision, so the copy is safe while the commit record (seal)
-            # of its revision still exists.
+            # Suppose a key was deleted after the copy was saved, and a compaction has removed its tombstone.
+            # Loading the copy would then resurrect the key.  Compactions delete records in order of revision,
+            # so this can't have happened while the commit record (seal) of the copy's revision still exists.
             if compact_revision > saved.revision and engine.get(seal_key(saved.revision)) is None:
                 return None
             compacted_revision = read_compact_revision(engine, COMPACTED_KEY)

@@ -108,7 +108,10 @@ class RecordCache:
             self._add_other(cache_key, cached)
 
     def create(self, key: bytes, packed: int, record: bytes, stored: bytes, has_history: bool) -> None:
-        """Cache the put of a new key.  ``has_history``: it was deleted, but isn't compacted yet."""
+        """Cache a put that creates a key.
+
+        ``has_history`` is true if the key existed before, and its deletion isn't compacted yet.
+        """
         self._clock_bytes += len(record)
         self._add_other(_cache_key(packed), record if len(record) < _SMALL_BYTES else stored)
         replaced_sizes = 0 if has_history else NEW_KEY
@@ -129,7 +132,8 @@ class RecordCache:
         else:
             replaced = busy.cached
             if self._clock_bytes - busy.written_at < self.limit_bytes // 4:
-                cached = record  # written so often that its value is worth the memory
+                # The key is updated very often, so cache its value even if that is large.
+                cached = record
             self.journal.add(busy.key, packed, sizes, busy.sizes, is_key_shared=True)
         self._busy_bytes += len(cached) - len(busy.cached)
         busy.cached = cached
@@ -179,7 +183,7 @@ class RecordCache:
         )
 
     def clear(self) -> None:
-        """Drop everything for good.  ``limit_bytes`` stays, for the store that takes over."""
+        """Empty the cache of a store that is being replaced.  The new store still needs ``limit_bytes``."""
         self._busy_keys, self._other_records, self._replaced_records = {}, {}, {}
         self._busy_bytes = self._other_bytes = 0
         self.journal.resize(0)

@@ -90,7 +90,9 @@ def value_size(stub: bytes, whole_bytes: int) -> int:
     if not missing_bytes:
         start, stop = find_field(stub, 0, whole_bytes, 0x2A)
         return stop - start
-    size = missing_bytes - 2  # the tag and the length are missing too
+    # The missing bytes are a one-byte tag, the value's length as a varint, and the value.  Start with a
+    # one-byte varint, and reduce the size until all three fit.
+    size = missing_bytes - 2
     while 1 + len(varint(size)) + size > missing_bytes:
         size -= 1
     return size
@@ -178,7 +180,10 @@ def index_fields(record: bytes) -> tuple[bytes, int, int, int]:
 
 
 def _varint_field(record: bytes, at: int, tag: int) -> tuple[int, int]:
-    """Return the varint after a tag, and its end.  If it is missing or negative, return 0 and ``at``."""
+    """Decode the varint that follows ``tag`` at offset ``at``.  Return it and the offset after it.
+
+    Return ``(0, at)`` if another tag is there, or if the number is negative.
+    """
     if at < len(record) and record[at] == tag:
         number, weight = 0, 1
         for place in range(at + 1, min(at + 10, len(record))):

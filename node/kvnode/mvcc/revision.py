@@ -43,9 +43,10 @@ MAIN_SHIFT: Final = 26
 MAX_SUB: Final = (1 << (MAIN_SHIFT - 1)) - 1
 _SUB_MASK: Final = MAX_SUB
 
-#: The highest revision that a restore may bump to, and the highest that a restore or a standby cluster
-#: accepts from its source.  The gap between the two, and the gap above the second up to 2^63, each last for
-#: 50 years at 20,000 writes a second.
+#: Revisions must stay below 2^63.  A restore may bump the revision up to MAX_RAISED_REVISION.  A restore or a
+#: standby cluster accepts data up to MAX_COPIED_REVISION, which is higher, so that a bumped cluster can still
+#: be copied.  At 20,000 writes a second, it takes 50 years to get from the first limit to the second, and 50
+#: more to reach 2^63.
 MAX_RAISED_REVISION: Final = (1 << 63) - (1 << 46)
 MAX_COPIED_REVISION: Final = (1 << 63) - (1 << 45)
 
@@ -81,7 +82,11 @@ def is_tombstone(packed: int) -> bool:
 
 
 def dict_key_of(packed: int) -> int:
-    """Return a dictionary key for a change.  Packed revisions would collide: most have the same low bits."""
+    """Return a dictionary key for a change.
+
+    A dict chooses an integer's slot by its low bits, which are equal for most packed revisions.  Mixing in
+    the main revision avoids these collisions.
+    """
     return packed ^ packed >> MAIN_SHIFT
 
 

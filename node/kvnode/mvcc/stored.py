@@ -133,7 +133,8 @@ class BatchReader:
     ) -> list[Record]:
         """Return records from ``at`` on, and stop after the one that takes them above ``room_bytes``."""
         chunk = list(versions[at : at + room_bytes // self._record_bytes + 1])
-        # The kernel may have dropped the prefetched value again, so the first read may wait for it.
+        # After a prefetch, allow one blocking read.  The kernel may have evicted the value from the page
+        # cache again, and the reader must still make progress.
         records = source.records(chunk, room_bytes, 1 if self.prefetch else 0)
         size_bytes = sum(map(len, records))
         if records:
@@ -150,7 +151,8 @@ class StoredPairs:
         self._tag = tag
         self._keys_only = keys_only
         self.versions = versions_of()
-        #: Whether to use ``locate``, which needs some memory, and finds only large values.
+        #: Whether to ``locate`` the records in advance.  That takes some memory, and helps only if the values
+        #: are large.
         self.looks_ahead = False
         self._size_bytes = 0
 
@@ -159,7 +161,8 @@ class StoredPairs:
 
     def measure(self, records: Records) -> Steps[None]:
         window = records_ahead(records.engine)
-        # Backwards, so that the first records stay located for ``read``.
+        # The cache of locations holds only one window.  Measure the windows from last to first, so that the
+        # first one is still cached when ``read`` starts with it.
         for first in reversed(range(0, len(self.versions), window)):
             yield from self._locate(records, first)
             end = min(first + window, len(self.versions))

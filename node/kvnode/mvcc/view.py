@@ -14,7 +14,7 @@ class StoreView(Hold):
     """The store as it was at one revision, whatever is written later.
 
     A reader that takes several steps calls ``check`` at the start of each.  Inside ``with view``, compactions
-    wait for the reader, so it must not wait for a client there.
+    wait for the reader.  The reader must not wait for a client there, or a slow client would block them.
 
     Args:
         store: the store to read.  The view shows everything that its engine has written so far.
@@ -27,7 +27,8 @@ class StoreView(Hold):
         self.revision = store.read_revision if is_writer else store.current_revision
         self.compact_revision = store.writer_compact_revision if is_writer else store.compact_revision
         self.oldest_revision = self.revision
-        #: If not 0, ``RangeRead`` sees only the first ``changes`` changes of ``revision``.
+        #: Limits the view to the middle of a transaction.  For example, with 2, ``RangeRead`` sees only the
+        #: first two puts or deletions of ``revision``.  With 0, it sees all.
         self.changes = 0
 
     def __enter__(self) -> "StoreView":

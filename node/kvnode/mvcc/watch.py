@@ -168,10 +168,10 @@ class WatchHub:
             and max(store.compact_revision, 0) < start <= self.revision
             and not store.is_open
         ):
-            # Don't read the history of all other keys up to this key's next change.
+            # Skip ahead to this key's next change, so that catching up need not scan the revisions before it.
             start = min(store.index.next_change(key, start) >> MAIN_SHIFT or self.revision, self.revision)
         if start == 0 or start > self.revision:
-            # The store may have later revisions than this hub, which is about to be told of them.
+            # Use the store's revision: the hub's own may lag behind until the next ``notify_batch``.
             watcher = Watcher(spec, sink, start or self._store.current_revision + 1)
             self._set_synced(watcher)
         else:
@@ -230,8 +230,8 @@ class WatchHub:
         Also loads the previous pairs that watchers want into ``Change.replaced``, if no disk read is needed.
         """
         unmergeable_bytes = MAX_MERGED_BYTES + 1
-        # At a compacted revision, only ``EventFactory`` can tell which previous pairs are left.  Beyond
-        # ``BATCH_MESSAGES``, merging could postpone a key's few watchers just because another key has many.
+        # Don't merge a compacted revision, whose previous pairs may be gone.  Don't merge beyond
+        # ``BATCH_MESSAGES`` either: one key with many watchers would get all merged revisions postponed.
         if (
             isinstance(changes, StoredChanges)
             or not 0 < len(changes) <= _MAX_MERGED_CHANGES

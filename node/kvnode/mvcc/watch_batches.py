@@ -39,8 +39,8 @@ class EventFactory:
     def __init__(self, store: Store, room_bytes: int, step_count: int, prefetches: int) -> None:
         #: A step of a batch handles about this many changes.
         self.step_count = step_count
-        #: How much more the batches may encode, and how often they may still wait for the disk.  Further
-        #: batches leave their events on disk.
+        #: The remaining budget of all batches: bytes to encode, and disk reads to wait for.  A batch that
+        #: would exceed either leaves its events on disk.
         self.room_bytes = room_bytes
         self.prefetches_left = prefetches
         self.store = store
@@ -79,7 +79,7 @@ class EventFactory:
             previous = self.store.index.at(change.key, change.main - 1)
         if not previous or change.main > self.store.compact_revision:
             return previous
-        # A compaction may have deleted it since the last step.
+        # The previous pair is below the compact revision, so it may have been deleted since the last step.
         return previous if self.store.index.retains(change.key, previous) else 0
 
 
@@ -139,7 +139,9 @@ class GroupBatches:
                 ):
                     work = 0
                     part = EventBatch(events, spec.prev_kv)
-                    if events and part.encoded:  # encode it now, and not all at once at the delivery
+                    # Reading ``encoded`` caches the encoding.  That spreads the work over the steps, instead
+                    # of doing it all at delivery.
+                    if events and part.encoded:
                         parts.append(part)
                     events = []
                     yield from factory.timer.pause()

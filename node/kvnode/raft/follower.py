@@ -126,8 +126,9 @@ def handle_heartbeat(state: RaftState, message: Heartbeat) -> None:
     if log.last_term == state.term:
         log.commit_to(message.leader_commit)
     elif message.leader_commit > log.commit_index:
-        # Don't commit yet: our entries may be a former leader's, if the disk has lost the write that replaced
-        # them.
+        # A heartbeat doesn't prove that the logs match, and our last entry is from an earlier term.  If the
+        # disk has lost the write that replaced a former leader's entries, committing now would commit the
+        # wrong entries.  So ask the leader to compare the logs first.
         _ask_for_probe(state, message.from_id)
     _send_heartbeat_response(state, message.from_id, message.context)
 

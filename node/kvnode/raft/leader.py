@@ -92,7 +92,8 @@ def _handle_rejection(state: RaftState, progress: Progress, message: AppendEntri
         return
     hint = message.reject_hint
     if message.hint_term:
-        # Up to the hint the member has no term above hint_term, so skip our entries of higher terms.
+        # The member's entries up to ``hint`` all have terms of at most ``hint_term``.  Our entries with
+        # higher terms can't match any of them, so skip these instead of probing one by one.
         hint, _ = state.log.find_agreement(hint, message.hint_term)
     if progress.retreat(message.index, hint):
         state.dirty = True
@@ -127,12 +128,13 @@ def _check_lost_append(state: RaftState, from_id: MemberId, progress: Progress) 
     progress.check_loss = False
     if progress.state is ProgressState.PROBE:
         if progress.probe_sent:
-            # Heartbeats overtake entries, so the probe may still be on its way.  Copies of its entries would
-            # clog a slow link.
+            # The probe is unanswered, but it may only be slow, because heartbeats can overtake appends.
+            # Retry it without entries, so that duplicates don't congest a slow link.
             send_append(state, from_id, progress, with_entries=False)
         state.dirty = True
     elif progress.state is ProgressState.REPLICATE and progress.match_index < state.log.last_index:
-        # An empty append after the last sent entry: a member that lacks entries rejects it.
+        # Send an empty append that follows the last entry sent.  If an earlier append was lost, the member
+        # rejects this one, and the leader then resends the missing entries.
         send_append(state, from_id, progress, with_entries=False)
 
 
@@ -166,7 +168,9 @@ def report_snapshot(state: RaftState, member_id: MemberId, *, ok: bool) -> None:
 def persisted(state: RaftState) -> None:
     """Count the leader's own copy of the entries, which is durable only now (Raft thesis 10.2.1)."""
     if state.pending_conf_index:
-        state.dirty = True  # a withheld commit index may now be sent
+        # The commit of a membership change is announced only once it is durable on the leader (see
+        # ``replication.withholds_commit``).  This write may have made it durable.
+        state.dirty = True
     own_progress = state.tracker.progress.get(state.member_id)
     if own_progress is not None and own_progress.advance(state.log.stable_index):
         maybe_commit(state)
@@ -323,6 +327,7 @@ def tick(state: RaftState) -> None:
         if state.has_delayed_batch:
             state.is_batch_due = state.dirty = True
         if state.has_delayed:
-            # Flush now, because the ``Pacer`` may turn the delays on again before the next ``Ready``.
+            # Paced messages must not wait longer than a heartbeat interval.  Send them right here, because
+            # the ``Pacer`` may turn the delays on again before the next ``Ready``.
             state.delays_notices = state.delays_entries = False
             flush(state)

@@ -39,8 +39,8 @@ def check_proposal(state: RaftState, change: ConfChange) -> None:
         raise ProposalDroppedError(DropReason.CONF_CHANGE_PENDING, leader_id=state.leader_id)
     after = changed(state.tracker.conf_state, change)
     if state.member_id not in after.voters and len(state.tracker.conf_state.voters) == 2:
-        # When the change is committed, the other voter has it but doesn't know that it is committed.  If this
-        # member failed before telling it, the other could never get this member's vote.
+        # Suppose leader A removes itself from {A, B}, and fails before B learns that the change is committed.
+        # B still uses the old membership, so it needs A's vote, and could never be elected.
         raise ConfChangeError(
             "it leads one of two voters; transfer leadership first", member_id=change.member_id
         )

@@ -147,7 +147,8 @@ class Pacer:
     def send_overdue(self, now_s: float) -> bool:
         """End delays that have lasted long enough.  Return whether ``RawNode.ready`` has more to send now."""
         state = self._state
-        is_due = state.has_delayed_batch and now_s >= self._batch_due_s  # ``begin_turn`` then allows it
+        # An overdue batch for the learners only needs another turn, in which ``begin_turn`` releases it.
+        is_due = state.has_delayed_batch and now_s >= self._batch_due_s
         if state.has_delayed:
             is_committed = state.log.commit_index >= state.log.last_index
             if now_s - self._last_commit_s > (NOTICE_WAIT_S if is_committed else QUORUM_WAIT_S):
@@ -225,7 +226,9 @@ def spare_members(state: RaftState, *, for_entries: bool) -> list[MemberId]:
         if progress.state is not ProgressState.REPLICATE or to_id == state.lead_transferee:
             continue
         if for_entries and (progress.awaits_commits or progress.awaited_index >= progress.next_index):
-            needed -= 0 if progress.is_learner else 1  # a client of the member waits for these entries
+            # A client of this member waits for the entries, so the member gets them in any case.  If it is a
+            # voter, it counts toward the quorum.
+            needed -= 0 if progress.is_learner else 1
         elif progress.is_learner:
             spare.append(to_id)
         else:

@@ -108,10 +108,11 @@ def _send_read_round(state: RaftState) -> None:
 def send_appends(state: RaftState, to_id: MemberId, progress: Progress) -> None:
     """Send a member its next entries, as far as flow control allows.
 
-    A member that is far behind gets only ``CATCH_UP_APPENDS`` now, because reading and encoding more
-    would delay clients' requests.  Its response causes the next flush.  That limit applies only once the
-    member was sent more entries than are uncommitted.  Otherwise clients could write faster than it catches
-    up.
+    A member that is far behind normally gets only ``CATCH_UP_APPENDS`` appends per call, because reading and
+    encoding more would delay clients' requests.  Its response causes the next flush.
+
+    With only that fixed limit, clients could write faster than the member catches up.  So each call also
+    continues until it has sent more entries than the leader has uncommitted.
     """
     log = state.log
     min_last_index = progress.next_index + log.last_index - log.commit_index
@@ -176,7 +177,7 @@ def _request_snapshot(state: RaftState, to_id: MemberId, progress: Progress) -> 
 
 
 def broadcast_heartbeat(state: RaftState) -> None:
-    """Send the periodic heartbeat, which also repeats a round of reads whose heartbeat was lost."""
+    """Send the periodic heartbeat, which also retries a read round whose heartbeat was lost."""
     for _, progress in state.tracker.peers:
         progress.check_loss = True
     _send_heartbeats(state, [to_id for to_id, _ in state.tracker.peers])

@@ -63,7 +63,7 @@ def _admit_higher_term(state: RaftState, message: Message) -> bool:
     if isinstance(message, RequestVoteResponse) and message.is_pre_vote and message.granted:
         # It has the term in which this member would campaign.  No member is in that term yet.
         return True
-    # A member that has just been added has no term to compare with.
+    # A newly added member is at term 0, while its cluster may be at any term, so MAX_TERM_STEP doesn't apply.
     if message.term - state.term > (MAX_TERM_STEP if state.term else 1 << 63):
         raise ImpossibleMessageError(
             f"member {message.from_id:x} is in term {message.term}, this one in {state.term}"

@@ -1,7 +1,9 @@
-"""Speeds up a paginated list by looking up in one scan where the large values of its next pages are.
+"""Speeds up paginated lists of large values.
 
-One LevelDB look-up per key takes as long as all the other work of the list.  A scan is faster, but pays off
-only for more keys than one page has.  ``mvcc.stored.locate`` does the scan, and caches the locations.
+Large values are kept in separate files, and LevelDB stores only their locations.  Looking up each key's
+location takes as long as all the other work of a list.  One scan for many locations is faster, but pays off
+only for more keys than one page has.  So after serving a page, the member scans for the locations of the next
+several pages, and caches them (``mvcc.stored.locate``).
 """
 
 from operator import itemgetter
@@ -24,7 +26,11 @@ _SAMPLED_PAIRS: Final = 16
 
 
 def is_later_page(request: RangeRequest) -> bool:
-    """Whether a request seems to continue a list.  Many clients never ask for more than the first page."""
+    """Whether a request seems to ask for the second or a later page of a list.
+
+    Such a request has a limit and a fixed revision.  Looking ahead after a first page would often be wasted,
+    because many clients never ask for a second.
+    """
     return (
         request.revision > 0
         and request.limit >= _MIN_PAGE_PAIRS

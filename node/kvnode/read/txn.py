@@ -226,7 +226,8 @@ class TxnRead:
     def __init__(self, view: StoreView, request: TxnRequest) -> None:
         self.view = view
         self.request = request
-        # Enough to read everything once.  Without a limit, 128 ranges could each return all data.
+        # Limit the response to the size of the store plus a margin.  Otherwise each of a transaction's 128
+        # ranges could return the whole store.
         self._reader = RangeReader(view.store, view.store.retained_bytes + MAX_RESPONSE_BYTES)
         self._parts: list[bytes] = []
         self.size_bytes = 0
@@ -284,7 +285,8 @@ def _compare_values(store: Store, request: TxnRequest, revision: int) -> Steps[d
     }
     bounds = sorted({bound for span in spans.values() for bound in span[:2] if bound is not None})
     results: dict[bytes, bool] = {}
-    # All keys between two neighbouring bounds are in the same ranges.
+    # The ranges may overlap.  Split the key space at every range's start and end, so that the same
+    # comparisons apply to all keys of a segment, and read each segment once.
     for start, stop in zip(bounds, [*bounds[1:], None], strict=True):
         undecided = [
             (name, compare.result, compare.value)
@@ -327,7 +329,10 @@ def _compare_range(store: Store, compare: Compare, revision: int) -> Steps[bool]
 def _deciding_versions(
     store: Store, compare: Compare, start: bytes, stop: bytes | None, revision: int, keys: int
 ) -> tuple[list[tuple[bytes, int]], bytes | None]:
-    """Like ``versions_at``, but return only the minimum and maximum if these decide the comparison."""
+    """Like ``versions_at``, but return only the minimum and maximum if these decide the comparison.
+
+    If ``<``, ``>`` or ``==`` holds for the lowest and the highest value of a field, it holds for all keys.
+    """
     target = compare.target
     is_ordered = compare.result != _NOT_EQUAL
     if is_ordered and target in (_CREATE, _VERSION) and (not revision or store.is_latest(revision)):

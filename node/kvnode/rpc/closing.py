@@ -24,7 +24,8 @@ LINGER_S: Final = 5.0
 QUIET_S: Final = 1.0
 #: No more than this is read and discarded.
 MAX_DISCARDED_BYTES: Final = 16 * 2**20
-#: Kernel memory for a connection's last frames, such as GOAWAY.  A longer send queue still holds an answer.
+#: The kernel memory that a connection's last control frames, such as GOAWAY, may take.  If the send queue is
+#: larger, part of a response is assumed to be still undelivered.
 FINAL_FRAMES_BYTES: Final = 4096
 
 

@@ -266,7 +266,9 @@ class Exchange:
         """Free the body at once; the handler may end only later."""
         self._pieces.clear()
         self._unread_bytes = 0
-        self._is_complete = False  # or the handler could serve an empty request
+        # Mark the body as incomplete.  Otherwise the handler could take the emptied buffer for an empty
+        # request, and serve it.
+        self._is_complete = False
 
     def complete(self) -> None:
         self._is_complete = True

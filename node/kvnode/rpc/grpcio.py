@@ -31,8 +31,9 @@ __all__ = ["GrpcServer"]
 RequestT = TypeVar("RequestT")
 AnswerT = TypeVar("AnswerT")
 
-#: After this time, a connection takes no new calls.  gRPC's core has no other way to ask a client for a new
-#: handshake, in which a removed CA is noticed.  Running calls continue.
+#: The maximum connection age if clients need certificates.  A removed CA is noticed in the next handshake,
+#: and gRPC's core has no other way to force one.  An older connection takes no new calls, but its running
+#: calls continue.
 CONNECTION_AGE_S = 60.0
 
 _GRPC_CODES = {StatusCode(code.value[0]): code for code in grpc.StatusCode}
@@ -85,7 +86,11 @@ class GrpcServer:
         await self._server.start()
 
     async def drain_clients(self, grace_s: float, list_grace_s: float, closed_s: float) -> None:
-        """Do nothing: grpc.aio can't resume serving after a drain, and this member's removal may fail."""
+        """Do nothing.
+
+        Clients are drained before this member is removed.  If the removal fails, the member must serve them
+        again, but grpc.aio can't resume after a drain.
+        """
 
     async def stop(self, grace_s: float, list_grace_s: float = 0.0) -> None:
         """Take no new calls, let running ones finish, then close all connections.
@@ -306,8 +311,9 @@ class _StreamCall(_Call):
     async def write(self, payload: bytes, shared: bytes = b"") -> None:
         self._method_stats.sent += 1
         self._stats.sent_bytes += len(payload) + len(shared)
-        # If grpc.aio sent the headers with a write that is then cancelled, ``abort`` would send them again,
-        # and fail.  The client would never get the status.
+        # Send the headers separately, and shield them from cancellation.  By default, grpc.aio sends them
+        # with the first write.  If that write were cancelled, ``abort`` would send them again and fail, and
+        # the client would never get the status.
         if self.headers is None:
             self.headers = asyncio.ensure_future(self._context.send_initial_metadata(()))
         await asyncio.shield(self.headers)

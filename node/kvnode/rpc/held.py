@@ -41,7 +41,8 @@ MEASURE_BYTES: Final = 16 * 1024
 REMEASURE_S: Final = 0.02
 #: How often all connections are checked for progress.
 CHECK_INTERVAL_S: Final = 1.0
-#: A connection is slow if, at its pace, its memory would not be free after this many checks.
+#: A connection is *slow* if, at its current rate, it would need more than this many check intervals to free
+#: its buffered requests and responses.
 MAX_DRAIN_CHECKS: Final = 60
 #: A connection that is slow in this many checks in a row is evicted if other requests lack memory.
 STALLED_CHECKS: Final = 3
@@ -104,14 +105,14 @@ class ConnectionMemory:
         self._written_bytes += size_bytes
         if self._written_bytes > MEASURE_BYTES:
             self._written_bytes = 0
-            # Large writes grow the TLS buffers too.  Halve the size, so that a sum of small writes, which is
-            # only just above the limit, doesn't count as a large write.
+            # A large write grows OpenSSL's buffers just as a large read does, so ``received`` charges for
+            # both.  Halving the size makes only single writes above twice ``MEASURE_BYTES`` count as large.
             self.received(size_bytes // 2)
             self.measure()
             self._memory.measure_soon(self)
 
     def measure(self) -> bool:
-        """Charge what waits in the socket.  Return whether the client has taken some, but not all."""
+        """Charge the socket's queues.  Return whether the send queue has shrunk, but isn't empty yet."""
         if self.transport is None:
             return False
         before_bytes = self._queued_bytes[1]
@@ -124,7 +125,9 @@ class ConnectionMemory:
         if self.transport is None:
             return
         if self.shed is None and self.transport.is_closing():
-            self.release()  # no protocol has taken over, so none will report the end
+            # The connection has closed before a protocol took it over, for example during the TLS handshake.
+            # Nothing else would release its charges.
+            self.release()
         elif self.held[REQUESTS] or self.held[ANSWERS]:
             self.measure()
 
@@ -184,11 +187,11 @@ class HeldMemory:
         self.grown_bytes = 0
         #: By socket, the oldest first.
         self.shares: dict[object, ConnectionMemory] = {}
-        #: An account may be exceeded by this much.  Then at least as much is freed at once, so that the
-        #: search for the largest connections is rare.
+        #: Eviction starts only when an account exceeds its limit by this much, and then frees the whole
+        #: excess.  This hysteresis keeps the search for the largest connections rare.
         self._slack_bytes = 0
-        #: By kind, the memory that connections may keep even if other users of the budget fill it: one large
-        #: range read must not end watches.
+        #: For each kind, the memory that connections may keep even if the rest of the member has used up the
+        #: budget.  Without this minimum, one large range read could get watches evicted.
         self._guaranteed_bytes = (0, 0, 0)
         #: One connection may open streams until they take this much.
         self.open_bytes = 0
@@ -259,7 +262,8 @@ class HeldMemory:
             return
         if self.grown_bytes > self._slack_bytes:
             self.grown_bytes = 0
-            # The process may be full although the accounts are not: it has many keys, or a fragmented heap.
+            # The process may be near its memory limit although every account is within its own, for example
+            # because of a large key index or a fragmented heap.
             if not self.budget.process_has_room(self._slack_bytes):
                 for kind in range(3):
                     size_bytes = min(held[kind] - floors[kind], 2 * self._slack_bytes)
@@ -270,12 +274,15 @@ class HeldMemory:
         for share in list(self.shares.values()):
             share.refresh()
         self._is_evicting = False
-        # The largest kind first: the accounts share the budget, so that may be enough for all.
+        # Evict the kind that holds the most first.  The accounts share one budget, so the other kinds may
+        # then need no eviction.
         for kind in sorted(range(3), key=held.__getitem__, reverse=True):
             self._evict(kind, self._excess_bytes(kind))
 
     def _excess_bytes(self, kind: int) -> int:
-        if kind == STREAMS:  # a growing store must not close idle connections while the process has room
+        # Streams are checked only against their own limit, not against the shared budget.  Otherwise a
+        # growing store would get idle connections closed while the process still has free memory.
+        if kind == STREAMS:
             return self.held[kind] - self.accounts[kind].limit_bytes
         return min(self.accounts[kind].excess_bytes, self.held[kind] - self._guaranteed_bytes[kind])
 
@@ -333,5 +340,6 @@ class HeldMemory:
 
 
 def _eviction_rank(kind: int, share: ConnectionMemory) -> tuple[bool, int]:
-    # Round down to 128 KiB, so that a health probe doesn't count as larger than an idle connection.
+    # Compare sizes in units of 128 KiB, so that small connections tie and the oldest is evicted first.
+    # Otherwise a health probe would be evicted before an idle connection, because it is slightly larger.
     return kind != STREAMS and share.slow_checks > 1, share.held[kind] >> 17

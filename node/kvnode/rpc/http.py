@@ -289,9 +289,10 @@ class HttpServer:
 
 
 def _target(exchange: Exchange) -> str:
-    """Return the target with one leading slash, for clients whose endpoint ends with a slash.
+    """Return the request target, with several leading slashes collapsed into one.
 
-    A redirect wouldn't do, because a probe might count it as success.
+    A client whose endpoint ends with a slash asks for paths like ``//health``.  These are served directly,
+    because a health probe might count a redirect as success.
     """
     target = exchange.target
     return "/" + target.lstrip("/") if target.startswith("//") else target

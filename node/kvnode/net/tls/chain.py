@@ -56,7 +56,11 @@ def checked_issuers(connection: ssl.SSLObject) -> Issuers:
 
 
 def issuers_above(connection: ssl.SSLObject) -> Issuers:
-    """Return the trusted CAs above the other side's chain, which OpenSSL ends at the first trusted CA."""
+    """Return the CAs that lie between the end of the verified chain and its root.
+
+    OpenSSL stops at the first trusted CA, which may be an intermediate.  The revocation check also needs the
+    trusted CAs that have issued that intermediate.
+    """
     last = verified_chain(connection)[-1]
     trusted = frozenset(connection.context.get_ca_certs(binary_form=True))
     return traced_issuers(last, frozenset(), trusted) or ()
@@ -137,13 +141,15 @@ def _verified_chain(connection: ssl.SSLObject) -> Sequence[Any]:
 
 @lru_cache(maxsize=256)
 def _is_valid_anchor(trusted: Any) -> bool:
-    """Return whether a trusted certificate, which OpenSSL has taken as an issuer, is a CA or a root.
+    """Return whether the trust anchor of a chain may issue certificates: it must be a CA or a root.
 
-    OpenSSL has checked the basic constraints, if there are any.  Without them it relies on the key usage or
-    the Netscape certificate type, so a directly trusted client could issue certificates for other names.
+    If the anchor has basic constraints, OpenSSL has checked them.  If not, OpenSSL relies on the key usage or
+    the Netscape certificate type.  A client whose own certificate is in the CA file could then issue
+    certificates for other names.
     """
     der = ssl.PEM_cert_to_DER_cert(trusted.public_bytes())
-    # Version 1 has no extensions, and OpenSSL takes only a root of that version as an issuer.
+    # An X.509 version 1 certificate can't have basic constraints.  It needs no check here, because OpenSSL
+    # accepts it as an issuer only if it is a root.
     return trusted.get_info()["version"] == 1 or _has_basic_constraints(der) or has_issued(der, der)
 
 

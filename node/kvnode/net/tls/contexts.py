@@ -130,8 +130,10 @@ def client_context(config: TlsConfig | None) -> ssl.SSLContext:
 def _checks_server_names(config: TlsConfig) -> bool:
     """Return whether the allowed names also apply to the server certificates of the peers that we dial.
 
-    In etcd they always do.  Released kvnode versions check only client certificates, which may be separate
-    from the server certificates.  In that setup, apply the names only if our own server certificate passes.
+    In etcd they always do.  But released kvnode versions check only client certificates.  A cluster with
+    separate client and server certificates may therefore have server certificates without an allowed name,
+    and must keep working after an upgrade.  So such a member checks its peers' server certificates only if
+    its own would pass.
     """
     if config.client_cert_file is None or not (config.allowed_common_names or config.allowed_hostnames):
         return True
@@ -216,10 +218,11 @@ def require_trusted(config: TlsConfig) -> None:
 
 
 class _HandshakeContext(ssl.SSLContext):
-    """The context in which a server's handshakes begin.  OpenSSL keeps their TLS 1.2 sessions here.
+    """The context in which a server's handshakes begin.  It prevents TLS 1.2 session resumption.
 
-    ``tls.chain`` refuses a resumed session that has a certificate, and ``ssl`` can't turn the cache off.  So
-    once a session is cached, new connections get a new context, and their clients make a full handshake.
+    A resumed session skips the verification of the client's certificate, so ``tls.chain`` refuses it.
+    OpenSSL caches sessions in this context, and ``ssl`` can't turn that off.  So as soon as the cache has a
+    session, new connections get a fresh context with an empty cache, which forces a full handshake.
     """
 
     renew: Callable[[], ssl.SSLContext]
@@ -230,7 +233,8 @@ class _HandshakeContext(ssl.SSLContext):
         if self.verify_mode != ssl.CERT_NONE and context.session_stats()["number"]:
             context = self._successor = self.renew()
         connection = ssl.SSLContext.wrap_bio(context, *arguments, **options)
-        # A second ClientHello runs this context's callback again, so it must live as long as the connection.
+        # Keep the context alive for as long as the connection.  If the client sends a second ClientHello,
+        # OpenSSL calls this context's SNI callback again.
         vars(connection)["handshake_context"] = context
         return connection
 

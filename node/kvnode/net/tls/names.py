@@ -38,15 +38,17 @@ def is_for(certificate: Mapping[str, Any], host: str) -> bool:
 def serves(certificate: Mapping[str, Any], host: str) -> bool:
     """Return whether the certificate is valid for a server that was reached as ``host``.
 
-    A certificate name with a trailing dot must match exactly.  OpenSSL doesn't apply a CA's name constraints
-    to other spellings of a name, so they must not match.
+    A certificate for ``example.com.``, with a trailing dot, is not valid for the host ``example.com``.
+    OpenSSL treats the two as different names when it checks a CA's name constraints, so the dot could be used
+    to bypass them.
     """
     if address_of(host) is not None:
         return is_for(certificate, host)
     host = host.lower()
     if names := dns_names(certificate):
         return any(name.lower() == host if name.endswith(".") else _matches(name, host) for name in names)
-    # Go ignores common names.  kvnode 0.1.0 accepts them by OpenSSL's rules, and clusters may rely on that.
+    # The certificate has no DNS names, so fall back to its common name, with OpenSSL's rules for wildcards.
+    # Go has no such fallback, but kvnode 0.1.0 has, and existing clusters may rely on it.
     wildcard_match = _WILDCARD_HOST.fullmatch(host)
     accepted_names = (host, f"*{wildcard_match[1]}") if wildcard_match else (host,)
     return any(name.isascii() and name.lower() in accepted_names for name in _common_names(certificate))

@@ -70,7 +70,8 @@ class RevocationList:
         if int(serial, 16) in self._issuers_by_serial:
             return serial
         for serial, issuer in certificate.get("issuers", ()):
-            # Different issuers may use the same serial numbers, so only its own issuer's list revokes a CA.
+            # Serial numbers are unique only per issuer.  So a CA in the chain counts as revoked only if the
+            # CRL with its serial number comes from that CA's issuer.
             crl_issuers = self._issuers_by_serial.get(int(serial, 16))
             if crl_issuers and {value for part in issuer for _, value in part} in crl_issuers:
                 return serial

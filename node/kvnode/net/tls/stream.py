@@ -182,7 +182,7 @@ class TlsStream:
                 certificate["issuers"] = checked_issuers(self._tls)
                 if self._revocation_list is not None:
                     certificate["issuers"] += issuers_above(self._tls)
-                    # A caller that is revoked already stays connected, so that the protocol can tell it why.
+                    # Reload before ``watch``, or a revoked caller would be cut off without an error message.
                     self._revocation_list.refresh()
         except ChainError as refused:
             return f"certificate verify failed: {refused}"
@@ -274,7 +274,7 @@ class TlsStream:
                     parts.append(b"")
                     return False
                 parts.append(data)
-                # A full read may leave the rest of a record whose beginning arrived earlier.
+                # If the read filled its buffer, OpenSSL may hold more plaintext than ``pending`` shows.
                 is_full = len(data) == size_bytes
                 size_bytes = READ_BYTES if is_full else min(self._incoming.pending, READ_BYTES)
         except ssl.SSLWantReadError:
@@ -307,7 +307,7 @@ class TlsStream:
 
     def _close_with_alert(self, error: ssl.SSLError) -> None:
         """Close the connection because of a TLS error, after sending the alert."""
-        # Also after the handshake: in TLS 1.3, a client learns only then that its certificate is refused.
+        # Log errors after the handshake too: a TLS 1.3 client learns only then that it was refused.
         self._log_failure(explain(error, take_refused()))
         self._is_closing = True
         self._flush_outgoing()

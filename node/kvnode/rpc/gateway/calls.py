@@ -55,7 +55,8 @@ class RequestLimits:
     __slots__ = ("body_bytes", "message_bytes", "refusal")
 
     def __init__(self, message_bytes: int, refusal: KvError | None = None) -> None:
-        #: Why this caller is not accepted, and so has lower limits.  None if it is accepted.
+        #: A caller that fails authentication gets lower limits, and this error if it exceeds them.  None for
+        #: all other callers.
         self.refusal = refusal
         #: Limit on the protobuf message, as in every transport.
         self.message_bytes = message_bytes

@@ -23,9 +23,9 @@ class Allowance:
     PER_SECOND: Final = 1000
     #: Frames that a client earns with each answered request.
     PER_ANSWER: Final = 10
-    #: Frames that a client earns with each DATA frame that was sent to it at once.  Data that was queued
-    #: first earns one frame per ``BYTES_PER_FRAME``.  Clients need this allowance for their WINDOW_UPDATE
-    #: frames.
+    #: Clients respond to DATA frames with WINDOW_UPDATE frames, which use up tokens, so sending data adds
+    #: tokens.  A DATA frame that is sent immediately adds ``PER_DATA_FRAME``.  Data that had to be queued
+    #: adds one token per ``BYTES_PER_FRAME``.
     PER_DATA_FRAME: Final = 4
     BYTES_PER_FRAME: Final = 256
     #: Cost of a request that the client cancels before its answer has begun.

@@ -48,8 +48,8 @@ logger = logging.getLogger(__name__)
 
 #: How long a graceful shutdown waits for the client to acknowledge the first GOAWAY.
 GOAWAY_ROUND_TRIP_S: Final = 0.1
-#: When memory is short, a connection whose streams take more than this is closed with GOAWAY instead of
-#: aborted.  That frees enough, although the socket lingers for a while.
+#: When memory is short, an evicted connection is normally aborted.  If its streams take more than this, it is
+#: closed with GOAWAY instead.  Its socket then lingers for a while, but ending the streams frees enough.
 MANY_STREAMS_BYTES: Final = 256 * 1024
 
 
@@ -252,7 +252,11 @@ class Connection:
         self.loop.call_soon(self.connection_lost, None)
 
     def _free_memory(self, kind: int, size_bytes: int, reason: str) -> None:
-        """Free memory.  Requests are refused one by one, so that a burst doesn't end a client's watches."""
+        """Free memory of one ``kind``, because the member's memory budget is exceeded.
+
+        To free request memory, refuse individual requests, largest first, so that a burst of requests doesn't
+        end the same client's watches.  If that frees nothing, or for other kinds, close the connection.
+        """
         sender = self.sender
         if kind == REQUESTS:
             before_bytes = sender.held_bytes
