@@ -32,7 +32,8 @@ sys.modules[__name__] = module_from_spec(spec)
 spec.loader.exec_module(sys.modules[__name__])
 '''
 
-# PyInstaller doesn't run the loaders.  An entry point leads it to these hooks.
+# PyInstaller finds modules without running the loaders, so it would miss the real packages.  These hooks give
+# it their location.  PyInstaller discovers the hooks through an entry point.
 HOOK_FOLDERS = """import os
 
 
@@ -54,9 +55,12 @@ class BuildIntoFolder(build_py):
             super().run()
             return
         top = Path(self.build_lib)
-        shutil.rmtree(top, ignore_errors=True)  # It may have the shared files, from an earlier build.
+        # Start with an empty build directory.  An earlier build may have left the packages at its top level,
+        # where they would collide with kvcluster's files.
+        shutil.rmtree(top, ignore_errors=True)
         self.build_lib = str(top / FOLDER)
-        self.__dict__.pop("data_files", None)  # setuptools has cached their old targets
+        # setuptools caches the data files' target paths.  Drop the cache, because `build_lib` has changed.
+        self.__dict__.pop("data_files", None)
         super().run()
         self.build_lib = str(top)
         hooks = top / FOLDER / "_pyinstaller/pre_find_module_path"

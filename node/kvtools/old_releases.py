@@ -1,9 +1,12 @@
-"""The tools' rules for archives and settings of old releases.
+"""Compatibility with backup archives and settings from old releases.
 
-Most concern the archiver of 0.2.0.  After an outage it went on without checking that the cluster was the
-same, stamped the writes that it had missed with the time of the reconnection, and left no record of that.  So
-its outages are inferred from the pauses between its polls of the cluster, and between its segments (files of
-changes). `kvtools.backup.unproven` reports the revisions that therefore can't be verified.
+The archiver is the process that continuously copies a cluster's changes into an archive.  In version 0.2.0,
+it resumed after an outage without checking that the cluster was still the same.  It also stamped the missed
+writes with the time of the reconnection.  So the revisions after an outage can't be trusted, and
+`kvtools.backup.unproven` reports them.
+
+That version didn't record its outages.  This module infers them from unusually long pauses between the
+archiver's polls of the cluster, or between its segments (the files with the changes).
 """
 
 from collections.abc import Iterable
@@ -22,8 +25,9 @@ __all__ = [
 
 #: 0.2.0 took the address of the metadata service from obstore's variable, which botocore doesn't read.
 AWS_METADATA_VARIABLE: Final = "AWS_METADATA_ENDPOINT"
-#: 0.2.0 sees only an archive's first generation (one history of the cluster), and would restore its end as
-#: the latest state.  This file looks like a newer format to 0.2.0, which then refuses the archive.
+#: An archive begins a new generation when the cluster's history changes, as after a restore.  Version 0.2.0
+#: reads only the first generation, and would restore stale data as the latest state.  A file with this name
+#: prevents that: 0.2.0 takes it for a newer format, and refuses the archive.
 GENERATIONS_MARKER: Final = "v2-0000000000000000/snapshots/see-the-later-generations"
 #: The default time between two polls of 0.2.0.
 DEFAULT_POLL_MS: Final = 4000

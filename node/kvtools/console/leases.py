@@ -37,7 +37,11 @@ async def _lease_ids(store: Store) -> list[int] | None:
 
 
 async def _hides_leases(store: Store, page: Sequence[kv_pb2.KeyValue]) -> bool:
-    """Return whether the server may have omitted the lease IDs, as etcd 3.7 does in a keys-only range."""
+    """Return whether the server may have omitted the lease IDs from a keys-only page, as etcd 3.7 does.
+
+    A page without lease IDs is ambiguous, because its keys may really have no leases.  A transaction that
+    compares their leases with 0 tells the two cases apart.  Without a quorum, assume that IDs were omitted.
+    """
     if any(record.lease for record in page):
         return False
     has_none = compare_lease(KeyRange(page[0].key, page[-1].key + b"\x00"), "=", 0)
@@ -77,7 +81,10 @@ async def time_left(store: Store, lease: str) -> Answers:
 
 
 async def _lease(store: Store, lease_id: int) -> tuple[rpc_pb2.LeaseTimeToLiveResponse, bool]:
-    """Return a lease, and whether it comes with its keys.  They may be forbidden, or too many."""
+    """Return a lease, and whether the response lists its keys.
+
+    If the user may not read the keys, or the list is too large for a response, retry without the keys.
+    """
     try:
         return await store.client.lease.time_to_live(lease_id, keys=True), True
     except KvClientError as error:
@@ -93,7 +100,8 @@ async def _each_lease(
         for found in await asyncio.gather(
             *(_lease(store, lease_id) for lease_id in ids[first:][:_PARALLEL_CALLS])
         ):
-            if found[0].grantedTTL:  # Otherwise it has just expired.
+            # A granted TTL of 0 means that the lease has expired since it was listed.
+            if found[0].grantedTTL:
                 yield found
 
 
@@ -164,7 +172,9 @@ async def locks(store: Store) -> Answers:
         name = record.key.rpartition(b"/")[0]
         count += 1
         if is_cut := count > _MAX_QUEUE_KEYS:
-            queues.pop(name, None)  # Its holder may be among the keys that were not read.
+            # Drop the queue that was only partly read.  The lock's holder may be among the unread keys, and
+            # the page would then show a waiter as the holder.
+            queues.pop(name, None)
             break
         preview = MASK.encode() if is_secret(record.key, record.value) else record.value[:_SHOWN_VALUE_BYTES]
         queues[name].append(

@@ -15,7 +15,8 @@ from kvtools.console.messages import Json, hex_id
 
 __all__ = ["Members", "health"]
 
-# With the pause between two rounds, even a frozen leader is noticed within two seconds.
+# The timeout of each request.  Together with the pause between two polls, it stays below two seconds, so the
+# overview shows a frozen leader within that time.
 _TIMEOUT_S: Final = 1.0
 _ALARM: Final = re.compile(r"alarm:\s*(\w+)")
 _UNREACHABLE_ROLES: Final = ("no answer", "not started")
@@ -62,7 +63,9 @@ class Members:
         ]
 
     async def _list(self) -> None:
-        with suppress(KvClientError):  # The last list stays, and `health` shows why a read fails.
+        # If the request fails, keep the previous member list.  The user still learns of the outage, because
+        # `health` reports the error of the monitor's probe read.
+        with suppress(KvClientError):
             # Not linearizable, because the list matters most when there is no quorum.
             listed = await self._client.cluster.list_members(is_linearizable=False, timeout_s=_TIMEOUT_S)
             self._members, self.cluster_id = listed.members, listed.header.cluster_id
@@ -73,7 +76,9 @@ class Members:
         except ValueError as error:
             return KvClientError(str(error))
         except PermissionDeniedError as error:
-            with suppress(KvClientError):  # Any answer tells which member this is.
+            # The user may not call Status.  To learn which member is behind this endpoint, call MemberList
+            # instead: every response header has the ID of the member that sent it.
+            with suppress(KvClientError):
                 listed = await self._client.cluster.list_members(
                     is_linearizable=False, endpoint=endpoint, timeout_s=_TIMEOUT_S
                 )

@@ -110,7 +110,9 @@ class Monitor:
         last_revision = (0, 0.0)
         while await self._has_open_pages.wait():
             if time.monotonic() - last_s > _MAX_SAMPLE_GAP_S:
-                await self._updated.wait()  # The probe needs a recent revision to compare with.
+                # Sampling has just started or resumed, so wait for a fresh status.  `_probe` checks whether
+                # the revision advances, and would mistake an update of a stale revision for progress.
+                await self._updated.wait()
             due_s = time.monotonic() + _SAMPLE_EVERY_S
             # Probe first and scrape afterwards, because rendering the metrics would delay the probe.
             sample: Json = {"read_ms": await self._probe(), "time": time.time()}
@@ -118,7 +120,8 @@ class Monitor:
             revision = self._revision_and_time
             up = [row["endpoint"] for row in self._rows if row["role"] not in ("no answer", "not started")]
             metrics = await self._scraper.read(up)
-            # After a pause, a rate would be the average over a period that the chart doesn't show.
+            # Sampling pauses while no page is open.  Omit the rates from the first sample after a pause,
+            # because they would be averages over the whole pause.
             if now_s - last_s < _MAX_SAMPLE_GAP_S:
                 sample |= _rates(self._metrics, metrics, now_s - last_s)
             if 0 < revision[1] - last_revision[1] < _MAX_SAMPLE_GAP_S:

@@ -34,7 +34,9 @@ async def _record_at(store: Store, key: bytes, revision: int) -> kv_pb2.KeyValue
     try:
         return next(iter((await store.get(key, revision)).kvs), None)
     except CompactedError:
-        # A compaction keeps the record that was current, but only later revisions can read it.
+        # The record may have survived the compaction.  For example, a key written at revision 5 and compacted
+        # at 10 can't be read at 5, but a read at 10 returns the same record.  So try the latest revision, and
+        # then the compact revision.
         found = (await store.get(key)).kvs
         if not found or found[0].mod_revision > revision:
             found = (await store.get(key, await _compact_revision(store, key))).kvs
@@ -51,7 +53,7 @@ async def _value_at(store: Store, key: bytes, revision: int) -> bytes:
 
 
 async def _compact_revision(store: Store, key: bytes) -> int:
-    """Return the compact revision, which only the error of a watch reports."""
+    """Return the compact revision.  A watch from revision 1 fails with an error that contains it."""
     try:
         async with store.client.watch(key, start_revision=1, require_leader=False) as watcher:
             await anext(watcher)

@@ -14,10 +14,10 @@ __all__ = ["NO_END", "Cursor", "Store", "merged", "overlap"]
 
 #: The end of a range without an upper bound.
 NO_END: Final = b"\x00"
-# A request whose range has more keys than this makes the next range narrower.
+# If a `Cursor`'s window (the key range of one request) has more keys than this, the cursor shrinks it.
 _WIDE_KEYS: Final = 5000
-# A `Cursor`'s window is based on at most this many bytes of a key, which limits the requests needed to widen
-# it.
+# A `Cursor` uses only this many leading bytes of a key to size its window.  Otherwise long, similar keys
+# could make the window so narrow that widening it again would take very many requests.
 _WINDOW_BYTES: Final = 256
 _PAGE_BYTES: Final = 2 << 20
 _FIRST_PAGE_KEYS: Final = 16
@@ -66,9 +66,10 @@ class Store:
     client: Client
     user: str = ""
     readable: Sequence[KeyRange] = (everything(),)
-    #: Without a quorum, the console shows what one member has.
+    #: While this is false, reads are serializable, so that the console can still show a member's local data.
     has_quorum: bool = True
-    #: The ranges that the user may both read and write, because every write compares first.
+    #: The ranges that the user may both read and write.  Write permission alone is not enough, because the
+    #: console guards each write with a comparison, which needs read permission.
     writable: Sequence[KeyRange] = (everything(),)
 
     def sees_all(self, folder: bytes) -> bool:
@@ -119,7 +120,8 @@ class Cursor:
         self._store = store
         self._folder = folder
         self._bits = 0
-        # After one linearizable read, the member is up to date.
+        # Only the first read is linearizable.  It makes the member catch up, so later reads can use the
+        # cheaper serializable mode.
         self._is_serializable = not store.has_quorum
 
     async def read(self, start: bytes, limit: int, *, keys_only: bool = True) -> rpc_pb2.RangeResponse | None:

@@ -39,15 +39,21 @@ async def children(store: Store, parent: bytes, start: bytes = b"") -> AsyncIter
         for (key, is_folder), records in groupby(page.kvs, lambda record: child_of(parent, record.key)):
             rows.append({"key": to_wire(key), "is_folder": is_folder, "count": len(list(records))})
         if is_folder:
-            rows[-1]["count"] = None  # It may go on after this page.
+            # The last subfolder may have more keys beyond this page, so its count is unknown.
+            rows[-1]["count"] = None
         yield rows
         start = prefix_end(key) if is_folder else key + b"\x00"
-        # After a large subfolder, the next one is probably large too, and its first key is enough.
+        # If one subfolder filled the whole page, the next subfolder is probably large too.  Request only one
+        # key, which is enough to learn its name.
         limit = 1 if is_folder and len(rows) == 1 else _PAGE_KEYS
 
 
 async def folder(store: Store, key: bytes, start: bytes = b"", limit: int = 100) -> Answers:
-    """Answer with the entries as they are found, then with where the next page starts, then with counts."""
+    """Stream one page of a folder's entries to the browser.
+
+    The rows are sent as they are found, followed by the key at which the next page starts.  The key counts of
+    large subfolders come last, because each needs a separate request.
+    """
     rows_left = min(max(limit, 1), _MAX_ROWS)
     next_key = None
     uncounted: list[str] = []

@@ -75,7 +75,8 @@ def export(
 
     async def copy(any_member: Client) -> int:
         await present_revision(any_member, start)  # finds a member that answers
-        # On a second connection, the same revision might belong to a cluster that was restored meanwhile.
+        # Read all pages with a pinned client, which fails instead of reconnecting.  A new connection might
+        # reach a cluster that was restored meanwhile, where the same revision has different data.
         async with pinned(any_member) as client:
             revision = rev if at is None else await client.history.revision_at(max(at, 0) / 1000)
             revision = revision or await present_revision(client, start)
@@ -125,8 +126,10 @@ def _output(name: str) -> Iterator[Callable[[bytes], object]]:
         with click.open_file(name, "wb") as stream:
             yield stream.write
             stream.flush()
-            with suppress(UnsupportedOperation):  # it has no descriptor
-                if S_ISREG(os.fstat(stream.fileno()).st_mode):  # the shell has redirected it
+            # If the shell has redirected standard output to a regular file, sync that file.  An in-memory
+            # stream has no file descriptor, and raises UnsupportedOperation.
+            with suppress(UnsupportedOperation):
+                if S_ISREG(os.fstat(stream.fileno()).st_mode):
                     os.fsync(stream.fileno())
     elif not path.parent.is_dir():
         raise CommandFailedError(f"the directory {path.parent} does not exist")

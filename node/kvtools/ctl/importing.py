@@ -1,4 +1,8 @@
-"""import: write the keys of a file.  It runs as a rollback to the state that the file describes."""
+"""import: write the keys of a JSON or YAML file to the cluster.
+
+The command shares `Job` with `kvctl rollback`.  Both compare a desired state with the cluster, and write the
+difference.  Here, the desired state comes from the file.
+"""
 
 import os
 from collections.abc import Callable, Iterator
@@ -27,8 +31,8 @@ __all__ = ["import_"]
 
 _PIECE_BYTES = 1 << 20
 _EXIT_INVALID_INPUT = 3
-#: How many of a file's top-level names are looked up in the cluster, to recognize an edited export.  Each
-#: costs a request.
+#: The maximum number of a file's top-level names that `_DoublePrefixCheck` looks up in the cluster.  Each
+#: lookup costs a request.
 _SAMPLED_NAMES = 1000
 
 
@@ -158,7 +162,12 @@ def import_(
 
 
 class _DoublePrefixCheck:
-    """Detects a file whose keys already begin with the --under prefix, and would get it twice."""
+    """Detects a file whose keys already begin with the --under prefix.
+
+    An export of ``shop/`` has full keys such as ``shop/a``.  Importing it with ``--under shop`` would write
+    ``shop/shop/a``, which is rarely intended.  An export is recognized by its layout or, if it was edited, by
+    the fact that its top-level names exist as keys in the cluster.
+    """
 
     def __init__(self, under: str) -> None:
         self._under = under

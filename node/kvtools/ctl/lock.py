@@ -30,7 +30,11 @@ _LOST: Final = "the lock was lost while the command ran, so somebody else may ha
 
 
 class _LockCommand(KvctlCommand):
-    """As in etcdctl, options after COMMAND are kvctl's.  Scripts rely on that, but it surprises people."""
+    """Warns if an option that was probably meant for COMMAND is parsed by kvctl.
+
+    In ``kvctl lock NAME make --debug``, kvctl takes ``--debug`` for itself, as etcdctl does.  That surprises
+    people, but can't be changed, because scripts rely on it.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         words = [] if ctx.resilient_parsing else self._after_program(args)

@@ -38,8 +38,9 @@ from kvtools.output.stdout import is_terminal
 __all__ = ["Job"]
 
 _VERIFY_TRIES = 3
-#: When less than _LOW_SPACE_RATIO of its store is free, a member may limit a prefix to _PREFIX_SHARE of the
-#: free space.  Both values are a little stricter than in `kvnode.api.quotas.history`.
+#: A member with less than _LOW_SPACE_RATIO of its store free may refuse puts to a prefix that takes more than
+#: _PREFIX_SHARE of the free space.  `Job._may_run_out_of_space` uses these values to predict that.  Both are
+#: a little stricter than the member's limits in `kvnode.api.quotas.history`.
 _LOW_SPACE_RATIO, _PREFIX_SHARE = 0.2, 0.05
 #: The estimated storage overhead of one put, besides its key and value.
 _RECORD_BYTES = 32
@@ -68,8 +69,11 @@ class Job(ExitStack):
         self.seen_revision = self._link.start.header.revision
         #: The planned outcomes; after `write`, the actual outcomes.
         self.counts = Counter[Outcome]()
+        #: ``removed_with_lease`` counts the leased keys that the plan deletes.  ``with_newer_value`` counts
+        #: the keys that keep their current value, because the lease of their old value has ended.
         self.removed_with_lease = self.with_newer_value = 0
-        #: Whether keys were put back without knowing what others had deleted meanwhile.
+        #: True if missing keys were recreated although a compaction hid the deletions after `seen_revision`.
+        #: The job may then have undone another client's deletion.
         self.may_have_missed_deletions = False
         #: How many keys have their old value again, although somebody has deleted them meanwhile.
         self.maybe_recreated = 0
@@ -133,7 +137,7 @@ class Job(ExitStack):
             self._print(map(Step._make, steps))
 
     def check_writable(self) -> None:
-        """Refuse an endpoint that would hide a restore of the cluster during `write`."""
+        """Refuse etcd's gRPC proxy, behind which `write` can't detect that the cluster was restored."""
         self._link.refuse_proxy()
 
     def oversized_put(self) -> Step | None:
@@ -180,7 +184,11 @@ class Job(ExitStack):
             self._link.run(work)
 
     def verify(self) -> None:
-        """Compare the prefix with the old state again.  A transaction sees only the keys that it writes."""
+        """Compare the prefix with the desired state again, and report the keys that still differ.
+
+        The transactions in `write` guard only the keys that they write.  They don't detect that another
+        client has created or changed other keys under the prefix.
+        """
 
         async def work(client: Client) -> None:
             revision = (await status_of(client, self._prefix, self._link.start)).header.revision
@@ -291,7 +299,8 @@ def _json_line(step: Step, shown: dict[str, bytes]) -> str:
 async def _check_history(client: Client, archive: Archive, past: DesiredState) -> Mismatch | None:
     mismatch = await check_cluster(client, archive, past.generation, past.revision)
     if mismatch and mismatch.cause is Cause.UNPROVEN:
-        # The cluster has often compacted the wanted revision, but not the archive's last one.
+        # The check is inconclusive if the cluster has compacted the revision to roll back to.  Retry with the
+        # archive's last revision, which the cluster is more likely to still have.
         last = archive.catalog_for(Point(generation=past.generation)).choose(Point()).last_revision
         if last > past.revision:
             return await check_cluster(client, archive, past.generation, last)

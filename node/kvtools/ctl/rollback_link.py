@@ -1,4 +1,8 @@
-"""Connects the phases of a rollback to the cluster, so that a restore between them can't go unnoticed."""
+"""The connection to the cluster for the phases of a rollback: read, compare, write and verify.
+
+If the cluster is restored from a backup between two phases, its revision numbers refer to different data, and
+the rollback's plan is invalid.  This module makes sure that such a restore is detected.
+"""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -24,8 +28,9 @@ T = TypeVar("T")
 class Link:
     """Runs each phase with a client.
 
-    If the cluster can't prove its history after a reconnect, all phases share one pinned client, which fails
-    instead of reconnecting.
+    If the cluster reports history and term IDs, they reveal a restore, so each phase can use a new
+    connection.  Other clusters, such as etcd, don't report them.  All phases then share one pinned client,
+    which fails instead of reconnecting.
     """
 
     def __init__(self, prefix: bytes, stack: ExitStack) -> None:
@@ -40,7 +45,11 @@ class Link:
             self.start = self.run(lambda client: status_of(client, prefix))
 
     def refuse_proxy(self) -> None:
-        """Refuse etcd's gRPC proxy.  It silently moves watches to other servers, and lacks History calls."""
+        """Fail if the endpoint is etcd's gRPC proxy, behind which a restore can't be detected.
+
+        The proxy lacks the History service, which reports the history ID.  A pinned client doesn't help
+        either, because the proxy moves watches to another server without ending them.
+        """
         if self._pinned is not None and not self.run(member_ids):
             raise CommandFailedError(
                 "the endpoint is etcd's gRPC proxy, which hides whether the cluster is restored or replaced"

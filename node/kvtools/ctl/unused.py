@@ -1,6 +1,6 @@
-"""Warns of options that a command accepts and then doesn't use.
+"""Warns of options that a command accepts but ignores.
 
-Scripts often pass one list of options to several commands, and get the right result.  So these are warnings.
+An ignored option is not an error, because working scripts often pass the same options to several commands.
 """
 
 from collections import Counter

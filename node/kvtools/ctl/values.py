@@ -214,7 +214,9 @@ def _words(line: str) -> Iterator[str]:
             raise ValueError(f"unclosed quote in {line.strip()!r}")
         position = match.end()
         word = match[0]
-        # Both mistakes would add a word, and `del` takes a second word for the end of a range.
+        # Refuse text directly after a closing quote, as in `"a"b`, and a word that is only Unicode
+        # whitespace.  Either would be parsed as an extra argument.  `del` would take that argument as
+        # RANGE_END, and delete a whole range.
         if line[position : position + 1].strip(BLANKS):
             raise ValueError(f"a space must follow the closing quote of {word} in {line!r}")
         if word.isspace():

@@ -62,6 +62,7 @@ class _Reader:
     nulls: Nulls | None
     on_name: Callable[[bytes], object]
     is_from_etcdctl: bool = False
+    #: True if the records have neither Consul's nor etcdctl's extra fields, so base64 is only a guess.
     has_unknown_origin: bool = False
 
     def read_list(self) -> Iterator[Entry]:
@@ -75,7 +76,9 @@ class _Reader:
     def read_object(self) -> Iterator[Entry]:
         """Read a top-level object.  Its first fields show whether it is etcdctl's output or a mapping."""
         fields = self._fields()
-        # A formatter may have moved etcdctl's "count" and "more" to the front, where they look like keys.
+        # etcdctl's output has the fields "header", "kvs", "more" and "count".  If a formatter has reordered
+        # them, "count" or "more" may come first, and could equally be a user's key.  So buffer these entries
+        # until another field reveals the format.
         leading_entries: list[Entry] = []
         names: list[bytes] = []
         while field := next(fields, None):

@@ -1,4 +1,8 @@
-"""Turns keys into the nested mappings and lists from which an import makes the same keys."""
+"""Converts flat keys into nested mappings and lists, for `kvctl export --nested`.
+
+For example, the keys ``db/hosts/0`` and ``db/hosts/1`` become ``{"db": {"hosts": [..., ...]}}``.  Importing
+the result must give exactly the original keys, so a key stays flat wherever nesting would be ambiguous.
+"""
 
 from typing import Final, TypeAlias
 

@@ -80,7 +80,10 @@ def read_entries(
 
 
 class SortedEntries:
-    """All entries of a file, whose keys must begin with ``prefix``."""
+    """Sorts a file's entries on disk, and checks that their keys begin with ``prefix``.
+
+    This is an external merge sort: sorted runs go into ``spool``, a temporary file, and `pairs` merges them.
+    """
 
     def __init__(
         self, entries: Iterable[Entry], prefix: bytes, spool: Spool[Entry], run_bytes: int = RUN_BYTES
@@ -91,7 +94,8 @@ class SortedEntries:
         for run in batched(_checked(entries, prefix), _size_bytes, max_items=None, max_bytes=run_bytes):
             self._runs.append(spool.append_sorted(run, _size_bytes))
             extremes += min(run)[0], max(run)[0]
-            run.clear()  # or it would stay in memory beside the next one
+            # Free this run now.  Otherwise it would stay in memory while the next run is collected.
+            run.clear()
         #: What all keys begin with.
         self.common_prefix = common_prefix(extremes or [prefix])
 

@@ -147,7 +147,8 @@ class Report:
     folders: list[Load] = field(default_factory=list)
     keys: list[Load] = field(default_factory=list)
     growth: list[Growth] = field(default_factory=list)
-    #: The prefix that gains the most keys.  Another may get more bytes, which a compaction frees again.
+    #: The prefix whose number of keys grows fastest.  It is reported separately from the prefix with the most
+    #: written bytes, because those may be overwrites, whose space a compaction frees.
     most_new_keys: Growth | None = None
     quotas: list[Quota] = field(default_factory=list)
     quota_count: int = 0
@@ -163,8 +164,8 @@ class Report:
 
 def add_up(answers: Sequence[TopResponse], limit: int, order: str = "cost") -> Report:
     """Combine the answers, one from each member and at least one, into a report."""
-    # Take the growth from one up-to-date member.  All apply the same changes, unless they are partitioned or
-    # have just started.
+    # Every member applies the same writes, so growth is taken from one member instead of being summed.  Avoid
+    # a member that is partitioned or has just started, because its figures would be off.
     reference = max(
         answers,
         key=lambda answer: (

@@ -1,4 +1,8 @@
-"""Tells the `reaper` which processes and temporary folders must not outlive this process."""
+"""Registers the processes and temporary folders that must not outlive this process.
+
+This process can't clean up if it is killed.  So it starts a child process, the `reaper`, and sends it each
+entry through a pipe.  When the pipe closes, the reaper kills the processes and deletes the folders.
+"""
 
 import atexit
 import os
@@ -39,7 +43,9 @@ class _Leftovers:
                 )
                 entry = b"\0".join(self._entries.values())
             assert self._reaper.stdin is not None
-            with suppress(BrokenPipeError):  # Somebody has just killed it.  The next call starts another.
+            # The write fails if the reaper was just killed.  The next call of `add` then starts a new reaper,
+            # and sends it all entries.
+            with suppress(BrokenPipeError):
                 self._reaper.stdin.write(entry + b"\0")
 
     def discard(self, owner: object) -> None:

@@ -23,7 +23,9 @@ def identity(pid: int) -> bytes:
         with open(f"/proc/{pid}/stat", "rb") as file:
             fields = file.read().rpartition(b")")[2].split()
     except OSError:
-        try:  # macOS has no /proc. There, a mix-up needs the PID to be reused within one login session.
+        # macOS has no /proc, so use the process group and session instead of the start time.  Two processes
+        # can then be confused only if the PID is reused within one login session.
+        try:
             return b"%d %d %d" % (pid, os.getpgid(pid), os.getsid(pid))
         except OSError:
             return b""
@@ -38,7 +40,9 @@ def _read_entries(parent: int) -> list[bytes]:
             if not (piece := os.read(0, 65536)):
                 break
             received += piece
-        elif os.getppid() != parent:  # A process that C code has forked keeps the pipe open.
+        # Normally, EOF signals that the parent has exited.  But a child that was forked by C code inherits
+        # the pipe and keeps it open, so also check whether this process was reparented.
+        elif os.getppid() != parent:
             break
     return received.split(b"\0")[:-1]
 

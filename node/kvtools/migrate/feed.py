@@ -33,7 +33,8 @@ class Feed:
         self._steps = steps
         #: The last revision that was read, and the last that the cluster has applied.
         self.read_revision = self.revision = revision
-        #: Encoded changes, and the numbers of the polls that end between them.
+        #: Each item is an encoded change (bytes), or the sequence number of a completed poll (int).  When
+        #: `write` has passed such a number, all changes from that poll are applied.  `sync` waits for that.
         self._queue: deque[bytes | int] = deque()
         self._queued_bytes = 0
         self._applied_poll = 0
@@ -100,7 +101,11 @@ class Feed:
             await self._wait()
 
     async def sync(self, *, is_whole: bool = False) -> None:
-        """Wait until the cluster has all that the source has now, including leases and users."""
+        """Start a poll of the source, and wait until the standby has applied its result.
+
+        The standby then has the source's current keys, leases and users.  With ``is_whole``, the poll also
+        rereads the leases that it already knows, because a lease ID may have been reused.
+        """
         poll = self._reader.poll_now(is_whole=is_whole)
         while self._applied_poll < poll:
             await self._wait()

@@ -81,7 +81,11 @@ class Fence:
         )
 
     async def has_rival(self) -> bool:
-        """Whether another switch has fenced the source.  A real alarm names a member or has no claim."""
+        """Whether another switch has fenced the source.
+
+        An alarm for real corruption doesn't count.  Such an alarm has the ID of an actual member, or it has
+        the ID 0 while no claim exists.
+        """
         if (await _status(self._source)).state.fenced_by not in (0, self._owner):
             return True
         owners = {alarm.memberID for alarm in await self._alarms()} - await member_ids(self._source)
@@ -107,7 +111,9 @@ class Fence:
         source = self._source
         status = await _status(self._source)
         if status.has_level_2:
-            if not await self.is_up():  # it may be up as an alarm, from before the source reached level 2
+            # This switch may already have fenced the source with an alarm, before the source reached feature
+            # level 2.  In that case, don't add a second fence.
+            if not await self.is_up():
                 stop = FollowRequest(step=FollowRequest.STOP_WRITES, switch_id=self._owner, text=successor)
                 await control.step(source, stop)
             return
@@ -135,8 +141,8 @@ class Fence:
             resume = FollowRequest(step=FollowRequest.RESUME_WRITES, switch_id=self._owner)
             await control.step(self._source, resume)
         while True:
-            # While the claim exists, an alarm that a losing switch raises can still count as this switch's
-            # alarm.
+            # Revoke the claim before looking for alarms.  As long as the claim exists, an alarm that a
+            # competing switch raises without an ID counts as ours, and could appear after the check.
             await self._revoke_claim()
             own_alarms = [alarm for alarm in await self._alarms() if await self._owns(alarm)]
             if not own_alarms:
@@ -163,10 +169,11 @@ class Fence:
         return {alarm.memberID for alarm in await self._alarms(AlarmType.NOSPACE) if is_claim(alarm.memberID)}
 
     async def _winning_claims(self) -> set[int]:
-        """Return the lowest claim that is a lease, or else all claims that are alarms.
+        """Return the claims that may own a CORRUPT alarm without a member ID.
 
-        A switch proceeds only if its alarm was the sole claim.  That is true for at most one of these claims,
-        and only that switch is in `_alarm_owners`.
+        If any claims are leases, the lowest ID wins.  Otherwise all claims that are NOSPACE alarms are
+        returned.  There is still at most one owner: `_claim_by_alarm` adds a switch to `_alarm_owners` only
+        if its claim was the only claim at that moment.
         """
         return {min(leases)} if (leases := await self._lease_claims()) else await self._alarm_claims()
 
@@ -183,7 +190,9 @@ class Fence:
 
     async def _grant_claim(self) -> None:
         self._alarm_owners.add(self._owner)
-        await self._revoke_claim()  # an earlier follower's claim may be about to expire
+        # A previous `kvctl migrate` process may have left this switch's lease behind, and it may be about to
+        # expire.  Revoke it, so that it can be granted again with the full TTL.
+        await self._revoke_claim()
         try:
             await self._source.call(LEASE_GRANT, LeaseGrantRequest(ID=self._claim_id, TTL=_CLAIM_TTL_S))
         except NoSpaceError:

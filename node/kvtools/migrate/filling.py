@@ -118,9 +118,10 @@ def fill_requests(
         raise BackupError(f"the source's snapshot has only revision {snapshot_revision}, not {revision}")
     ttls_s: dict[int, int] = {}
     users: dict[bytes, bytes] = {}
-    #: Maps the hash of each surviving key to the revision and sub-revision of its version at ``revision``, or
-    #: to empty bytes if the cluster lacks that version.  The cluster deletes all other keys.  This is needed
-    #: only if the source has compacted the deletions since ``revision``.
+    #: If the source has compacted past ``revision``, its snapshot lacks the tombstones of some keys that the
+    #: cluster still has.  The cluster is then told which versions to keep, and deletes all other keys.
+    #: ``kept`` maps the hash of each key to that version's revision and sub-revision.  Empty bytes mean that
+    #: the cluster lacks the version, which is an error.
     kept: dict[int, bytes] | None = {} if 1 < revision < compact_revision else None
     newer_records: Iterable[Record] = ()
     rest = (record for record in records if record[0] < REVISION_PREFIX or not is_seal_key(record[0]))

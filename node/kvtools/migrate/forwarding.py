@@ -52,7 +52,9 @@ class Forwarder:
     """
 
     def __init__(self, source: Client) -> None:
-        #: While there is a feed, this is pinned to the connection on which the history was proven.
+        #: While `feed` is set, this client never reconnects.  It stays on the connection over which the
+        #: source was verified to match the standby's copy, because a new connection might reach a restored
+        #: cluster.
         self.source = source
         self.source_id = 0
         self.feed: Feed | None = None
@@ -135,7 +137,11 @@ class Forwarder:
             raise KvClientError("the source was replaced or restored", code=StatusCode.UNAVAILABLE)
 
     async def _send(self, source: Client, path: str, request: bytes) -> bytes:
-        """Call without a token: if the source has just turned authentication on, it must refuse the call."""
+        """Send a client's request to the source, without an auth token.
+
+        The token of `kvctl migrate` has the role root.  If the source has just enabled authentication,
+        sending that token would give an anonymous client root's permissions.
+        """
         async with source.open_channel() as (channel, endpoint):
             call: aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(path)
             try:

@@ -40,7 +40,9 @@ __all__ = ["HistoryCheck", "check_finished_move", "has_missed_users"]
 
 #: How often to look for a new term of the source.
 _POLL_INTERVAL_S: Final = 1.0
-#: `store_mark` runs at least this often.  After a restart, a member overstates its lag by at most that time.
+#: Store the mark after this many polls even if it is unchanged, because that also records when the copy was
+#: last up to date.  A restarted member computes its lag from that time, so it overstates the lag by at most
+#: this interval.
 _POLLS_PER_MARK: Final = 5
 
 log = logging.getLogger(__name__)
@@ -62,14 +64,21 @@ class HistoryCheck:
         self._same_keys = partial(same_keys, source, target)
         #: Whether the source's history is proven to include the copy's state.
         self.is_proven = False
+        #: ``_is_unchecked`` means that a fill was resumed without proof that the source was still the same.
         self.is_filling = self._is_unchecked = False
-        #: Whether the users were read over this connection.  A rolled-back source reuses its auth revisions.
+        #: Whether the users were read over this connection.  Until then, an equal auth revision doesn't prove
+        #: that they are unchanged, because a restored source reuses auth revisions.
         self.has_users = False
         #: Whether the source has compacted the revision that the copy needs next.
         self.needs_refill = False
 
     def new_attempt(self, status: FollowStatusResponse) -> int:
-        """Return an ID for the next attempt.  It is above UNCHECKED if the copy may mix two histories."""
+        """Return a random ID for the next attempt to follow the source.
+
+        A resumed fill may mix data from two histories, so the standby must not be promoted until its copy has
+        been compared with the source.  A standby below feature level 2 has no field to record that, so the
+        ID's top bit (`control.UNCHECKED`) serves as the flag.
+        """
         resumes = status.state.phase == FollowState.FILLING and not status.has_level_2
         is_unchecked = resumes or (status.state.attempt > control.UNCHECKED and not self.is_proven)
         return control.new_id() + (control.UNCHECKED if is_unchecked else 0)
@@ -116,7 +125,10 @@ class HistoryCheck:
             if mismatch and mismatch.cause is not Cause.UNPROVEN:
                 raise OtherSourceError(mismatch.text)
             if mismatch:
-                mark = mark._replace(term_id=0)  # or the next follower would take the result as proven
+                # The part that was already copied may be from another history.  Store the mark without a term
+                # ID.  Otherwise a restarted `kvctl migrate` would find a matching mark, and skip comparing
+                # the keys.
+                mark = mark._replace(term_id=0)
                 self._is_unchecked = True
         self.is_filling = True
         try:

@@ -109,8 +109,9 @@ class Switch:
             async with asyncio.timeout_at(paused_s + self._max_pause_s):
                 revision = (await current(source)).revision
                 auth_revision = await auth_revision_of(source)
-                # Reach the revision before polling the leases.  A poll doesn't drop a lease that is used by a
-                # revision that arrives during the poll.
+                # Apply the final revision first, and only then poll the leases.  If a revision arrives during
+                # a poll, the poll keeps the leases that this revision uses.  The standby could then be
+                # promoted with a lease that has ended at the source.
                 await feed.reach(revision)
                 await feed.sync()
                 feed.check_quotas()
@@ -149,10 +150,12 @@ async def compare(source: Client, target: Client, feed: Feed) -> float | None:
             and target_hash
             and source_hash.compact_revision < target_hash.compact_revision == revision
         ):
-            # At its compact revision, etcd answers with the hash that it made before that compaction.
+            # Asked for the hash at exactly its compact revision, etcd returns the hash that it computed
+            # before that compaction.  Request the current revision instead, to get a fresh hash.
             source_hash = await _hash(source, revision, only_if_current=True)
         if source_hash and target_hash and source_hash.compact_revision == target_hash.compact_revision:
-            # Without any key, etcd's hash covers compacted versions too.
+            # If no key exists, etcd's hash also covers compacted versions, so equal data can have different
+            # hashes.  Ignore a mismatch if both clusters are empty.
             if source_hash != target_hash and not all(
                 [await _is_empty(client, revision) for client in (source, target)]
             ):

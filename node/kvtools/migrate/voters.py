@@ -1,7 +1,7 @@
-"""Keeps `kvctl migrate` connected to a voting member.
+"""Keeps `kvctl migrate` connected to a voting member of the standby, the cluster that it replicates into.
 
-All writes of a standby wait for `kvctl migrate`.  So it must not depend on a reader, a member that never
-votes and may lag.
+Every client write to the standby waits until `kvctl migrate` has forwarded it to the source cluster and
+replicated the result.  A reader (a non-voting replica) may lag, so a connection to it could delay all writes.
 """
 
 from kvclient._services.client import Client

@@ -126,7 +126,9 @@ class SimplePrinter(Printer):
         write_line(state.summary)
         for member in state.members:
             row = state_row(member)
-            if not member.is_reader:  # scripts parse these columns, so they get no fallbacks or suffixes
+            # `state_row` fills in a missing name or endpoint, and may append "(learner)" to the role.
+            # Scripts parse these three columns, so print the raw values instead.
+            if not member.is_reader:
                 row[:3] = member.name, member.role, member.endpoint
             write_line(", ".join(row))
 

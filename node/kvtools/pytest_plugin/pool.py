@@ -68,7 +68,8 @@ def _try_to_empty(cluster: LocalCluster) -> bool:
     try:
         if not all(map(_got_only_harmless_calls, cluster)):
             return False
-        # The write comes first, so that this member has applied all earlier lease grants.
+        # Delete the keys before listing the leases.  The delete goes through the Raft log, so when it
+        # returns, this member has applied all earlier lease grants and its list is complete.
         revision = first.post("/v3/kv/deleterange", _ALL_KEYS)["header"]["revision"]
         leases = first.post("/v3/lease/leases", {}).get("leases", ())
         if len(leases) > _MAX_LEASES:

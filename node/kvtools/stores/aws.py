@@ -66,7 +66,8 @@ class Profile:
         from botocore.exceptions import BotoCoreError
 
         for name in _FILES:
-            # botocore would skip the file, and fall back to the machine's role.
+            # Fail if a configured file can't be read. botocore would silently skip it, and sign requests with
+            # the machine's IAM role instead of the intended identity.
             if (os.environ.get(name) or os.path.exists(_path_of(name))) and not os.access(
                 _path_of(name), os.R_OK
             ):
@@ -97,7 +98,8 @@ class Profile:
             "access_key_id": keys.access_key,
             "secret_access_key": keys.secret_key,
             "token": keys.token,
-            # botocore caches and renews them, so obstore must keep asking.
+            # Report the credentials as already expired, so that obstore (the S3 client) doesn't cache them.
+            # They are cached and refreshed by botocore.
             "expires_at": datetime.now(UTC),
         }
 

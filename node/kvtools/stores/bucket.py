@@ -36,8 +36,9 @@ class Bucket(Store):
         self._url = f"{scheme}://{bucket}/{prefix}" if prefix else f"{scheme}://{bucket}"
         if {".", ".."} & set(prefix.split("/")):
             raise StoreError(f"{self} can't be used: a folder in a bucket can't be named '.' or '..'")
-        # obstore refuses these characters in a key, and S3 doesn't. So such a prefix becomes part of the
-        # endpoint's URL.
+        # S3 allows empty path segments and control characters in a key, but obstore (the client library)
+        # rejects them.  To avoid that check, such a prefix is appended to the endpoint's URL (`_root`)
+        # instead of being prepended to each key (`_prefix`).
         has_unusual_prefix = scheme == "s3" and re.search(r"//|/$|[\x00-\x1f\x7f]", prefix)
         self._root = prefix if has_unusual_prefix else ""
         self._prefix = f"{prefix}/" if prefix and not has_unusual_prefix else ""
@@ -68,7 +69,8 @@ class Bucket(Store):
                 max_concurrency=_PARALLEL_PARTS,
             )
 
-        # In a separate thread, so that `data` may come from a bucket: obstore's calls can't be nested.
+        # `written_by` reads `data` in a separate thread.  The data may itself be a download from a bucket,
+        # and one obstore call can't run inside another on the same thread.
         with closing(written_by(copy)) as source:
             body = _Body(source, (_PARALLEL_PARTS + 2) * part_bytes)
             # Read ahead, to find out whether the data needs a multipart upload.
@@ -172,7 +174,8 @@ class Bucket(Store):
         if self._scheme != "s3":
             return False
         if not self._has_checksums and re.search(r"content-?md5|x-amz-(sdk-)?checksum", error_text, re.I):
-            # Object Lock demands checksums, and R2 and others refuse them.
+            # A bucket with Object Lock requires checksums on uploads.  They are off by default, because
+            # Cloudflare R2 and some other stores reject them.
             self._has_checksums = True
         elif re.search(r"redirect|400 Bad", error_text, re.I) and (
             region := region_of(self._bucket, self._options)
@@ -218,7 +221,8 @@ class _Body:
 def _as_store_error(url: str, verb: str, error: Exception) -> StoreError:
     """Shorten one of obstore's long errors to the store's own message, or to the innermost cause."""
     summary, _, details = str(error).partition("\n\nDebug source:")
-    # obstore keeps only the text of our errors.
+    # If one of our callbacks raises a StoreError, obstore wraps its text in another exception.  Extract the
+    # original message.
     if own_message := summary.partition(f"{StoreError.__name__}: ")[2]:
         return StoreError(f"{url} can't be {verb}: {own_message.strip()}")
     messages = [found[1] for tag in ("Code", "Message") if (found := re.search(f"<{tag}>([^<\n]+)", summary))]

@@ -53,7 +53,9 @@ def connect(scheme: str, bucket: str, options: StoreOptions, *, root: str, has_c
     if has_checksums:
         store_arguments["checksum_algorithm"] = "SHA256"
     url = _s3_url(bucket, options, profile) + (f"/{quote(root)}" if root else "")
-    # To obstore, "virtual" only means that the endpoint names the bucket. Not every store deletes in bulk.
+    # `url` already contains the bucket, in its host or its path.  The virtual-hosted option only keeps
+    # obstore from appending the bucket again.  Bulk deletes are off, because some S3-compatible stores lack
+    # them.
     store_arguments |= {"virtual_hosted_style_request": True, "disable_bulk_delete": True}
     return S3Store(bucket, endpoint=url, aws_endpoint_url_s3=url, region=profile.region, **store_arguments)
 

@@ -1,6 +1,8 @@
-"""Reads the credentials for Azure and Google that obstore doesn't know, or refuses them.
+"""Finds the credentials for Azure Blob and Google Cloud Storage.
 
-Otherwise obstore would ignore them, and use the machine's identity.
+obstore, the client library, supports only some of the usual ways to configure credentials.  It silently
+ignores the others, and uses the machine's identity instead.  This module translates those settings into
+obstore's arguments where possible, and otherwise raises an error.
 """
 
 import json
@@ -13,7 +15,8 @@ from kvtools.stores.errors import StoreError
 
 __all__ = ["azure_settings", "google_settings", "variable"]
 
-#: obstore reads these by itself, and they take precedence.
+#: Suffixes of the AZURE_STORAGE_* and GOOGLE_* variables that obstore reads itself.  If any is set, this
+#: module doesn't look for other credentials.
 _AZURE_SECRETS: Final = ("ACCESS_KEY", "MASTER_KEY", "SAS_KEY", "SAS_TOKEN", "TOKEN")
 _GOOGLE_SECRETS: Final = (
     "SERVICE_ACCOUNT",

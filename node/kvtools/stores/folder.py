@@ -77,7 +77,8 @@ class Folder(Store):
 
     def _walk(self, folder: Path) -> Iterator[Entry]:
         prefix = "" if folder == self._root else f"{folder.relative_to(self._root).as_posix()}/"
-        # Whatever is missing was deleted meanwhile. A volume's lost+found belongs to root.
+        # Ignore files and folders that are deleted during the walk.  Also skip a volume's lost+found, which
+        # only root may read.
         with suppress(FileNotFoundError), os.scandir(folder) as files:
             for file in files:
                 if file.is_dir():

@@ -40,7 +40,10 @@ logger = logging.getLogger(__name__)
 _POLL_S: Final = 0.5
 _RETRY_S: Final = 2.0
 _REPORT_ERRORS_AFTER_S: Final = 10.0
-"""An election or a member's restart makes a job fail for a shorter time, which isn't worth a report."""
+"""Report a job's error only after it has lasted this long.
+
+A leader election or a member's restart causes shorter failures, which need no attention.
+"""
 _CATCH_UP_S: Final = 15.0
 """How long to archive the last writes at shutdown. With the preStop hook and the last upload, this fits into
 the pod's grace period of 30 s."""
@@ -87,6 +90,7 @@ class ArchiverService:
         self._options = options
         self._key = key
         self._request_file = request_file
+        #: The time of the last successful test restore ("proof") before this process started.
         self._proven_ms = proven_ms
         self._archiver: Archiver | None = None
         self._location = self._request = self._start_error = ""
@@ -120,7 +124,8 @@ class ArchiverService:
 
     async def _archive(self) -> None:
         if (scratch := self._settings.scratch) is not None:
-            # The volume outlives a killed container, and may have room for only one test restore.
+            # Delete the files of an interrupted test restore.  The scratch volume survives a container
+            # restart, and may be too small for both those files and the next test restore.
             await in_thread(partial(remove_leftovers, scratch))
         while True:
             try:
@@ -189,7 +194,9 @@ class ArchiverService:
         is_continuous = self._settings.is_continuous
         scan_report = self._scanner.report or ArchiverReport(generation=-1)
         if scan_report.generation != (status.generation if status.snapshot else 0) and not errors:
-            return ArchiverReport()  # Until the scan ends, another archive may have newer data.
+            # The scanner has not yet compared this generation with the other archives in the target.  One of
+            # them may have newer data, so report nothing until that is known.
+            return ArchiverReport()
         if self._window_cache is None or self._window_cache[0] is not catalog:
             self._window_cache = (
                 catalog,

@@ -1,7 +1,10 @@
-"""The two steps of a restore in place on the first member's volume. Each can be killed and repeated.
+"""Restores a backup into an existing cluster, on the volume of its first member.
 
-`prepare` restores into a directory beside the data, and saves the present state in the archive. It leaves
-the data as it is, so the operator can still give up. `swap` puts the new directory in the place of the data.
+There are two steps.  `prepare` restores into a new directory beside the data directory, and saves the current
+state in the backup archive.  It doesn't change the data directory, so the operator can still abort.  `swap`
+then replaces the data directory with the new directory.
+
+Both steps are idempotent, so they can be killed and retried.
 """
 
 import json
@@ -104,7 +107,8 @@ def _require_writable(state: FinalState) -> None:
             "the cluster has a fence or a CORRUPT alarm. If a standby has taken over, both would take "
             "writes. Otherwise run `kvctl alarm disarm` first"
         )
-    if state.is_following:  # the operator doesn't know of `kvctl migrate`
+    # A user may have made this cluster a standby with `kvctl migrate`, without the operator's knowledge.
+    if state.is_following:
         raise AgentError("the cluster follows another one, so both would take writes. Promote it first")
 
 
@@ -112,7 +116,9 @@ def swap(data_dir: Path, cluster_id: int) -> dict[str, object]:
     """Make the prepared directory the data. This runs again whenever the pod's node restarts."""
     prepared = _prepared_dir(data_dir)
     if _cluster_id_in(prepared) != cluster_id:
-        # If the volume was lost after the swap, succeed, so that the member starts and reports the loss.
+        # Nothing is prepared, so the swap should have happened already.  A missing data directory means that
+        # the volume was lost since then.  Succeed in that case too, so that the member starts and reports the
+        # loss.
         if _cluster_id_in(data_dir) not in (None, cluster_id):
             raise AgentError(f"the restored data of cluster {cluster_id:x} is not on this volume")
         return {"skipped": "the data was swapped before"}
