@@ -74,7 +74,7 @@ class ForkError(_Picklable, RuntimeError):
 class ClientClosedError(_Picklable, RuntimeError):
     """The client was closed, before or during the call.
 
-    It is not a `KvClientError`, because repeating the call can't help.  A write that was under way may have
+    It is not a `KvClientError`, because retrying the call can't help.  A write that was under way may have
     been applied.
     """
 
@@ -90,7 +90,7 @@ class KvClientError(_Picklable):
         text: The server's message, or the client's if no server answered.
         endpoint: The endpoint that failed; None if it was not a single one.
         is_maybe_applied: Whether the request was a write with an unknown result.  It was sent, so it may have
-            been applied, or may be applied later.  The caller has to decide whether to repeat it.
+            been applied, or may be applied later.  The caller has to decide whether to retry it.
     """
 
     def __init__(
@@ -258,12 +258,16 @@ def error_from_status(
 
 
 def was_refused(text: str) -> bool:
-    """Whether the server refused the request before doing anything, so that it may be repeated."""
+    """Whether the server refused the request before doing anything, so that it may be retried."""
     return text in _REFUSALS
 
 
 def without_frames(error: E) -> E:
-    """Remove the traceback and the causes, whose frames would keep grpc running during a fork."""
+    """Remove the error's traceback and causes, and return the error.
+
+    Their frames can keep a grpc call alive, and with it grpc's threads.  A child that is forked while those
+    threads run can't use grpc.
+    """
     error.__traceback__ = error.__context__ = error.__cause__ = None
     return error
 

@@ -1,4 +1,4 @@
-"""The table of remote methods: path, message types, and whether a call can safely be repeated."""
+"""The table of remote methods: path, message types, and whether a call can safely be retried."""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -3,7 +3,7 @@
 The cluster replicates tokens, so one token works on all members.  The client gets it before the first call.
 It gets a new one when a server reports that the call has no user, that the token is unknown, or that users
 and roles have changed since the token was issued.  Servers report these errors before they do anything, so
-the call may be repeated.
+the call may be retried.
 
 If authentication is turned on later, a server attributes a call without a token to the user of the client
 certificate.  So a client with a password also logs in when such a call is refused.
@@ -91,7 +91,7 @@ class Tokens:
         return needs_login or error.text in (_USER_EMPTY, _INVALID_TOKEN, _OLD_REVISION)
 
     async def renewed_after(self, error: KvClientError, used: str) -> bool:
-        """Get a new token if ``error`` requires it.  Return whether to repeat the call.
+        """Get a new token if ``error`` requires it.  Return whether to retry the call.
 
         ``used`` is the token of the failed call.
         """
@@ -126,8 +126,9 @@ class Tokens:
             if self.old_password:
                 request.password = self.old_password
             elif latest != previous:
-                # A pod may see the new password in its Secret before the operator has added the suffix to the
-                # user's name there.
+                # The Secret has just changed, so a rotation may be under way, in which only the temporary
+                # user NAME+next has the new password.  A pod can see that password before the operator has
+                # updated the user name in the Secret.  So try the temporary user.
                 request.name += STAND_IN_SUFFIX
                 self._credentials = Credentials(request.name, request.password)
             else:

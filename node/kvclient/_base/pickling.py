@@ -16,7 +16,8 @@ def loads_old_pickles(cls: type[T]) -> type[T]:
 
 
 def _set_state(self: Any, state: Any) -> None:
-    if isinstance(state, list):  # of a frozen class
+    # A frozen dataclass is pickled as a list of values, and any other as a pair of dicts.
+    if isinstance(state, list):
         values = {field.name: value for field, value in zip(fields(self), state, strict=False)}
     else:
         attributes, slots = state

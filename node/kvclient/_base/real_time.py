@@ -15,5 +15,8 @@ def monotonic() -> float:
 
 
 def may_be_faked() -> bool:
-    """Whether `time.time` may be faked.  time-machine's patch can't be detected, so its import counts."""
+    """Whether a test library may have patched `time.time`.
+
+    A patch by the time-machine library can't be detected, so assume one if that library is imported.
+    """
     return not isinstance(time.time, BuiltinFunctionType) or "time_machine" in sys.modules

@@ -1,4 +1,9 @@
-"""Runs coroutines in separate tasks, so that a cancelled caller doesn't interrupt them halfway."""
+"""Runs coroutines in separate tasks, so that a cancelled caller doesn't interrupt them halfway.
+
+The helpers also drop references to finished tasks and their tracebacks.  A traceback can keep a grpc call
+alive, and grpc's threads run until the last call is freed.  A child that is forked while they run can't use
+grpc (see `kvclient._transport.forking`).
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
@@ -13,7 +18,8 @@ T = TypeVar("T")
 # A cancelled `close` still waits this long for releases, because the event loop may end after it.
 _GRACE_S: Final = 2.0
 
-# Event loops don't keep their tasks alive, and a program may drop a session that holds a lock.
+# Strong references to the background tasks, because an event loop has only weak ones.  A lock's lease must
+# still be renewed if the program drops its last reference to the session.
 _background: Final[set[asyncio.Task[Any]]] = set()
 
 
@@ -99,7 +105,9 @@ async def isolated(work: Awaitable[T]) -> T:
         task.add_done_callback(forget)
         raise
     finally:
-        del task  # Its error refers to this frame, and the cycle would keep grpc running during a fork.
+        # The traceback of the task's exception refers to this frame, which refers to the task.  Break that
+        # cycle, so that the grpc call is freed at once.
+        del task
 
 
 async def result_of(call: Awaitable[T]) -> T:
@@ -114,7 +122,7 @@ async def result_of(call: Awaitable[T]) -> T:
 
 
 def forget(task: asyncio.Future[Any]) -> None:
-    """Let go of a finished task, and of its error's frames, which would keep grpc running during a fork."""
+    """Drop the reference to a finished task, and clear the traceback of its exception."""
     _background.discard(task)
     try:
         error = task.exception()

@@ -1,4 +1,9 @@
-"""Finds out from a syntax tree whether every path through a function awaits a variable."""
+"""Finds out from a syntax tree whether every path through a function awaits a variable.
+
+`awaiting` uses this for code such as ``result = kv.get(key)``, where ``await result`` comes later.  The check
+walks the following statements in order.  Each yields True (the variable is certainly awaited), False (some
+path misses the ``await``) or None (undecided, so look at the next statement).
+"""
 
 import ast
 import re
@@ -13,8 +18,8 @@ class Goals:
     """The expressions that await a variable."""
 
     nodes: Set[ast.AST]
-    #: The variable's name, if it holds a list of coroutines.  An `if` on its length only delays the
-    #: ``await``.
+    #: The variable's name, if it holds a list of coroutines.  A test such as ``if len(batch) > 100:`` is
+    #: assumed only to postpone the ``await``, so it is enough that one of its branches awaits the list.
     collection: str | None
     #: The statements that reassign the variable.
     assignments: Set[ast.AST]
@@ -57,6 +62,7 @@ class Goals:
         return self.are_reached(ast.iter_child_nodes(node))
 
     def _skip(self, node: ast.AST) -> bool | None:
+        """Step over ``node``: return False if it may reassign the variable, and otherwise None."""
         return None if self.assignments.isdisjoint(ast.walk(node)) else False
 
     def _reached_in_all(self, test: ast.expr, *branches: Sequence[ast.AST]) -> bool | None:

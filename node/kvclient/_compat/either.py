@@ -97,7 +97,11 @@ class _Leases:
 
 
 class _MethodLookalike:
-    """A descriptor that looks like its method.  Otherwise a mock with autospec would ask for ``self``."""
+    """A descriptor that poses as the function ``_method``.
+
+    `unittest.mock.create_autospec` omits ``self`` from a signature only if the attribute is a function.
+    Without this disguise, calls to a mocked client would fail for a missing argument.
+    """
 
     _method: Any = None
 

@@ -1,4 +1,9 @@
-"""Wraps the coroutine of a call whose caller may mistake it for a synchronous result."""
+"""Wraps the coroutine of a call whose caller may mistake it for a synchronous result.
+
+``kvclient.Client`` can act as the synchronous or the asynchronous client.  A plain coroutine is always true,
+so if ``ok = kv.compare_and_swap(...)`` lacks its ``await``, ``if ok:`` would pass although nothing was
+written.  The wrapper raises TypeError there.
+"""
 
 import sys
 from collections.abc import Coroutine, Generator
@@ -16,7 +21,7 @@ class Pending:
 
     @property  # type: ignore[misc]
     def __class__(self) -> type:
-        """A framework may await only what passes `inspect.iscoroutine`."""
+        """Pose as a native coroutine, for frameworks that check `inspect.iscoroutine` before they await."""
         return CoroutineType
 
     def __getattr__(self, name: str) -> Any:
@@ -26,6 +31,7 @@ class Pending:
         return self._call.__await__()
 
     def __bool__(self) -> bool:
-        if sys._getframe(1).f_globals.get("__name__", "").startswith("asyncio."):  # a task's `repr`
+        # asyncio itself tests the coroutine for truth when it builds a task's `repr`.
+        if sys._getframe(1).f_globals.get("__name__", "").startswith("asyncio."):
             return True
         raise TypeError(f"{self.__name__}() must be awaited before its result is tested")

@@ -61,6 +61,7 @@ class Leased(ABC):
         self._client = client
         self._ttl_s = whole_seconds("ttl_s", ttl_s)
         self._holders: list[Holder] = []
+        #: The most recently removed holder, so that ``is_lost`` can still be read after a release.
         self._last: Holder | None = None
 
     @abstractmethod
@@ -181,9 +182,12 @@ class BaseLock(Leased):
     def _caller_holder(self) -> Holder | None:
         """Return the holder on whose behalf the calling thread or task runs.
 
-        If there are several holders, all but the last have lost the lock.  A caller that has not acquired the
-        lock itself may be working for any of them.  To be safe it gets the oldest, but not one whose owner
-        has ended or has acquired the lock again.
+        Threads or tasks may share one lock object.  If A loses the lock and B then acquires it, both have a
+        holder until A releases, and each gets its own.
+
+        A third caller, such as a worker thread, may be acting for either.  It gets the oldest holder, so that
+        A's work is never fenced with B's valid lock.  A holder is skipped if its owner has ended, or has
+        acquired the lock again.
         """
         current = self._current()
         if current is None or current.owner() is self._caller():

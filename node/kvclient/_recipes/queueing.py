@@ -72,7 +72,8 @@ async def join(
     queue = _queue(name)
     key = key_in(name, lease_id)
     if old_create_revision := _pending_deletions.get(client, {}).get(key):
-        # Otherwise this call could take the old place, and the deletion could arrive afterwards.
+        # An earlier request to delete this key got no response, and may still be in flight.  If we reused the
+        # existing key, that request could delete it while we hold the lock.  So finish the deletion first.
         await delete_place(client, key, old_create_revision)
     get_oldest = rpc_pb2.RequestOp(
         request_range=rpc_pb2.RangeRequest(

@@ -38,6 +38,7 @@ class Registration:
             await serve()
     """
 
+    #: True from construction until the first start.  ``__del__`` warns if it is still set.
     _is_unused = False
 
     def __init__(self, client: Client, key: str | bytes, value: str | bytes, ttl_s: int) -> None:
@@ -186,10 +187,14 @@ class Registration:
         if pair is None:
             self._note_loss("its lease has ended, or its key was deleted")
         elif pair.lease in (0, lease_id):
-            if self._value is value_before_read or not pair.lease:  # Otherwise a put has overtaken this read.
+            # If this client has put a new value during the read, the value that was read may be stale.  Keep
+            # the new one, unless the key has no lease and is about to be rewritten below.
+            if self._value is value_before_read or not pair.lease:
                 self._value = pair.value
             self._set_lease(lease_id)
-        else:  # Two owners would otherwise overwrite each other forever.
+        else:
+            # The key has another process's lease.  Don't take it back, or the two processes would overwrite
+            # each other forever.
             self._note_loss("another process has registered the same key")
         if pair is None or not pair.lease:
             is_unchanged = compare_mod(self._key, "=", pair.mod_revision if pair else 0)

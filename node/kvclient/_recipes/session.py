@@ -62,7 +62,9 @@ class Session(LeaseKeeper):
                 if not self.lease_id or self._is_revoked:
                     sent_at_s = time.monotonic()
                     granted = await self.client.lease.grant(self._ttl_s)
-                    if time.monotonic() > sent_at_s + granted.TTL / 2:  # It would soon count as lost.
+                    # The TTL is counted from when the request was sent.  If a slow grant has used up half of
+                    # it, renew at once, or the new lease would soon be considered lost.
+                    if time.monotonic() > sent_at_s + granted.TTL / 2:
                         sent_at_s = time.monotonic()
                         await self.client.lease.keep_alive_once(granted.ID)
                     self.lease_id = granted.ID

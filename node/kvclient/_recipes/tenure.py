@@ -91,7 +91,8 @@ class Tenure:
     async def _attempt(self) -> AsyncIterator[None]:
         """Register an attempt to acquire ``name``, after the session's cancelled attempts have finished.
 
-        Their cleanup deletes the key that this attempt would use.
+        All attempts of one session use the same key.  A cancelled attempt deletes that key as it unwinds,
+        which would remove a new attempt from the queue too.
         """
         attempts = self._session._attempts
         name = self._name
@@ -113,7 +114,10 @@ class Tenure:
         return await join(session.client, self._name, await session.granted_id(), value, self._start_sweep)
 
     async def _wait_for_turn(self, place: Place) -> rpc_pb2.ResponseHeader | None:
-        """Wait to be first.  Return None if the place is gone then, or as soon as the session is lost."""
+        """Wait until ``place`` is first in the queue.
+
+        Return None if its key has been deleted by then, or as soon as the session is lost.
+        """
         session = self._session
         if (renewal_task := session._task) is None:
             # The session may have been closed while the response to `join` was in flight.
@@ -124,7 +128,8 @@ class Tenure:
             if not (session.is_lost or session._is_revoked):
                 # After `Session.orphan`, renewals have stopped but the lease lives on, so keep waiting.
                 await asyncio.wait([wait_task])
-            # After an outage, the cluster extends even a lease that its session has given up.
+            # Being first is not enough if the session is lost.  After an outage the cluster extends all
+            # leases, so the key may still exist although the session has stopped renewing it.
             return wait_task.result() if wait_task.done() and not session.is_lost else None
         finally:
             wait_task.cancel()
@@ -146,7 +151,12 @@ class Tenure:
             session._sweeps[self._name] = in_background(self._sweep(session._task))
 
     async def _sweep(self, renewal_task: asyncio.Task[None]) -> None:
-        """Delete a key that an unanswered request leaves behind.  The session would keep it alive forever."""
+        """Delete the session's key from the queue if nothing uses it.
+
+        If a request to join or leave gets no response, the key may exist without a waiter or holder.  The
+        session keeps renewing its lease, so it would block all other contenders.  A delayed request may
+        create the key later, so this checks repeatedly.
+        """
         session = self._session
         name = self._name
         backoff = Backoff(0.05, 2)
@@ -169,7 +179,10 @@ class Tenure:
             monitor.add_done_callback(self._on_monitor_done)
 
     async def _leave(self, place: Place) -> bool:
-        """Delete the key, and return whether it was still there.  After an error, it counts as held."""
+        """Delete the key, and return whether it was still there.
+
+        If the request fails, the key may still exist.  A held lock then stays held, and monitoring resumes.
+        """
         was_lost = self.is_lost
         held, self._held_place = self._held_place, None
         self._stop_monitoring()

@@ -1,7 +1,8 @@
 """Keeps the `State` of a prefix up to date, for the sync and async `View`.
 
-A silent watch proves nothing: its member may be frozen or behind.  So the tracker regularly asks a quorum for
-the store's revision, and the state is fresh only if the watch reaches that revision.
+A watch without events doesn't prove that nothing has changed: its member may be frozen or lagging.  So the
+tracker regularly gets the store's revision with a linearizable read, and waits for the watch to reach it.  If
+no such check succeeds for ``stale_after_s``, the state is marked as stale.
 """
 
 import asyncio
@@ -33,7 +34,7 @@ logger = logging.getLogger("kvclient._tracker")
 STALE_AFTER_S: Final = 10.0
 # Checks per ``stale_after_s``.  With several, an election or one lost answer doesn't make the state stale.
 _CHECKS_PER_PERIOD: Final = 4
-# etcd ignores progress requests while the watch is behind.
+# How often a progress request is retried. etcd ignores these requests while the watch is behind.
 _PROGRESS_RETRY_S: Final = 0.25
 # Values may be large, so the first page has few keys.  Later pages grow, up to about `_PAGE_BYTES`.
 _FIRST_PAGE_KEYS: Final = 64
@@ -75,7 +76,8 @@ class Tracker:
         try:
             await self._wait_until(lambda state: not state.is_stale or bool(state.revision and self.error))
         except BaseException:
-            if is_first:  # Otherwise the program has the view already, and other threads may use it.
+            # Close only if the first start fails.  On a restart, other threads may be using the view.
+            if is_first:
                 await self.close()
             raise
         if not self.state.revision:
@@ -143,7 +145,9 @@ class Tracker:
     async def _read_and_follow(self) -> None:
         """Read all keys, and then apply the watch's events until it fails.
 
-        The watch starts first.  As long as its stream stays open, no restore can have come between two pages.
+        The keys are read in pages, and a restore from backup between two pages would mix two histories.  A
+        restore also breaks the watch's stream, so the watch is opened first to detect one.  Its events are
+        buffered until the read is complete.
         """
         watcher = OneStream(self._client._connections, self._keys)
         pending: list[WatchBatch] = []

@@ -57,8 +57,8 @@ Writes: TypeAlias = Mapping[str, bytes | None]
 _MAX_TURN_S: Final = 1.0
 # A function counts as slow if it takes more than this fraction of `_MAX_TURN_S`.
 _SLOW_FRACTION: Final = 0.01
-# The backoff grows by this many round trips.  With fixed pauses, 50 processes on one key flood a slow
-# cluster, as the test with Celery shows.
+# The backoff limit includes this many round-trip times.  With fixed pauses, 50 processes on one key flood a
+# slow cluster, as the test with Celery shows.
 _PAUSE_ROUND_TRIPS: Final = 64
 
 
@@ -145,7 +145,7 @@ class Update:
             self._turn_timer = None
         try:
             revision = await self._commit_with_lease(writes) if writes else self._revision
-        except LeaseNotFoundError:  # It was revoked, or a restore has undone it.
+        except LeaseNotFoundError:  # The lease was revoked, or lost in a restore from backup.
             if self._receipt is None or (self._attempts > 1 and monotonic() >= self._deadline_s):
                 raise
             self._receipt_pool.forget_lease(self._receipt)
@@ -176,8 +176,9 @@ class Update:
     async def _pause(self) -> None:
         """Back off after conflicts.  The slower the cluster answers, the longer the pause.
 
-        After the n-th pause, the update makes n + 1 attempts in a row.  The retries use the records that the
-        failed transaction returned, which saves a read.  So an old update overtakes new ones.
+        After the n-th pause, the update makes n + 1 attempts in a row.  These retries need no read, because a
+        failed transaction returns the current records.  So the longer an update has waited, the better its
+        chance against newer updates.
         """
         self._pauses += 1
         self._attempts_until_pause = self._pauses + 1
@@ -290,7 +291,8 @@ class Update:
         success = [self._operation(key, value) for key, value in writes.items()]
         failure = []  # Without a receipt, the request is as small as it can be.
         if receipt := (None if receipt_prefix is None else self._receipt):
-            # A cancelled update's request may still write the same receipt, but with another nonce.
+            # Receipt keys are reused, so a delayed request of an earlier, cancelled update may write this key
+            # too.  A random nonce as the value identifies our own write.
             receipt_key = f"{receipt_prefix}{receipt.name}"
             nonce = os.urandom(8).hex().encode()
             is_receipt_unused = compare_mod(receipt_key, "<", self._revision + 1)
@@ -315,7 +317,9 @@ class Update:
             raise txn_error
         self._turn.leave()
         if receipt:
-            # Race the lost request for the receipt.  If this write wins, that request can no longer succeed.
+            # The transaction got no response, and may still be in flight.  It requires an unused receipt, so
+            # writing the receipt now cancels it.  If the receipt has been written already, its nonce shows
+            # whether the transaction was applied.
             cancel = op_put(receipt_key, "cancelled", lease_id=receipt.lease_id, prev_kv=True)
             answer = await self._txn_with_retries([is_receipt_unused], [cancel], [op_get(receipt_key)])
             was_missing = answer.succeeded and not answer.responses[0].response_put.HasField("prev_kv")

@@ -52,7 +52,7 @@ class Client:
     """An asynchronous client of one cluster.
 
     Calls go to one endpoint until it fails, then to the next; see `connection` for which calls may be
-    repeated.  The client connects at the first call.  Close it, or use it as an async context manager.  It
+    retried.  The client connects at the first call.  Close it, or use it as an async context manager.  It
     serves one event loop at a time.
 
     Every call raises `KvClientError` or a subclass.

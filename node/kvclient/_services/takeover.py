@@ -1,9 +1,12 @@
 """Checks that a watch can continue after a reconnect: the cluster may be a standby, restored or new.
 
-Such a cluster may use the same revisions for other writes, so the watch would silently miss changes.  To
-detect that, the watch remembers its position, a revision with two random IDs: the history's ID, and the ID of
-the term that wrote it.  The watch may go on if the cluster's lineage, its list of those IDs, includes the
-last position (see `history`).
+Such a cluster may use the same revision numbers for other writes, so the watch would silently miss changes.
+For example, a watch has reached revision 100, and the cluster is restored to 80 and then grows to 120.
+Resuming at 101 would skip the new writes 81 to 100.
+
+To detect that, the watch remembers its "position": a revision, the ID of the cluster's history, and a random
+ID of the term that wrote the revision.  After a reconnect it fetches the cluster's "lineage", the list of
+those IDs, and continues only if that includes its position (see `history`).
 """
 
 from typing import Final
@@ -63,8 +66,9 @@ class Origin:
         if self._endpoint and header.cluster_id != self._cluster_id:
             state = await self._follow_state(endpoint)
             is_standby = state.source_id == self._cluster_id
-            # A new cluster at the same address may come from a snapshot, which records no source.  So reject
-            # a cluster that isn't a standby only if the address has changed.
+            # The cluster ID has changed.  At a new address, accept only a standby of the old cluster.  At the
+            # same address, the cluster may have been restored from a snapshot and so name no source.  The
+            # checks below decide that case.
             if not is_standby and self._endpoint not in self._connections.endpoints:
                 raise _canceled_error(
                     "the Secret names another cluster, which is no standby of the last", endpoint

@@ -1,7 +1,7 @@
 """Sends the calls of a busy synchronous client from the caller's own thread, which halves their CPU time.
 
 This is a fast path for a healthy endpoint, on a second connection.  `Connections` still chooses the endpoint,
-logs in and repeats calls.  At least once a second a call goes through it, and only a quick answer there
+logs in and retries calls.  At least once a second a call goes through it, and only a quick answer there
 enables the fast path for the next second.
 
 No lock is used, because a signal handler may interrupt a call and make its own.
@@ -44,6 +44,8 @@ class _Channel:
     """A blocking gRPC channel to the same endpoint as an asyncio `Connection`.  It never reconnects."""
 
     def __init__(self, connection: Connection) -> None:
+        # ``dials`` is the connection's count of connection attempts.  If that changes, another server may be
+        # behind the endpoint, and this channel is replaced.  Setting it to -1 forces a replacement.
         self.connection, self.dials = connection, connection.dials
         self.used_s = monotonic()
         self.stubs: dict[str, Any] = {}
@@ -63,7 +65,9 @@ class _Channel:
             self._was_ready = True
             return True
         if self._was_ready:
-            self.used_s = -inf  # Running calls may still be answered, so it is closed later.
+            # The connection is no longer ready, but calls in flight may still get responses.  So only mark
+            # the channel as expired.  `_ready_channel` closes it once no other call is running.
+            self.used_s = -inf
         elif state == _FAILED:
             self.close()
         return False
@@ -175,7 +179,8 @@ class BlockingCalls:
         is_slow_read = is_read and error.code in (StatusCode.DEADLINE_EXCEEDED, StatusCode.CANCELLED)
         if blames_endpoint(error):
             self._enabled_until_s = -inf
-            if error.code is StatusCode.DEADLINE_EXCEEDED:  # Only this connection may be dead.
+            # The endpoint may be healthy while this second connection is dead, so retire the channel.
+            if error.code is StatusCode.DEADLINE_EXCEEDED:
                 channel.dials = -1
             if not is_slow_read:
                 connections.avoid(endpoint)

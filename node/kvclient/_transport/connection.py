@@ -1,9 +1,9 @@
-"""Chooses an endpoint for each call, and repeats the call where that is safe.
+"""Chooses an endpoint for each call, and retries the call where that is safe.
 
 A request is only sent over an established connection, so "could not connect" always means "was not sent".
 A request that was not sent, or that the server refused before proposing it, goes to the next endpoint.
-A write that was sent but got no clear answer is not repeated, and its error says so
-(`KvClientError.is_maybe_applied`).  Reads may always be repeated.  If a member doesn't answer a read for a
+A write that was sent but got no clear response is not retried, and its error says so
+(`KvClientError.is_maybe_applied`).  Reads may always be retried.  If a member doesn't answer a read for a
 while, the next one is asked too, and the first answer is used.  Later calls start with that member.
 
 "The Secret" is a mounted Kubernetes Secret with endpoints and credentials, which may change at run time.
@@ -336,7 +336,7 @@ class Connections:
         failures: list[KvClientError],
         is_read: bool,
     ) -> Resp | None:
-        """Try the endpoints one by one; stop at a failure after which the request must not be repeated."""
+        """Try the endpoints one by one; stop at a failure after which the request must not be retried."""
         for connection in order:
             try:
                 return await self._attempt(connection, method, request, deadline_s, is_read)
@@ -401,7 +401,7 @@ class Connections:
         deadline_s: float,
         is_read: bool,
     ) -> Resp:
-        """Call one endpoint, and repeat the call with a new token if the server requires one."""
+        """Call one endpoint, and retry the call with a new token if the server requires one."""
         if method.path == AUTHENTICATE.path:
             return await self._send(connection, method, request, deadline_s, is_read, "")
         if (token := self.tokens.known) is None:

@@ -49,5 +49,7 @@ class StreamMover:
         # Wait until no stream is in the middle of a request (see `Gate.uninterrupted`).
         while self._gate.exchanges:
             await asyncio.sleep(_RETRY_S)
-        self._next = self._schedule_poll()  # dropping calls `cancel`, which must not interrupt this task
+        # Dropping the stream calls `cancel`, which cancels ``_next``.  Point ``_next`` at a timer first, so
+        # that this task doesn't cancel itself.
+        self._next = self._schedule_poll()
         await self._drop()

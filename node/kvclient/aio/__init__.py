@@ -143,7 +143,8 @@ class Client(client.Client):
         """Like `kvclient.sync.Client.update`.  ``function`` may be a coroutine function."""
         check_callback("function", function)
         name = as_text(as_bytes(key))
-        ttl = {} if ttl_s is None else {"ttl_s": ttl_s}  # A subclass's update_many may not know it.
+        # Pass ``ttl_s`` only if it is set, because a subclass may override `update_many` without it.
+        ttl = {} if ttl_s is None else {"ttl_s": ttl_s}
 
         async def change(old: Records) -> NewValues:
             value = function(old[name])

@@ -276,7 +276,7 @@ class Client:
         """
         check_callback("function", function, can_await=False)
         name = as_text(as_bytes(key))
-        ttl = {} if ttl_s is None else {"ttl_s": ttl_s}  # A subclass's update_many may not know it.
+        ttl = {} if ttl_s is None else {"ttl_s": ttl_s}  # An overridden update_many may lack ttl_s.
         records = self.update_many(
             [name], lambda old: {name: function(old[name])}, timeout_s=timeout_s, receipts=receipts, **ttl
         )

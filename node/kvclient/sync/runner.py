@@ -155,8 +155,9 @@ class _Call(Generic[T]):
 
     def cancel(self) -> None:
         if self._task is not None:
-            # Let the task take its first step, in which the release of a lock shields itself from
-            # cancellation.
+            # Cancel one loop iteration later, so that the task starts first.  A task that releases a lock
+            # shields the release as soon as it starts.  If it were cancelled earlier, the lock would stay
+            # held.
             self._task.get_loop().call_soon(self._task.cancel)
             self._task.add_done_callback(forget)
 
@@ -177,6 +178,7 @@ class _Thread:
         self._runner = asyncio.Runner(loop_factory=_Loop)
         self._loop = self._runner.get_loop()
         self._calls: set[asyncio.Task[Any]] = set()
+        #: Internal tasks from `spawn`, such as the shutdown.  ``_calls`` has the tasks that callers wait for.
         self._upkeep: set[asyncio.Task[Any]] = set()
         # Held to start calls, so that none starts after the last one has been cancelled.
         # It is reentrant for signal handlers.
@@ -246,7 +248,8 @@ class _Thread:
         resumed = self._resumed = threading.Event()
 
         def stand_still() -> None:
-            # In the child this frame never ends, so it keeps the parent's tasks from being finalized there.
+            # A forked child inherits this frame but not the thread, so the frame is never freed there.
+            # Holding all tasks in it keeps the child's garbage collector from running their cleanup code.
             _tasks = asyncio.all_tasks()
             frozen.set()
             resumed.wait()
@@ -288,7 +291,7 @@ class _Thread:
             for drop in list(self._connections.gate.streams):
                 await drop()
             await self._connections.close()
-            # grpc's own tasks must see the end of their calls.  Otherwise it reports to a closed loop.
+            # Let grpc's internal tasks finish, or grpc would deliver their results to a closed event loop.
             if rest := asyncio.all_tasks() - self._upkeep:
                 await asyncio.wait(rest, timeout=_DRAIN_S)
         finally:

@@ -32,8 +32,9 @@ BUSY_FRACTION: Final = 0.8
 MAX_WAITING: Final = 10_000
 #: A full window still has this much room for cheap requests from connections that have nothing waiting.
 RESERVE_US: Final = 2000
-#: Serializable reads get half of a turn (one iteration of the event loop).  The rest is for receiving
-#: requests, so that they wait in a fair queue and not in their sockets.
+#: The CPU time for serializable reads in one turn (an iteration of the event loop), about half of it.  The
+#: other half is left for receiving requests.  Otherwise a backlog would build up in the sockets, where it
+#: can't be scheduled fairly.
 TURN_READS_US: Final = 5000
 #: The cost of a put with ``ignore_value``.  The request is tiny, but every member stores the key's value
 #: again, which may be large.  Thousands of such puts would fit into one log entry, and no member would have
@@ -69,9 +70,9 @@ class Admission:
             "calls": self.calls,
         }
         self._windows_with_timeout = list(self.windows.values())
-        #: Long listings other than ranges are built one at a time, because each holds a copy of what it
-        #: lists.  A lease's keys have their own window, so that other listings don't wait while the leader is
-        #: asked.
+        #: Long listings other than ranges are built one at a time, because each holds a copy of its data in
+        #: memory.  Listing a lease's keys also needs a response from the leader.  It has its own window, so
+        #: that this round trip doesn't block the other listings.
         self.reports = self.windows["reports"] = Window(soon, 1, MAX_WAITING)
         self.lease_keys = self.windows["lease_keys"] = Window(soon, 1, MAX_WAITING)
         self._corrections: dict[tuple[bytes, object], Correction] = {}
@@ -125,7 +126,11 @@ class Admission:
         return found
 
     def leave_after_turn(self, ticket: Ticket) -> None:
-        """Keep an answered request in its window until the next turn of the event loop."""
+        """Keep an answered request in its window until the next turn of the event loop.
+
+        A request that is answered synchronously would free its room at once, so the window would never fill.
+        Delaying the release makes the window a limit on the work per turn.
+        """
         if not self._answered_tickets:
             self._loop.call_soon(self._end_turn)
         self._answered_tickets.append(ticket)

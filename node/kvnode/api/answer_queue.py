@@ -1,10 +1,12 @@
-"""Lets large answers wait until clients have read earlier ones.
+"""Backpressure for large responses: they wait until clients have read earlier ones.
 
-A member builds answers faster than a network delivers them.  If it answered a burst of large reads at once,
-the memory budget would run out, and the client would lose its connection with all its watches.
+A member builds responses faster than a network delivers them.  If it answered a burst of large reads at once,
+the memory budget would run out, and the client would lose its connection with all its watches.  So while
+unread responses hold more memory than a threshold, new ones wait in a fair queue.
 
-Clients take turns.  If no memory is freed, the threshold for waiting rises step by step.  So a client that
-doesn't read delays the others for a few seconds at most.  In the end the transport disconnects it.
+A client that never reads must not block that queue.  Whenever nothing could be sent for ``MAX_STALL_S``, the
+threshold is raised, so others wait a few seconds at most.  The transport eventually disconnects such a
+client.
 """
 
 import asyncio

@@ -23,7 +23,11 @@ MAX_SHARED_FACTOR: Final = 10
 
 
 class Shares:
-    """Divides the CPU time of one interval.  ``of`` returns the microseconds for one row of usage."""
+    """Divides the CPU time of one interval among rows: the ``Usage`` of each client, and of replication.
+
+    Upkeep is subtracted first.  Each row then gets its own metered cost.  The remainder is shared work, which
+    is split by ``_weight``.  ``of`` returns a row's total in microseconds.
+    """
 
     def __init__(self, cpu_us: int, upkeep_us: int, replication: Usage, clients: list[Usage]) -> None:
         self.cpu_us = cpu_us

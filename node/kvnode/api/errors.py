@@ -78,7 +78,7 @@ def after_write(error: KvError, revision: int) -> KvError:
     """Return the error for an answer that could not be built or sent.
 
     ``revision`` is the revision of the applied write, or 0 for a read.  The error names it, so that the
-    client doesn't repeat the write.
+    client doesn't retry the write.
     """
     if not revision:
         return error

@@ -37,7 +37,8 @@ FRAGMENT: Final = WatchResponse(fragment=True).SerializeToString()
 PIECE_BYTES: Final = 64 * 1024
 #: Pairs are read in pieces of this size while the budget has room, which takes fewer turns of the event loop.
 LARGE_PIECE_BYTES: Final = 512 * 1024
-#: A client must read the next piece within this time, because no disk space is freed meanwhile.
+#: The timeout for a client to read the next piece.  The message's records are pinned while it is being sent,
+#: so a stalled client would keep compactions from freeing disk space.
 STALLED_S = 600
 #: The limit of gRPC's four-byte length prefix.
 MAX_MESSAGE_BYTES: Final = 2**32 - 1
@@ -46,7 +47,7 @@ MAX_MESSAGE_BYTES: Final = 2**32 - 1
 WHOLE_COPIES: Final = 8
 #: Such a response waits while other answers use the memory, and polls for room at this interval.
 ROOM_POLL_S: Final = 0.05
-#: The records of queued events are kept this long.  A client that is slower must not keep disk space in use.
+#: How long the records of queued events stay pinned.  After that, a compaction may free their disk space.
 QUEUED_S = 60
 
 
@@ -132,7 +133,9 @@ class FromDisk:
                             head, await self._read_whole(parts, pieces, 1, "ask for fewer keys at a time")
                         )
         except asyncio.CancelledError:
-            return  # the task would keep the traceback, and with it the pieces, in a cycle
+            # Don't re-raise.  The task would store the exception, whose traceback would keep the pieces in
+            # memory until the cycle collector runs.
+            return
         except Exception as error:
             refusal = after_write(refusal_for(error, "a large answer"), revision)
             call.fail(refusal.code, refusal.message)

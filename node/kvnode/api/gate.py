@@ -51,8 +51,9 @@ _BEARER = "bearer "
 #: Larger requests are parsed only after authentication, because parsing may take tens of milliseconds.
 #: Smaller ones are parsed first, so that malformed ones get the same error as from etcd.
 ANONYMOUS_BYTES: Final = 4096
-#: A cancellable call may wait for minutes beside thousands of others.  Its request is charged to the memory
-#: budget only above this size, because the charge for its stream covers that much.
+#: The request of a cancellable call, such as Lock, is charged to the memory budget above this size.  The
+#: threshold is low, because thousands of such calls may wait for minutes.  Smaller requests are covered by
+#: the fixed charge for their stream.
 _UNCHARGED_BYTES: Final = 256
 #: A waiting request takes this many times its size: serialized, parsed, and the fields that were read.
 REQUEST_COPIES: Final = 3
@@ -132,7 +133,8 @@ class Gate:
         if applier.following.is_on:
             member.forwarder.linearizable(done)
         elif applier.store.current_revision == FIRST_REVISION:
-            # Only an empty cluster can become a standby, so only then check again after catching up.
+            # This member may be lagging, and not know yet that its cluster has become a standby.  Only an
+            # empty cluster can become one, so only an empty store needs a second check after catching up.
             self.consensus.linearizable(partial(self._ask_new_source, done))
         else:
             self.consensus.linearizable(done)

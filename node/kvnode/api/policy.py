@@ -27,13 +27,16 @@ class Access(Enum):
 class Token(Enum):
     """How a member that may lag checks the credentials of a unary call."""
 
-    #: By what it has applied so far.  Commands on keys notice an outdated caller when they are applied.
+    #: The member checks against its local state, which may be stale.  That is safe for writes to keys,
+    #: because their caller is checked again when they are applied.
     LOCAL = auto()
-    #: The member first catches up, to see whether the token is revoked.  For methods that change the cluster
-    #: or read its users: they check the current roles, but not the token's age.
+    #: The member first catches up with the log, to see whether the token has been revoked.  Methods that
+    #: change the cluster or read its users need this: they check the user's current roles, but would not
+    #: notice an outdated token.
     CONFIRMED = auto()
-    #: Like CONFIRMED, but also for callers with a certificate, to see whether they are still root.  For
-    #: changes whose log entries name no caller.
+    #: Like CONFIRMED, but the member also catches up for a caller with a certificate, who may have lost the
+    #: root role.  This is for changes whose log entries name no caller, and so can't be checked when they are
+    #: applied.
     CONFIRMED_WITH_ROLES = auto()
 
 

@@ -1,8 +1,12 @@
 """Reads the status of a standby cluster, and asks it to switch: to take over from the source that it copies.
 
-These calls go only to the standby.  Each change is a step: a request in its Raft log.  The switch is carried
-out by the follower: not a Raft follower, but the replication process (`kvtools.migrate`).  A fill copies a
-snapshot of the source into the standby, and a refill does so again.  A fence blocks the source's writes.
+A standby cluster keeps a live copy of another cluster, its source.  The copying is done by the "follower", a
+separate process (`kvtools.migrate`) that has nothing to do with Raft followers.  It first "fills" the standby
+from a snapshot of the source, and then replicates changes.  A "refill" loads a snapshot again.
+
+The functions here talk only to the standby.  They change its state with "steps", which are requests in its
+Raft log.  To switch, they record a request and poll for the result.  The follower does the work: it fences
+the source, which blocks writes there, and then promotes the standby.
 """
 
 import asyncio
@@ -43,8 +47,9 @@ __all__ = [
 
 T = TypeVar("T")
 
-#: A flag in the ID of a follower's attempt: a resumed fill has not been compared with the source yet.  It
-#: stands in for ``FollowState.is_unchecked``, which clusters below feature level 2 lack.
+#: This bit is set in ``FollowState.attempt`` if an interrupted fill was resumed, and the data has not been
+#: compared with the source since.  It replaces ``FollowState.is_unchecked`` in clusters below feature level
+#: 2, which lack that field.
 UNCHECKED: Final = 1 << 63
 _STEP: Final = Method(
     "/kvcluster.Follow/Step", FollowRequest.SerializeToString, FollowResponse.FromString, False

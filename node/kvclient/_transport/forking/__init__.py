@@ -30,7 +30,8 @@ __all__ = ["FORKS", "Pausable", "check_real_threads", "prepare_for_uwsgi"]
 _TIMEOUT_S: Final = 3.0
 # Only the thread of grpc.aio breaks a child, so wait less for the others.
 _NATIVE_TIMEOUT_S: Final = 0.5
-# If they didn't end at the last fork, they probably won't at the next one either.
+# The timeout after a fork at which grpc's threads didn't end.  They probably won't end at the next fork
+# either, so a long wait would be wasted.
 _SHORT_TIMEOUT_S: Final = 0.2
 _COLLECT_AFTER_S: Final = 0.05
 

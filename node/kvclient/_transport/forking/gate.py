@@ -17,7 +17,8 @@ class Gate:
     """
 
     def __init__(self) -> None:
-        #: Whether this gate is closed before a fork.  That works only if the event loop has its own thread.
+        #: Whether the fork hook closes this gate.  That is true only for synchronous clients, whose event
+        #: loop has its own thread and so can finish calls while the forking thread waits.
         self.is_guarded = False
         self.was_entered = False
         self.streams: set[DropStream] = set()
@@ -46,7 +47,10 @@ class Gate:
 
     @contextmanager
     def uninterrupted(self) -> Iterator[None]:
-        """Keep streams open during the block.  A write hangs in grpc if its new stream is cancelled."""
+        """Make `close` wait for this block before it ends any stream.
+
+        Wrap a request on a stream in it: grpc's ``write`` hangs if a new stream is cancelled meanwhile.
+        """
         self._active_users += 1
         self.exchanges += 1
         try:

@@ -64,9 +64,10 @@ class Passwords:
         self._cost = cost
         #: Created when first needed.
         self._threads: ThreadPoolExecutor | None = None
-        #: At most half of the cores, because other work needs the rest.  The pool has one more thread, for
-        #: the window's reserve: a few hosts can each let one login skip the queue, if its user has no other
-        #: login waiting.
+        #: bcrypt gets at most half of the cores, because other work needs the rest.  When all workers are
+        #: busy, a login may still skip the queue if no other login of that host and user is waiting.  This is
+        #: the window's reserve.  It admits one login each from a few hosts, and the pool has an extra thread
+        #: for it.
         self._workers = max(1, cpu_limit() // 2)
         self.window = Window(
             asyncio.get_running_loop().call_soon, self._workers, _MAX_WAITING, reserve_us=RESERVE_PARTS

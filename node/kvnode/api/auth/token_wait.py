@@ -1,9 +1,12 @@
 """Decides when a member must catch up with the log before it checks a call's credentials.
 
-A client may log in at one member and continue at another that has not applied the login yet.  That member
-then waits for the token instead of refusing it.  The token says at which log index it was made, and the
-quorum knows whether the log is that long.  So a forged token costs one ReadIndex round and no more.
-A signed token that seems revoked costs a round too: it may be for a password that isn't applied here yet.
+A client may log in at one member and send its next call to another, which has not applied the login yet.  A
+token contains the log index at which it was issued.  If that is above the member's applied index, the member
+catches up with a ReadIndex round and then checks the token.  It doesn't wait for the token's own index, so a
+forged token with a huge index costs only that one round.
+
+The member also catches up if a signed token looks revoked, because the token may have been issued for a new
+password that is not applied here yet.
 """
 
 from __future__ import annotations

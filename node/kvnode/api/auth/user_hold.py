@@ -27,7 +27,7 @@ _ResultT = TypeVar("_ResultT")
 
 
 class UserHeldError(KvError):
-    """The request had no effect, and may be repeated."""
+    """The request had no effect, and may be retried."""
 
     code = StatusCode.UNAVAILABLE
     prefix = ""  # etcd has no such message

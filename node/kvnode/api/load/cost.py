@@ -39,8 +39,8 @@ WRITTEN_BYTES_PER_US: Final = 256
 READ_BYTES_PER_US: Final = 1024
 #: The overhead, in bytes, of adding an event to a watch message that is sent anyway.
 _SHARED_EVENT_BYTES: Final = 256
-#: A correction starts with one assumed measurement, far above its estimate.  So only a few requests of a
-#: client's first burst start at once.
+#: A ``Correction`` adds this made-up sample to its measurements.  Until there are real ones, requests
+#: therefore count as 16 times their estimate, and only a few of a client's first burst start at once.
 _ASSUMED_ESTIMATE_US: Final = 100.0
 _ASSUMED_COST_US: Final = 1600.0
 #: The lower limit of a correction, because cheap requests can turn costly: a range comparison may fail at its

@@ -1,8 +1,14 @@
 """A queue that clients share equally by cost.  A client's connections share its part in the same way.
 
-This is fair queueing with a virtual time: how much service each waiting client would have had if all were
-served at once.  The item that would end first goes next.  So a cheap request overtakes other clients' costly
-requests, nothing starves, and an idle client earns no credit.  The items of one connection keep their order.
+This is fair queueing with virtual time.  The virtual time is the cost that each waiting client would have
+been served so far if all were served in parallel.  A client's first item starts at the current virtual time,
+and each later item starts where the previous one ends.  An item ends at its start plus its cost, and the item
+with the earliest end is served next.
+
+So a cheap request overtakes other clients' costly requests, nothing starves, and an idle client earns no
+credit.  The items of one connection keep their order.
+
+An item also has a weight, such as its size.  Weights only decide whose items are dropped from a full queue.
 """
 
 import heapq
@@ -16,7 +22,8 @@ __all__ = ["FairQueue"]
 
 T = TypeVar("T")
 
-#: ``heaviest`` returns one child in this many, so that thousands aren't scanned for each dropped item.
+#: Finding the heaviest child means scanning all children, and there may be thousands.  To amortize the scan,
+#: ``heaviest`` returns one extra child for every this many children.
 HEAVIEST_ONE_IN: Final = 64
 
 
@@ -39,7 +46,8 @@ class _Node:
 
     def add(self, child: "_Node") -> None:
         if len(self.children) == 1:
-            self._heap = [self._entry(self.first())]  # an only child's entry isn't kept up to date
+            # ``charge_first`` skips heap updates while there is a single child, so refresh its entry now.
+            self._heap = [self._entry(self.first())]
         child.start = self._virtual_time
         self.children[child.name] = child
         heapq.heappush(self._heap, self._entry(child))
@@ -50,6 +58,7 @@ class _Node:
         return self._heap[0][2]
 
     def charge_first(self, child: "_Node", cost: int, weight: int) -> None:
+        """Account for an item of the first child that was served, and advance the virtual time."""
         end = child.start + cost
         self._virtual_time = max(
             max(self._virtual_time, child.start), min(self._virtual_time + cost / len(self.children), end)

@@ -1,9 +1,12 @@
 """A sample of the recent requests with their whole keys, with which `kvctl top` looks inside a prefix.
 
-The costlier a request, the more likely it is sampled.  The gap is the mean cost between two samples.  For
-example, with a gap of 1,000 us, one in 50 puts of 20 us is sampled and stands for 50, and nearly every list
-of 5,000 us stands for itself.  The gap grows whenever the sample is full, so a member with little load keeps
-all requests.
+Requests are sampled by cost: on average, one is taken for each "gap" of so many microseconds of CPU time.  A
+sampled request is then weighted by the inverse of its probability.  For example, with a gap of 1,000 us, a
+put of 20 us is sampled one time in 50, and counts as 50 puts.  A list of 5,000 us is nearly always sampled,
+and counts once.
+
+The gap starts near zero, so a member with little load keeps all requests.  Whenever the sample is full, the
+gap grows and the existing sample is thinned to match.
 """
 
 from collections.abc import Callable

@@ -24,12 +24,14 @@ MAX_US: Final = 200_000
 DELAY_FACTOR: Final = 4
 #: A client without neighbours gets at least this many times the usual window.
 SINGLE_CLIENT_FACTOR: Final = 3
-#: A connection counts as a neighbour if the average connection has over this many times its load.
+#: Several programs may share one user or host, and so look like a single client.  A connection counts as a
+#: separate, light client if the average connection has over this many times its load.
 UNEVEN_FACTOR: Final = 8
 #: The estimates of cost are corrected by at most this factor.
 MAX_SLOWNESS: Final = 8.0
-#: Larger fsyncs measure the disk's bandwidth rather than its latency.  They grow with the window, so they
-#: must not enlarge it further.
+#: Above this average size, the duration of an fsync reflects the disk's bandwidth and not its latency.  Such
+#: fsyncs may not raise the latency estimate.  Otherwise a larger window would cause larger fsyncs, which
+#: would enlarge the window again.
 SMALL_SYNC_BYTES: Final = 256 * 1024
 
 
@@ -109,7 +111,8 @@ def has_one_client(flows: Iterable[Flow], remote_writes: int, changes_us: int) -
     """
     active_flows = [flow for flow in flows if flow.cost_us]
     local_us = sum(flow.cost_us for flow in active_flows)
-    # The margin of 25 % is for this member's writes that arrived in an earlier period.
+    # Estimate the load that came through other members as the total minus the local load.  Subtract 25 %
+    # extra, because some local writes were applied in this period but counted in an earlier one.
     remote_us = max(remote_writes * REQUEST_US, changes_us - 5 * local_us // 4)
     return (
         len({flow.client for flow in active_flows}) == 1

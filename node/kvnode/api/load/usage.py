@@ -1,7 +1,8 @@
 """Counts requests by client and by prefix, and changes by prefix.
 
-A table has a fixed number of rows, and starts empty in each period.  A busy client appears early in a
-period, and so gets a row.
+These are the statistics behind `kvctl top`.  Each table has one row per client or prefix, and starts empty in
+each measuring period.  To bound memory, rows are limited and given out first come, first served.  Later names
+share a row.  A busy client almost always gets its own, because it sends a request early in a period.
 """
 
 from collections import Counter
@@ -33,8 +34,9 @@ OTHER: Final = 2
 EXTRA_WORK: Final = 3
 REFUSAL: Final = 4
 
-#: The first this many names of a period get a row each.  Beyond that, a table grows to 125 % for top-level
-#: folders, and to 150 % for requests that cost at least ``COSTLY_US``.
+#: The first ``ROWS`` names of a period get a row each.  A later prefix is counted under its top-level folder,
+#: for which the table may grow to 125 % of ``ROWS``.  A request that costs at least ``COSTLY_US`` still gets
+#: its own row until the table reaches 150 %.  Everything else is counted under ``REST``.
 ROWS: Final = 1000
 COSTLY_US: Final = 1000
 #: The shared row for all names without a separate row.  No client and no prefix has this name.
@@ -131,6 +133,7 @@ class Meter:
         self.changes_us = 0
         self.on_changes: Callable[[Sequence[Change]], None] | None = None
         self.sample = KeySample(draw)
+        #: The cost that remains to be skipped before the next request is sampled.
         self._unsampled_us = 0
 
     def count(

@@ -1,9 +1,12 @@
 """Limits the cost of the requests in flight.  Further requests wait in a fair queue.
 
-Started work is done in order, so the window's size is how long a new request waits behind others.  A cost is
-usually estimated CPU time in microseconds.  If each request costs 1, the window is a fair semaphore.
+The limit is called the window.  Requests in flight are processed in order, so the window's size bounds how
+long a newly started request waits behind others.  A cost is usually estimated CPU time in microseconds.  If
+each request costs 1, the window is a fair semaphore.
 
-Costs are counted per period, the interval between two resizes, so that a lost request soon frees its room.
+A request that is lost on its way to the leader would occupy the window until it times out.  To avoid that,
+time is divided into periods (see ``Window.begin_period``), and only requests that started in the current or
+the previous period count as in flight.
 """
 
 from __future__ import annotations
@@ -53,6 +56,7 @@ class Ticket:
         self.arrived_s = arrived_s
         #: The period in which it started.  None unless it is in flight.
         self.period: _Period | None = None
+        #: Whether it skipped the queue by using the window's reserve.
         self.is_reserved = False
         self._correction: Correction | None = None
         self._estimate_us = cost_us
@@ -153,7 +157,8 @@ class Window:
 
     def limit_waiting(self, max_waiting: int, max_bytes: int) -> None:
         self._has_sizes = max_bytes > 0
-        #: Each request weighs at least this much, so one sum enforces both limits.
+        #: A waiting request weighs its size in bytes, but at least this much.  So a single limit on the total
+        #: weight enforces both ``max_bytes`` and ``max_waiting``.
         self._min_weight = max(max_bytes // max_waiting, 1)
         self._max_weight = self._min_weight * max_waiting
 

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 __all__ = ["QuotaGuard", "RatePermit"]
 
 POLL_INTERVAL_S: Final = 0.02
-#: A prefix has little history if that is at most this fraction of the store's free space.
+#: A prefix is never refused for history that takes at most this fraction of the store's free space.
 SMALL_HISTORY_FRACTION: Final = 1 / 16
 #: The memory of a waiting write, besides its request.
 WAITING_BYTES: Final = 2000
@@ -118,7 +118,7 @@ class QuotaGuard:
         limiting = applier.quotas.table.limiting
         if used_bytes < FULL_FRACTION * quota_bytes:
             return
-        # ``pending_bytes`` is a high estimate, so it must not refuse a prefix with little history.
+        # ``pending_bytes`` overestimates.  Put a floor under the room, so that small histories still fit.
         min_bytes = int((quota_bytes - self._member.state.db_size_bytes) * SMALL_HISTORY_FRACTION)
         room_bytes = max(quota_bytes - used_bytes, min_bytes, 0)
         for rule, prefix in {limit for key in intent.puts for limit in limiting(key)}:

@@ -42,15 +42,18 @@ class Bucket:
         self._prefix = prefix
         self.rate = rate
         self.waiting: FairQueue[Ticket] = FairQueue()
-        #: When the debt is paid off: for all writes, for the writes from the reserve, and for each client's
-        #: writes at a light client's rate.
+        #: The times at which three kinds of debt are paid off.  ``_paid_s`` covers all writes, at the full
+        #: rate.  ``_reserve_paid_s`` covers the writes that skipped the queue, at ``RESERVE_FRACTION`` of the
+        #: rate.  ``_client_paid_s`` covers each client's writes, at ``LIGHT_FRACTION`` of the rate.  A write
+        #: may skip the queue only if neither the reserve nor its client is in debt.
         self._paid_s = self._reserve_paid_s = -BURST_S
         self._client_paid_s: dict[bytes, float] = {}
-        #: The same for huge writes, which cost more than ``MAX_DEBT_S``.  This debt blocks only other huge
-        #: writes.
+        #: A write is huge if it takes longer than ``MAX_DEBT_S`` to pay off, so the cap forgives part of it.
+        #: This time tracks the full debt of such writes, and blocks only other huge writes.
         self._huge_paid_s = -BURST_S
-        #: A credit against the debt, which grows while other members take nearly all of the rate.  Without
-        #: it, their buckets could always refill a moment earlier, and this member's queue would starve.
+        #: Seconds that are subtracted from the debt, so that this member's queue doesn't starve.  Other
+        #: members' buckets could always refill a moment earlier, and their writes would keep this bucket in
+        #: debt.  So their writes earn credit while writes wait here, and local writes use it up.
         self._credit_s = 0.0
 
     def debt_s(self, now_s: float) -> float:

@@ -119,7 +119,8 @@ class LongRanges:
             return b"".join((self._gate.encoded_header(view.revision), *read.parts()))
         queue = self._short_queue if read.is_short else self._long_queue
         if queue.held_bytes > LIMIT_BYTES or self._member.memory.is_tight:
-            # There is no room for what the first step has read.
+            # There is no memory to keep the first step's result while the read is queued.  Discard it, and
+            # start over when the read's turn comes.
             read, steps = self._begin(view, request)
             step = None
         size_bytes = PENDING_READ_BYTES + REQUEST_COPIES * request.ByteSize()
@@ -180,7 +181,8 @@ class LongRanges:
             step = None
             if self._joins_answer_queue(queue, pending):
                 continue
-            # Not charged during its own step, because the transport charges a finished answer.
+            # Release the read's memory charge before the step.  If the step finishes the answer, the
+            # transport charges for it, and it would be counted twice.  Otherwise ``_step`` charges it again.
             self._charge(queue, pending, 0)
             begun_s = time.thread_time()
             try:

@@ -1,9 +1,12 @@
 """KV.RangeStream: a range of any size in pieces, all of the same revision.
 
-A piece contains as many pairs as fit into about ``--max-request-bytes``.  It is read in steps, so a list
-of a million keys delays nobody.  Between pieces only the next key is held, and for scattered large values the
-versions of the next pairs.  Compactions don't wait for a stream, because its client may be slow.  Once its
-records are deleted, it ends with the same error as a range.
+A piece contains as many pairs as fit into about ``--max-request-bytes``.  It is read in short steps, so a
+list of a million keys doesn't block the event loop.  Between pieces, a stream normally remembers only the
+next key.  If its values are large and scattered over the database, it also looks up in advance where the next
+pairs are stored.
+
+Compactions don't wait for a stream, because its client may be slow.  If a compaction deletes records that the
+stream still needs, the stream fails with the same error as a Range of a compacted revision.
 """
 
 from __future__ import annotations

@@ -46,8 +46,9 @@ __all__ = ["AwaitedWrite", "UnaryWrite", "is_permitted"]
 def is_permitted(gate: Gate, call: Call, intent: Intent) -> bool:
     """Whether the caller has permission for all keys of a write.
 
-    An error or a delay may reveal how many keys a range has, and so, bit by bit, their names.  So callers
-    without permission skip such checks, and are refused when the write is applied.
+    Some checks before a proposal depend on how many keys a range has.  By probing ranges and observing the
+    errors or delays, a caller could work out the names of keys that it may not read.  So callers without
+    permission skip such checks, and are refused when the write is applied.
     """
     try:
         if (caller := gate.caller(call)) is not None:
@@ -131,7 +132,8 @@ class Write(Ticket):
         ):
             self._wait_for(Shortage.MEMORY)
         elif applier.is_out_of_space and intent.puts and is_permitted(gate, self._call, intent):
-            gate.consensus.linearizable(self._check_alarm)  # a client may have disarmed it elsewhere
+            # The NOSPACE alarm may have been disarmed through another member, so catch up before refusing.
+            gate.consensus.linearizable(self._check_alarm)
         else:
             self._propose(caller)
 
@@ -154,7 +156,8 @@ class Write(Ticket):
             and self._intent.puts
             and not is_permitted(gate, self._call, self._intent)
         ):
-            raise PermissionDeniedError  # or a caller without permission could cause a compaction
+            # Waiting can trigger a compaction, which a caller without permission must not be able to do.
+            raise PermissionDeniedError
         self.leave()
         gate.member.memory.requests.take_for((self.flow.client,), self.size_bytes + WAITING_BYTES)
         gate.member.quota_compaction.wait_for_room(shortage, self._intent, self.arrived_s, self._after_wait)
@@ -179,7 +182,9 @@ class Write(Ticket):
         self._close(None)
         self._intent.payload = b""  # the error's traceback may keep this object
         if isinstance(error, MemoryBusyError):
-            error = MemoryBudgetError(error.text)  # for a write, Unavailable means that it may be applied
+            # MemoryBusyError has the status Unavailable, which tells a client that its write may have been
+            # applied.  This write was never proposed, so report a definite refusal.
+            error = MemoryBudgetError(error.text)
         self._answer(error, self._base_us)
 
     def _finish(self, result: object) -> None:
@@ -192,8 +197,8 @@ class Write(Ticket):
         if isinstance(result, Written) or not isinstance(result, KvError):
             self._gate.admission.own_writes += 1
             self._gate.admission.own_cost_us += self.cost_us
-            # Count the watchers' cost only after success, or it would reveal them to users without
-            # permission.
+            # ``_named_keys_us`` includes the cost of notifying watchers.  Count it only after success, or a
+            # user without permission could tell from the cost whether a key is being watched.
             cost_us = max(cost_us, self._named_keys_us)
         self.note_cost(cost_us)
         self._answer(result, cost_us)

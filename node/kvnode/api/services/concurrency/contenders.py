@@ -36,10 +36,11 @@ if TYPE_CHECKING:
 
 __all__ = ["Contenders"]
 
-#: A queue keeps this many keys, two for each waiting caller, or one in ``KEPT_ONE_IN``, whichever is most.
+#: The minimum limit on the keys that a queue caches.  The limit grows to two keys per waiting caller, or to
+#: 1/``KEPT_ONE_IN`` of the keys under the prefix, if either is more.
 FEW_KEYS: Final = 16
-#: A long queue keeps one key in this many.  On average, that costs 4 bytes per key under the prefix, and 64
-#: key reads per deletion.
+#: A long queue caches the oldest 1/64 of its keys, and rescans the prefix once they are all deleted.  On
+#: average, that costs 4 bytes per key under the prefix, and 64 key reads per deletion.
 KEPT_ONE_IN: Final = 64
 #: The memory of a queue without its keys and its name, and of one key.
 QUEUE_BYTES: Final = 3000
@@ -149,7 +150,8 @@ class _Queue:
         """Update the queue after changes under the prefix."""
         if watcher is not self._watcher:
             return True
-        if batch.versions is not None:  # too many for memory
+        # A batch that is too large for memory only refers to its events on disk.  Rescan the prefix instead.
+        if batch.versions is not None:
             self._reload()
             return True
         for event in batch.events:
@@ -240,7 +242,8 @@ class _Queue:
     def _grant(self) -> None:
         order, created = self._order, self._create_revisions
         if len(order) > 2 * len(created) + FEW_KEYS:
-            # While the oldest key stays, none of the deleted keys after it reaches the front.
+            # Deleted keys are popped only from the front of the heap, so they pile up while one client holds
+            # the lock for long.  Rebuild the heap without them.
             order[:] = [(revision, key) for key, revision in created.items()]
             heapify(order)
         while order and created.get(order[0][1]) != order[0][0]:

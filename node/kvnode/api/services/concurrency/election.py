@@ -145,7 +145,8 @@ class ElectionService:
                 for event in events:
                     if event.is_deletion:
                         return
-                    # One event wakes all observers, and each copies the value.
+                    # One event wakes all observers, and each copies the value.  Yield to the event loop when
+                    # needed, so that many observers don't block it.
                     await self._turn.next()
                     check()
                     await call.write(
