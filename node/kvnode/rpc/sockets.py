@@ -33,7 +33,9 @@ def queued_bytes(transport: Any) -> tuple[int, int]:
 
 
 def _memory_of(descriptor: int) -> bytes:
-    # uvloop's own ``getsockopt`` does the same with a ``socket.socket``, which is slower to create.
+    # Wrap the descriptor in a temporary socket object, and detach it afterwards so that the descriptor stays
+    # open.  uvloop's ``getsockopt`` works the same way, but uses ``socket.socket``, which is slower to create
+    # than ``SocketType``.
     borrowed = socket.SocketType(0, 0, 0, descriptor)
     try:
         return borrowed.getsockopt(socket.SOL_SOCKET, _MEMINFO, _QUEUES.size)

@@ -1,4 +1,9 @@
-"""Lets the calls of a stopping member finish; calls that may return many keys get more time."""
+"""Lets the calls of a stopping member finish; calls that may return many keys get more time.
+
+Such a call is named a *list* here, as in Kubernetes.  Shutdown first waits up to ``grace_s`` for all calls.
+It then closes the connections that have no list in progress, and waits for the others until ``list_grace_s``
+has passed.
+"""
 
 from collections.abc import Collection
 from typing import Final, Protocol
@@ -50,7 +55,9 @@ async def finish_calls(
     list_grace_s: float,
 ) -> None:
     """Wait until clients have their answers: at most ``grace_s``, or ``list_grace_s`` in total for lists."""
-    earlier = list(connections)  # later connections are health probes, which are still answered
+    # Close only the connections that exist now.  Connections that arrive during shutdown are health probes,
+    # which must still get a response.
+    earlier = list(connections)
 
     def is_idle() -> bool:
         is_busy = any(connection.is_busy for connection in connections)
@@ -71,9 +78,10 @@ async def finish_calls(
 
 
 async def drain_connections(connections: Collection[Stopping], grace_s: float, list_grace_s: float) -> None:
-    """Drain the connections, and wait like ``finish_calls``.
+    """Stop taking new calls on the connections, and wait for running calls as ``finish_calls`` does.
 
-    This cuts off no call: one of them may be the request to remove this member.
+    Calls that outlast the grace period are not aborted.  This runs before a member is removed, and the
+    MemberRemove request itself may be among those calls.
     """
     for connection in list(connections):
         connection.stop()

@@ -1,4 +1,8 @@
-"""Certificates for gRPC's core, which needs their contents instead of an SSL context."""
+"""TLS for ``--rpc=grpcio``, where grpcio's C library ("gRPC's core") does the handshake.
+
+That library takes PEM data instead of an SSL context, so ``CertificateFiles`` reads and reloads the files.
+The revocation list and the allowed names are checked for each call, by ``CallerCheck``.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Iterable, Mapping
@@ -106,7 +110,11 @@ class CallerCheck:
 
 
 class _WatchedCall:
-    """Lets the certificate checks end a call in place of its connection, which gRPC's core can't close."""
+    """A running call that is cancelled if its certificate is revoked or its CA is removed.
+
+    The certificate checks normally close the client's connection.  gRPC's core offers no way to do that, so
+    this object has the methods of a connection, and ends only the call.
+    """
 
     def __init__(
         self,
@@ -117,6 +125,7 @@ class _WatchedCall:
         self._auth_context = auth_context
         self._address = address
         self._versions = versions
+        #: A timeout without a deadline.  ``cut_off`` makes it expire to cancel the call.
         self.limit = asyncio.timeout(None)
         self.error: RpcError | None = None
 
@@ -142,7 +151,11 @@ class _WatchedCall:
 
 @lru_cache(maxsize=1000)
 def _with_issuers(content: bytes, chain: bytes, versions: tuple[frozenset[bytes], ...]) -> Mapping[str, Any]:
-    """Describe a certificate and its CAs.  gRPC's core reports what the client sent, not what it verified."""
+    """Describe a client certificate and the CAs that issued it.
+
+    gRPC's core reports the chain that the client sent, not the chain that it verified.  So the chain is
+    rebuilt here against each version of the CA file.
+    """
     certificate, sent = pem.certificates_in(content)[0], frozenset(pem.certificates_in(chain))
     for trusted in versions:
         if (issuers := traced_issuers(certificate, sent, trusted)) is not None:

@@ -79,10 +79,11 @@ class TooManyRequestsError(KvError):
 
 
 class OverloadedError(KvError):
-    """Replaces ``TooManyRequestsError`` for logins and streams, on which watches depend.
+    """A retryable form of ``TooManyRequestsError``, for logins and streams.
 
-    etcd's Go and Java clients close a watch for good after ResourceExhausted.  The Go client also does so if
-    a login keeps failing with a text that it knows from etcd, whatever the code.
+    Watches need both, and must survive an overload.  The code is Unavailable, because etcd's Go and Java
+    clients close a watch permanently after ResourceExhausted.  The text differs from etcd's, because the Go
+    client also closes a watch if logins keep failing with a known etcd message, whatever the code.
     """
 
     code = StatusCode.UNAVAILABLE

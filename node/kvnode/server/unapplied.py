@@ -1,4 +1,9 @@
-"""Tells whether a lease renewal has to wait for the entries that are committed but not applied yet."""
+"""Tells whether a lease renewal has to wait for the entries that are committed but not applied yet.
+
+With ``FastLeaseKeepAlive``, the leader renews leases without waiting until it has applied those entries.
+That would be wrong if one of them revokes the lease, because a follower may have applied it and told a client
+already.  So the leader scans the entries, and waits if any of them may affect the lease.
+"""
 
 from collections.abc import Iterable, Sequence
 from typing import Final
@@ -72,7 +77,8 @@ def may_affect_leases(entries: Iterable[Entry], lease_ids: set[int]) -> bool:
 def _may_affect(kind: int, payload: bytes, lease_ids: set[int]) -> bool:
     if kind == _AS_USER:
         if len(payload) > AS_USER_KIND_OFFSET and payload[AS_USER_KIND_OFFSET] in _HARMLESS:
-            return False  # without a copy of the command
+            # AS_USER wraps another command.  Reading only its kind avoids the copy that decoding makes.
+            return False
         _, kind, payload = decode_as_user(payload)
     if kind in _HARMLESS:
         return False

@@ -37,6 +37,7 @@ class Deadlines:
         self._order = count()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0
+        #: When the heap has more entries than this, the entries of finished calls are removed.
         self._prune_above = 1024
 
     def add(self, call: Waiting, deadline_s: float) -> None:
@@ -72,6 +73,7 @@ class Deadlines:
         now_s = self._loop.time()
         heap = self._heap
         while heap and (heap[0][0] <= now_s or heap[0][2].is_over):
+            # Clients have used up their time in this event loop iteration.  Continue in a later iteration.
             if self._turn.is_over():
                 self._turn.postpone(self._check)
                 return

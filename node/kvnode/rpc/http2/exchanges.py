@@ -17,13 +17,18 @@ from kvnode.server.unexpected import unexpected
 
 __all__ = ["HttpStream"]
 
-#: A request body of up to this size is read to its end before the answer ends, even if it isn't needed.
-#: Resetting the stream would save next to nothing, and would hide the client's protocol errors.
+#: A handler may respond without reading the request body.  A body of up to this size is still received and
+#: discarded before the stream ends.  Resetting the stream instead would save almost nothing, and would hide
+#: the client's protocol errors.
 SMALL_BODY_BYTES: Final = 64 * 1024
 
 
 class HttpStream(Stream):
-    """One request, served by a coroutine; it carries an ``Exchange``."""
+    """The stream of one plain HTTP request, which a coroutine serves.
+
+    The coroutine sees only an ``Exchange``: a request and response that are independent of the HTTP version.
+    This class moves the exchange's data to and from HTTP/2 frames.
+    """
 
     __slots__ = (
         "_discarded_bytes",
@@ -54,8 +59,8 @@ class HttpStream(Stream):
         if head.authority and not any(name == b"host" for name, _ in headers):
             headers.append((b"host", head.authority))
         exchange = Exchange(self, head.method.decode("latin-1"), head.path.decode("latin-1"), headers)
-        #: None once the handler has ended.  The exchange refers to this stream, and a reference cycle would
-        #: be freed far too late.
+        #: Set to None when the handler ends.  The exchange refers back to this stream, so otherwise both
+        #: would stay in memory until the cycle collector runs.
         self._exchange: Exchange | None = exchange
         self._task: asyncio.Task[None] | None = connection.loop.create_task(self._run(serve, exchange))
 
@@ -75,7 +80,8 @@ class HttpStream(Stream):
         if not exchange.headers_sent:
             exchange.respond(500, b"Internal Server Error\n", "text/plain; charset=utf-8")
         elif self.make_trailers is None and not self._ends_after_body:
-            # ``bytes()`` is empty, so no trailers are sent.
+            # ``finish`` takes a function that returns the trailers.  ``bytes`` returns b"", which means no
+            # trailers.
             self.connection.sender.finish(self, bytes)
 
     def _finish(self) -> None:

@@ -93,16 +93,16 @@ class PerMessageStream(Call):
         self.overhead_bytes += 2 * 1024  # the two queues
         self._route = route
         self._handler: UnaryHandler | None = None
-        #: Size of processed messages whose answers the client has not read yet.  Until it does, they count
-        #: against its window.
+        #: Size of the processed requests whose responses are still queued for a slow client.  These bytes
+        #: return to the flow-control window only when the queue is empty, which applies backpressure.
         self._withheld_window_bytes = 0
         self._has_read_error = False
         #: The client will send no more messages.
         self._request_ended = False
         #: The server is stopping, so the stream ends once the messages received so far are answered.
         self._is_stopping = False
-        #: Messages, errors and the end of the request that are processed in a later turn.  A compressed
-        #: message stays compressed until then, and comes with its flag.
+        #: Items to process in a later turn.  Each is a message, a (compression flag, compressed message)
+        #: pair, an error, or None for the end of the request.
         self._deferred: deque[bytes | tuple[int, bytes] | RpcError | None] = deque()
         #: Messages whose answers were not sent yet.
         self._unanswered: deque[_Message] = deque()

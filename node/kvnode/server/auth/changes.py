@@ -27,7 +27,8 @@ class AuthChanges:
             return ()
         self._revision = auth.revision
         self._is_enabled = auth.is_enabled
-        # Take the deletions from the events: the same entries may have created a new user of that name.
+        # One batch of entries may delete a user and create another with the same name.  ``auth`` would not
+        # show that deletion, so the deleted users are taken from the events.
         return self._call_listeners(
             {event.user for event in events if type(event) is UserInvalidated and event.is_deleted}
         )

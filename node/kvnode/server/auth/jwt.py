@@ -1,7 +1,9 @@
-"""Signed tokens, which anyone with the public key can verify.
+"""Signed tokens (JWT), which anyone with the public key can verify.
 
-They survive restarts and need no memory.  Requests for keys reject a token whose auth revision is outdated.
-Other calls ignore that revision, so a token also identifies the password for which it was issued.
+Members don't store these tokens, so they survive restarts and need no memory.  A password change must still
+revoke them.  Key-value requests reject a token whose auth revision is outdated, but other calls ignore that
+revision.  So each token also carries a password ID, which changes whenever the user's password is set, and
+``is_revoked`` compares it with the current ID.
 """
 
 import logging

@@ -1,4 +1,9 @@
-"""The cluster's wall clock: this machine's time, unless a majority of voters agree on a different time."""
+"""The cluster's wall clock: this machine's time, unless a majority of voters agree on a different time.
+
+The leader assigns a time to each revision, so a leader with a wrong clock would record wrong times.  Each
+member therefore measures how far the voters' clocks are from its own, and corrects its time by the offset on
+which a majority agrees.
+"""
 
 import asyncio
 import logging
@@ -53,7 +58,8 @@ class ClusterClock:
         compared_voters: list[int] = []
         due_s = boot_s = 0.0
         while True:
-            # The difference between the two clocks jumps when the wall clock is set.
+            # Wall time minus monotonic time is constant until somebody sets the wall clock.  The measured
+            # offset is stale then, so discard it and compare the clocks again.
             former_boot_s, boot_s = boot_s, time.time() - time.monotonic()
             if abs(boot_s - former_boot_s) > TOLERANCE_S:
                 self._offset_s = due_s = 0.0  # somebody has set the clock, perhaps to correct it

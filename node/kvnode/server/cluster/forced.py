@@ -78,8 +78,9 @@ def _remove_others(opened: OpenData, member_id: int) -> None:
         )
         for position, change in enumerate(changes)
     ]
-    # Safe at any feature level: if the level is too low for history IDs, members of all versions refuse this
-    # command alike.
+    # END_HISTORY makes the cluster take a new history ID.  There is no need to check the feature level first.
+    # If the level is too low for history IDs, every version rejects the command when applying it, so replicas
+    # can't diverge.
     end_history = encode_command(CommandKind.END_HISTORY, 0, b"")
     entries.append(Entry(hard_state.term, first + len(entries), EntryKind.NORMAL, end_history))
     raft_log.save(HardState(hard_state.term, hard_state.vote, entries[-1].index), entries)

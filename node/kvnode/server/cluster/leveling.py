@@ -141,7 +141,8 @@ class LevelRaiser:
             supported_level: int | None = FEATURE_LEVEL
             since_s: float | None = self._started_s
             if record.id != self._consensus.node.member_id:
-                # A member can't change its version without a new connection.
+                # The level that a connected peer reported can't be stale: to change its version, the peer
+                # must restart and reconnect.
                 supported_level = self._transport.feature_level(record.id)
                 since_s = self._transport.connected_since_s(record.id)
             name = record.name or f"{record.id:x}"

@@ -79,12 +79,15 @@ async def open_databases(
 
     _warn_of_other_files(config, data)
     new_member = await begin(config, ask_cluster)
-    # ``unprotected`` says why Bitnami's variables can't be honoured.  Only an old cluster starts anyway.
+    # ``config.unprotected`` is an error message, set if environment variables for Bitnami's etcd image ask
+    # for protection that can't be provided.  That is fatal, except when joining a cluster that was founded
+    # before version 0.4.0.
     if new_member.is_new_cluster and config.unprotected:
         raise StartError(config.unprotected, exit_code=ExitCode.CONFIG)
     identity = Identity(cluster_id=new_member.cluster_id, member_id=new_member.member_id)
-    # Keep the operator's members out of etcd's ``member/`` layout: no etcd script touches their volumes, and
-    # a rollback to 0.4.0 then needs no manual step.
+    # The data normally goes under ``member/``, where scripts written for etcd expect it.  No such script runs
+    # on the operator's volumes, so its members keep their data at the top level.  They can then be rolled
+    # back to 0.4.0 without a manual step.
     opened = _create(data, identity, new_member, in_member_folder=not config.is_run_by_operator)
     data.watch_crashes()
     return identity, opened

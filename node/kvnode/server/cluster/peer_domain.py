@@ -1,7 +1,9 @@
 """``--peer-domain``: keeps a copy of a member from connecting to the cluster that it was copied from.
 
-A member takes the addresses of its peers from its data, so a copy of the data leads to the original's peers.
-In Kubernetes, the domain comes from the namespace in which the pod really runs.
+A member reads its peers' addresses from its data directory.  If a volume is cloned into another namespace,
+for example, the clone would connect to the original cluster.  So a member refuses to start if its own peer
+URLs, or all peer URLs in its data, are outside the given DNS domain.  In Kubernetes, that domain comes from
+the namespace in which the pod really runs.
 """
 
 from collections.abc import Iterable, Sequence

@@ -1,9 +1,10 @@
-"""How far readers lag.  A reader measures its own lag, which decides whether it is ready for clients.
+"""Measures the replica lag of readers, which decides whether they are ready for clients.
 
-A reader is a read replica: a learner that is never promoted, and serves clients.
+A *reader* is a read replica: a learner that serves clients and is never promoted.
 
-It makes a linearizable read now and then.  Once that is answered, the reader has everything that was
-committed when the read began.  So one measurement covers a slow disk, a slow network and a lost leader.
+Each reader makes a linearizable read periodically.  When the read completes, the reader has applied
+everything that was committed when the read began.  So the lag is at most the time since the start of the last
+completed read.  This one measurement detects a slow disk, a slow network and a lost leader.
 """
 
 import asyncio
@@ -17,8 +18,8 @@ __all__ = ["Readers"]
 
 #: Pause between two of a reader's own reads.  Each costs the leader one round of heartbeats at most.
 CHECK_S = 0.5
-#: A reader that lags by this much is no longer ready.  It is longer than an election takes, which would
-#: otherwise take all readers out of service at once.
+#: A reader that lags by this much is no longer ready.  No linearizable read completes during an election, so
+#: with a limit shorter than an election, all readers would go out of service at once.
 MAX_LAG_S = 5.0
 #: A reader is ready once a read takes at most QUICK_S.  After it has lagged, it needs QUICK_COUNT such reads
 #: in a row, so that a reader at the limit of its speed doesn't flap between ready and not ready.

@@ -76,7 +76,8 @@ class Applying:
         #: Set while entries are being applied that take several steps.
         self._work: Work | None = None
         self._work_ended = asyncio.Event()
-        #: Wakes ``EarlyReads``.  Set whenever more reads may have begun to wait for ``_work``.
+        #: Set whenever a long apply may be blocking new linearizable reads.  This wakes ``EarlyReads``, which
+        #: tries to serve them before the apply ends.
         self.delays_reads = asyncio.Event()
         #: The log's last index when the membership last changed.
         self._reconfigured_index = 0
@@ -105,9 +106,11 @@ class Applying:
 
     @property
     def visible_index(self) -> int:
-        """The last entry whose effect clients may have seen, here or on a removed member.
+        """The index of the last entry whose effect clients may have seen.
 
-        ``early_reads`` explains why removed members count.
+        This is normally the applied index.  But a removed member may have applied later entries and served
+        them to its clients, and it can no longer be asked.  So every entry that was in the log at the last
+        membership change counts as visible too; see ``early_reads``.
         """
         return max(self._replica.applied_index, self._reconfigured_index)
 
@@ -115,7 +118,9 @@ class Applying:
     def has_same_access_state(self) -> bool:
         """Whether the current batch has left auth and alarms unchanged, and this cluster is not a standby.
 
-        Unlike changes to keys, changes to auth and alarms are visible before the batch ends.
+        ``EarlyReads`` serves reads from the state before the batch.  That works for keys, whose changes stay
+        hidden until the batch ends.  Changes to auth and alarms are visible at once, so after such a change
+        the reads must wait for the batch.
         """
         return self._access_state() == self._access_state_before and not self._replica.applier.following.is_on
 

@@ -117,8 +117,8 @@ class Calls:
 
 
 def is_unavailable(error: KvError) -> bool:
-    """Return whether the member asked was gone or not the leader, so that the call is worth repeating.
+    """Return whether the call is worth a retry, because its target was unreachable or not the leader.
 
-    It may have had an effect all the same.
+    The failed call may still have taken effect, so use this only for idempotent calls.
     """
     return error.code in (StatusCode.UNAVAILABLE, StatusCode.FAILED_PRECONDITION)

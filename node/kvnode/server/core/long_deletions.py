@@ -1,8 +1,12 @@
-"""Finds the entries that delete many keys, so that each of them can begin a batch.
+"""Finds the log entries that delete many keys, so that each can start a new apply batch.
 
-Each member divides the log into batches in its own way.  If a member put earlier writes into the deletion's
-batch, they would stay invisible until the deletion ends.  That member would be behind the others, and could
-answer no linearizable reads meanwhile (see ``early_reads``).
+A batch's changes become visible only when the whole batch is applied, and each member chooses its own batch
+boundaries.  During a long deletion, a member can serve linearizable reads only if no other member has applied
+more (see ``early_reads``).
+
+Suppose entry 10 is a put and entry 11 a long deletion.  A member that batches the two stays at index 9 while
+others reach 10, so its reads block until the deletion ends.  If the deletion always starts a batch, all
+members wait at index 10.
 """
 
 from typing import Final

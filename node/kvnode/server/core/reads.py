@@ -1,9 +1,11 @@
-"""Linearizable reads in batches: one round of the quorum serves all reads that arrived before it.
+"""Batches linearizable reads, using ReadIndex (Raft thesis section 6.4).
 
-This is ReadIndex, Raft thesis section 6.4.  Reads that arrive during a round share the next round.  Each
-round has a context that is never used again, so a late confirmation counts only for the reads that
-arrived before its round.  Late confirmations can't just be ignored: no read would succeed while rounds take
-longer than ``RETRY_S``.
+A *round* is one ReadIndex request, in which a quorum confirms the leader and its commit index.  A round
+serves all reads that arrived before it began.  Reads that arrive later share the next round.
+
+A round without a response is retried after ``RETRY_S``.  If its response then arrives after all, it is still
+used.  Otherwise no read would succeed while round trips take longer than ``RETRY_S``.  Each round has a
+unique ID, its *context*, so a late response confirms only the reads that arrived before that round.
 """
 
 from collections import deque
@@ -25,7 +27,7 @@ ReadDone = Callable[[KvError | None], None]
 #: Each read's deadline and callback.
 _Batch = list[tuple[float, ReadDone]]
 
-#: Repeat a round that is not answered in this time, because a message or the leader was lost.
+#: Retry a round that gets no response in this time, because a message or the leader may have been lost.
 RETRY_S = 0.5
 #: If a round takes longer than this, later reads start another one, up to ``MAX_ROUNDS`` at once.  Otherwise
 #: a read on a high-latency network would wait for one and a half rounds on average.
@@ -74,7 +76,9 @@ class Reads:
         self._urgent: dict[ReadDone, bool] = {}
         #: Urgent reads that need only the quorum's confirmation, and don't wait for entries to be applied.
         self._quorum_only: set[ReadDone] = set()
+        #: When the leader was last lost, or None.  Selects the error message for a timeout.
         self.leader_lost_s: float | None = None
+        #: For metrics: the number of reads that timed out, and of rounds that were retried.
         self.failed = 0
         self.slow = 0
 

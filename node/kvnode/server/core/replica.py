@@ -63,7 +63,8 @@ class Replica:
         leader.  ``server.core.proposals`` relies on this to know when a write was lost.
         """
         if isinstance(message, Propose) and not all(data[0] for data in message.entry_data):
-            # No command has kind 0.  A megabyte of zeros would be 80,000 commands for all members to refuse.
+            # Drop a proposal that starts with a zero byte, because 0 is not a valid command kind.  A megabyte
+            # of zeros would decode as 80,000 commands, each of which all members would have to reject.
             return
         if isinstance(message, Propose | ProposeConfChange):
             if self.node.role is not Role.LEADER or message.term != self.node.term:
@@ -176,12 +177,16 @@ class Replica:
 
 
 class Renewal:
-    """One renewal of leases by the leader, in two steps with a linearizable read in between.
+    """Renews leases on the leader, and verifies that it was still the leader at that time.
 
-    A leader that was cut off or frozen does not know whether a new leader is already counting down the
-    leases.  The read begins after the first step.  Once it is confirmed in the same term, there was no other
-    leader when it began.  A later leader gives each lease its whole TTL again, unless the log has a
-    checkpoint of it: ``checkpointed`` lists the leases whose checkpoints must be deleted before the read.
+    A partitioned or frozen leader may have been replaced without knowing it.  If it acknowledged a renewal,
+    the new leader could expire the lease earlier than the client expects.  So the constructor renews the
+    leases, the caller then makes a linearizable read, and ``finish`` checks that the term is unchanged.  That
+    proves that there was no other leader when the read began.
+
+    A later leader restarts each lease with its full TTL, unless the log has a *checkpoint* of the lease's
+    remaining time.  An old checkpoint would undo the renewal, so before the read the caller must delete the
+    checkpoints of the leases in ``checkpointed``.
     """
 
     def __init__(self, replica: Replica, lease_ids: Sequence[int], now_s: float) -> None:

@@ -1,6 +1,7 @@
-"""Puts the leader's time and the random ID of its term into the log (see ``apply.history``).
+"""Records wall-clock time in the Raft log, so that all members assign the same time to a revision.
 
-Such an entry is a *stamp*.  It gives its time to the revisions that follow it.
+The leader appends a *stamp*: an entry with its current time and a random ID for its term.  Each revision gets
+the time of the last stamp before it.  See ``apply.history``.
 """
 
 import secrets
@@ -28,7 +29,8 @@ class Stamper:
         self._replica = replica
         self._node = replica.node
         self._now_ms = now_ms
-        #: The term, its ID, the second and the log index of the last stamp.
+        #: Describe the last stamp: its Raft term, the random ID of that term, its Unix time in seconds, and
+        #: its log index.
         self._term = self._term_id = self._second = self._index = 0
         #: The time of day minus the monotonic time.  It jumps when the clock is set.
         self._boot_ms = 0

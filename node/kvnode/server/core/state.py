@@ -74,7 +74,8 @@ class State:
         #: false for it.
         self.is_learner = self.is_reader = False
         self._read_membership()
-        #: Called when FOLLOW commands, which copy another cluster's changes, may have been applied.
+        #: A standby cluster receives the changes of its source cluster as FOLLOW commands.  This is called
+        #: whenever such commands may have been applied.
         self.on_followed: Callable[[], None] = _do_nothing
         #: The futures of ``until``, with their conditions.
         self._waiters: dict[asyncio.Future[None], Callable[[], bool]] = {}
@@ -174,8 +175,8 @@ class State:
         revision = self.hub.revision
         self.hub.reset(self.applier.store)
         if self.applier.following.is_filling:
-            # The source's snapshot has gaps in its revisions.  Watches resume once its compact revision is
-            # set.
+            # This standby is still copying its source's snapshot, whose revisions have gaps.  Keep the
+            # watches at their old revision.  They resume once the snapshot's compact revision is set.
             self.hub.revision = revision
         self._after_follow_commands()
 

@@ -87,9 +87,9 @@ class Forwarder:
         self._tasks: set[asyncio.Task[None]] = set()
         #: Set and replaced whenever FOLLOW commands, which carry the source's changes, were applied.
         self._follow_applied = asyncio.Event()
-        #: A round is one request for the source's revision.  These are the reads for the next round, and how
-        #: many wait in all rounds.
+        #: The reads that wait for the next *round*, which is one request for the source's revision.
         self._reads: list[Callable[[KvError | None], None]] = []
+        #: The number of waiting reads, including those whose round has begun.
         self._read_count = 0
         #: Whether a round waits for the source's answer.
         self._is_round_in_flight = False
@@ -121,7 +121,11 @@ class Forwarder:
 
     @property
     def _is_forwarding(self) -> bool:
-        """Whether calls are forwarded.  Never with auth on: the source would see the replicator's user."""
+        """Whether calls are forwarded to the source.
+
+        They never are while auth is enabled, because the source would execute them as the replicator's user
+        instead of the client's.
+        """
         applier = self._state.applier
         return applier.following.state.passes_on and not applier.auth.is_enabled
 
@@ -222,7 +226,8 @@ class Forwarder:
         """Like ``Consensus.linearizable``.  All reads that wait share one call to the source."""
 
         def confirmed(error: KvError | None) -> None:
-            # Only now is it known that the cluster had not switched when the read began.
+            # Check for a switch only after the local linearizable read.  Before that, this member might not
+            # have applied a switch that was already committed.
             following = self._state.applier.following
             if error is not None or not (following.is_on and following.state.passes_on):
                 done(error)

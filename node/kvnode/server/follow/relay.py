@@ -1,9 +1,12 @@
-"""Relays calls to the source cluster through the replicator, and computes the lag from its reports.
+"""Relays a standby's calls to its source cluster, and computes the replication lag.
 
-The replicator is ``kvctl migrate``, a client of both clusters.  The protocol and messages call it follower.
+The *source* is the cluster that this one replicates.  The *replicator* (``kvctl migrate``, called follower in
+the protocol and in messages) is a client of both clusters.  It opens a stream to this member, executes the
+member's calls on the source, and regularly reports the source's revision.
 
-A member has neither the source's address nor its credentials.  It couldn't use them without the replicator
-anyway: it answers a write only once the write has come back in the stream of changes.
+A member has neither the source's address nor its credentials.  A direct connection would not help while the
+replicator is down, because a forwarded write is acknowledged only after it has been replicated back to this
+member.
 """
 
 import asyncio
@@ -20,9 +23,11 @@ __all__ = ["Link", "Relay"]
 
 #: The replicator reports twice a second.  After this much silence, it counts as gone.
 SILENT_S: Final = 5.0
-#: If more reports wait for their revision, newer ones are dropped, and the lag seems longer than it is.
+#: A report is kept until this member reaches the revision in it.  When this many are kept, newer reports are
+#: dropped, so the lag is overestimated.
 MAX_REPORTS: Final = 10_000
-#: The replicator's clock may be slower than this member's by this share, without seeming to lag.
+#: Tolerated clock drift, as a fraction.  Without it, a replicator with a slow clock would make its reports
+#: look older and older, which would show up as lag.
 MAX_DRIFT: Final = 0.01
 
 
@@ -32,6 +37,7 @@ class Link:
     def __init__(self) -> None:
         #: The replicator's random ID; 0 until its first report.
         self.follower = 0
+        #: When the last message arrived on this stream.
         self.heard_s = -math.inf
         self.problem = ""
         #: Reported by the replicator.  ``is_leaving``: it wants no more calls.  ``spares_probes``: the
@@ -42,13 +48,19 @@ class Link:
         self.has_unsent = asyncio.Event()
         #: By the call's ID.  The result is None if the stream has ended.
         self.answers: dict[int, asyncio.Future[RelayAnswer | None]] = {}
+        #: The chunks of incomplete responses, by call ID.
         self.parts: dict[int, list[bytes]] = {}
         #: When the last report was made, by this member's clock and by the replicator's.
         self.reported_s = math.inf
         self._clock_ms = 0
 
     def estimate_report_time(self, clock_ms: int) -> None:
-        """Estimate when a report was made.  It can wait in a buffer if the network or member stalls."""
+        """Set ``reported_s`` to the time at which a report was sent, by this member's clock.
+
+        If the network or this member stalls, a report waits in a buffer, and its arrival time would
+        understate the lag.  So take the previous report's time, and add the interval that the replicator's
+        clock (``clock_ms``) measured.  The arrival time is only an upper bound.
+        """
         since_last_s = max(clock_ms - self._clock_ms, 0) / 1000 if clock_ms else math.inf
         self.reported_s = min(self.heard_s, self.reported_s + since_last_s * (1 + MAX_DRIFT))
         self._clock_ms = clock_ms

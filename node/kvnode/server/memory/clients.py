@@ -56,6 +56,8 @@ class Account:
         self.name = name
         #: Whether clients keep this memory for as long as they like.  Other memory is soon free again.
         self.is_long_lived = is_long_lived
+        #: ``reserve_bytes`` is guaranteed to this account.  It may grow beyond that, up to ``limit_bytes``,
+        #: while the budget that all accounts share has room.  ``held_bytes`` is its current use.
         self.limit_bytes = self.reserve_bytes = self.held_bytes = 0
         self.ledger = Ledger()
         #: How often the account had no room.
@@ -117,7 +119,11 @@ class Account:
             raise self.shortage(size_bytes, advice)
 
     def take_for(self, owner: Owner, size_bytes: int, advice: str = "try again later") -> None:
-        """Like ``take``.  Clients that use little may overdraw the account, by ``reserve_bytes`` in all."""
+        """Like ``take``, but record the owner.
+
+        A client that holds little memory is admitted even if the account is full, so that a heavy client
+        can't lock it out.  All such clients together may exceed the limit by ``reserve_bytes``.
+        """
         if self.ledger.is_light(owner[:1], size_bytes, self.reserve_bytes - self.excess_bytes):
             self.add(size_bytes)
         else:
@@ -205,7 +211,7 @@ class MemoryBudget:
         self.lend()
 
     def lend(self) -> None:
-        """Give clients what the data doesn't need now."""
+        """Recompute ``total_bytes``: the clients' own share, plus the unused part of the data's share."""
         unused_bytes = max(0, self.data_plan.data - self.state.needed_bytes)
         total_bytes = min(self.ceilings.total, self.data_plan.clients + unused_bytes)
         if total_bytes != self.total_bytes:

@@ -1,10 +1,14 @@
-"""Keeps the data within the memory of the smallest member.
+"""Admission control for writes, which keeps the data within the memory of the smallest member.
 
-No member can refuse a write that is already in the log, so the member that receives the request decides.  It
-refuses nothing until the data's share of the memory (``Plan.data``) is full.  From then on, growth comes out
-of a reserve (``Plan.spare``), and is charged to an *owner*.  An owner is one client's new keys under one
-prefix, its old versions under one prefix, or its leases with similar TTLs.  Only owners that use little of
-the reserve may grow.  A charge lasts until the memory is freed, whoever frees it.
+Every member must apply a committed write, even if it runs out of memory.  So the member that receives a
+request checks it before proposing it.  All writes are admitted until the data's share of the memory
+(``Plan.data``) is full.
+
+From then on, a client that floods the store is refused, while others keep working from a reserve
+(``Plan.spare``).  To tell them apart, the memory that each write adds is charged to an *owner*.  A client has
+separate owners for its new keys under each prefix, its old versions under each prefix, and its leases with
+similar TTLs.  A write is admitted only if its owners hold little of the reserve.  The charge is refunded when
+the memory is freed, no matter who frees it.
 """
 
 import re
@@ -25,8 +29,8 @@ __all__ = ["StateBudget"]
 
 #: Near the warning threshold, the state is measured again whenever requests total this many bytes.
 _MEASURE_BYTES: Final = 32 * 1024
-#: The most memory that one byte of a request can add.  Far below the threshold, this bound spaces out the
-#: measurements.
+#: The most memory that one byte of a request can add.  If the data is N bytes below the warning threshold, no
+#: measurement is needed until requests total N divided by this.
 _GROWTH_PER_BYTE: Final = 64
 #: Bookkeeping memory for one charge (without its key), and also for one owner in the ledger.  Both are
 #: charged to the owner.
@@ -73,6 +77,8 @@ class StateBudget:
         self.footprint = Footprint()
         self.needed_bytes = 0
         self.refusals = 0
+        #: ``is_low``: memory is low enough to warn.  ``is_full``: the data exceeds ``Plan.data``, so writes
+        #: may be refused.
         self.is_low = False
         self.is_full = False
         self._ledger = Ledger()
@@ -82,10 +88,11 @@ class StateBudget:
 
     @property
     def room_bytes(self) -> int:
-        """What is left of the capacity.
+        """How many more bytes the data may take.
 
-        A little is left even if the data exceeds it, as after the limit was lowered.  Kubernetes, for
-        example, has to write before it compacts.
+        The data can exceed its capacity, for example after the memory limit was lowered.  A little room is
+        granted even then, because clients may need a write to free memory: Kubernetes writes a key before
+        each compaction.
         """
         min_bytes = (self.plan.spare - self._ledger.total_bytes) // LIGHT_OWNER_DIVISOR
         return max(self.plan.capacity - self.needed_bytes, min_bytes)

@@ -1,15 +1,16 @@
-"""Corrects a member's memory plan by what it has measured.  This module is pure.
+"""Adjusts a member's memory plan to its measured memory use.  This module does no IO.
 
-A *plan* divides the memory limit into shares, one of which is for the data.  It needs correcting in two
-cases.
+A *plan* divides the memory limit into shares.  When the data's share is full, the member begins to refuse
+writes.  That share is adjusted in two cases.
 
-A store may already exceed its share when it opens, as after a restore or an upgrade.  To keep working, it
-gets extra room, called its *inheritance*; see ``plan_for``.  The amount is decided once for each store and
-limit.  From then on the amount only falls, so a restart gives a write flood no more room.
+It is raised for a store that is already too large when it opens, as after a restore or an upgrade, so that
+the store keeps working.  The size for which it gets this allowance is its *inheritance*; see ``plan_for``.
+The inheritance is decided once for each store and memory limit, and can only shrink afterwards.  Otherwise a
+client that floods the store would gain more room with every restart.
 
-A process that is larger than planned, as when its memory is fragmented, gets less room for data.  It often
-keeps its size when data is freed, and uses that memory again.  So only a process that *grows* loses room.
-Otherwise no deletion could end the refusals.
+It is lowered if the process is larger than planned, for example because of fragmentation, and is still
+growing.  Size alone is not enough, because the allocator often keeps freed memory for reuse.  Deleting keys
+would then not shrink the process, and writes would be refused forever.
 """
 
 from typing import NamedTuple
@@ -52,8 +53,10 @@ def effective_plan(previous: EffectivePlan, measured: Measurements) -> Effective
         previous = EffectivePlan(plan)
     tolerated = measured.process + plan.spare
     if measured.process > max(previous.tolerated_bytes, plan.soft_limit):
+        # The process is too large and still growing.  Cap the data at its current size.
         data = min(previous.plan.data, measured.data)
     else:
+        # Let the data grow by as much as the process is below its soft limit.
         data = max(previous.plan.data, measured.data + plan.soft_limit - measured.process)
         tolerated = min(previous.tolerated_bytes, tolerated)
     return EffectivePlan(with_data(plan, data), inherited, tolerated)
@@ -62,10 +65,11 @@ def effective_plan(previous: EffectivePlan, measured: Measurements) -> Effective
 def inheritance_at_start(
     saved: Inheritance | None, limit_bytes: int, data_bytes: int, *, was_limit_enforced: bool
 ) -> int:
-    """Return the extra room for a store that has just opened, given what an earlier start has ``saved``.
+    """Return the inheritance of a store that has just opened.  ``saved`` is that of the previous run.
 
-    ``was_limit_enforced`` says that all data was admitted under a memory plan.  Data in the spare share then
-    comes from a flood of writes, and earns no extra room.
+    ``was_limit_enforced`` means that every write to this store passed the memory checks.  Such a store can
+    exceed ``Plan.data`` because a flood of writes has filled the reserve (``Plan.spare``).  A restart must
+    not give the flood more room, so this store gets an inheritance only if it exceeds the reserve too.
     """
     if saved is not None and saved.size_bytes and saved.limit_bytes == limit_bytes:
         return saved.size_bytes

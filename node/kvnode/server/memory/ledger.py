@@ -14,7 +14,8 @@ Owner: TypeAlias = tuple[Any, ...]
 
 #: An owner is *light* if it holds at most the remaining room divided by this.
 LIGHT_OWNER_DIVISOR: Final = 8
-#: The requester's memory is multiplied by this.  Otherwise two heavy owners would evict each other forever.
+#: In ``heaviest``, an owner that asks for memory can evict only an owner that holds more than this many times
+#: as much.  Otherwise two owners of similar size would evict each other forever.
 _REQUESTER_WEIGHT: Final = 2
 
 
@@ -41,10 +42,11 @@ class Ledger:
                 del self._children[owner[:depth]]
 
     def is_light(self, owner: Owner, size_bytes: int, room_bytes: int) -> bool:
-        """Whether an owner may take ``size_bytes`` of the room that is left.
+        """Whether an owner holds so little that it may take ``size_bytes`` of the remaining room.
 
-        The memory of its ancestors counts too, but much less.  So a client can't take everything
-        under ever new names, and one heavy name doesn't stop the client's others.
+        The totals of the owner's ancestors count too.  Otherwise a client could take all the memory by
+        spreading it over many owners, such as a new key prefix for each write.  The ancestors have a much
+        lower weight, so that one heavy prefix doesn't block the client's other prefixes.
         """
         ancestor_sizes = [self.of(owner[:depth]) for depth in range(1, len(owner))]
         return (self.of(owner) + size_bytes) * LIGHT_OWNER_DIVISOR + sum(ancestor_sizes) // max(

@@ -32,13 +32,15 @@ class Plan(NamedTuple):
     kernel: int
     #: See ``_BUFFERS``.  LevelDB reads the sizes of its buffers and its cache only when it opens.
     buffers: int
-    #: Small, because LevelDB maps its tables, and caches only compressed blocks, which we don't write.
+    #: LevelDB's block cache.  LevelDB reads uncompressed blocks straight from its memory-mapped tables,
+    #: without caching them.  We don't use compression, so this cache can be small.
     block_cache: int
     #: The cache of where large values are in their files (``storage.values.located``).
     located: int
     #: Reserved for clients, who may also borrow what the data doesn't need.
     clients: int
-    #: A reserve for clients that add little, once ``data`` is full.  Until then, the record cache uses it.
+    #: When ``data`` is full, clients that write little can still add data from this reserve.  Until then, the
+    #: record cache uses the memory.
     spare: int
     data: int
 
@@ -95,11 +97,13 @@ class Ceilings(NamedTuple):
 
 
 def plan_for(limit_bytes: int, inherited_bytes: int = 0) -> Plan:
-    """Divide a memory limit.
+    """Divide a memory limit into shares.
 
-    ``inherited_bytes`` is the size of the keys in a store that was already too full when it opened.  No
-    safety margins are set aside for that part of the limit, so that such a store keeps working.  That is safe
-    because keys are stored packed, so their memory doesn't jump as a dictionary's does when it resizes.
+    The shares ``kernel``, ``clients`` and ``spare`` are safety margins that grow with the limit.  A store
+    that was already too large when it opened, as after a restore, needs some of that memory to keep working.
+    For such a store, ``inherited_bytes`` is the size of its keys, and is subtracted from the limit before the
+    margins are computed.  Keys need no margin because they are stored packed: their memory doesn't jump as a
+    dictionary's does when it resizes.
     """
     inherited_bytes = max(0, min(inherited_bytes, limit_bytes - _SMALL_LIMIT_BYTES))
     part = limit_bytes // _LIMIT_DIVISOR

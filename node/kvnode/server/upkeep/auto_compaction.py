@@ -1,7 +1,10 @@
-"""Decides when to compact automatically, and to which revision, at the same times as etcd.
+"""Decides when to compact automatically, and to which revision, on the same schedule as etcd.
 
-Pure: the caller passes in the time and the revision.  Every member calls ``poll`` regularly, so that a new
-leader knows the revision of one window ago; only the leader compacts.
+In periodic mode, the *window* is how long history is retained, and the *period* is the time between
+compactions.  The target is the revision that was current one window ago, so ``poll`` samples the revision
+regularly.  Only the leader compacts, but all members poll, so that a new leader already has the samples.
+
+This module does no IO: the caller passes in the time and the revision.
 """
 
 from collections import deque
@@ -11,7 +14,7 @@ from kvnode.config.settings import AutoCompaction, RevisionCompaction
 
 __all__ = ["CompactionPlan"]
 
-#: With a longer window, compact at least this often.
+#: The period equals the window, up to this limit.
 MAX_PERIOD_S: Final = 3600.0
 #: With this many polls per period, between 1 and 1.1 windows of history are kept.
 POLLS_PER_PERIOD: Final = 10

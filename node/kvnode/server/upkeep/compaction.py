@@ -1,4 +1,9 @@
-"""Deletes old revisions: when a client or the policy asks for it, in slices between requests."""
+"""Deletes old revisions: when a client or the policy asks for it, in slices between requests.
+
+A *slice* is a group of records that is processed without yielding to the event loop.  The job normally sleeps
+between slices to leave time for clients.  If puts add records faster than the job examines them, it stops
+sleeping and runs at a higher priority.
+"""
 
 import asyncio
 import logging
@@ -74,6 +79,7 @@ class Compaction:
         target = self._state.applier.store.compact_revision
         await self._saved_index.save_if_outdated()
         counted_puts = paused_at_puts = stats.operations.puts
+        # How many more records must be examined to keep up with the puts since this compaction began.
         backlog_records = 0.0
         priority = Priority.UPKEEP
         while self._state.applier.store.is_compacting:

@@ -144,7 +144,9 @@ class Disk:
         volume_spaces = self._measure_room()
         if all(free >= reserve for free, reserve in volume_spaces):
             return False, volume_spaces  # skip the directory listing, the costliest part of this check
-        return self._has_second_state(), self._measure_room()  # in this order, because a state may vanish
+        # Measure again after the listing.  If a second state was deleted just before the listing, the first
+        # measurement still includes it, and would raise a false alarm.
+        return self._has_second_state(), self._measure_room()
 
     def _has_second_state(self) -> bool:
         """Return whether a received snapshot is on disk beside the current state.

@@ -21,6 +21,7 @@ class StallDetector:
         self._step_s = step_s
         #: For each thread, its write at the last update and how long that has taken so far.
         self._jobs: list[tuple[int, float]] = []
+        #: Whether a current write has taken ``limit_s`` or longer.
         self.is_stalled = False
 
     @property

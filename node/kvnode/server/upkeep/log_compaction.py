@@ -1,4 +1,8 @@
-"""Deletes old log entries, once the state that contains them is on disk."""
+"""Deletes old log entries, once the state that contains them is on disk.
+
+A follower that needs a deleted entry must be sent a snapshot of the whole state database.  To avoid that
+cost, the leader keeps extra entries for slow or unreachable members, within the limits below.
+"""
 
 import asyncio
 import logging
@@ -14,7 +18,8 @@ from kvnode.server.upkeep.snapshots import Snapshots
 
 __all__ = ["LogCompaction"]
 
-#: Whatever ``--snapshot-count`` is, the log is compacted after this many bytes of entries, and to this size.
+#: A compaction starts after this many bytes of new entries, even if ``--snapshot-count`` is not reached.  It
+#: also trims the log to this size, unless a peer needs more.
 LOG_BYTES = 32 * 2**20
 #: For a slow member, the log may grow to the size of the state; beyond that, a snapshot is cheaper.  It never
 #: takes more than the free space divided by this.
@@ -25,8 +30,9 @@ FREE_SPACE_DIVISOR = 4
 ABSENCE_BYTES = 512 * 2**20
 #: The log normally keeps at most this many entries.  Each takes some 200 bytes of memory, and slows startup.
 MAX_ENTRIES = 500_000
-#: A large state takes minutes to send.  So while a member catches up, that limit rises to the state's size
-#: divided by this.
+#: A large snapshot takes minutes to send, and its receiver then needs all entries written meanwhile.  So
+#: while a member catches up, the log may exceed ``MAX_ENTRIES``, up to one entry per this many bytes of
+#: state.
 STATE_BYTES_PER_ENTRY = 16 * 2**10
 #: Delete this many entries at a time, and pause in between, because writes wait for a deletion.
 SLICE_ENTRIES = 20_000
@@ -98,7 +104,8 @@ class LogCompaction:
         needed_index = self._needed_by_peers()
         spare_bytes = min(self._state.db_size_bytes, self._stats.disk_free_bytes // FREE_SPACE_DIVISOR)
         if self._state.db_size_bytes > ABSENCE_BYTES and self._has_unreachable_peer():
-            # A new leader doesn't know which entries that member has.
+            # A new leader doesn't know which entries the unreachable peer has, so keep as many as the limits
+            # allow.
             keep_from = 0
             default_limit_bytes = max(LOG_BYTES, min(ABSENCE_BYTES, spare_bytes))
         else:

@@ -1,6 +1,8 @@
-"""Polls the memory limits of all members, measures the data, and warns when it nears its capacity.
+"""Measures the memory that the data needs, and warns when it nears the capacity of the smallest member.
 
-The job sleeps while the data has enough memory, until writes may have changed that.
+Every member holds all data, so this job polls the other members for their memory limits.  It runs every
+``CHECK_S`` while memory is low.  Otherwise it sleeps until something, such as a write, may have changed the
+memory use.
 
 A *plan* divides a member's limit into shares (``memory.plan``).  An *inheritance* is extra room for a store
 that was already too full when it opened (``memory.effective_plan``).
@@ -120,7 +122,8 @@ class MemoryMonitor:
             self._measure()
             self._warn()
             self._save_if_changed()
-            # Requests measure too, so a shortage can end during the pause.  That needs one more round.
+            # Write requests also update ``is_low``, and may clear it during the sleep below.  Remember the
+            # current value, so that the loop runs once more to handle the end of the shortage.
             was_low = self._budget.is_low or bool(self._memory.inherited_bytes)
             await asyncio.sleep(align_to_tick(CHECK_S))
             if not (was_low or self._budget.is_low):
@@ -153,7 +156,8 @@ class MemoryMonitor:
         memory = self._memory
         store = self._state.applier.store
         budget.measure()
-        # While the data's share is lowered, freed memory that the allocator keeps must not count.
+        # If the data's share was lowered because the process grew too large, free memory that the allocator
+        # retains would keep it low.  Passing 0 asks ``measure`` to run ``malloc_trim`` first.
         is_lowered = self._effective.plan != memory.data_plan
         used_bytes = memory.process.measure(0 if is_lowered else memory.data_plan.soft_limit)
         uncached_bytes = used_bytes - store.cache.memory_bytes - store.engine.located.memory_bytes
@@ -172,7 +176,7 @@ class MemoryMonitor:
             budget.measure()
         self._use_smallest_plan()
         memory.lend()
-        # The caches give way to data and clients.
+        # Shrink the caches to the memory that data and clients leave unused.
         room_bytes = max(memory.data_plan.soft_limit - uncached_bytes, 0)
         store.resize_cache(min(memory.cache_bytes, room_bytes))
         store.engine.located.resize(min(memory.plan.located, room_bytes - store.cache.limit_bytes))
@@ -245,7 +249,8 @@ class MemoryMonitor:
         budget.smallest = "this member"
         for record in self._state.applier.membership.members.values():
             plan = self._plans.get(record.id)
-            # A learner or reader that the data never fitted into must not stop the cluster.
+            # Ignore a learner or read replica that is too small for the existing data.  Using its plan would
+            # make the whole cluster refuse writes.
             if plan is None or (record.is_learner and budget.needed_bytes > plan.capacity):
                 continue
             if plan.data < budget.plan.data:

@@ -1,11 +1,12 @@
-"""Keeps history from filling the quota or the memory: ``--quota-compaction``.
+"""Compacts old revisions when the storage quota or the memory is nearly full (``--quota-compaction``).
 
-Each member watches its own size, because the sizes of the files differ.  Space comes back some time after a
-compaction, so a write that doesn't fit waits for it.  It is refused only if there is nothing left to free.
+Each member checks its own database size, because file sizes differ between members.  A compaction takes a
+while to free space, so a write that doesn't fit is queued.  It is refused only if there is nothing left to
+free.
 
-The newest ``--quota-compaction-min-revisions`` revisions are protected, with one exception.  If a write would
-be refused, and keys deleted in those revisions would free enough room for it, they are compacted as far as
-needed.
+The newest ``--quota-compaction-min-revisions`` revisions are normally kept.  But deleting keys from a full
+store frees nothing until the deletions are compacted.  So if a write would be refused, and compacting recent
+deletions would make room for it, those revisions are compacted as far as needed.
 """
 
 import asyncio
@@ -92,7 +93,8 @@ class QuotaCompaction:
         self._threshold_bytes = 0.0
         #: The revision to which the state was compacted when it was last rewritten.
         self._rewritten_revision = 0
-        #: A fingerprint of the state at the last search that found too few deletions, to avoid repeating it.
+        #: Identifies the state in which ``_search_deletions`` last found too little to free.  The search is
+        #: skipped until the state changes.
         self._failed_searches: dict[Shortage, tuple[int, int]] = {}
 
     @property
@@ -179,7 +181,10 @@ class QuotaCompaction:
         return is_needed and self._state.applier.store.is_compacting
 
     def _revision_for_memory(self) -> int:
-        """Return the middle of the history, or 0 if that would free too little.  Watchers need history."""
+        """Return the revision to compact to, or 0 if that would free too little memory.
+
+        Only the older half of the history is compacted, because watchers may need the newer half.
+        """
         budget = self._budget
         store = self._state.applier.store
         budget.measure()
@@ -187,8 +192,8 @@ class QuotaCompaction:
         target = self._middle_revision()
         history_bytes = budget.footprint.old_versions + budget.footprint.deleted_keys
         freed_bytes = history_bytes * (target - oldest) // max(store.current_revision - oldest, 1)
-        # When memory is full, even a little history can block a client that writes little, so small gains
-        # count.
+        # Compact only if the gain is significant compared with the remaining room.  When memory is full, the
+        # threshold is very low: even a few old versions can use up a client's allowance and block its writes.
         room_bytes = max(budget.plan.data - budget.needed_bytes, budget.room_bytes // LIGHT_OWNER_DIVISOR**2)
         return target if freed_bytes * LIGHT_OWNER_DIVISOR > room_bytes else 0
 

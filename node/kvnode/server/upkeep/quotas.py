@@ -1,4 +1,9 @@
-"""Background jobs for per-prefix quotas."""
+"""Background jobs for per-prefix quotas.
+
+A *rule* limits the keys, bytes or write rate under a prefix, and the *ledger* (``applier.quotas``) tracks the
+usage.  When a rule is added, the existing keys must be counted.  The leader proposes a series of QUOTA_COUNT
+commands for that, each of which makes all members count some more keys.
+"""
 
 import asyncio
 import logging
@@ -25,7 +30,8 @@ _MAX_SLICE_KEYS: Final = 20_000
 REPORTED_PREFIXES: Final = 20
 #: The search for the fullest prefixes is throttled to this many prefixes a second on average.
 _PREFIXES_PER_S: Final = 2000
-#: Writes older than this don't count against a rate limit: this member is only catching up on them.
+#: A member that catches up applies many old writes in a short time.  So writes older than this don't count
+#: against a rate limit.
 _RECENT_MS: Final = 5000
 _WARN_EVERY_S: Final = 60.0
 
@@ -47,9 +53,11 @@ class Quotas:
         """As leader, have all members count the keys of new rules, and drop the usage of deleted ones."""
         operations = self._state.applier.store.operations
         while True:
-            # After a restore, writes wait for the count.
+            # Poll faster while keys are uncounted, because after a restore writes block until the count is
+            # done.
             pause_s = POLL_INTERVAL_S / 10 if self._state.applier.quotas.uncounted else POLL_INTERVAL_S
-            # The condition runs after each batch, and ``_has_uncounted`` is too slow for that.
+            # ``sleep`` evaluates its condition after every applied batch, so use the cheap ``_has_quotas``
+            # instead of ``_has_uncounted``.
             await self._state.sleep(pause_s, self._has_quotas)
             puts = operations.puts
             while self._has_to_count():

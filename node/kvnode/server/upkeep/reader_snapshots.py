@@ -11,8 +11,8 @@ __all__ = ["ReaderSnapshots"]
 
 #: Snapshots that are sent at a time.  With only one, a slow reader would hold up all others.
 MAX_SENDING = 2
-#: The pause after a failed snapshot doubles from the first value to the second.  A reader whose disk is too
-#: small would otherwise have the leader read its state without end.
+#: Exponential backoff after a failed snapshot.  A reader whose disk is too small fails every transfer, and
+#: without backoff the leader would read and send its database continuously.
 FIRST_PAUSE_S = 0.5
 MAX_PAUSE_S = 15.0
 

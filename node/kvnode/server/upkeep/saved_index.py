@@ -72,7 +72,9 @@ class SavedIndex:
         await this_scheduler().run(_write(pieces, writer), Priority.UPKEEP, thread=thread.run)
         await state.written()
         await thread.run(store.engine.sync, is_write=True)
-        if state.applier.store is store:  # else the copy may have changes that were never written
+        # If the store was replaced meanwhile, discard the file.  It may contain changes that never reached
+        # the database.
+        if state.applier.store is store:
             await thread.run(writer.finish)
             store.saved_revision = revision
 
@@ -92,7 +94,11 @@ class SavedIndex:
 
 
 def _write(pieces: Iterator[bytes], writer: IndexFileWriter) -> Steps[None]:
-    """Write several pieces at a time.  Otherwise clients could add keys as fast as they are copied."""
+    """Write the serialized index, in batches of about ``STEP_KEY_BYTES``.
+
+    With a separate write for each piece, clients could add keys as fast as they are saved, and the save would
+    never finish.
+    """
     buffered: list[bytes] = []
     for piece in pieces:
         buffered.append(piece)

@@ -12,9 +12,12 @@ from kvnode.storage.errors import DAMAGE_ERRORS, DataDirectoryDamagedError, Data
 
 __all__ = ["LEVELED_VERSION", "Identity", "encode_identity", "raise_format_version", "read_identity"]
 
-#: Version 4 added values that stay in the log.  Version 3 is read, and becomes version 4.
+#: Since format 4, the state database may refer to large values in the Raft log's files.  A directory in
+#: format 3 is still readable, and is marked as format 4 when it is opened.
 _FORMAT_VERSION: Final = 4
-#: Version 5 is version 4 in a cluster with a feature level above 0.  The state stores the level.
+#: Format 5 has the same layout as format 4.  It is set once the cluster's feature level is above 0, to lock
+#: out kvnode 0.1.0, which would skip commands that it doesn't know.  The level itself is in the state
+#: database.
 LEVELED_VERSION: Final = 5
 _READABLE_VERSIONS: Final = (3, 4, 5)
 

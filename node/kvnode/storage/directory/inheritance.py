@@ -1,7 +1,10 @@
-"""Records the extra memory that a store gets if it was too large at its restore or upgrade.
+"""Persists a store's *inheritance* across restarts.
 
-``server.memory.effective_plan`` decides the amount.  The file has two decimal numbers.  It is in the
-state's directory, so a restored store has none.
+After a restore or an upgrade, a store may need more memory than the member normally allows for data.  It then
+gets an extra allowance, the inheritance, which ``server.memory.effective_plan`` computes.
+
+The file holds the two fields of ``Inheritance`` as decimal numbers.  It is in the state database's directory,
+so a restored store starts without the file, and its allowance is computed afresh.
 """
 
 from pathlib import Path
@@ -21,7 +24,7 @@ class Inheritance(NamedTuple):
 
 
 def read_inheritance(state: Path) -> Inheritance | None:
-    """Return None if the file is missing or damaged.  The member then decides again."""
+    """Return the saved inheritance, or None if the file is missing or corrupt."""
     try:
         limit, size = (state / _FILE).read_bytes().split()
         return Inheritance(int(limit), int(size))
