@@ -2316,6 +2316,8 @@ spec:
                       properties:
                         statefulSetUID: {type: string, description: The StatefulSet from before the change.}
                         formerSize: {type: string, description: "If the size was edited: the largest since the volumes were last as specified."}
+                        settledSize: {type: string, description: The size when the volumes were last as specified.}
+                        triedSize: {type: string, description: The size with which a trial Job has passed.}
                         storageClassName: {type: string, description: "If the class was edited: the one that the volumes must have."}
                         method:
                           type: string

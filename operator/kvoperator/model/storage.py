@@ -28,7 +28,11 @@ class StorageEdit:
     """Which fields were edited since the volumes were last as specified."""
 
     former_bytes: int | None = None
-    """If the size was edited: the largest size before the edit."""
+    """If the size was edited: the largest size that the spec has had since then, apart from its present one."""
+    settled_bytes: int | None = None
+    """The spec's size when the volumes last matched the spec. Version 0.5.0 didn't record it."""
+    tried_bytes: int | None = None
+    """The size with which a trial Job has passed."""
     storage_class: str | None = None
     """If the class was edited: the one that the volumes must have. Empty for volumes without a class."""
     workload_uid: str = ""
@@ -71,16 +75,25 @@ class StorageRecord:
             section["outgrownSizes"] = list(map(quantity_text, self.outgrown_bytes))
         if (edit := self.edit) is not None:
             section["edit"] = {"statefulSetUID": edit.workload_uid, "method": edit.method.value}
-            if edit.former_bytes is not None:
-                section["edit"]["formerSize"] = quantity_text(edit.former_bytes)
+            sizes = {
+                "formerSize": edit.former_bytes,
+                "settledSize": edit.settled_bytes,
+                "triedSize": edit.tried_bytes,
+            }
+            section["edit"] |= {name: quantity_text(size) for name, size in sizes.items() if size is not None}
             if edit.storage_class is not None:
                 section["edit"]["storageClassName"] = edit.storage_class
         return section
 
 
 def _parse_edit(fields: Mapping[str, str], seen_class: str | None) -> StorageEdit:
+    def size(name: str) -> int | None:
+        return int(parse_quantity(fields[name])) if name in fields else None
+
     return StorageEdit(
-        former_bytes=int(parse_quantity(fields["formerSize"])) if "formerSize" in fields else None,
+        former_bytes=size("formerSize"),
+        settled_bytes=size("settledSize"),
+        tried_bytes=size("triedSize"),
         # Version 0.5.0 recorded no method, and treated every edit as a change of the storage class.
         storage_class=fields.get("storageClassName") if "method" in fields else seen_class,
         workload_uid=fields.get("statefulSetUID", ""),

@@ -233,12 +233,35 @@ async def test_a_scale_out_without_nodes_leaves_an_evicted_member_its_node() -> 
     assert before <= set(world.running_ids()), world.describe()
 
 
-@pytest.mark.parametrize(("size", "reason"), [("10Gi", "ResizeFailed"), ("20Gi", "AllGood")])
-async def test_a_corrected_size_keeps_the_quota_above_the_data(size, reason):
+async def grown_on_static_disks(**config):
+    """The claims request 2Gi, the spec says 20Gi, and the data takes 5 GiB."""
     world = await cluster(storage={"size": "2Gi", "storageClassName": "static"})
     edit(world, size="20Gi", storageClassName="static")
+    world.change_spec({"config": config})
     await world.settle()
     world.data_bytes = 5 * 2**30
+    return world
+
+
+@pytest.mark.parametrize(
+    ("config", "typo", "size"),
+    [({}, "200Gi", "20Gi"), ({"quota": "6Gi"}, "30Ti", "6Gi")],
+    ids=["revert", "too small"],
+)
+async def test_a_mistyped_size_and_class_leave_no_trace_in_new_volumes(config, typo, size):
+    world = await grown_on_static_disks(**config)
+    world.missing_classes = {"fsat"}
+    edit(world, size=typo, storageClassName="fsat")
+    await turns(world, 12, seconds=4)
+    edit(world, size=size, storageClassName="fast")
+    await run(world, lambda: classes(world) == ["fast"] * 3, is_calm=False)
+    claims = world.kube.all(CLAIMS, NAMESPACE)
+    assert {claim["spec"]["resources"]["requests"]["storage"] for claim in claims} == {"20Gi"}
+
+
+@pytest.mark.parametrize(("size", "reason"), [("10Gi", "ResizeFailed"), ("20Gi", "AllGood")])
+async def test_a_corrected_size_keeps_the_quota_above_the_data(size, reason):
+    world = await grown_on_static_disks()
     for step in "30Ti", size:
         edit(world, size=step, storageClassName="static")
         await turns(world, 15, seconds=4)
@@ -263,7 +286,8 @@ async def test_a_member_on_a_stopped_node_keeps_its_volume_although_the_selector
     assert classes(world) == ["fast"] * 3
 
 
-async def test_a_size_that_had_to_wait_for_less_data_is_tried_first():
+@pytest.mark.parametrize("replaced", [0, 3])
+async def test_a_size_that_had_to_wait_for_less_data_is_tried_first(replaced):
     def provision_unless_small(claim):
         if claim["spec"]["resources"]["requests"]["storage"] == "5Gi":
             return world._warn(claim, "ProvisioningFailed", "the minimum size is 10Gi")
@@ -274,10 +298,8 @@ async def test_a_size_that_had_to_wait_for_less_data_is_tried_first():
     world.data_bytes = 2 * 2**30
     edit(world, size="5Gi", storageClassName="fast")
     await run(
-        world, lambda: classes(world) == ["fast"] * 3 and not world.status().get("operation"), is_calm=False
+        world, lambda: len(world.voters()) == 2 and classes(world).count("fast") == replaced, is_calm=False
     )
-    await turns(world, 3)
     world.data_bytes = 2**29
-    await run(
-        world, lambda: world.condition("Ready")["reason"] == "ProvisioningFailed", copies=3, is_calm=False
-    )
+    await run(world, lambda: world.condition("Ready")["reason"] == "ProvisioningFailed", is_calm=False)
+    assert len(world.voters()) == 3

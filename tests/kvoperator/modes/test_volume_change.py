@@ -60,7 +60,9 @@ def test_every_decision_follows_the_rules() -> None:
     assert seen == set(VolumeAction)
 
 
-@pytest.mark.parametrize("edit", [None, StorageEdit(method=Method.TRIAL), *EDITS[:6]])
+@pytest.mark.parametrize(
+    "edit", [None, StorageEdit(method=Method.TRIAL, settled_bytes=4, tried_bytes=8), *EDITS[:6]]
+)
 def test_the_status_keeps_the_edit(edit: StorageEdit | None) -> None:
     record = StorageRecord(size="2Gi", storage_class="slow", outgrown_bytes=(2**30,), edit=edit)
     assert StorageRecord.from_json(record.to_json()) == record

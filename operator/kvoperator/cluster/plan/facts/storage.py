@@ -82,7 +82,7 @@ def storage_goal(
     record = storage_record(spec, observed)
     edit = record.edit or StorageEdit()
     new_bytes, lacks_room = _new_size(spec, observed, view, edit)
-    quota_bytes = _quota_bytes(spec, observed, new_bytes)
+    quota_bytes = _quota_bytes(spec, observed, edit, new_bytes)
     has_rollout = is_upgrading or is_rolling_out(spec, observed)
     # Neither a single member nor its voting spare may restart, so their rollout has to come afterwards.
     blocks_rollout = spec.replicas == 1 and len(view.voter_ids) == 2
@@ -97,7 +97,13 @@ def storage_goal(
     )
     if record.edit is None or _is_reached(goal, spec, observed):
         return replace(goal, record=replace(record, edit=None))
-    return _with_method(goal, edit, spec, observed, view, now_s)
+    edit = _with_method(edit, new_bytes, spec, observed, view, now_s)
+    has_spare = (
+        edit.method is Method.SPARE
+        and any(ordinal < spec.replicas and ordinal in view.by_ordinal for ordinal in goal.outdated)
+        and may_have_spare(spec, observed, view, awaits_rollout=goal.awaits_rollout)
+    )
+    return replace(goal, record=replace(record, edit=edit), member_count=spec.replicas + has_spare)
 
 
 def _changes(
@@ -115,32 +121,17 @@ def _changes(
 
 
 def _with_method(
-    goal: StorageGoal,
-    edit: StorageEdit,
-    spec: ClusterSpec,
-    observed: Observed,
-    view: ClusterView,
-    now_s: float,
-) -> StorageGoal:
+    edit: StorageEdit, new_bytes: int, spec: ClusterSpec, observed: Observed, view: ClusterView, now_s: float
+) -> StorageEdit:
     """Choose how to replace volumes: with a spare member, or else in place after a trial Job has passed."""
-    method = edit.method
-    trial = observed.trial
-    tested_storage = (trial.storage_class, trial.size_bytes) if trial and trial.has_passed else None
     if spec.replicas == 1:
-        method = Method.SPARE  # nobody else has the data
-    elif method is Method.SPARE and has_spare_failed(spec, observed, view, now_s):
-        method = Method.TRIAL
-    elif method is Method.TRIAL and tested_storage == (spec.storage_class, _bytes(goal.size)):
-        method = Method.IN_PLACE
-    elif method is Method.IN_PLACE and goal.lacks_room and not (goal.outdated or observed.status.operation):
-        method = Method.TRIAL  # the smaller size that is still to come has not been tried
-    has_spare = (
-        method is Method.SPARE
-        and any(ordinal < spec.replicas and ordinal in view.by_ordinal for ordinal in goal.outdated)
-        and may_have_spare(spec, observed, view, awaits_rollout=goal.awaits_rollout)
-    )
-    record = replace(goal.record, edit=replace(edit, method=method))
-    return replace(goal, record=record, member_count=spec.replicas + has_spare)
+        return replace(edit, method=Method.SPARE)  # no other member has the data
+    if edit.method is Method.SPARE and not has_spare_failed(spec, observed, view, now_s):
+        return edit
+    trial = observed.trial
+    if trial and trial.has_passed and trial.storage_class == spec.storage_class:
+        edit = replace(edit, tried_bytes=trial.size_bytes)
+    return replace(edit, method=Method.IN_PLACE if edit.tried_bytes == new_bytes else Method.TRIAL)
 
 
 def _bytes(size: str) -> int:
@@ -161,13 +152,15 @@ def _new_size(
     # If a volume is larger than the spec has asked for, somebody else has grown it.
     if spec.storage_bytes >= former_bytes or largest_bytes > former_bytes:
         return largest_bytes, False
-    if _data_fits(spec, observed, view, claims):
+    # A member that is already being replaced must get the size that the trial has tested.
+    is_using_larger_size = observed.status.operation and (edit.tried_bytes or 0) > spec.storage_bytes
+    if _data_fits(spec, observed, view, claims) and not is_using_larger_size:
         return spec.storage_bytes, False
-    if min((claim.capacity_bytes for claim in claims), default=0) >= former_bytes:
-        largest_bytes = former_bytes  # the quota is based on this size, even if no claim has requested it
-    elif not spec.config.quota_bytes and _may_exceed_quota(observed, largest_bytes):
-        # The former size was never reached, so only the running members know what their quota is based on.
-        largest_bytes = _bytes_for_quota(_current_quota(observed))
+    # A static volume can be far larger than its claim's request, so the spec's size and the data may have
+    # grown while the request stayed small.
+    settled_bytes = edit.settled_bytes or former_bytes
+    if min((claim.capacity_bytes for claim in claims), default=0) >= settled_bytes:
+        largest_bytes = max(largest_bytes, settled_bytes)
     return largest_bytes, largest_bytes > spec.storage_bytes
 
 
@@ -198,15 +191,17 @@ def _data_fits(
     return bool(sizes) and max(sizes) * factor + _LOG_BYTES <= spec.storage_bytes
 
 
-def _quota_bytes(spec: ClusterSpec, observed: Observed, new_bytes: int) -> int | None:
+def _quota_bytes(spec: ClusterSpec, observed: Observed, edit: StorageEdit, new_bytes: int) -> int | None:
     """The quota rises when all volumes have grown. It falls only with the size of new volumes."""
     if not spec.has_new_defaults or spec.config.quota_bytes:
         return None
     # Ignore former members' volumes, even if they block scaling up: no member writes to them.
     running = [pod.ordinal + 1 for pod in observed.pods]
     count = max([observed.workload.replicas if observed.workload else 0, *running]) or spec.replicas
+    # A larger size counts only once its edit is complete, because until then it may be a typo.
+    size_bytes = min(spec.storage_bytes, edit.settled_bytes or spec.storage_bytes)
     usable_sizes = (
-        min(claim.capacity_bytes or claim.requested_bytes, max(claim.requested_bytes, spec.storage_bytes))
+        min(claim.capacity_bytes or claim.requested_bytes, max(claim.requested_bytes, size_bytes))
         for claim in observed.claims
         if claim.ordinal < min(count, spec.replicas)
     )
@@ -224,13 +219,6 @@ def _current_quota(observed: Observed) -> int:
 def _bytes_for_quota(quota_bytes: int) -> int:
     """The volume size that a quota needs. Rounding up to whole MiB undoes the quota's rounding down."""
     return -(-quota_bytes * _VOLUME_PARTS // 2**20) * 2**20
-
-
-def _may_exceed_quota(observed: Observed, volume_bytes: int) -> bool:
-    """Whether such volumes would lower the quota, and the data isn't known to stay below it."""
-    quota_bytes = volume_bytes // _VOLUME_PARTS
-    sizes = [status.data_bytes for status in observed.statuses.values()]
-    return quota_bytes < _current_quota(observed) and (not sizes or max(sizes) > quota_bytes)
 
 
 def _is_reached(goal: StorageGoal, spec: ClusterSpec, observed: Observed) -> bool:

@@ -35,6 +35,7 @@ def storage_record(spec: ClusterSpec, observed: Observed) -> StorageRecord:
     former_bytes, outgrown_bytes = _edited_size(spec, previous, claims)
     edit = StorageEdit(
         former_bytes=former_bytes,
+        settled_bytes=previous.edit.settled_bytes if previous.edit else previous.size_bytes,
         storage_class=_edited_class(spec, previous, claims),
         workload_uid=observed.workload.uid if observed.workload else "",
     )
