@@ -228,9 +228,17 @@ def test_on_a_tight_disk_it_stays_whole_and_catches_up_later(on_small_disk, star
     wait_current(member)
     assert "NOSPACE" not in member.log_text
 
-    leave_free(member, 30)
+    filler = leave_free(member, 30)
     wait_until(lambda: re.search("--etcd-db-file=never frees.*raising the NOSPACE", member.log_text))
+    member.kill()
+    with filler.open("ab", buffering=0) as file, pytest.raises(OSError, match="No space"):
+        while True:
+            file.write(bytes(4096))
     member.flags["etcd-db-file"] = "never"
+    # Without one free block, the data can't be opened. That failure deletes the file.
+    member.start()
+    assert member.wait_exit() == 1
+    assert "is now deleted; start again" in member.log_text
     member.restart()
     wait_until(lambda: put(member), ignoring=KvClientError)
 
