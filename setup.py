@@ -51,11 +51,12 @@ rpc/http2/receiver rpc/http2/requests rpc/http2/sender rpc/http2/server rpc/http
 rpc/sockets rpc/stats server/auth/tokens server/core/applying server/core/consensus server/core/effects
 server/core/failure server/core/long_deletions server/core/outcomes server/core/proposals
 server/core/reactions server/core/reads server/core/replica server/core/stamper server/core/state
-server/core/storage_thread server/memory/data server/peer_side server/unapplied server/upkeep/log_compaction
-storage/keyspace storage/leveldb/engine storage/leveldb/errors storage/leveldb/views storage/log_store
-storage/seal storage/values/files storage/values/located storage/values/reader storage/values/references
-storage/values/space storage/wal/engine storage/wal/recovery storage/wal/segments transport/codec
-transport/connection transport/frames transport/link transport/listener transport/peers
+server/core/storage_thread server/memory/data_budget server/peer_side server/unapplied
+server/upkeep/log_compaction storage/keyspace storage/leveldb/engine storage/leveldb/errors
+storage/leveldb/views storage/log_store storage/seal storage/values/files storage/values/located
+storage/values/reader storage/values/references storage/values/space storage/wal/engine storage/wal/recovery
+storage/wal/segments transport/codec transport/connection transport/frames transport/link transport/listener
+transport/peers
 """.split()  # noqa: SIM905 - shorter than a list
 
 

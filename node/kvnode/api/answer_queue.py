@@ -16,7 +16,7 @@ from typing import Final
 from kvnode.api.load.fair_queue import FairQueue
 from kvnode.api.load.flow import Flow
 from kvnode.api.port import Call
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 
 __all__ = ["SMALL_BYTES", "AnswerQueue"]
 

@@ -20,7 +20,7 @@ from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.event_list import EventList
 from kvnode.mvcc.stored import Records, StoredEvents, StoredPairs
 from kvnode.pb.rpc_pb2 import WatchResponse
-from kvnode.server.memory.clients import Account
+from kvnode.server.memory.client_budget import Account
 from kvnode.server.memory.limit import MemoryBusyError
 from kvnode.server.unexpected import refusal_for
 from kvnode.status import StatusCode

@@ -37,7 +37,7 @@ from kvnode.rpc.listen import ListenError
 from kvnode.rpc.stats import RpcStats
 from kvnode.server.cgroups import cpu_limit
 from kvnode.server.errors import ExitCode
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 
 if TYPE_CHECKING:
     from kvnode.rpc.gateway.server import Gateway

@@ -19,7 +19,7 @@ from kvnode.etcd_scripts.run_count import Run
 from kvnode.mvcc.compaction import Hold
 from kvnode.server.core.state import State
 from kvnode.server.core.storage_thread import StorageThread
-from kvnode.server.memory.data import StateBudget
+from kvnode.server.memory.data_budget import StateBudget
 from kvnode.server.upkeep.disk import DISARM_QUOTA_FRACTION
 from kvnode.storage.errors import StorageClosedError
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from kvnode.base.poller import Poller
 from kvnode.rpc.sockets import address_text, discard_unsent, queued_bytes
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.server.memory.ledger import Ledger, Owner
 
 __all__ = ["ANSWERS", "MEASURE_BYTES", "REQUESTS", "STREAMS", "ConnectionMemory", "HeldMemory"]

@@ -27,7 +27,7 @@ from kvnode.rpc.held import HeldMemory
 from kvnode.rpc.json.writer import write_status
 from kvnode.rpc.listen import serve_on
 from kvnode.rpc.stopping import drain_connections, finish_calls
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.status import StatusCode
 
 if TYPE_CHECKING:

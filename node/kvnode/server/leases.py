@@ -22,7 +22,7 @@ from kvnode.server.core.outcomes import resolver, tell
 from kvnode.server.core.replica import Renewal
 from kvnode.server.core.state import State
 from kvnode.server.errors import RequestTimeoutError
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.server.stats import MemberStats
 from kvnode.server.unapplied import may_affect_leases, unapplied_entries
 from kvnode.server.unexpected import unexpected

@@ -39,7 +39,7 @@ from kvnode.server.errors import ExitCode, StartError
 from kvnode.server.follow.forwarding import Forwarder
 from kvnode.server.jobs import Jobs
 from kvnode.server.leases import Leases
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.server.peer_side import PeerSide
 from kvnode.server.polling import wait_until
 from kvnode.server.ports import Network

@@ -8,7 +8,7 @@ import pytest
 from kvnode.api import from_disk
 from kvnode.config.settings import RpcTransport
 from kvnode.pb import rpc_pb2 as pb
-from kvnode.server.memory.clients import MemoryBudgetError
+from kvnode.server.memory.client_budget import MemoryBudgetError
 from kvtest.members import served_member
 from kvtest.members.local_member import LocalMember
 from kvtest.members.served_member import ServedMember, WatchStream, serve

@@ -19,7 +19,7 @@ from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.lock_pb2 import LockRequest, LockResponse, UnlockRequest, UnlockResponse
 from kvnode.raft.types import EntryKind
 from kvnode.server.errors import RequestTimeoutError
-from kvnode.server.memory.clients import MemoryBudgetError
+from kvnode.server.memory.client_budget import MemoryBudgetError
 from kvtest.members.local_member import LocalMember
 from kvtest.members.scheduling import count_time_by_looks
 from kvtest.members.secured_member import secured

@@ -10,7 +10,7 @@ from kvnode.pb.rpc_pb2 import LeaseTimeToLiveResponse
 from kvnode.server.core.calls import Calls
 from kvnode.server.errors import NoLeaderError
 from kvnode.server.leases import Leases
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.server.stats import MemberStats
 from kvnode.status import KvError
 from kvtest.members.local_member import local_config

@@ -9,7 +9,7 @@ from kvnode.base.scheduler import MIN_S
 from kvnode.mvcc.hashing import RevisionHash
 from kvnode.server.core import state as state_module
 from kvnode.server.core.state import State
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.server.stats import MemberStats
 from kvtest.members.local_member import local_config
 from kvtest.members.scheduling import count_time_by

@@ -9,7 +9,7 @@ from kvnode.base.steps import ITEMS_PER_STEP
 from kvnode.lease.lessor import Lease, Lessor
 from kvnode.pb.rpc_pb2 import LeaseTimeToLiveResponse
 from kvnode.server.leases import _TTL, Leases
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.server.stats import MemberStats
 from kvtest.members.local_member import local_config
 from kvtest.members.scheduling import count_time_by_looks

@@ -23,7 +23,7 @@ from kvnode.rpc.http2 import frames as h2
 from kvnode.rpc.http2.connection import Connection
 from kvnode.rpc.http2.frames import Setting, frame, settings, window_update
 from kvnode.rpc.http2.server import Http2Server
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.server.memory.plan import plan_for
 from kvtest.members.local_member import local_config
 

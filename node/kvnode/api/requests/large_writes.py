@@ -13,7 +13,7 @@ from kvnode.mvcc.key_index import LONG_KEY_BYTES
 from kvnode.mvcc.revision import key_of
 from kvnode.mvcc.store import Store
 from kvnode.read.ranges import stop_of
-from kvnode.server.memory.clients import MemoryBudget, MemoryBudgetError
+from kvnode.server.memory.client_budget import MemoryBudget, MemoryBudgetError
 
 __all__ = ["check_write_fits"]
 

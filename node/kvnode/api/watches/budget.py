@@ -5,7 +5,7 @@ from typing import Final
 
 from kvnode.api.load.flow import Flow
 from kvnode.mvcc.watch import WatchSpec
-from kvnode.server.memory.clients import Account
+from kvnode.server.memory.client_budget import Account
 from kvnode.server.memory.ledger import Owner
 from kvnode.status import KvError
 

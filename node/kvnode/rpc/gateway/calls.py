@@ -17,7 +17,7 @@ from kvnode.rpc.json.reader import JsonError, read_message
 from kvnode.rpc.json.splitter import JsonSplitter
 from kvnode.rpc.json.writer import write_message
 from kvnode.rpc.stats import MethodStats, RpcStats
-from kvnode.server.memory.clients import Account
+from kvnode.server.memory.client_budget import Account
 from kvnode.status import KvError, StatusCode
 
 __all__ = [

@@ -37,7 +37,7 @@ from kvnode.rpc.json.pieces import PIECE_BYTES, Parts, json_pieces
 from kvnode.rpc.json.reader import JsonError
 from kvnode.rpc.json.writer import write_message, write_status, write_stream_status
 from kvnode.rpc.stats import RpcStats, counted
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.status import KvError, StatusCode
 
 __all__ = ["Gateway"]

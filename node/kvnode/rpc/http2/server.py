@@ -44,7 +44,7 @@ from kvnode.rpc.http2.stream import Stream
 from kvnode.rpc.listen import serve_on
 from kvnode.rpc.stats import RpcStats
 from kvnode.rpc.stopping import drain_connections, finish_calls
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.server.unexpected import unexpected
 from kvnode.status import StatusCode
 

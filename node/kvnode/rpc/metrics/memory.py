@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from kvnode.rpc.metrics.text import Family, gauge, labelled
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 
 __all__ = ["memory_metrics"]
 

@@ -23,7 +23,7 @@ from kvnode.server.auth.tokens import Tokens
 from kvnode.server.core.replica import Replica
 from kvnode.server.core.storage_thread import StorageThread
 from kvnode.server.errors import DiskFullError
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.server.stats import MemberStats
 from kvnode.storage.errors import StorageFullError
 

@@ -30,7 +30,7 @@ from kvnode.server.core.state import State
 from kvnode.server.errors import RequestTimeoutError, StoppedError, TooManyRequestsError
 from kvnode.server.follow.relay import Relay
 from kvnode.server.leases import Leases
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.server.unexpected import unexpected
 from kvnode.status import KvError, StatusCode
 

@@ -22,7 +22,7 @@ from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.state import State
 from kvnode.server.jobs import Jobs
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.server.memory.effective_plan import (
     EffectivePlan,
     Measurements,

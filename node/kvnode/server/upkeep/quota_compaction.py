@@ -32,7 +32,7 @@ from kvnode.pb.rpc_pb2 import CompactionRequest
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.state import State
 from kvnode.server.errors import RequestTimeoutError
-from kvnode.server.memory.data import StateBudget
+from kvnode.server.memory.data_budget import StateBudget
 from kvnode.server.memory.ledger import LIGHT_OWNER_DIVISOR
 from kvnode.server.polling import wait_until
 from kvnode.server.stats import MemberStats

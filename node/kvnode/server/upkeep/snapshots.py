@@ -27,7 +27,7 @@ from kvnode.server.core.reactions import StagedState
 from kvnode.server.core.state import State
 from kvnode.server.core.storage_thread import StorageThread
 from kvnode.server.errors import StartError, TooManyRequestsError
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.server.memory.loading import load_or_explain, load_within
 from kvnode.server.polling import wait_until
 from kvnode.server.ports import PeerTransport

@@ -1,9 +1,9 @@
 """The plan of the memory, and the accounts for clients."""
 
 import pytest
-from kvnode.server.memory import clients as memory
+from kvnode.server.memory import client_budget as memory
 from kvnode.server.memory import limit as memory_limit
-from kvnode.server.memory.clients import MemoryBudget, MemoryBudgetError
+from kvnode.server.memory.client_budget import MemoryBudget, MemoryBudgetError
 from kvnode.server.memory.effective_plan import EffectivePlan, Measurements, effective_plan
 from kvnode.server.memory.ledger import Ledger
 from kvnode.server.memory.limit import used_bytes

@@ -17,7 +17,7 @@ from kvnode.config.node import NodeConfig
 from kvnode.mvcc.view import StoreView
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.server.member import Member
-from kvnode.server.memory import clients as memory
+from kvnode.server.memory import client_budget as memory
 from kvnode.server.memory import effective_plan
 from kvnode.server.memory import limit as memory_limit
 from kvnode.server.upkeep import memory_monitor

@@ -42,7 +42,7 @@ from kvnode.server.core.replica import Replica
 from kvnode.server.core.state import State
 from kvnode.server.errors import BadLeaderTransfereeError
 from kvnode.server.follow.relay import Relay
-from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.server.stats import MemberStats
 from kvnode.status import KvError
 from kvnode.storage.engine import Engine

@@ -94,7 +94,7 @@ MUTANTS = (
     Mutant(
         "memory-unguarded",
         "lets the data grow although its memory is full",
-        "kvnode.server.memory.data:StateBudget.admits",
+        "kvnode.server.memory.data_budget:StateBudget.admits",
         "self.is_full and not",
         "False and not",
         "short-memory",
@@ -102,7 +102,7 @@ MUTANTS = (
     Mutant(
         "memory-blames-all",
         "refuses the writes beside a flood too",
-        "kvnode.server.memory.data:StateBudget._take",
+        "kvnode.server.memory.data_budget:StateBudget._take",
         "not self._ledger.is_light(owner, size_bytes, room_bytes)",
         "True",
         "short-memory",

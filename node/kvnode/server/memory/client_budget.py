@@ -22,7 +22,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from kvnode.server.memory.data import StateBudget
+from kvnode.server.memory.data_budget import StateBudget
 from kvnode.server.memory.ledger import Ledger, Owner
 from kvnode.server.memory.limit import (
     MemoryBudgetError,
