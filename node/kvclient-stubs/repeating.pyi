@@ -1,1 +1,1 @@
-from kvclient._transport.repeating import *
+from kvclient._transport.retry import *

@@ -62,7 +62,7 @@ _MOVED = {
     "kvclient.quotas": "kvclient._services.quotas",
     "kvclient.real_time": "kvclient._base.real_time",
     "kvclient.relocation": "kvclient._transport.relocation",
-    "kvclient.repeating": "kvclient._transport.repeating",
+    "kvclient.repeating": "kvclient._transport.retry",
     "kvclient.session": "kvclient._recipes.session",
     "kvclient.snapshot_file": "kvtools.snapshot_file",
     "kvclient.stores": "kvtools.stores",

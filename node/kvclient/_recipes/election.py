@@ -12,7 +12,7 @@ from kvclient._recipes.queueing import Place, first_in
 from kvclient._recipes.session import Session
 from kvclient._recipes.tenure import OnLost, Tenure
 from kvclient._services.client import asynchronous
-from kvclient._transport.repeating import Repeater
+from kvclient._transport.retry import Repeater
 from kvclient.errors import CompactedError, KvClientError, NoLeaderError, NotElectedError
 from kvclient.keys import as_bytes, as_value, prefix
 from kvclient.txn import compare_create, compare_mod, op_get, op_put

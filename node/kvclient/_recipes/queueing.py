@@ -17,7 +17,7 @@ from kvnode.pb import kv_pb2, rpc_pb2
 
 from kvclient._base.tasks import in_background
 from kvclient._services.client import Client, asynchronous
-from kvclient._transport.repeating import Repeater
+from kvclient._transport.retry import Repeater
 from kvclient.errors import CompactedError, KvClientError
 from kvclient.keys import KeyRange, as_bytes, as_text, prefix
 from kvclient.txn import compare_create, op_delete, op_get, op_put

@@ -18,7 +18,7 @@ from kvclient._base.tasks import first_of, in_background
 from kvclient._recipes.one_stream import OneStream
 from kvclient._recipes.session import Session
 from kvclient._services.client import Client
-from kvclient._transport.repeating import Repeater
+from kvclient._transport.retry import Repeater
 from kvclient.errors import ClientClosedError, KvClientError, LeaseNotFoundError, without_frames
 from kvclient.keys import KeyRange, as_bytes, as_text, as_value
 from kvclient.txn import compare_lease, compare_mod, op_delete, op_put

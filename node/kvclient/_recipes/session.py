@@ -11,7 +11,7 @@ from kvclient._base.arguments import NO_LEASE_YET, whole_seconds
 from kvclient._base.tasks import in_background
 from kvclient._services.client import Client, asynchronous
 from kvclient._services.lease import LeaseKeeper
-from kvclient._transport.repeating import is_temporary
+from kvclient._transport.retry import is_temporary
 from kvclient.errors import KvClientError, LeaseNotFoundError
 
 __all__ = ["DEFAULT_TTL_S", "Session"]

@@ -27,7 +27,7 @@ from kvclient._recipes.queueing import (
 )
 from kvclient._recipes.session import Session
 from kvclient._services.callbacks import check_callback, notify_async
-from kvclient._transport.repeating import is_temporary
+from kvclient._transport.retry import is_temporary
 from kvclient.errors import KvClientError
 from kvclient.keys import as_text
 from kvclient.txn import compare_create

@@ -22,7 +22,7 @@ from kvclient._recipes.one_stream import OneStream
 from kvclient._recipes.state import State
 from kvclient._services.client import Client
 from kvclient._services.watch import WatchBatch, Watcher
-from kvclient._transport.repeating import is_temporary
+from kvclient._transport.retry import is_temporary
 from kvclient.errors import ClientClosedError, CompactedError, KvClientError, as_client_error, without_frames
 from kvclient.keys import KeyRange, as_bytes, as_text, prefix
 from kvclient.records import Record

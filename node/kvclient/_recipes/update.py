@@ -24,7 +24,7 @@ from kvclient._base.real_time import monotonic
 from kvclient._recipes.receipts import RECEIPTS, Receipt, Receipts
 from kvclient._recipes.turns import Queues, Turn
 from kvclient._services.client import Client
-from kvclient._transport.repeating import is_temporary
+from kvclient._transport.retry import is_temporary
 from kvclient.errors import (
     KvClientError,
     LeaseNotFoundError,

@@ -16,7 +16,7 @@ from kvclient._base import real_time as time
 from kvclient._base.arguments import check_lease_id, whole_seconds
 from kvclient._base.tasks import in_background, isolated, stop_renewing
 from kvclient._transport.connection import Connections, error_from_rpc
-from kvclient._transport.repeating import Repeater
+from kvclient._transport.retry import Repeater
 from kvclient.errors import (
     AuthenticationFailedError,
     ClientClosedError,

@@ -19,7 +19,7 @@ from kvnode.status import StatusCode
 from kvclient._base.tasks import in_background
 from kvclient._services.history import Ancestry, HistoryCalls, Position, ancestry, position_of
 from kvclient._transport.connection import Connections
-from kvclient._transport.repeating import is_temporary
+from kvclient._transport.retry import is_temporary
 from kvclient.errors import ClientClosedError, KvClientError, WatchCanceledError
 from kvclient.methods import RANGE, Method
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from kvclient._services.client import Client
-from kvclient._transport.repeating import is_temporary
+from kvclient._transport.retry import is_temporary
 from kvclient.errors import KvClientError
 
 from kvtools.backup.archive import Archive
