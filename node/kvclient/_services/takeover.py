@@ -71,7 +71,7 @@ class Origin:
             # checks below decide that case.
             if not is_standby and self._endpoint not in self._connections.endpoints:
                 raise _canceled_error(
-                    "the Secret names another cluster, which is no standby of the last", endpoint
+                    "the Secret names another cluster, which is not a standby of the last one", endpoint
                 )
             if state.was_forced and state.switched_revision < seen_revision:
                 raise _behind_error(

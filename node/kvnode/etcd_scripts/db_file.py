@@ -106,7 +106,7 @@ class DbFileJob:
 
     def _set_state(self, state: FileState, reason: str = "", bug: Exception | None = None) -> None:
         if state is FileState.BEHIND and reason != self._reason:
-            text = "%s is no backup of the latest writes, so use `snapshot save`: %s"
+            text = "%s is not a backup of the latest writes, so use `snapshot save`: %s"
             log.warning(text, self._path, reason, exc_info=bug)
         elif state is FileState.CURRENT and self._state is FileState.BEHIND:
             log.info("%s is current again", self._path)

@@ -128,7 +128,7 @@ class EtcdScripts:
                 "a copy of %s %s, and deleting it resets nothing, because this member's data are beside"
                 " it. To move them inside, stop the member, create the folder %s, and start again",
                 config.data_dir / "member",
-                "must be restored from its file snap/db" if keeps_database else "is no backup",
+                "must be restored from its file snap/db" if keeps_database else "is not a backup",
                 config.data_dir / HOME,
             )
         if keeps_database:

@@ -106,4 +106,4 @@ class _TabLoader(yaml.BaseLoader):
         try:
             _BASE.fetch_double(self)
         except (ValueError, OverflowError):
-            raise BadFileError(self.line + 1, "invalid YAML: an escape is no Unicode character") from None
+            raise BadFileError(self.line + 1, "invalid YAML: an escape is not a Unicode character") from None

@@ -60,7 +60,7 @@ def test_it_shrinks_after_a_compaction_or_a_defragmentation_and_is_never_missing
         wait_until(lambda: database(member).stat().st_size < 9 << 20)
         put(member)
         wait_current(member)
-    assert "is no backup" not in member.log_text
+    assert "is not a backup" not in member.log_text
 
 
 def test_a_restart_continues_the_file_and_repairs_damage(member, start):
@@ -169,7 +169,7 @@ def test_never_removes_even_a_damaged_file(member, start):
         member.restart(is_clean=True)
         put(member)
         assert (files_in_snap(member), is_behind(member)) == ([], False)
-    assert "is no backup" not in member.log_text
+    assert "is not a backup" not in member.log_text
 
 
 def test_a_torn_copy_of_a_running_member_says_how_to_get_the_data(member, start, tmp_path):

@@ -26,7 +26,7 @@ def measure(command: str, size: int) -> dict[str, float]:
         asyncio.run(until_ready(cluster))
         load = f"--conns=10 --clients=100 put --key-space-size=100000 --val-size={size} --total={PUTS[size]}"
         figures = run(cluster, load)
-        if "is no backup of" in cluster.members[0].log_text:
+        if "is not a backup of" in cluster.members[0].log_text:
             raise SystemExit("the file has fallen behind")
         return {"puts/s": figures["per_s"], "p99, ms": figures["p99_ms"], "MB": cluster.disk_bytes() / 1e6}
 
