@@ -1,4 +1,7 @@
-"""Retries a write whose outcome is unknown.  The caller must know that a duplicate does no harm."""
+"""Retries a write whose outcome is unknown.  The caller must know that a duplicate does no harm.
+
+Retries that are always safe, such as those of reads, happen in ``connection``.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable

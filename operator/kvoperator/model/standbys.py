@@ -1,4 +1,8 @@
-"""Finds the standbys that were promoted. After a forced promotion, the source itself doesn't know of it."""
+"""Finds the standbys that were promoted.
+
+A promoted standby takes over from its source. After a forced promotion, the source doesn't know of the
+takeover, so both clusters could accept writes. Only the standby's status tells the operator.
+"""
 
 import hashlib
 from collections.abc import Iterable, Mapping
@@ -22,7 +26,10 @@ def ignored_standbys(annotations: Mapping[str, str]) -> list[str]:
 
 
 def takeovers_among(clusters: Iterable[Mapping[str, Any]], viewer: Mapping[str, Any]) -> tuple[Takeover, ...]:
-    """The promoted standbys among ``clusters``, except for ``viewer`` and those that it ignores."""
+    """The promoted standbys among ``clusters``, as seen by the KVCluster ``viewer``.
+
+    That leaves out ``viewer`` itself, and the standbys that its annotation tells the operator to ignore.
+    """
     ignored = {_name(viewer), *ignored_standbys(viewer["metadata"].get("annotations") or {})}
     takeovers = []
     for cluster in clusters:

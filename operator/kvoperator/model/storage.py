@@ -28,7 +28,7 @@ class StorageEdit:
     """Which fields were edited since the volumes were last as specified."""
 
     former_bytes: int | None = None
-    """If the size was edited: the largest size that the spec has had since then, apart from its present one."""
+    """If the size was edited: the largest size that the spec had before the latest edit."""
     settled_bytes: int | None = None
     """The spec's size when the volumes last matched the spec. Version 0.5.0 didn't record it."""
     tried_bytes: int | None = None

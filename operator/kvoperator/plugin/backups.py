@@ -1,10 +1,10 @@
-"""backup: takes a backup now. kvctl's subcommands of the same name work too."""
+"""The command `backup`: its subcommand `now`, and the subcommands of `kvctl backup`."""
 
 from contextlib import suppress
 
 import click
 from click.shell_completion import CompletionItem
-from kvtools.ctl.backup import backup as of_kvctl
+from kvtools.ctl.backup import backup as kvctl_backup
 from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.rollback import undelete
 from kvtools.ctl.session import CommandFailedError
@@ -43,7 +43,7 @@ def now(name: str | None, place: Json | None, snapshot_name: str | None, wait: W
         _back_up_to_archive(cluster, wait)
         return
     if cluster.spec.get("hibernated"):
-        require_operator(cluster)
+        require_operator(cluster)  # always raises here, and says how to wake the cluster
     if place:
         _allow_target(cluster, place)
     spec = {"target": place} if place else _last_settings(cluster)
@@ -147,7 +147,7 @@ class _Backup(LazyGroup):
 
 backup = _Backup(
     "backup",
-    commands={**of_kvctl.commands, "now": now, "undelete": undelete},
+    commands={**kvctl_backup.commands, "now": now, "undelete": undelete},
     context_settings={"ignore_unknown_options": True},
     subcommand_metavar="[CLUSTER] | COMMAND [ARGS]...",
     help="Take a backup now: `backup` is short for `backup now`.\n\n"

@@ -232,8 +232,7 @@ def test_on_a_tight_disk_it_stays_whole_and_catches_up_later(on_small_disk, star
     wait_until(lambda: re.search("--etcd-db-file=never frees.*raising the NOSPACE", member.log_text))
     member.kill()
     with filler.open("ab", buffering=0) as file, pytest.raises(OSError, match="No space"):
-        while True:
-            file.write(bytes(4096))
+        file.writelines(bytes(4096) for _ in range(100_000))
     member.flags["etcd-db-file"] = "never"
     # Without one free block, the data can't be opened. That failure deletes the file.
     member.start()

@@ -74,11 +74,13 @@ class Context:
     images: Images
     now_s: float
     wanted_hash: str
+    """The hash of the pod template. A pod with another hash is outdated."""
     wanted_workload: Manifest
     """The StatefulSet as it should be, with its current number of pods."""
     initial_state: str
+    """The value of --initial-cluster-state for new pods."""
     attempts: Attempts
-    """The recent attempts of the serial lane, the planner for the voters, their pods and their volumes."""
+    """The recent attempts to change the voters, their pods and their volumes."""
     upgrade: Upgrade | None = None
     """The current upgrade. Except during its rollout, ``spec`` has the old image."""
 
@@ -117,10 +119,11 @@ class Context:
         return condition(kind, status, reason, message, remedies, generation=self.observed.generation)
 
     def is_outdated(self, pod: ObservedPod) -> bool:
-        """Whether the pod needs a restart: for changed settings, or to release the volume with a snapshot."""
+        """Whether the pod needs a restart: for changed settings, or to clean up after a restore."""
         workload = self.observed.workload
         restarted_at = workload.restarted_at if workload is not None else None
-        # Most volumes can be mounted on one node only, and the next snapshot may run on another one.
+        # Once the cluster has an ID, the restore is over, and the pod must unmount the backup's volume. Most
+        # volumes can be mounted on one node only, and the next snapshot may run on another node.
         keeps_backup = pod.has_backup_access and self.observed.status.cluster_id is not None
         return (
             pod.spec_hash != self.wanted_hash or restarted_at not in (None, pod.restarted_at) or keeps_backup
@@ -147,7 +150,9 @@ class Context:
         member = self.view.by_ordinal.get(ordinal)
         is_joining = member is None or not member.has_started
         if is_joining and pod is not None and pod.transport is not None and pod.transport.peer.serves_both:
-            transport = pod.transport  # it finds itself in the member list by the URL in its flags
+            # While TLS is switched on or off, a pod may serve peers both ways. A joining member looks for the
+            # URL from its own flags in the member list, so use the pod's scheme rather than the spec's.
+            transport = pod.transport
         observed = self.observed
         return names.peer_url(observed.name, observed.namespace, ordinal, has_tls=transport.has_peer_tls)
 

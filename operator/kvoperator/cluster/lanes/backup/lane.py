@@ -1,6 +1,6 @@
 """Observes the archiver, the pod that writes a cluster's backups, and applies the changes from `plan`.
 
-A cluster without backups causes no request.
+For a cluster without backups, this sends no request to the API server.
 """
 
 from collections.abc import Sequence
@@ -52,7 +52,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     planned_changes = tuple(changes(context, live))
     writer_conditions = sole_writer_conditions(context, live.report)
     if backup is None:
-        tools.metrics.backups.show(observed.namespace, observed.name, {})
+        tools.metrics.backups.show(observed.namespace, observed.name, {})  # removes the metrics
         # The condition reminds the next pass to look for the archiver's objects.
         stopping_condition = context.condition(
             ConditionType.BACKUP_READY, ConditionStatus.UNKNOWN, Reason.PENDING, "stopping"
@@ -78,7 +78,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
 
 
 async def _has_archiver(context: Context, tools: Tools) -> bool:
-    """Look for the archiver in the cache alone, because a lost or restored status may not mention it."""
+    """Whether the archiver's StatefulSet exists. A lost or restored status may not mention it."""
     observed = context.observed
     return bool(
         await tools.cache.list(STATEFUL_SETS, observed.namespace, labels=selector_labels(observed.name))

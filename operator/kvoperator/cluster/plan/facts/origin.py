@@ -4,6 +4,8 @@ A member takes the addresses of its peers from its data, so members on such volu
 original's members under their IDs. The operator marks each claim with its home (a hash of the cluster's
 namespace and name), to recognize a copy after a restore. Older backups lack the marks, so other evidence
 counts too.
+
+A copy is *detached* from its original by starting one chosen member alone, as a new cluster.
 """
 
 from dataclasses import replace
@@ -29,10 +31,11 @@ def is_copy(observed: Observed) -> bool:
     # A single copied volume must not stop a cluster that has data of its own.
     if any(volume.home is Home.HERE for volume in volumes):
         return False
+    # Members answer under this cluster's own StatefulSet, and no detachment is under way.
     if workload is not None and workload.is_owned and not workload.detached_member and observed.statuses:
         return False
-    is_marked = any(volume.is_copied for volume in volumes)
-    return is_marked or (workload is not None and workload.is_copied) or _is_unmarked_copy(observed)
+    has_copied_volume = any(volume.is_copied for volume in volumes)
+    return has_copied_volume or (workload is not None and workload.is_copied) or _is_unmarked_copy(observed)
 
 
 def _volumes_with_valid_marks(observed: Observed) -> list[Volume]:
@@ -65,13 +68,15 @@ def _is_unmarked_copy(observed: Observed) -> bool:
     # Without volumes, a copied manifest makes a new, empty cluster.
     if not observed.claims or own_claims(observed):
         return False
-    chosen_member = observed.annotations.get(names.ANNOTATION_DETACH_FROM)
     was_copy = observed.annotations.get(names.ANNOTATION_HOME) == ELSEWHERE
-    return (was_copy or original_id is not None) or any(
-        claim.cluster_name not in (None, observed.name)
-        or names.pod_name(observed.name, claim.ordinal) == chosen_member
-        for claim in observed.claims
+    is_from_other_namespace = original_id is not None
+    is_from_other_name = any(claim.cluster_name not in (None, observed.name) for claim in observed.claims)
+    # By choosing the member to detach from, the user declares that the volumes are a copy.
+    chosen_member = observed.annotations.get(names.ANNOTATION_DETACH_FROM)
+    is_declared = any(
+        names.pod_name(observed.name, claim.ordinal) == chosen_member for claim in observed.claims
     )
+    return was_copy or is_from_other_namespace or is_from_other_name or is_declared
 
 
 def _refuses_copy(pod: ObservedPod) -> bool:
