@@ -233,6 +233,12 @@ async def test_a_scale_out_without_nodes_leaves_an_evicted_member_its_node() -> 
     assert before <= set(world.running_ids()), world.describe()
 
 
+def smallest_quota(world):
+    return min(
+        int(pod["metadata"]["annotations"][ANNOTATION_QUOTA]) for pod in world.kube.all(PODS, NAMESPACE)
+    )
+
+
 async def grown_on_static_disks(**config):
     """The claims request 2Gi, the spec says 20Gi, and the data takes 5 GiB."""
     world = await cluster(storage={"size": "2Gi", "storageClassName": "static"})
@@ -265,11 +271,26 @@ async def test_a_corrected_size_keeps_the_quota_above_the_data(size, reason):
     for step in "30Ti", size:
         edit(world, size=step, storageClassName="static")
         await turns(world, 15, seconds=4)
-    quotas = [
-        int(pod["metadata"]["annotations"][ANNOTATION_QUOTA]) for pod in world.kube.all(PODS, NAMESPACE)
-    ]
-    assert min(quotas) > world.data_bytes
+    assert smallest_quota(world) > world.data_bytes
     assert world.condition("Ready")["reason"] == reason
+
+
+async def test_a_refused_size_does_not_lower_the_quota_after_hibernation():
+    world = await grown_on_static_disks()
+    edit(world, size="10Gi", storageClassName="static")
+    for is_hibernated in False, True, False:
+        world.change_spec({"hibernated": is_hibernated})
+        await turns(world, 12, seconds=4)
+    assert smallest_quota(world) > world.data_bytes
+
+
+async def test_a_stuck_scale_out_does_not_hold_up_a_larger_quota():
+    world = await cluster(storage={"size": "2Gi", "storageClassName": "static"})
+    world.set_replicas(5)
+    await turns(world, 10)
+    edit(world, size="21Gi", storageClassName="static")
+    await turns(world, 20)
+    assert smallest_quota(world) == 7 * 2**30
 
 
 async def test_a_member_on_a_stopped_node_keeps_its_volume_although_the_selector_changes():

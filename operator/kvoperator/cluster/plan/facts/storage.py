@@ -83,9 +83,6 @@ def storage_goal(
     edit = record.edit or StorageEdit()
     new_bytes, lacks_room = _new_size(spec, observed, view, edit)
     quota_bytes = _quota_bytes(spec, observed, edit, new_bytes)
-    has_rollout = is_upgrading or is_rolling_out(spec, observed)
-    # Neither a single member nor its voting spare may restart, so their rollout has to come afterwards.
-    blocks_rollout = spec.replicas == 1 and len(view.voter_ids) == 2
     goal = StorageGoal(
         record=record,
         size=spec.storage_size if new_bytes == spec.storage_bytes else quantity_text(new_bytes),
@@ -93,10 +90,14 @@ def storage_goal(
         changes=dict(_changes(spec, observed, edit, new_bytes, quota_bytes or 0)),
         member_count=spec.replicas,
         lacks_room=lacks_room,
-        awaits_rollout=has_rollout and not (blocks_rollout or is_changing_nodes(observed)),
+        awaits_rollout=_awaits_rollout(spec, observed, view, is_upgrading=is_upgrading),
     )
     if record.edit is None or _is_reached(goal, spec, observed):
         return replace(goal, record=replace(record, edit=None))
+    # The edit can outlast its changes of volumes, for example while a scale-out is stuck.
+    actions = {change.treatment for change in goal.changes.values()}
+    if new_bytes == spec.storage_bytes and actions == {VolumeAction.KEEP}:
+        edit = replace(edit, settled_bytes=new_bytes)
     edit = _with_method(edit, new_bytes, spec, observed, view, now_s)
     has_spare = (
         edit.method is Method.SPARE
@@ -104,6 +105,13 @@ def storage_goal(
         and may_have_spare(spec, observed, view, awaits_rollout=goal.awaits_rollout)
     )
     return replace(goal, record=replace(record, edit=edit), member_count=spec.replicas + has_spare)
+
+
+def _awaits_rollout(spec: ClusterSpec, observed: Observed, view: ClusterView, *, is_upgrading: bool) -> bool:
+    has_rollout = is_upgrading or is_rolling_out(spec, observed)
+    # Neither a single member nor its voting spare may restart, so their rollout has to come afterwards.
+    blocks_rollout = spec.replicas == 1 and len(view.voter_ids) == 2
+    return has_rollout and not (blocks_rollout or is_changing_nodes(observed))
 
 
 def _changes(
@@ -152,16 +160,24 @@ def _new_size(
     # If a volume is larger than the spec has asked for, somebody else has grown it.
     if spec.storage_bytes >= former_bytes or largest_bytes > former_bytes:
         return largest_bytes, False
-    # A member that is already being replaced must get the size that the trial has tested.
-    is_using_larger_size = observed.status.operation and (edit.tried_bytes or 0) > spec.storage_bytes
-    if _data_fits(spec, observed, view, claims) and not is_using_larger_size:
-        return spec.storage_bytes, False
-    # A static volume can be far larger than its claim's request, so the spec's size and the data may have
-    # grown while the request stayed small.
-    settled_bytes = edit.settled_bytes or former_bytes
-    if min((claim.capacity_bytes for claim in claims), default=0) >= settled_bytes:
-        largest_bytes = max(largest_bytes, settled_bytes)
-    return largest_bytes, largest_bytes > spec.storage_bytes
+    if edit.method is Method.IN_PLACE and edit.tried_bytes and observed.status.operation:
+        # While members are being replaced, they must get the size that the trial has tested.
+        new_bytes = edit.tried_bytes
+    elif _data_fits(spec, observed, view, claims):
+        new_bytes = spec.storage_bytes
+    else:
+        new_bytes = max(largest_bytes, _settled_size(edit, claims))
+    return new_bytes, new_bytes > spec.storage_bytes
+
+
+def _settled_size(edit: StorageEdit, claims: Sequence[ObservedClaim]) -> int:
+    """The size that the quota rested on before the edit, or 0 if a volume is smaller than that.
+
+    A static volume can be far larger than its claim's request, so the spec's size and the data may have grown
+    while the request stayed small.
+    """
+    size_bytes = edit.settled_bytes or min(edit.former_bytes or 0, _bytes_for_quota(_MAX_QUOTA_BYTES))
+    return size_bytes if min((claim.capacity_bytes for claim in claims), default=0) >= size_bytes else 0
 
 
 def _largest_request(spec: ClusterSpec, observed: Observed, claims: Sequence[ObservedClaim]) -> int:
@@ -198,8 +214,8 @@ def _quota_bytes(spec: ClusterSpec, observed: Observed, edit: StorageEdit, new_b
     # Ignore former members' volumes, even if they block scaling up: no member writes to them.
     running = [pod.ordinal + 1 for pod in observed.pods]
     count = max([observed.workload.replicas if observed.workload else 0, *running]) or spec.replicas
-    # A larger size counts only once its edit is complete, because until then it may be a typo.
-    size_bytes = min(spec.storage_bytes, edit.settled_bytes or spec.storage_bytes)
+    # A larger size counts only once all volumes match the spec, because until then it may be a typo.
+    size_bytes = min(new_bytes, edit.settled_bytes or spec.storage_bytes)
     usable_sizes = (
         min(claim.capacity_bytes or claim.requested_bytes, max(claim.requested_bytes, size_bytes))
         for claim in observed.claims
