@@ -144,6 +144,7 @@ test-images: $(VENV)/.installed ## start the members' images in each way that us
 fire: $(VENV)/.installed ## kill the operator and nodes in a Kubernetes like that of `make e2e`
 	E2E_TESTS=tests/system/e2e/fire tests/system/e2e/run
 
+same-plans: SEEDS = 30
 same-plans: $(VENV)/.installed ## check that the operator decides as that of another commit does; SINCE=HEAD, SEEDS=30
 	rm -rf build/plans && mkdir -p build/plans
 	git archive $(or $(SINCE),HEAD) docs/examples node operator tests/support | tar -x -C build/plans
