@@ -114,6 +114,15 @@ async def test_a_revert_leaves_one_class(passes: int) -> None:
     assert classes(world) == [expected] * 3
 
 
+async def test_removing_the_class_half_way_gives_all_volumes_the_default_class() -> None:
+    world = await cluster(storage=SPEC["storage"] | {"storageClassName": "slow"})
+    edit(world, storageClassName="fast")
+    await run(world, lambda: classes(world)[2:] == ["fast"] and len(world.voters()) == 3)
+    edit(world)
+    await run(world)
+    assert classes(world) == [None] * 3
+
+
 @pytest.mark.parametrize("seconds", [1, 60], ids=["spare", "trial"])
 async def test_a_wrong_class_harms_nothing_and_holds_up_no_rollout(seconds: int) -> None:
     world = await cluster()

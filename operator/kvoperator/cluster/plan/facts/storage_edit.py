@@ -30,7 +30,8 @@ def storage_record(spec: ClusterSpec, observed: Observed) -> StorageRecord:
         return StorageRecord(size=spec.storage_size, storage_class=spec.storage_class)
     previous = StorageRecord.from_json(section)
     if (previous.size_bytes, previous.storage_class) == (spec.storage_bytes, spec.storage_class):
-        return replace(previous, size=spec.storage_size)
+        ongoing_edit = previous.edit and _with_default_class(previous.edit, spec, observed)
+        return replace(previous, size=spec.storage_size, edit=ongoing_edit)
     claims = used_claims(spec, observed)
     former_bytes, outgrown_bytes = _edited_size(spec, previous, claims)
     edit = StorageEdit(
@@ -42,6 +43,17 @@ def storage_record(spec: ClusterSpec, observed: Observed) -> StorageRecord:
     return StorageRecord(
         size=spec.storage_size, storage_class=spec.storage_class, outgrown_bytes=outgrown_bytes, edit=edit
     )
+
+
+def _with_default_class(edit: StorageEdit, spec: ClusterSpec, observed: Observed) -> StorageEdit:
+    """Correct the class that `_edited_class` has assumed, once a new volume shows the default class."""
+    workload = observed.workload
+    is_assumed = spec.storage_class is None and edit.storage_class is not None
+    if is_assumed and workload is not None and workload.uid != edit.workload_uid:
+        for claim in used_claims(spec, observed):
+            if claim.capacity_bytes and claim.created_s > workload.created_s:
+                return replace(edit, storage_class=claim.storage_class or "")
+    return edit
 
 
 def _edited_size(
@@ -73,6 +85,7 @@ def _edited_class(spec: ClusterSpec, previous: StorageRecord, claims: Sequence[O
         return pending_class
     if spec.storage_class is not None or pending_class is None or not claims:
         return spec.storage_class
-    # Removing storageClassName during a change of class reverts to the class of the oldest volume.
-    oldest = min(claims, key=lambda claim: (claim.is_terminating, claim.created_s))
+    # Removing storageClassName during a change of class reverts to the default class. The operator can't
+    # look that up, so it assumes that the oldest volume has it.
+    oldest = min(claims, key=lambda claim: claim.created_s)
     return oldest.storage_class or ""
