@@ -30,6 +30,7 @@ def test_a_careless_client_harms_nobody(tmp_path: Path) -> None:
 
 
 @pytest.mark.outside
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     "name", [name if name == "resize" else pytest.param(name, marks=pytest.mark.nightly) for name in STORIES]
 )

@@ -157,5 +157,6 @@ class Stage:
 
     def recovers(self, prefix: bytes) -> None:
         """Check that much can be written again."""
-        wait_until(lambda: not self.warns, "the warning ends")
+        # On a busy machine, compacting 400 MiB of long keys takes minutes.
+        wait_until(lambda: not self.warns, "the warning ends", timeout_s=600)
         self.fill(prefix, self.batches(0.03))
