@@ -1,6 +1,7 @@
 """Runs the checks of each client program with etcd, which tests the program, and with kvnode."""
 
 import contextlib
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -136,6 +137,13 @@ class Members:
         assert self._joining is not None
         self._joining.start()
         self._joining.wait_listening()
+        if self._side == "etcd":
+            # If its first attempt to publish its name times out, a new member of etcd may never serve.
+            outcome = r"(published|failed to publish) local member"
+            if wait_until(lambda: re.search(outcome, self._joining.log_text))[1] != "published":
+                self._joining.kill()
+                self._joining.start()
+                self._joining.wait_listening()
 
     def _drop_member(self) -> None:
         assert self._joining is not None

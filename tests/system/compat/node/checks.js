@@ -55,7 +55,11 @@ class Events {
         this.said.push(`${type} ${name.slice(name.lastIndexOf('/') + 1)}=${kv.value}`);
       }
     });
-    cleanup(() => watcher.cancel());
+    cleanup(() => this.cancel());
+  }
+
+  cancel() {
+    return (this.cancelled ??= this.watcher.cancel());
   }
 
   async told(count) {
@@ -462,6 +466,8 @@ check('auth/permissions', async members => {
   await refused('nobody', GRPCInvalidArgumentError, 'etcdserver: user name is empty', () => anyone.get(key('a/1')).string());
   const wrong = alone(members, 0, { auth: { username: 'ann', password: 'wrong' } });
   await refused('a wrong password', EtcdAuthenticationFailedError, 'invalid user ID or password', () => wrong.get(key('a/1')).string());
+  // In kvnode, a new password ends the stream. This client can't cancel a watch while it fails to log in again.
+  await events.cancel();
   await root.user('ann').setPassword('new');
   const renewed = alone(members, 0, { auth: { username: 'ann', password: 'new' } });
   equal(await renewed.get(key('a/1')), '1');
