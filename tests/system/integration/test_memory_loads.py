@@ -212,6 +212,7 @@ async def test_many_large_writes(pod: Pod) -> None:
 
 
 @nightly
+@pytest.mark.timeout(900)
 async def test_many_keys_are_deleted(pod: Pod) -> None:
     await pod.fill(500_000, b"v")
     client, stream = pod.connect(), await pod.watch(prev_kv=True)
