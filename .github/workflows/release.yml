@@ -46,7 +46,7 @@ jobs:
       - name: Run three members from each wheel
         run: |
           make .venv/.installed
-          KVTEST_DIST=dist .venv/bin/pytest tests/project/distribution/test_installs.py::test_each_compiled_wheel_runs_three_members
+          KVTEST_DIST=dist .venv/bin/pytest tests/project/distribution/test_compiled_wheels.py
       - uses: actions/upload-artifact@v4
         with:
           name: part-programs-${{ matrix.runner }}

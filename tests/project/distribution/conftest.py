@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from kvtest.documents import ROOT
 from kvtest.operator.apiserver import ApiServer, binaries_present, running_api_server
-from release.__main__ import main
+from release.__main__ import PARTS, main
 from release.settings import own_architecture
 from release.tools import find
 
@@ -42,7 +42,17 @@ def empty_kubernetes() -> Iterator[ApiServer]:
 
 
 @pytest.fixture(scope="session")
-def whole_dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def built_dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A release without the compiled wheels, which take as long to build as all the rest."""
+    return _dist(tmp_path_factory, [part for part in PARTS if part != "wheels"])
+
+
+@pytest.fixture(scope="session")
+def wheels_dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return _dist(tmp_path_factory, ["wheels"])
+
+
+def _dist(tmp_path_factory: pytest.TempPathFactory, parts: list[str]) -> Path:
     """A release for this processor and Python, on the lab's base images, or the one in KVTEST_DIST."""
     if "KVTEST_DIST" in os.environ:
         return Path(os.environ["KVTEST_DIST"]).resolve()
@@ -53,6 +63,7 @@ def whole_dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
         patch.setenv(
             "BUILD_FLAGS", subprocess.check_output([ROOT / "tests/tools/kube/kube", "build-flags"], text=True)
         )
+        patch.setenv("PARTS", " ".join(parts))
         patch.setenv("ARCHITECTURES", own_architecture())
         patch.setenv("PYTHONS", sys.executable)
         # This halves the time for the wheel. The images have the same modules, and optimise them.

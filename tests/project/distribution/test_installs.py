@@ -13,13 +13,10 @@ from pathlib import Path
 
 import pytest
 import yaml
-from kvtest.certificates import TestAuthority
 from kvtest.documents import ROOT
 from kvtest.operator.apiserver import BINARIES, ApiServer
 from kvtest.ports import free_ports
-from kvtest.processes import ClusterProcesses
 from kvtest.waiting import wait_until
-from release.portable import install
 from release.settings import own_architecture
 from release.tools import run, sha256
 from release.wheels import NO_COMPILER
@@ -99,36 +96,11 @@ def check_plugin(programs: Path, kubeconfig: str) -> None:
 
 
 @pytest.mark.outside
-def test_the_portable_wheel(whole_dist: Path, kubeconfig: str) -> None:
-    (wheel,) = whole_dist.glob("kvcluster-*-py3-none-any.whl")
+def test_the_portable_wheel(built_dist: Path, kubeconfig: str) -> None:
+    (wheel,) = built_dist.glob("kvcluster-*-py3-none-any.whl")
     programs = installed(wheel)
     check_console(programs)
     check_plugin(programs, kubeconfig)
-
-
-def test_each_compiled_wheel_runs_three_members(whole_dist: Path, tmp_path: Path) -> None:
-    wheels = sorted(whole_dist.glob(f"kvcluster-*-cp3*manylinux*_{os.uname().machine}.whl"))
-    assert wheels
-    for wheel in wheels:
-        python = wheel.name.split("-")[2].replace("cp3", "3.")
-        install(wheel, python, tmp_path / python / "venv")
-        check_three_members(tmp_path / python / "venv/bin", tmp_path / python)
-        print(f"{wheel.name}: three members kept a write through a restart")
-
-
-def check_three_members(programs: Path, folder: Path) -> None:
-    tls = TestAuthority(folder / "ca").issue("member")
-    with ClusterProcesses(folder, 3, tls=tls, command=[str(programs / "kvnode")]) as cluster:
-        files = (f"--cacert={tls.ca_file}", f"--cert={tls.cert_file}", f"--key={tls.key_file}")
-        kvctl = (programs / "kvctl", *files, "--dial-timeout=60s", "--command-timeout=60s")
-        run(*kvctl, f"--endpoints={cluster[0].client_url}", "put", "hello", "world")
-        cluster[0].kill()
-        cluster.start()
-        for member in cluster:
-            libraries = Path(f"/proc/{member.pid}/maps").read_text()
-            assert "site-packages/kvnode__mypyc" in libraries
-            assert str(ROOT) not in libraries
-            assert run(*kvctl, f"--endpoints={member.client_url}", "get", "hello") == "hello\nworld\n"
 
 
 @pytest.mark.outside
@@ -138,18 +110,18 @@ def test_a_git_url(kubeconfig: str) -> None:
     check_plugin(programs, kubeconfig)
 
 
-def test_the_wheel_of_the_client(whole_dist: Path) -> None:
-    (wheel,) = whole_dist.glob("kvcluster_client-*.whl")
+def test_the_wheel_of_the_client(built_dist: Path) -> None:
+    (wheel,) = built_dist.glob("kvcluster_client-*.whl")
     run(installed(wheel) / "python", "-c", "import kvclient.aio; from kvclient import Client")
 
 
 @pytest.mark.outside
-def test_the_archive_for_krew(whole_dist: Path, kubeconfig: str, tmp_path: Path) -> None:
-    platforms = yaml.safe_load((whole_dist / "kv.yaml").read_text())["spec"]["platforms"]
+def test_the_archive_for_krew(built_dist: Path, kubeconfig: str, tmp_path: Path) -> None:
+    platforms = yaml.safe_load((built_dist / "kv.yaml").read_text())["spec"]["platforms"]
     (platform,) = (
         each for each in platforms if each["selector"]["matchLabels"]["arch"] == own_architecture()
     )
-    archive = whole_dist / platform["uri"].rpartition("/")[2]
+    archive = built_dist / platform["uri"].rpartition("/")[2]
     assert sha256(archive) == platform["sha256"]
     # As krew does: it refuses links in the archive, and links to the program.
     with tarfile.open(archive) as opened:

@@ -139,13 +139,13 @@ def test_a_failed_part_does_not_stop_the_others(
 @pytest.mark.timeout(3600)
 @pytest.mark.outside
 def test_published_images_can_be_pulled_and_run(
-    whole_dist: Path,
+    built_dist: Path,
     registry: str,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    dist = shutil.copytree(whole_dist, tmp_path / "dist")
+    dist = shutil.copytree(built_dist, tmp_path / "dist")
     architectures = [each for each in ("amd64", "arm64") if list(dist.glob(f"*-{each}.oci.tar"))]
     monkeypatch.setenv("REGISTRY", registry)
     monkeypatch.setenv("ARCHITECTURES", " ".join(architectures))
