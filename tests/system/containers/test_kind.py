@@ -111,7 +111,11 @@ def test_kubeadm_joins_loses_and_resets_control_planes(images):
 @pytest.mark.parametrize("has_dns", [True])
 def test_make_local_cluster_runs_the_operator_and_three_members():
     """This network has no name server that CoreDNS could ask, so each unknown name waits for a timeout."""
-    wait_for("kubectl get configmap coredns -n kube-system")
+    config = json.loads(wait_for("kubectl get configmap coredns -n kube-system -o json"))
+    # The lab's CoreDNS is older than the cache option `disable`, which kubeadm sets.
+    config["data"]["Corefile"] = re.sub(r" *disable .*\n", "", config["data"]["Corefile"])
+    sh("kubectl replace -f -", stdin=json.dumps(config))
+    sh("kubectl delete pods -n kube-system -l k8s-app=kube-dns --wait=false")
     sh("make local-cluster")
     eventually(lambda: sh(f"kubectl exec demo-0 -- kvctl {PATIENT} put hello world"))
     assert "world" in sh(f"kubectl exec demo-1 -- kvctl {PATIENT} get hello")
