@@ -2,8 +2,8 @@
 
 Start scripts look into ``<data-dir>/member`` to tell a restart from a first start, and backup jobs copy
 ``member/snap/db``.  kvnode has its own storage format, so it keeps that file (the *database*) only as a copy
-in etcd's format, and never reads data from it.  The member's real data are either inside ``member`` or beside
-it.
+in etcd's format, and loads data from it only to import a restore (see ``importing``).  The member's real data
+are either inside ``member`` or beside it.
 """
 
 from __future__ import annotations

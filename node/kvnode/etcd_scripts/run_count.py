@@ -1,8 +1,8 @@
 """Detects that ``member/snap/db`` or the folder ``member`` was replaced with a copy.
 
-With etcd, people restore a backup by copying that file or folder back.  kvnode never reads data from the
-file, and its real data may be outside the folder.  The copy then restores nothing, so the member refuses to
-start instead of silently ignoring it.
+With etcd, people restore a backup by copying that file or folder back.  kvnode loads data from the file only
+after ``etcdutl snapshot restore``, and its real data may be outside the folder.  The copy then restores
+nothing, so the member refuses to start instead of silently ignoring it.
 
 Each start and stop increments a counter.  It is written first into ``member/snap/db``, then to a file in the
 folder, and last to a file beside the real data.  So if the database or the folder has a lower count than the

@@ -100,7 +100,8 @@ class Compactor:
         self.intact_revision = read_compact_revision(engine, COMPACT_KEY)
         self.held: set[Hold] = set()
         #: The next target, which waits for the holds on older revisions to be released.  It stays fixed while
-        #: it waits.  If it followed the compact revision, overlapping readers could starve the compaction.
+        #: it waits, and new holds can't be older.  If it followed the compact revision, overlapping readers
+        #: could starve the compaction.
         self._next_target = self.intact_revision
         #: Where the running compaction continues, as a packed revision, and where it began.
         self._cursor = self._walk_start = max(0, self.compacted_revision) << MAIN_SHIFT

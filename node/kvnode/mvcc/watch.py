@@ -230,8 +230,8 @@ class WatchHub:
         Also loads the previous pairs that watchers want into ``Change.replaced``, if no disk read is needed.
         """
         unmergeable_bytes = MAX_MERGED_BYTES + 1
-        # Don't merge a compacted revision, whose previous pairs may be gone.  Don't merge beyond
-        # ``BATCH_MESSAGES`` either: one key with many watchers would get all merged revisions postponed.
+        # Don't merge a compacted revision: only ``EventFactory`` can tell which previous pairs are left.
+        # Nor beyond ``BATCH_MESSAGES``: one key with many watchers could get all merged revisions postponed.
         if (
             isinstance(changes, StoredChanges)
             or not 0 < len(changes) <= _MAX_MERGED_CHANGES

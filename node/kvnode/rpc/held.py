@@ -187,7 +187,7 @@ class HeldMemory:
         self.grown_bytes = 0
         #: By socket, the oldest first.
         self.shares: dict[object, ConnectionMemory] = {}
-        #: Eviction starts only when an account exceeds its limit by this much, and then frees the whole
+        #: An account may exceed its limit by this much before that causes an eviction, which frees the whole
         #: excess.  This hysteresis keeps the search for the largest connections rare.
         self._slack_bytes = 0
         #: For each kind, the memory that connections may keep even if the rest of the member has used up the

@@ -2,8 +2,8 @@
 
 A member reads its peers' addresses from its data directory.  If a volume is cloned into another namespace,
 for example, the clone would connect to the original cluster.  So a member refuses to start if its own peer
-URLs, or all peer URLs in its data, are outside the given DNS domain.  In Kubernetes, that domain comes from
-the namespace in which the pod really runs.
+URLs are outside the given DNS domain, or if its data lists several members and all are outside it.  In
+Kubernetes, that domain comes from the namespace in which the pod really runs.
 """
 
 from collections.abc import Iterable, Sequence

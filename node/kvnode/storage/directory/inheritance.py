@@ -24,7 +24,7 @@ class Inheritance(NamedTuple):
 
 
 def read_inheritance(state: Path) -> Inheritance | None:
-    """Return the saved inheritance, or None if the file is missing or corrupt."""
+    """Return the saved inheritance, or None if the file is missing or corrupt.  It is then computed again."""
     try:
         limit, size = (state / _FILE).read_bytes().split()
         return Inheritance(int(limit), int(size))
