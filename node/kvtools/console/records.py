@@ -53,7 +53,7 @@ async def _value_at(store: Store, key: bytes, revision: int) -> bytes:
 
 
 async def _compact_revision(store: Store, key: bytes) -> int:
-    """Return the compact revision.  A watch from revision 1 fails with an error that contains it."""
+    """Return the compact revision.  Only the error of a watch reports it, so watch from revision 1."""
     try:
         async with store.client.watch(key, start_revision=1, require_leader=False) as watcher:
             await anext(watcher)

@@ -1,7 +1,8 @@
 """Carries out one action that the planner has chosen.
 
-Every action is idempotent, so it is safe to retry. Objects are written with server-side apply and deleted by
-uid, and members are looked up by ID in a fresh member list.
+Every action is safe to retry, and succeeds if its effect is already there. Objects are written with
+server-side apply, created under a fixed name, or patched or deleted by uid. Members are looked up by ID in a
+fresh member list.
 """
 
 from collections.abc import Sequence

@@ -71,8 +71,8 @@ def copy_database(source: Path, target: Path) -> None:
 def _copy_once(source: Path, target: Path) -> bool:
     """Copy the current files.  Return whether they belong together."""
     with suppress(FileNotFoundError):
-        # The sync marker records how many bytes of each log are on disk.  Copy it before the logs.  Otherwise
-        # it could cover bytes that our copies lack, and ``recover`` would report corruption.
+        # The sync marker records how many bytes of the logs and the manifest are on disk.  Copy it first.
+        # Otherwise it could cover bytes that our copies lack, and ``recover`` would report corruption.
         shutil.copyfile(source / MARKER_FILE, target / MARKER_FILE)
     _link_values(source, target)
     _link_tables(source, target)

@@ -122,7 +122,10 @@ def _refuse(context: Context, annotation: str, why: str) -> Decision | None:
 
 
 def _delete_copied_pods(context: Context) -> Decision | None:
-    """Delete pods that were copied from another namespace, because their flags name the original's peers."""
+    """Delete pods that were copied from another namespace.
+
+    Their flags have the original's addresses, whatever their volumes hold.
+    """
     for pod in context.observed.pods:
         if pod.is_copied and not (pod.is_ready or pod.is_terminating or _may_be_restoring(context, pod)):
             deletion = DeletePod(name=pod.name, uid=pod.uid, why="it was made for another namespace")

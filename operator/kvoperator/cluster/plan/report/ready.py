@@ -42,9 +42,10 @@ _GENERIC_REASONS: Final = frozenset(
 )
 """Reasons that name a symptom but not its cause."""
 _GRACE_S: Final = 10.0
-"""How long a fault must last before it is reported as a cause.
+"""How old a pod or an unmet condition must be before its fault is reported as a cause.
 
 A new pod normally waits a few seconds for its volume and Secrets, and may need two attempts to join.
+`_CAUSES_WITHOUT_GRACE` are reported at once.
 """
 _PLATFORM_LIMITS: Final = (Reason.SINGLE_NODE, Reason.SHARED_ZONE, Reason.OTHER_STORAGE_CLASS)
 """Weaknesses that the user may be unable to fix, such as having only one Kubernetes node.

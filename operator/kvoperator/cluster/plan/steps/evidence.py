@@ -2,7 +2,8 @@
 
 Removing a member, deleting a volume and scaling in are blocked while some member can't be matched to a pod of
 this cluster. A pod or volume is also kept while a member still needs it. Adding or updating a member is
-blocked if another member already has the peer URL.
+blocked if another member already has the peer URL. Scaling in is checked only in the modes FOUNDING and
+SERVING, because the other modes stop members on purpose.
 
 A blocked action becomes a wait with the reason Unexplained. Its message tells the user what is wrong and what
 to do.
