@@ -1,8 +1,8 @@
 """Carries out one action that the planner has chosen.
 
-Every action is safe to retry, and succeeds if its effect is already there. Objects are written with
-server-side apply, created under a fixed name, or patched or deleted by uid. Members are looked up by ID in a
-fresh member list.
+Every action is safe to retry: if its effect is already there, it succeeds or gets a conflict from the API
+server. Objects are written with server-side apply, created under a fixed name, or patched or deleted by uid.
+Members are looked up by ID in a fresh member list.
 """
 
 from collections.abc import Sequence
