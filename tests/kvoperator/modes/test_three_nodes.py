@@ -331,5 +331,8 @@ async def test_a_size_that_had_to_wait_for_less_data_is_tried_first(replaced):
         world, lambda: len(world.voters()) == 2 and classes(world).count("fast") == replaced, is_calm=False
     )
     world.data_bytes = 2**29
-    await run(world, lambda: world.condition("Ready")["reason"] == "ProvisioningFailed", is_calm=False)
+    await run(world, lambda: classes(world) == ["fast"] * 3 and len(world.voters()) == 3, is_calm=False)
+    await run(
+        world, lambda: world.condition("Ready")["reason"] == "ProvisioningFailed", copies=3, is_calm=False
+    )
     assert len(world.voters()) == 3
