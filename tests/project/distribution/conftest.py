@@ -32,6 +32,12 @@ def need() -> Callable[[str], str]:
     return path
 
 
+@pytest.fixture
+def far_from_the_checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("PYTHONPATH", raising=False)
+
+
 @pytest.fixture(scope="module")
 def empty_kubernetes() -> Iterator[ApiServer]:
     """A kube-apiserver without the CRDs."""

@@ -10,12 +10,14 @@ from kvtest.processes import ClusterProcesses
 from release.portable import install
 from release.tools import run
 
-pytestmark = [pytest.mark.nightly, pytest.mark.timeout(3600)]
+pytestmark = [
+    pytest.mark.nightly,
+    pytest.mark.timeout(3600),
+    pytest.mark.usefixtures("far_from_the_checkout"),
+]
 
 
-def test_each_compiled_wheel_runs_three_members(wheels_dist, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.delenv("PYTHONPATH", raising=False)
+def test_each_compiled_wheel_runs_three_members(wheels_dist, tmp_path):
     wheels = sorted(wheels_dist.glob(f"kvcluster-*-cp3*manylinux*_{os.uname().machine}.whl"))
     assert wheels
     for wheel in wheels:

@@ -21,15 +21,13 @@ from release.settings import own_architecture
 from release.tools import run, sha256
 from release.wheels import NO_COMPILER
 
-pytestmark = [pytest.mark.nightly, pytest.mark.timeout(3600)]
+pytestmark = [
+    pytest.mark.nightly,
+    pytest.mark.timeout(3600),
+    pytest.mark.usefixtures("far_from_the_checkout"),
+]
 
 STATIC = ROOT / "node/kvtools/console/static"
-
-
-@pytest.fixture(autouse=True)
-def _far_from_the_checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.delenv("PYTHONPATH", raising=False)
 
 
 @pytest.fixture(scope="module")
