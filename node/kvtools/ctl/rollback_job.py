@@ -137,7 +137,7 @@ class Job(ExitStack):
             self._print(map(Step._make, steps))
 
     def check_writable(self) -> None:
-        """Refuse etcd's gRPC proxy, behind which `write` can't detect that the cluster was restored."""
+        """Refuse etcd's gRPC proxy: through it, `write` can't detect that the cluster was restored."""
         self._link.refuse_proxy()
 
     def oversized_put(self) -> Step | None:

@@ -62,7 +62,7 @@ class PodState:
         self.is_unscheduled: bool = scheduled.get("status") == "False"
         self.why_unscheduled: str = (scheduled.get("message") or "") if self.is_unscheduled else ""
         # Detect a failed node from the pod alone. The node controller sets Ready to False but leaves
-        # ContainersReady True. A kubelet can report the same pair, but then gives a reason of its own.
+        # ContainersReady True. A kubelet can report the same pair, but then gives its own reason.
         self.is_node_unreachable: bool = ready.get("status") == "Unknown" or (
             ready.get("status") == "False"
             and (conditions.get("ContainersReady") or {}).get("status") == "True"
