@@ -1,121 +1,26 @@
-"""Runs the slices of `make nightly`, and records their results."""
+"""Runs and lists the slices of `make nightly`."""
 
 import argparse
-import contextlib
 import json
 import os
 import re
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime
+from collections.abc import Sequence
+from datetime import datetime
 from math import inf
 from pathlib import Path
 
-from nightly.parts import ROOT, Slice, read_parts, select
-from nightly.results import Result, Results
+from nightly.parts import ROOT, Slice, queues, read_parts, select
+from nightly.results import Results
+from nightly.runner import Runner
 
-SLICE_LIMIT_S = 20 * 60
-#: How long an interrupted command may take to stop its members or its Kubernetes.
-STOP_S = 120
 #: With one of these variables, a part runs fewer tests, or tests something other than this commit.
 NARROWING = re.compile(
     r"APPS|ARGS|E2E_STORE|FORMER|KUBECONFIG|KVNODE_PURE|MARKS|MEMBERS|ONLY|PYTEST_ADDOPTS|REPLAY|REQUESTS|STORY"
     r"|KVTEST_(DIST|FORM|SEED|SERVER)|(KVOPERATOR|RAFT)_(REWRITE|SEEDS)"
 )
-
-
-class Runner:
-    """Runs slices at one commit. Without a commit, it records nothing."""
-
-    def __init__(self, results: Results, commit: str | None, limit_s: float = SLICE_LIMIT_S) -> None:
-        self._results = results
-        self._commit = commit
-        self._limit_s = limit_s
-        #: For each preparation that has run: whether it succeeded.
-        self._prepared: dict[str, bool] = {}
-        #: Consecutive slices on Kubernetes share one lab.
-        self._has_lab = False
-
-    def run(self, slices: Sequence[Slice], seed: int | None = None, budget_s: float = inf) -> bool:
-        """Run slices, even after a failure. Return whether all that ran have passed.
-
-        The first slice always runs. The run ends before one that took longer than the rest of the budget.
-        """
-        deadline_s = time.monotonic() + budget_s
-        done: dict[str, Result] = {}
-        try:
-            for slice_ in slices:
-                last = self._results.of(slice_)
-                if done and time.monotonic() + (last.seconds if last else 0) > deadline_s:
-                    break
-                self._use_lab(slice_.part.is_on_kubernetes)
-                # With the last seed, a new failure comes from a change, and no old one vanishes by chance.
-                last_seed = last.seed if last else 0
-                done[slice_.name] = self._run_slice(slice_, last_seed if seed is None else seed)
-                if done[slice_.name].failure:
-                    self._use_lab(False)  # a node may still be down
-        finally:
-            self._use_lab(False)
-        for name, result in done.items():
-            print(
-                f"{result.seconds:5} s  make nightly PART={name} SEED={result.seed}:",
-                result.failure or "passed",
-            )
-        return not any(result.failure for result in done.values())
-
-    def _use_lab(self, is_needed: bool) -> None:
-        """Stop the lab when its use ends, and an older one when it begins. A slice starts the lab."""
-        if is_needed != self._has_lab and not (os.environ.get("E2E_KEEP") or os.environ.get("KUBECONFIG")):
-            _shell("tests/tools/kube/kube down", {}, None)
-        self._has_lab = is_needed
-
-    def _run_slice(self, slice_: Slice, seed: int) -> Result:
-        print(f"=== make nightly PART={slice_.name} SEED={seed}", flush=True)
-        preparation = slice_.part.preparation
-        if preparation not in self._prepared:
-            self._prepared[preparation] = not _shell(preparation, {}, None)
-        begun_s = time.monotonic()
-        if self._prepared[preparation]:
-            failure = _shell(slice_.part.command, _variables(slice_, seed), self._limit_s)
-        else:
-            failure = "could not be prepared"
-        ended = datetime.now(UTC).isoformat(timespec="seconds")
-        result = Result(self._commit or "", failure, round(time.monotonic() - begun_s), seed, ended)
-        if self._commit:
-            self._results.record(slice_, result)
-        return result
-
-
-def _variables(slice_: Slice, seed: int) -> dict[str, str]:
-    return {
-        "E2E_GROUPS": ",".join(slice_.part.groups),
-        "E2E_KEEP": "1",
-        "SEED": str(seed * slice_.part.slices + slice_.number),
-        "SLICE": str(slice_.number),
-        "SLICES": str(slice_.part.slices),
-        "TESTS": " ".join(slice_.part.files),
-        "VENV_PYTHON": sys.executable,
-    }
-
-
-def _shell(command: str, variables: Mapping[str, str], limit_s: float | None) -> str:
-    """Run a command. Return why it failed, or an empty string."""
-    # Through MAKEFLAGS, the caller's SEED= would override that of the slice.
-    settings = os.environ | {"KVTEST_THOROUGH": "1", "KVTEST_NO_SKIPS": "1", "MAKEFLAGS": "", **variables}
-    process = subprocess.Popen(["bash", "-ec", command], cwd=ROOT, env=settings, start_new_session=True)
-    try:
-        return "failed" if process.wait(limit_s) else ""
-    except subprocess.TimeoutExpired:
-        return "ran past the time limit"
-    finally:
-        for number in (signal.SIGINT, signal.SIGKILL):
-            if process.poll() is None:
-                os.killpg(process.pid, number)
-                with contextlib.suppress(subprocess.TimeoutExpired):
-                    process.wait(STOP_S)
 
 
 def _git(*arguments: str) -> str:
@@ -169,13 +74,14 @@ def main() -> int:
     elif options.action == "list":
         for slice_ in slices:
             print(f"{slice_.name:22}{results.of(slice_) or 'no recorded run'}")
-        seconds = sum(result.seconds for result in map(results.of, slices) if result)
-        print(f"These runs took {seconds // 60} minutes.")
+        minutes = [round(results.seconds(queue) / 60) for queue in queues(slices)]
+        print(f"These runs took {sum(minutes)} minutes; the longest queue has {max(minutes, default=0)}.")
     elif options.action == "unproven":
         _print_unproven(slices, results)
     else:
-        ordered = results.oldest_first(slices) if options.action == "due" else slices
-        return 0 if Runner(results, _tested_commit()).run(ordered, options.seed, 60 * options.minutes) else 1
+        ordered = [results.oldest_first(slices)] if options.action == "due" else queues(slices)
+        runner = Runner(results, _tested_commit(), options.seed)
+        return 0 if runner.run(*ordered, budget_s=60 * options.minutes) else 1
     return 0
 
 

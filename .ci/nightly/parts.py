@@ -27,11 +27,16 @@ class Part:
     prepare: str = ""
     packages: Sequence[str] = ()
     compiled: bool = True
+    containers: bool = False
     deterministic: bool = False
 
     @property
     def is_on_kubernetes(self) -> bool:
         return any(file.startswith("tests/system/e2e/") for file in self.files)
+
+    @property
+    def uses_containers(self) -> bool:
+        return self.containers or self.is_on_kubernetes
 
     @property
     def gates_release(self) -> bool:
@@ -45,7 +50,7 @@ class Part:
         return self.run or f"{_PYTEST} -m nightly $TESTS"
 
     @property
-    def preparation(self) -> str:
+    def preparation(self) -> list[str]:
         steps = [
             "tests/tools/kube/kube build" if self.files else "",
             "tests/tools/kube/kube build etcd37" if self.files and not self.is_on_kubernetes else "",
@@ -53,7 +58,7 @@ class Part:
             "tests/system/e2e/run images" if self.is_on_kubernetes else "",
             self.prepare,
         ]
-        return "\n".join(steps)
+        return [step for step in steps if step]
 
 
 class Slice(NamedTuple):
@@ -83,3 +88,10 @@ def select(parts: Sequence[Part], names: Sequence[str] = ()) -> list[Slice]:
     if unknown := set(names) - {named.name for named in (*parts, *slices)}:
         raise SystemExit(f"there is no part or slice {min(unknown)}: see `make nightly-list`")
     return [slice_ for slice_ in slices if not names or slice_.name in names or slice_.part.name in names]
+
+
+def queues(slices: Sequence[Slice]) -> list[list[Slice]]:
+    """Divide slices into queues that can run side by side. Those with containers often wait."""
+    with_containers = [slice_ for slice_ in slices if slice_.part.uses_containers]
+    others = [slice_ for slice_ in slices if not slice_.part.uses_containers]
+    return [queue for queue in (with_containers, others) if queue]

@@ -1,7 +1,9 @@
 """The last result of each slice, in results.json."""
 
+import fcntl
 import json
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 from typing import NamedTuple
@@ -23,18 +25,23 @@ class Result(NamedTuple):
 
 
 class Results:
-    """Reads the file at each use, because another run may write to it."""
+    """Reads the file at each use, because another queue or run may write to it."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
 
     def of(self, slice_: Slice) -> Result | None:
-        fields = json.loads(self._path.read_text()).get(slice_.name)
+        with self._locked():
+            fields = json.loads(self._path.read_text()).get(slice_.name)
         return Result(**fields) if fields else None
 
     def record(self, slice_: Slice, result: Result) -> None:
-        results = json.loads(self._path.read_text()) | {slice_.name: result._asdict()}
-        self._path.write_text(json.dumps(results, indent=2, sort_keys=True) + "\n")
+        with self._locked():
+            results = json.loads(self._path.read_text()) | {slice_.name: result._asdict()}
+            self._path.write_text(json.dumps(results, indent=2, sort_keys=True) + "\n")
+
+    def seconds(self, slices: Sequence[Slice]) -> int:
+        return sum(result.seconds for result in map(self.of, slices) if result)
 
     def oldest_first(self, slices: Sequence[Slice]) -> list[Slice]:
         """Slices that have never run come before all others."""
@@ -43,3 +50,9 @@ class Results:
     def has_passed(self, slice_: Slice, since: datetime) -> bool:
         result = self.of(slice_)
         return result is not None and not result.failure and datetime.fromisoformat(result.time) > since
+
+    @contextmanager
+    def _locked(self) -> Iterator[None]:
+        with self._path.open() as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            yield

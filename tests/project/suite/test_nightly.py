@@ -1,8 +1,10 @@
 """`make nightly` leaves no test out, and records what has run."""
 
 import json
+import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 from datetime import UTC, datetime, timedelta
@@ -11,9 +13,9 @@ from pathlib import Path
 import pytest
 from kvtest.documents import ROOT, called_targets, make_targets
 from kvtest.released import RELEASES
-from nightly.__main__ import Runner
-from nightly.parts import Part, read_parts, select
+from nightly.parts import Part, queues, read_parts, select
 from nightly.results import Result, Results
+from nightly.runner import Runner
 
 PARTS = read_parts(ROOT / ".ci/nightly/parts.toml")
 
@@ -26,6 +28,13 @@ def record(tmp_path: Path) -> Results:
 
 def part(name: str, run: str, **fields: object) -> Part:
     return Part(name, run=run, compiled=False, **fields)
+
+
+def copy_runner(root, parts):
+    folder = shutil.copytree(ROOT / ".ci/nightly", root / ".ci/nightly")
+    (folder / "parts.toml").write_text(parts)
+    (folder / "results.json").write_text("{}")
+    return folder
 
 
 def test_every_test_file_is_in_one_part_that_can_run_it(pytestconfig: pytest.Config) -> None:
@@ -41,10 +50,15 @@ def test_every_test_file_is_in_one_part_that_can_run_it(pytestconfig: pytest.Con
         assert not (each.files and is_filtered), "that would leave out tests that CI doesn't run"
         assert not each.deterministic or not (each.prepare or each.packages or each.is_on_kubernetes)
         assert each.slices == 1 or not each.files or "--slice" in each.command
+        assert (
+            each.containers
+            or each.is_on_kubernetes
+            or not re.search("docker|images", each.run + each.prepare)
+        )
 
 
 def test_the_parts_call_every_hunt_and_only_targets_that_exist() -> None:
-    called = called_targets(" ".join(f"{each.run} {each.preparation}" for each in PARTS))
+    called = called_targets("\n".join(step for each in PARTS for step in (each.run, *each.preparation)))
     assert called <= make_targets()
     hunts = {name for name in make_targets() if name.startswith("hunt-")}
     assert called >= hunts - {"hunt-mutants"} | {"compat", "apps"}  # the part `mutants` runs them as tests
@@ -82,18 +96,16 @@ def test_the_oldest_slices_run_until_the_next_does_not_fit(record, tmp_path):
 
 def test_a_slice_repeats_the_seed_of_its_last_run(record: Results, tmp_path: Path) -> None:
     parts = [part("hunt", f"echo $SEED >> {tmp_path}/seeds", slices=2)]
-    assert Runner(record, "a").run(select(parts, ["hunt"]), seed=7)
+    assert Runner(record, "a", seed=7).run(select(parts, ["hunt"]))
     assert Runner(record, "b").run(select(parts, ["hunt/2"]))
-    assert Runner(record, "b").run(select(parts, ["hunt/2"]), seed=0)
+    assert Runner(record, "b", seed=0).run(select(parts, ["hunt/2"]))
     first, second, repeated, given = (tmp_path / "seeds").read_text().split()
     assert first != second == repeated != given
 
 
 @pytest.mark.outside
 def test_only_a_whole_run_of_a_commit_counts_for_a_release(tmp_path):
-    folder = shutil.copytree(ROOT / ".ci/nightly", tmp_path / ".ci/nightly")
-    (folder / "parts.toml").write_text('[quick]\nrun = "true"\ncompiled = false\nslices = 2')
-    (folder / "results.json").write_text("{}")
+    folder = copy_runner(tmp_path, '[quick]\nrun = "true"\ncompiled = false\nslices = 2')
 
     def run(command, **variables):
         done = subprocess.run(
@@ -151,18 +163,36 @@ def test_slices_share_a_new_lab_until_one_fails_or_needs_none(record, tmp_path, 
         (tmp_path / name).parent.mkdir(parents=True)
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / name).chmod(0o755)
-    monkeypatch.setattr("nightly.__main__.ROOT", tmp_path)
+    monkeypatch.setattr("nightly.runner.ROOT", tmp_path)
     for name in "E2E_KEEP", "KUBECONFIG":
         monkeypatch.delenv(name, raising=False)
     parts = [part("kube", "", files=["tests/system/e2e/x"], slices=3), part("other", "echo other >> calls")]
     assert not Runner(record, "a").run(select(parts))
-    assert (tmp_path / "calls").read_text().split() == [
-        "down",
-        "1",
-        "2",
-        "down",
-        "down",
-        "3",
-        "down",
-        "other",
+    assert (tmp_path / "calls").read_text().split() == ["down", "1", "2", "down", "3", "down", "other"]
+
+
+def test_parts_with_containers_run_beside_the_others_after_all_preparations(record, tmp_path, monkeypatch):
+    monkeypatch.setattr("nightly.runner.ROOT", tmp_path)
+    os.mkfifo(tmp_path / "meeting")
+    parts = [
+        part("lab", "cat built > meeting", containers=True),
+        part("plain", "cat meeting >&2"),
+        part("late", "false; true", prepare="echo once >> built", slices=2),
     ]
+    assert not Runner(record, "a", limit_s=60).run(*queues(select(parts)))
+    assert [record.of(each).failure for each in select(parts)] == ["", "", "failed", "failed"]
+    assert (tmp_path / "build/nightly/plain-1.log").read_text() == "once\n"
+
+
+@pytest.mark.outside
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_a_signal_ends_both_queues(tmp_path, number):
+    table = '[{0}]\nrun = "echo $$ > {0}; exec sleep 1000"\ncompiled = false\nslices = 2\ncontainers = {1}\n'
+    folder = copy_runner(tmp_path, table.format("lab", "true") + table.format("plain", "false"))
+    for name in "lab", "plain":
+        os.mkfifo(tmp_path / name)
+    with subprocess.Popen([sys.executable, "-m", "nightly", "run"], cwd=folder.parent) as runner:
+        pids = [int((tmp_path / name).read_text()) for name in ("lab", "plain")]
+        runner.send_signal(number)
+    assert runner.returncode
+    assert not any(Path(f"/proc/{pid}").exists() for pid in pids)

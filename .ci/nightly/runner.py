@@ -1,0 +1,144 @@
+"""Runs slices, and records their results."""
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from concurrent.futures import CancelledError, ThreadPoolExecutor, as_completed
+from datetime import UTC, datetime
+from math import inf
+
+from nightly.parts import ROOT, Part, Slice
+from nightly.results import Result, Results
+
+SLICE_LIMIT_S = 20 * 60
+#: How long an interrupted command may take to stop its members or its Kubernetes.
+STOP_S = 120
+LOGS = "build/nightly"
+
+
+class Runner:
+    """Runs slices at one commit, even after a failure. Without a commit, it records nothing."""
+
+    def __init__(
+        self, results: Results, commit: str | None, seed: int | None = None, limit_s: float = SLICE_LIMIT_S
+    ) -> None:
+        self._results = results
+        self._commit = commit
+        self._seed = seed
+        self._limit_s = limit_s
+        #: For each step of a preparation that has run: whether it succeeded.
+        self._prepared: dict[str, bool] = {}
+        self._done: dict[str, Result] = {}
+        self._stopping = threading.Event()
+
+    def run(self, *queues: Sequence[Slice], budget_s: float = inf) -> bool:
+        """Run the queues side by side, each in its order. Return whether all slices that ran have passed.
+
+        A queue always runs its first slice. It ends before one that took longer than the rest of the budget.
+        """
+        deadline_s = time.monotonic() + budget_s
+        if side_by_side := len(queues) > 1:
+            (ROOT / LOGS).mkdir(parents=True, exist_ok=True)
+            # A later build would slow the other queue, or replace a program that it uses.
+            for queue in queues:
+                for slice_ in queue:
+                    self._prepare(slice_.part)
+        with ThreadPoolExecutor() as pool:
+            try:
+                runs = [pool.submit(self._run_queue, queue, deadline_s, side_by_side) for queue in queues]
+                for run in as_completed(runs):
+                    run.result()
+            finally:
+                self._stopping.set()
+        for name, result in self._done.items():
+            print(f"{result.seconds:5} s  make nightly PART={name} SEED={result.seed}:", result.failure or "passed")
+        return not any(result.failure for result in self._done.values())
+
+    def _run_queue(self, queue: Sequence[Slice], deadline_s: float, to_files: bool) -> None:
+        """Consecutive slices on Kubernetes share one lab, which the first of them starts."""
+        has_lab = False
+        try:
+            for index, slice_ in enumerate(queue):
+                if index and time.monotonic() + self._results.seconds([slice_]) > deadline_s:
+                    break
+                if has_lab != slice_.part.is_on_kubernetes:
+                    _stop_lab()  # this run's, or one that an earlier run has left
+                    has_lab = not has_lab
+                result = self._done[slice_.name] = self._run_slice(slice_, to_files)
+                if has_lab and result.failure:
+                    _stop_lab()  # a node may still be down
+        finally:
+            if has_lab:
+                _stop_lab()
+
+    def _prepare(self, part: Part) -> bool:
+        for step in part.preparation:
+            if step not in self._prepared:
+                self._prepared[step] = not self._shell(step, {}, inf)
+            if not self._prepared[step]:
+                return False
+        return True
+
+    def _run_slice(self, slice_: Slice, to_file: bool) -> Result:
+        # With the last seed, a new failure comes from a change, and no old one vanishes by chance.
+        last_seed = last.seed if (last := self._results.of(slice_)) else 0
+        seed = last_seed if self._seed is None else self._seed
+        redirection = f" &> {LOGS}/{slice_.part.name}-{slice_.number}.log" if to_file else ""
+        print(f"=== make nightly PART={slice_.name} SEED={seed}{redirection}", flush=True)
+        is_prepared = self._prepare(slice_.part)
+        begun_s = time.monotonic()
+        if is_prepared:
+            command = f"exec{redirection}\n{slice_.part.command}"
+            failure = self._shell(command, _variables(slice_, seed), self._limit_s)
+        else:
+            failure = "could not be prepared"
+        ended = datetime.now(UTC).isoformat(timespec="seconds")
+        result = Result(self._commit or "", failure, round(time.monotonic() - begun_s), seed, ended)
+        if self._commit:
+            self._results.record(slice_, result)
+        print(f"=== {slice_.name} {failure or 'passed'}", flush=True)
+        return result
+
+    def _shell(self, command: str, variables: Mapping[str, str], limit_s: float) -> str:
+        """Run a command. Return why it failed, or an empty string."""
+        # Through MAKEFLAGS, the caller's SEED= would override that of the slice.
+        settings = os.environ | {"KVTEST_THOROUGH": "1", "KVTEST_NO_SKIPS": "1", "MAKEFLAGS": "", **variables}
+        deadline_s = time.monotonic() + limit_s
+        process = subprocess.Popen(["bash", "-ec", command], cwd=ROOT, env=settings, start_new_session=True)
+        try:
+            while not self._stopping.wait(0.05):
+                if process.poll() is not None:
+                    return "failed" if process.returncode else ""
+                if time.monotonic() > deadline_s:
+                    return "ran past the time limit"
+            raise CancelledError
+        finally:
+            for number in (signal.SIGINT, signal.SIGKILL):
+                if process.poll() is None:
+                    os.killpg(process.pid, number)
+                    with contextlib.suppress(subprocess.TimeoutExpired):
+                        process.wait(STOP_S)
+
+
+
+
+def _stop_lab() -> None:
+    if not (os.environ.get("E2E_KEEP") or os.environ.get("KUBECONFIG")):
+        subprocess.run(["tests/tools/kube/kube", "down"], cwd=ROOT, start_new_session=True)
+
+
+def _variables(slice_: Slice, seed: int) -> dict[str, str]:
+    return {
+        "E2E_GROUPS": ",".join(slice_.part.groups),
+        "E2E_KEEP": "1",
+        "SEED": str(seed * slice_.part.slices + slice_.number),
+        "SLICE": str(slice_.number),
+        "SLICES": str(slice_.part.slices),
+        "TESTS": " ".join(slice_.part.files),
+        "VENV_PYTHON": sys.executable,
+    }
