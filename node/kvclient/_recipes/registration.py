@@ -14,6 +14,7 @@ from kvnode.backoff import Backoff
 
 from kvclient._base.arguments import check_ttl
 from kvclient._base.mistakes import warn_of_unused_registration
+from kvclient._base.single_flight import SingleFlight
 from kvclient._base.tasks import first_of, in_background
 from kvclient._recipes.one_stream import OneStream
 from kvclient._recipes.session import Session
@@ -52,7 +53,7 @@ class Registration:
         #: The key's lease while this registration owns the key, otherwise 0.
         self._lease_id = 0
         self._has_other_owner = self._is_entered = False
-        self._start_locks: dict[asyncio.AbstractEventLoop, asyncio.Lock] = {}
+        self._starts = SingleFlight()
         self._is_unused = True
 
     @property
@@ -94,10 +95,7 @@ class Registration:
             warn_of_unused_registration(as_text(self._key))
 
     async def _start(self) -> None:
-        # A lock belongs to one event loop.
-        loop = asyncio.get_running_loop()
-        self._start_locks = {loop: self._start_locks.get(loop) or asyncio.Lock()}
-        async with self._start_locks[loop]:
+        async with self._starts.lock:
             if self._task is None or self._task.done():
                 await self._register()
 
