@@ -3,10 +3,18 @@
 from collections.abc import Callable
 
 import pytest
-from kvoperator.clients.kube import CLAIMS, DISRUPTION_BUDGETS, JOBS, PODS, STATEFUL_SETS, has_labels
+from kvoperator.clients.kube import (
+    CLAIMS,
+    CLUSTERS,
+    DISRUPTION_BUDGETS,
+    JOBS,
+    PODS,
+    STATEFUL_SETS,
+    has_labels,
+)
 from kvoperator.model.names import ANNOTATION_QUOTA, ANNOTATION_REPLACE_MEMBER
 from kvtest.operator.cloud import severity
-from kvtest.operator.mistakes import annotate, identities, pod_uids, storage_classes, turns
+from kvtest.operator.mistakes import annotate, identities, pod_uids, storage_classes, the_cluster, turns
 from kvtest.operator.site import THREE_ZONES, Site, production_spec
 from kvtest.operator.world import NAME, NAMESPACE
 
@@ -284,9 +292,16 @@ async def test_a_corrected_size_keeps_the_quota_above_the_data(size, reason):
     assert world.condition("Ready")["reason"] == reason
 
 
-async def test_a_refused_size_does_not_lower_the_quota_after_hibernation():
+@pytest.mark.parametrize("missing", [(), ("settledSize", "method")], ids=["new", "from 0.5.0"])
+async def test_a_refused_size_does_not_lower_the_quota_after_hibernation(missing):
+    def forget(resource):
+        for field in missing:
+            del resource["status"]["storage"]["edit"][field]
+
     world = await grown_on_static_disks()
     edit(world, size="10Gi", storageClassName="static")
+    await turns(world, 8)
+    world.kube.update(CLUSTERS, the_cluster(world), forget)
     for is_hibernated in False, True, False:
         world.change_spec({"hibernated": is_hibernated})
         await turns(world, 12, seconds=4)
@@ -336,3 +351,24 @@ async def test_a_size_that_had_to_wait_for_less_data_is_tried_first(replaced):
         world, lambda: world.condition("Ready")["reason"] == "ProvisioningFailed", copies=3, is_calm=False
     )
     assert len(world.voters()) == 3
+
+
+async def test_a_shrink_stops_when_the_data_outgrows_the_new_size():
+    world = await cluster()
+    world.data_bytes = 2**29
+    edit(world, size="3Gi")
+    await run(world, lambda: len(world.voters()) == 2)
+    await turns(world, 3)
+    world.data_bytes = 2 * 2**30
+    await run(world, lambda: len(world.voters()) == 3, is_calm=False)
+    await turns(world, 30)
+    assert smallest_quota(world) > world.data_bytes
+    assert (len(world.voters()), world.condition("Ready")["reason"]) == (3, "ResizeFailed")
+
+
+async def test_a_mistyped_first_edit_does_not_raise_the_quota():
+    world = await cluster(storage={"size": "20Gi", "storageClassName": "static"})
+    world.missing_classes, before = {"fsat"}, smallest_quota(world)
+    edit(world, size="200Gi", storageClassName="fsat")
+    await turns(world, 12, seconds=4)
+    assert (smallest_quota(world), world.condition("Ready")["reason"]) == (before, "StorageClassMissing")

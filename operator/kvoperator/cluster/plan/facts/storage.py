@@ -95,8 +95,7 @@ def storage_goal(
     if record.edit is None or _is_reached(goal, spec, observed):
         return replace(goal, record=replace(record, edit=None))
     # The edit can outlast its changes of volumes, for example while a scale-out is stuck.
-    actions = {change.treatment for change in goal.changes.values()}
-    if new_bytes == spec.storage_bytes and actions == {VolumeAction.KEEP}:
+    if new_bytes == spec.storage_bytes and _keeps_all_volumes(goal, observed):
         edit = replace(edit, settled_bytes=new_bytes)
     edit = _with_method(edit, new_bytes, spec, observed, view, now_s)
     has_spare = (
@@ -105,6 +104,12 @@ def storage_goal(
         and may_have_spare(spec, observed, view, awaits_rollout=goal.awaits_rollout)
     )
     return replace(goal, record=replace(record, edit=edit), member_count=spec.replicas + has_spare)
+
+
+def _keeps_all_volumes(goal: StorageGoal, observed: Observed) -> bool:
+    # Until the StatefulSet has the new template, `_changes` replaces none of the volumes that it has made.
+    has_template = observed.workload is not None and goal.accepts_template(observed.workload)
+    return has_template and {change.treatment for change in goal.changes.values()} == {VolumeAction.KEEP}
 
 
 def _awaits_rollout(spec: ClusterSpec, observed: Observed, view: ClusterView, *, is_upgrading: bool) -> bool:
@@ -160,9 +165,10 @@ def _new_size(
     # If a volume is larger than the spec has asked for, somebody else has grown it.
     if spec.storage_bytes >= former_bytes or largest_bytes > former_bytes:
         return largest_bytes, False
-    if edit.method is Method.IN_PLACE and edit.tried_bytes and observed.status.operation:
-        # While members are being replaced, they must get the size that the trial has tested.
-        new_bytes = edit.tried_bytes
+    tried_bytes = edit.tried_bytes or 0
+    if edit.method is Method.IN_PLACE and tried_bytes > spec.storage_bytes and observed.status.operation:
+        # While members are being replaced, they must get no smaller size than the trial has tested.
+        new_bytes = tried_bytes
     elif _data_fits(spec, observed, view, claims):
         new_bytes = spec.storage_bytes
     else:
@@ -215,7 +221,9 @@ def _quota_bytes(spec: ClusterSpec, observed: Observed, edit: StorageEdit, new_b
     running = [pod.ordinal + 1 for pod in observed.pods]
     count = max([observed.workload.replicas if observed.workload else 0, *running]) or spec.replicas
     # A larger size counts only once all volumes match the spec, because until then it may be a typo.
-    size_bytes = min(new_bytes, edit.settled_bytes or spec.storage_bytes)
+    # An edit from version 0.5.0 lacks `settled_bytes`.
+    estimated_bytes = max(spec.storage_bytes, _settled_size(edit, used_claims(spec, observed)))
+    size_bytes = min(new_bytes, edit.settled_bytes or estimated_bytes)
     usable_sizes = (
         min(claim.capacity_bytes or claim.requested_bytes, max(claim.requested_bytes, size_bytes))
         for claim in observed.claims
