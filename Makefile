@@ -90,7 +90,7 @@ nightly-due: $(VENV)/.installed ## run the slices of `make nightly` with the old
 	@$(NIGHTLY) due $(PART) --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
 
 nightly-list: $(VENV)/.members ## list the slices of `make nightly`, each with its last result
-	@$(NIGHTLY) list
+	@$(NIGHTLY) list $(PART)
 
 fresh: ## run `make demo` and `make test` in a clone of the last commit, on a new Debian 13; needs root
 	tests/tools/fresh-debian 'make demo' 'make test'

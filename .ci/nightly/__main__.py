@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Sequence
-from datetime import datetime
+from contextlib import suppress
 from math import inf
 from pathlib import Path
 
@@ -18,8 +18,8 @@ from nightly.runner import Runner
 
 #: With one of these variables, a part runs fewer tests, or tests something other than this commit.
 NARROWING = re.compile(
-    r"APPS|ARGS|E2E_STORE|FORMER|KUBECONFIG|KVNODE_PURE|MARKS|MEMBERS|ONLY|PYTEST_ADDOPTS|REPLAY|REQUESTS|STORY"
-    r"|KVTEST_(DIST|FORM|SEED|SERVER)|(KVOPERATOR|RAFT)_(REWRITE|SEEDS)"
+    r"APPS|ARGS|FORMER|KUBECONFIG|KUBE_VERSION|KVNODE_PURE|MARKS|MEMBERS|MYPYC_OPT_LEVEL|ONLY|PYTEST_ADDOPTS"
+    r"|REPLAY|REQUESTS|STORY|YEARS|(E2E|KVOPERATOR|RAFT)_.*|KVTEST_(?!CHROMIUM|NO_SKIPS|THOROUGH).*"
 )
 
 
@@ -28,26 +28,38 @@ def _git(*arguments: str) -> str:
     return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, text=True).stdout.strip()
 
 
-def _tested_commit() -> str | None:
-    """Return the last commit, unless this run tests less than all of it, or something else."""
+def _tested_commit() -> str:
+    """Return the last commit, or "" if this run tests less than all of it, or something else."""
     differences = sorted(name for name, value in os.environ.items() if value and NARROWING.fullmatch(name))
     if _git("status", "--porcelain", ":!.ci/nightly/results.json"):
         differences.append("uncommitted changes")
     if differences:
         print(f"A run with {', '.join(differences)} is not recorded.", file=sys.stderr)
-        return None
-    return _git("log", "-1", "--format=%H")[:8] or None
+        return ""
+    return _git("log", "-1", "--format=%H")[:8]
 
 
 def _print_unproven(slices: Sequence[Slice], results: Results) -> None:
     from kvtest.released import RELEASES  # not at the top: other actions run without an environment
 
-    if not (released := _git("log", "-1", "--format=%cI", RELEASES[-1])):
+    if not _git("log", "-1", RELEASES[-1]):
         print("Without the git history, it is unknown which slices have passed since the last release.")
         return
-    since = datetime.fromisoformat(released)
+    since = _git("rev-list", f"{RELEASES[-1]}..HEAD").split()
     if names := [slice_.name for slice_ in slices if not results.has_passed(slice_, since)]:
         print(f"These slices of `make nightly` haven't passed since the release {RELEASES[-1]}:", *names)
+
+
+def _stop_on_signals(runner: Runner) -> None:
+    def stop(*_: object) -> None:
+        runner.stop()
+        with suppress(OSError):  # after SIGHUP, the terminal is gone
+            os.write(sys.stderr.fileno(), b"Stopping. With a lab, this takes some minutes.\n")
+
+    signal.signal(signal.SIGINT, stop)
+    signal.signal(signal.SIGTERM, stop)
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup ignores it
+        signal.signal(signal.SIGHUP, stop)
 
 
 def main() -> int:
@@ -61,11 +73,6 @@ def main() -> int:
     slices = select(read_parts(Path(__file__).with_name("parts.toml")), options.names)
     slices = [slice_ for slice_ in slices if slice_.part.gates_release or not options.release]
     results = Results(Path(__file__).with_name("results.json"))
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup ignores it
-        signal.signal(signal.SIGHUP, signal.default_int_handler)
-    # The commands of a background job would ignore it.
-    signal.signal(signal.SIGINT, signal.default_int_handler)
 
     if options.action == "matrix":
         print(json.dumps(sorted({slice_.part.name for slice_ in slices})))
@@ -80,7 +87,8 @@ def main() -> int:
         _print_unproven(slices, results)
     else:
         ordered = [results.oldest_first(slices)] if options.action == "due" else queues(slices)
-        runner = Runner(results, _tested_commit(), options.seed)
+        runner = Runner(results, _tested_commit, options.seed)
+        _stop_on_signals(runner)
         return 0 if runner.run(*ordered, budget_s=60 * options.minutes) else 1
     return 0
 

@@ -2,9 +2,8 @@
 
 import fcntl
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from datetime import datetime
 from pathlib import Path
 from typing import NamedTuple
 
@@ -12,6 +11,7 @@ from nightly.parts import Slice
 
 
 class Result(NamedTuple):
+    #: Empty if the run didn't test exactly one commit. Such a result is not recorded.
     commit: str
     #: Why the slice failed; empty if it passed.
     failure: str
@@ -20,8 +20,12 @@ class Result(NamedTuple):
     #: When it ended, in ISO 8601 and UTC.
     time: str
 
+    @property
+    def outcome(self) -> str:
+        return (self.failure or "passed") + ("" if self.commit else " (not recorded)")
+
     def __str__(self) -> str:
-        return f"{self.failure or 'passed'} on {self.time[:10]} at {self.commit}, in {self.seconds} s"
+        return f"{self.outcome} on {self.time[:10]} at {self.commit}, in {self.seconds} s"
 
 
 class Results:
@@ -47,9 +51,13 @@ class Results:
         """Slices that have never run come before all others."""
         return sorted(slices, key=lambda slice_: result.time if (result := self.of(slice_)) else "")
 
-    def has_passed(self, slice_: Slice, since: datetime) -> bool:
+    def has_passed(self, slice_: Slice, commits: Iterable[str]) -> bool:
         result = self.of(slice_)
-        return result is not None and not result.failure and datetime.fromisoformat(result.time) > since
+        return (
+            result is not None
+            and not result.failure
+            and any(each.startswith(result.commit) for each in commits)
+        )
 
     @contextmanager
     def _locked(self) -> Iterator[None]:

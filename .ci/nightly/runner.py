@@ -5,11 +5,11 @@ import os
 import signal
 import subprocess
 import sys
-import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import CancelledError, ThreadPoolExecutor, as_completed
 from datetime import UTC, datetime
+from itertools import chain
 from math import inf
 
 from nightly.parts import ROOT, Part, Slice
@@ -22,19 +22,24 @@ LOGS = "build/nightly"
 
 
 class Runner:
-    """Runs slices at one commit, even after a failure. Without a commit, it records nothing."""
+    """Runs slices, even after a failure. It records them while ``tested_commit`` names the same commit."""
 
     def __init__(
-        self, results: Results, commit: str | None, seed: int | None = None, limit_s: float = SLICE_LIMIT_S
+        self,
+        results: Results,
+        tested_commit: Callable[[], str],
+        seed: int | None = None,
+        limit_s: float = SLICE_LIMIT_S,
     ) -> None:
         self._results = results
-        self._commit = commit
+        self._tested_commit = tested_commit
+        self._commit = tested_commit()
         self._seed = seed
         self._limit_s = limit_s
         #: For each step of a preparation that has run: whether it succeeded.
         self._prepared: dict[str, bool] = {}
         self._done: dict[str, Result] = {}
-        self._stopping = threading.Event()
+        self._is_stopping = False
 
     def run(self, *queues: Sequence[Slice], budget_s: float = inf) -> bool:
         """Run the queues side by side, each in its order. Return whether all slices that ran have passed.
@@ -44,27 +49,36 @@ class Runner:
         deadline_s = time.monotonic() + budget_s
         if side_by_side := len(queues) > 1:
             (ROOT / LOGS).mkdir(parents=True, exist_ok=True)
-            # A later build would slow the other queue, or replace a program that it uses.
-            for queue in queues:
-                for slice_ in queue:
-                    self._prepare(slice_.part)
         with ThreadPoolExecutor() as pool:
             try:
+                # A later build would slow the other queue, or replace a program that it uses.
+                for slice_ in chain(*queues) if side_by_side else ():
+                    self._prepare(slice_.part)
                 runs = [pool.submit(self._run_queue, queue, deadline_s, side_by_side) for queue in queues]
                 for run in as_completed(runs):
                     run.result()
+            except CancelledError:
+                print("Stopped. The slices that were running have no result.")
             finally:
-                self._stopping.set()
+                was_stopped, self._is_stopping = self._is_stopping, True
         for name, result in self._done.items():
-            print(f"{result.seconds:5} s  make nightly PART={name} SEED={result.seed}:", result.failure or "passed")
-        return not any(result.failure for result in self._done.values())
+            print(
+                f"{result.seconds:5} s  make nightly PART={name} SEED={result.seed}:",
+                result.outcome,
+            )
+        return not (was_stopped or any(result.failure for result in self._done.values()))
+
+    def stop(self) -> None:
+        """Make `run` end its commands and its lab, and return."""
+        self._is_stopping = True
 
     def _run_queue(self, queue: Sequence[Slice], deadline_s: float, to_files: bool) -> None:
         """Consecutive slices on Kubernetes share one lab, which the first of them starts."""
         has_lab = False
         try:
             for index, slice_ in enumerate(queue):
-                if index and time.monotonic() + self._results.seconds([slice_]) > deadline_s:
+                expected_s = last.seconds if (last := self._results.of(slice_)) else self._limit_s
+                if index and time.monotonic() + expected_s > deadline_s:
                     break
                 if has_lab != slice_.part.is_on_kubernetes:
                     _stop_lab()  # this run's, or one that an earlier run has left
@@ -79,6 +93,7 @@ class Runner:
     def _prepare(self, part: Part) -> bool:
         for step in part.preparation:
             if step not in self._prepared:
+                print(f"=== {part.name} needs: {step}", flush=True)
                 self._prepared[step] = not self._shell(step, {}, inf)
             if not self._prepared[step]:
                 return False
@@ -89,19 +104,21 @@ class Runner:
         last_seed = last.seed if (last := self._results.of(slice_)) else 0
         seed = last_seed if self._seed is None else self._seed
         redirection = f" &> {LOGS}/{slice_.part.name}-{slice_.number}.log" if to_file else ""
-        print(f"=== make nightly PART={slice_.name} SEED={seed}{redirection}", flush=True)
         is_prepared = self._prepare(slice_.part)
         begun_s = time.monotonic()
         if is_prepared:
+            print(f"=== make nightly PART={slice_.name} SEED={seed}{redirection}", flush=True)
             command = f"exec{redirection}\n{slice_.part.command}"
             failure = self._shell(command, _variables(slice_, seed), self._limit_s)
         else:
             failure = "could not be prepared"
         ended = datetime.now(UTC).isoformat(timespec="seconds")
-        result = Result(self._commit or "", failure, round(time.monotonic() - begun_s), seed, ended)
-        if self._commit:
+        if self._commit and self._tested_commit() != self._commit:
+            self._commit = ""  # for all later slices too: what was prepared may be outdated
+        result = Result(self._commit, failure, round(time.monotonic() - begun_s), seed, ended)
+        if result.commit:
             self._results.record(slice_, result)
-        print(f"=== {slice_.name} {failure or 'passed'}", flush=True)
+        print(f"=== {slice_.name} {result.outcome}", flush=True)
         return result
 
     def _shell(self, command: str, variables: Mapping[str, str], limit_s: float) -> str:
@@ -109,22 +126,22 @@ class Runner:
         # Through MAKEFLAGS, the caller's SEED= would override that of the slice.
         settings = os.environ | {"KVTEST_THOROUGH": "1", "KVTEST_NO_SKIPS": "1", "MAKEFLAGS": "", **variables}
         deadline_s = time.monotonic() + limit_s
-        process = subprocess.Popen(["bash", "-ec", command], cwd=ROOT, env=settings, start_new_session=True)
+        process = subprocess.Popen(
+            ["bash", "-ec", command], cwd=ROOT, env=settings, stdin=subprocess.DEVNULL, start_new_session=True
+        )
         try:
-            while not self._stopping.wait(0.05):
-                if process.poll() is not None:
-                    return "failed" if process.returncode else ""
+            while not self._is_stopping:
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    return "failed" if process.wait(0.1) else ""
                 if time.monotonic() > deadline_s:
                     return "ran past the time limit"
             raise CancelledError
         finally:
+            # Even a command that has ended may have left children, which would slow later slices.
             for number in (signal.SIGINT, signal.SIGKILL):
-                if process.poll() is None:
+                with contextlib.suppress(ProcessLookupError, subprocess.TimeoutExpired):
                     os.killpg(process.pid, number)
-                    with contextlib.suppress(subprocess.TimeoutExpired):
-                        process.wait(STOP_S)
-
-
+                    process.wait(STOP_S)
 
 
 def _stop_lab() -> None:

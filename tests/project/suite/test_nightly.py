@@ -7,7 +7,6 @@ import shutil
 import signal
 import subprocess
 import sys
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -76,13 +75,12 @@ def test_the_recorded_slices_exist() -> None:
 
 
 def test_failures_are_recorded_too_and_replace_a_pass(record):
-    before = datetime.now(UTC) - timedelta(minutes=1)
-    assert Runner(record, "a").run(select([part("some", "true", slices=3)]))
+    assert Runner(record, lambda: "a").run(select([part("some", "true", slices=3)]))
     slices = select([part("unprepared", "true", prepare="false"), part("some", "[ $SLICE != 2 ]", slices=3)])
-    assert not Runner(record, "b").run(slices)
+    assert not Runner(record, lambda: "b").run(slices)
     assert [record.of(each).failure for each in slices] == ["could not be prepared", "", "failed", ""]
-    assert [record.has_passed(each, before) for each in slices] == [False, True, False, True]
-    assert not record.has_passed(slices[1], before + timedelta(days=1))
+    assert [record.has_passed(each, ["a", "b"]) for each in slices] == [False, True, False, True]
+    assert not record.has_passed(slices[1], ["a", "c"])
 
 
 def test_the_oldest_slices_run_until_the_next_does_not_fit(record, tmp_path):
@@ -90,15 +88,15 @@ def test_the_oldest_slices_run_until_the_next_does_not_fit(record, tmp_path):
     for each, year, seconds in zip(slices, (2003, 2002, 2001), (1, 5000, 1), strict=False):
         record.record(each, Result("a", "", seconds, 0, f"{year}-01-01T00:00:00+00:00"))
     for budget_s, order in (3600, "4 3"), (0, "4 3 2"):
-        assert Runner(record, "b").run(record.oldest_first(slices), budget_s=budget_s)
+        assert Runner(record, lambda: "b").run(record.oldest_first(slices), budget_s=budget_s)
         assert (tmp_path / "order").read_text().split() == order.split()
 
 
 def test_a_slice_repeats_the_seed_of_its_last_run(record: Results, tmp_path: Path) -> None:
     parts = [part("hunt", f"echo $SEED >> {tmp_path}/seeds", slices=2)]
-    assert Runner(record, "a", seed=7).run(select(parts, ["hunt"]))
-    assert Runner(record, "b").run(select(parts, ["hunt/2"]))
-    assert Runner(record, "b", seed=0).run(select(parts, ["hunt/2"]))
+    assert Runner(record, lambda: "a", seed=7).run(select(parts, ["hunt"]))
+    assert Runner(record, lambda: "b").run(select(parts, ["hunt/2"]))
+    assert Runner(record, lambda: "b", seed=0).run(select(parts, ["hunt/2"]))
     first, second, repeated, given = (tmp_path / "seeds").read_text().split()
     assert first != second == repeated != given
 
@@ -118,17 +116,30 @@ def test_only_a_whole_run_of_a_commit_counts_for_a_release(tmp_path):
     run("git init .. && git add .")
     assert "with uncommitted changes is not recorded" in run(f"{nightly} run")
     assert "Without the git history" in run(f"{nightly} unproven")
-    commit = f"git -c user.name=test -c user.email=test@localhost commit -m release && git tag {RELEASES[-1]}"
-    run(commit, GIT_COMMITTER_DATE="2020-01-01T00:00:00Z")
-    for name in "ONLY", "FORMER", "RAFT_SEEDS":
+    commit = "git -c user.name=test -c user.email=test@localhost commit --all -m text"
+    run(f"{commit} && git tag {RELEASES[-1]} && {nightly} run && {commit}")
+    for name in "ONLY", "FORMER", "RAFT_SEEDS", "KVTEST_OBJECTS":
         assert f"with {name} is not recorded" in run(f"{nightly} run", **{name: "1"})
     assert run(f"{nightly} unproven").endswith(": quick/1 quick/2\n")
     run(f"{nightly} due --minutes 0")
     assert run(f"{nightly} unproven").endswith(": quick/2\n")
 
 
+def test_nothing_is_recorded_once_the_checkout_has_changed(record, tmp_path, capsys):
+    (head := tmp_path / "head").write_text("a")
+    slices = select([part(str(index), f"printf {commit} > {head}") for index, commit in enumerate("aba")])
+    assert Runner(record, head.read_text).run(slices)
+    assert [bool(record.of(each)) for each in slices] == [True, False, False]
+    assert capsys.readouterr().out.endswith("passed (not recorded)\n")
+
+
+def test_a_slice_leaves_no_children(record, tmp_path):
+    run = f"exec 9> {tmp_path}/lock; flock 9; sleep 1000 &"
+    assert Runner(record, lambda: "a", limit_s=60).run(select([part("parent", run, slices=2)]))
+
+
 def test_a_slice_that_takes_too_long_fails(record: Results, capsys: pytest.CaptureFixture[str]) -> None:
-    assert not Runner(record, "a", limit_s=0.1).run(select([part("endless", "exec sleep 1000")]))
+    assert not Runner(record, lambda: "a", limit_s=0.1).run(select([part("endless", "exec sleep 1000")]))
     assert "ran past the time limit" in capsys.readouterr().out
 
 
@@ -167,7 +178,7 @@ def test_slices_share_a_new_lab_until_one_fails_or_needs_none(record, tmp_path, 
     for name in "E2E_KEEP", "KUBECONFIG":
         monkeypatch.delenv(name, raising=False)
     parts = [part("kube", "", files=["tests/system/e2e/x"], slices=3), part("other", "echo other >> calls")]
-    assert not Runner(record, "a").run(select(parts))
+    assert not Runner(record, lambda: "a").run(select(parts))
     assert (tmp_path / "calls").read_text().split() == ["down", "1", "2", "down", "3", "down", "other"]
 
 
@@ -179,7 +190,7 @@ def test_parts_with_containers_run_beside_the_others_after_all_preparations(reco
         part("plain", "cat meeting >&2"),
         part("late", "false; true", prepare="echo once >> built", slices=2),
     ]
-    assert not Runner(record, "a", limit_s=60).run(*queues(select(parts)))
+    assert not Runner(record, lambda: "a", limit_s=60).run(*queues(select(parts)))
     assert [record.of(each).failure for each in select(parts)] == ["", "", "failed", "failed"]
     assert (tmp_path / "build/nightly/plain-1.log").read_text() == "once\n"
 
@@ -194,5 +205,5 @@ def test_a_signal_ends_both_queues(tmp_path, number):
     with subprocess.Popen([sys.executable, "-m", "nightly", "run"], cwd=folder.parent) as runner:
         pids = [int((tmp_path / name).read_text()) for name in ("lab", "plain")]
         runner.send_signal(number)
-    assert runner.returncode
+    assert runner.returncode == 1
     assert not any(Path(f"/proc/{pid}").exists() for pid in pids)
