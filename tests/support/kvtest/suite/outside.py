@@ -13,7 +13,6 @@ from kvtest.effort import IS_THOROUGH
 #: Reasons that depend on the machine, and not on a program that can be installed.
 EXPECTED_SKIPS = (
     "this machine has no IPv6",
-    "volumes of this class can grow",
     "an earlier test failed",
     # The nightly part `memory` would prove nothing without it.
     *(() if IS_THOROUGH else ("can't set a memory limit",)),
