@@ -61,6 +61,25 @@ def kill_when(what: str, condition: Callable[[], bool], release: Release, faults
     eventually("an acting operator is killed", kill, 60)
 
 
+def test_scaling_completes_even_if_operators_are_killed(
+    demo: Cluster, release: Release, faults: Faults, writer: Writer, checked: None, timeline: Timeline
+):
+    members = demo.member_ids()
+    with timeline.step("scale 3 -> 5, operators killed at 2 of its steps") as step_notes:
+        demo.scale(5)
+        kill_when("there is a learner", lambda: len(demo.member_ids()) == 4, release, faults)
+        kill_when("there is another one", lambda: len(demo.member_ids()) == 5, release, faults)
+        demo.wait_settled(5, SETTLE_TIMEOUT_S)
+        step_notes.append(notes(writer))
+    with timeline.step("scale 5 -> 3, operators killed meanwhile") as step_notes:
+        demo.scale(3)
+        kill_when("a member was removed", lambda: len(demo.member_ids()) < 5, release, faults)
+        demo.wait_settled(3, SETTLE_TIMEOUT_S)
+        step_notes.append(notes(writer))
+    assert demo.member_ids() == members
+    assert len(demo.kubernetes.list("pvc", "kvcluster.dev/cluster=demo")) == 3
+
+
 def test_a_member_is_replaced_even_if_operators_are_killed(
     demo: Cluster, release: Release, faults: Faults, writer: Writer, checked: None, timeline: Timeline
 ):
