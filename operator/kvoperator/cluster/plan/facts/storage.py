@@ -93,7 +93,8 @@ def storage_goal(
         awaits_rollout=_awaits_rollout(spec, observed, view, is_upgrading=is_upgrading),
     )
     if record.edit is None or _is_reached(goal, spec, observed):
-        return replace(goal, record=replace(record, edit=None))
+        final_quota_bytes = _quota_bytes(spec, observed, StorageEdit(), new_bytes)
+        return replace(goal, record=replace(record, edit=None), quota_bytes=final_quota_bytes)
     # The edit can outlast its changes of volumes, for example while a scale-out is stuck.
     if new_bytes == spec.storage_bytes and _keeps_all_volumes(goal, observed):
         edit = replace(edit, settled_bytes=new_bytes)
