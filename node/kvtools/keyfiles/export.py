@@ -106,9 +106,10 @@ class NestingEncoder(Encoder):
     def end(self) -> bytes:
         if not (tree := nest(self._values, has_parent=bool(self._prefix))):
             return super().end()
-        return (
-            _json_tree(tree) + "\n" if self._is_json else YAML_START + _yaml_tree(tree) + YAML_END
-        ).encode()
+        if not self._is_json:
+            return (YAML_START + _yaml_tree(tree) + YAML_END).encode()
+        # An import would take a list in the top-level field kvs for the records of `etcdctl get -w json`.
+        return _json_tree(tree).replace('\n  "kvs": []', '\n  "kvs": "[]"').encode() + b"\n"
 
 
 def begins_like_export(start: bytes) -> bool:

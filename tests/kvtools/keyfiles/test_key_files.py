@@ -214,6 +214,8 @@ NAMES = st.sampled_from([b"", b"0", b"1", b"a", b"kvs", b"header", b"revision", 
 @given(st.dictionaries(st.lists(NAMES, max_size=4).map(b"/".join), DATA | st.sampled_from([b"1.5", b"[]"])))
 @example({b"a": b"", b"a/b": b"", b"/c": b"", b"kvs/0": b"", b"l/0/0": b"x\ny\n", b"l/1/k": b"x\n\ny"})
 @example({b"header/revision": b"1"})
+@example({b"kvs": b"[]"})
+@example({b"count": b"0", b"kvs": b"[]", b"z/kvs": b"[]"})
 def test_a_nested_export_gives_the_same_keys(values: dict[bytes, bytes]) -> None:
     for file_format, prefix in ("json", b"p/"), ("yaml", b"p/"), ("yaml", b""):
         pairs = {prefix + name: value for name, value in values.items()}
