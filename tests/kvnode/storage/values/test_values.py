@@ -192,6 +192,20 @@ TestModel = Model.TestCase
 TestModel.settings = settings(max_examples=effort(30), stateful_step_count=40, deadline=None)
 
 
+def test_a_new_link_survives_although_the_log_moves_its_entry_and_deletes_the_segment():
+    model = Model()
+    try:
+        for _ in range(2):
+            model.free_all_space(b"a")
+        for size in 0, 0, LARGE_BYTES, 7000:
+            model.put_one(b"a", size, is_unique=False)
+        assert not os.path.exists(model.member.log.segment_path(2))
+        model.restart(lost_links=7, loses_records=False, is_copied=False)
+        model.all_revisions_are_the_same()
+    finally:
+        model.teardown()
+
+
 def test_large_values_of_puts_and_snapshots_stay_out_of_leveldb(tmp_path: Path) -> None:
     member, machine = Member(tmp_path), StateMachine()
     member.feed(machine.entry(rpc.LeaseGrantRequest(ID=48, TTL=60)))

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+from os import fsync
 from pathlib import Path
 
 import pytest
@@ -46,8 +47,16 @@ class Member:
         batch = self.log.batch()
         batch.put(log_entry_key(entry.index), b"head", entry.data)
         batch.encode()
-        self.log.write(batch, sync=True)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(os, "fsync", self._sync_file)
+            self.log.write(batch, sync=True)
         self.applier.apply((entry,))
+
+    def _sync_file(self, descriptor: int) -> None:
+        """On ext4 and XFS, the sync of a file includes its new links."""
+        fsync(descriptor)
+        file, values = os.fstat(descriptor), self.directory / "state" / VALUES
+        self.synced_links |= {name for name in self.links() if os.path.samestat(file, os.stat(values / name))}
 
     def sync(self) -> None:
         self.state.sync()
