@@ -47,7 +47,7 @@ class Part:
     def command(self) -> str:
         if self.is_on_kubernetes:
             return f"{_E2E} --numprocesses {len(self.groups)} --dist loadgroup"
-        return self.run or f"{_PYTEST} -m nightly $TESTS"
+        return self.run or f"{_PYTEST} --hypothesis-seed $SEED -m nightly $TESTS"
 
     @property
     def preparation(self) -> list[str]:

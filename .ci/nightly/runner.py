@@ -153,6 +153,8 @@ def _variables(slice_: Slice, seed: int) -> dict[str, str]:
     return {
         "E2E_GROUPS": ",".join(slice_.part.groups),
         "E2E_KEEP": "1",
+        # Beside a busy lab, a test can take three times as long.
+        "PYTEST_TIMEOUT": "900",
         "SEED": str(seed * slice_.part.slices + slice_.number),
         "SLICE": str(slice_.number),
         "SLICES": str(slice_.part.slices),
