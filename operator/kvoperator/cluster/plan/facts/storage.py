@@ -92,7 +92,9 @@ def storage_goal(
         lacks_room=lacks_room,
         awaits_rollout=_awaits_rollout(spec, observed, view, is_upgrading=is_upgrading),
     )
-    if record.edit is None or _is_reached(goal, spec, observed):
+    if record.edit is None:
+        return goal
+    if _is_reached(goal, spec, observed):
         final_quota_bytes = _quota_bytes(spec, observed, StorageEdit(), new_bytes)
         return replace(goal, record=replace(record, edit=None), quota_bytes=final_quota_bytes)
     # The edit can outlast its changes of volumes, for example while a scale-out is stuck.
