@@ -49,11 +49,7 @@ def test_every_test_file_is_in_one_part_that_can_run_it(pytestconfig: pytest.Con
         assert not (each.files and is_filtered), "that would leave out tests that CI doesn't run"
         assert not each.deterministic or not (each.prepare or each.packages or each.is_on_kubernetes)
         assert each.slices == 1 or not each.files or "--slice" in each.command
-        assert (
-            each.containers
-            or each.is_on_kubernetes
-            or not re.search("docker|images", each.run + each.prepare)
-        )
+        assert each.uses_containers or not re.search("docker|images", each.run + each.prepare)
 
 
 def test_the_parts_call_every_hunt_and_only_targets_that_exist() -> None:
