@@ -272,20 +272,16 @@ class LevelDbView:
         reverse: bool = False,
         include_value: bool = True,
     ) -> Iterator[tuple[bytes, bytes]]:
-        reader = ValueReader(self._values, 1, evicts_after_read=start is None and stop is None)
-        # While this exists, no value is freed that the iterator may reach.
-        pin: ValuePin | None = self._pin or self._values.pin()
+        reader = self._pinning_reader(evicts_after_read=start is None and stop is None)
         try:
             for key, record in self._scan(start, stop, reverse, include_value):
                 yield key, self._with_value(reader, record) if is_reference(key, record) else record
         finally:
-            pin = None  # noqa: F841 - see above
             reader.close()
 
     def scan(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes] | Prefetch]:
         """See ``Engine``."""
-        reader = ValueReader(self._values, 1)
-        pin: ValuePin | None = self._pin or self._values.pin()
+        reader = self._pinning_reader()
         try:
             for key, record in self._scan(start, stop):
                 if not is_reference(key, record):
@@ -296,8 +292,11 @@ class LevelDbView:
                     yield self._values.plan_prefetch([record], _SCAN_AHEAD_BYTES)
                     yield key, self._with_value(reader, record)
         finally:
-            pin = None  # noqa: F841 - as in ``iterate``
             reader.close()
+
+    def _pinning_reader(self, evicts_after_read: bool = False) -> ValueReader:
+        """Return a reader for one scan.  No value that the scan may reach is freed until it is closed."""
+        return ValueReader(self._values, 1, evicts_after_read, self._pin or self._values.pin())
 
     def _scan(
         self, start: bytes | None, stop: bytes | None, reverse: bool = False, include_value: bool = True

@@ -12,6 +12,7 @@ from kvnode.storage.values.files import ValueFiles
 from kvnode.storage.values.mapped_files import MAX_EXTENTS, PAGE_SHIFT
 from kvnode.storage.values.page_cache import drop_from_cache
 from kvnode.storage.values.references import SplitRecord
+from kvnode.storage.values.types import ValuePin
 
 __all__ = ["ValueReader"]
 
@@ -32,6 +33,7 @@ class ValueReader:
         open_files: How many files to keep open.
         evicts_after_read: Drop a file from the page cache after a read, unless its first value was cached.
             Otherwise a copy of a large store would push out what clients need.
+        pin: Is kept until the reader is closed or dropped.  A local variable can't do that in compiled code.
     """
 
     __slots__ = (
@@ -40,11 +42,15 @@ class ValueReader:
         "_files",
         "_max_open_files",
         "_open",
+        "_pin",
         "_uncached",
     )
 
-    def __init__(self, files: ValueFiles, open_files: int, evicts_after_read: bool = False) -> None:
+    def __init__(
+        self, files: ValueFiles, open_files: int, evicts_after_read: bool = False, pin: ValuePin | None = None
+    ) -> None:
         self._files = files
+        self._pin = pin
         self._max_open_files = open_files
         self._can_avoid_waiting = _NO_WAIT != 0
         self._evicts_after_read = evicts_after_read
@@ -157,7 +163,8 @@ class ValueReader:
             return False
 
     def close(self) -> None:
-        """Close the files.  They are opened again when needed."""
+        """Release the pin, and close the files.  They are opened again when needed."""
+        self._pin = None
         for number in list(self._open):
             self._close_file(number)
 
