@@ -178,6 +178,12 @@ class Gate:
             return Caller(call.common_name, auth.revision)
         raise UserEmptyError
 
+    def renewed(self, call: Call, caller: Caller | None) -> Caller | None:
+        """Identify a caller again if users or roles have changed meanwhile; raises like ``caller``."""
+        if caller is None or caller.auth_revision == self.applier.auth.revision:
+            return caller
+        return self.caller(call)
+
     def flow(self, call: Call) -> Flow:
         """Return a call's client and connection.  It is only for accounting, so it may be slightly stale."""
         peer = call.peer

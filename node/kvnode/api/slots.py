@@ -16,10 +16,10 @@ __all__ = ["slot_in"]
 
 
 @asynccontextmanager
-async def slot_in(window: Window, flow: Flow) -> AsyncIterator[None]:
-    """Hold one unit of a window during the block; raises ``TooManyRequestsError``."""
+async def slot_in(window: Window, flow: Flow, units: int = 1) -> AsyncIterator[None]:
+    """Hold units of a window during the block; raises ``TooManyRequestsError``."""
     started: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    slot = Slot(flow, resolver(started))
+    slot = Slot(flow, resolver(started), units)
     window.enter(slot)
     try:
         await started

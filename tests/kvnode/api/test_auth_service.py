@@ -404,11 +404,16 @@ async def test_a_read_notices_a_change_of_users_while_it_waits(tmp_path: Path) -
         assert await waiting == OLD
 
 
-async def test_a_stream_of_a_range_ends_when_users_change(member: SecuredMember) -> None:
+async def test_a_stream_of_a_range_ends_only_when_its_own_user_changes(member: SecuredMember) -> None:
     for number in range(3000):
         request = pb.PutRequest(key=b"r/%05d" % number, value=b"x" * 2000)
         member.member.propose(CommandKind.PUT, request.SerializeToString(), lambda answer: None, MEMBER)
     path, request = "/etcdserverpb.KV/RangeStream", pb.RangeRequest(key=b"r", range_end=b"s")
+    stream = member.client.server_stream(path, request, await member.as_user("reader"))
+    await stream.read()
+    await member.administer("RoleAdd", pb.AuthRoleAddRequest(name="of another user"))
+    await read_to_the_end(stream)
+
     stream = member.client.server_stream(path, request, await member.as_user("reader"))
     await stream.read()
     change = pb.AuthUserRevokeRoleRequest(name="reader", role="reader")
@@ -416,6 +421,42 @@ async def test_a_stream_of_a_range_ends_when_users_change(member: SecuredMember)
     with pytest.raises(grpc.aio.AioRpcError):
         await read_to_the_end(stream)
     assert (await stream.code(), await stream.details()) == OLD
+
+
+@pytest.mark.parametrize(
+    ("kind", "change", "attempts", "error"),
+    [
+        (CommandKind.USER_CHANGE_PASSWORD, pb.AuthUserChangePasswordRequest(name="reader"), 4, ""),
+        (CommandKind.USER_CHANGE_PASSWORD, pb.AuthUserChangePasswordRequest(name="both"), 1, "is old"),
+        (CommandKind.ROLE_DELETE, pb.AuthRoleDeleteRequest(role="both"), 2, "permission denied"),
+    ],
+)
+async def test_a_write_that_changes_of_auth_overtake_fails_only_for_its_own(
+    member, kind, change, attempts, error
+):
+    shown, local, proposed = await member.as_user("both"), member.member, []
+
+    def overtaken(*write):
+        proposed.append(write)
+        local.propose(kind, change.SerializeToString(), lambda _: None, MEMBER)
+        local.propose(*write)
+        return True
+
+    local.consensus.divert = overtaken
+    revision, put = local.applier.store.current_revision, pb.PutRequest(key=b"r/1", prev_kv=True)
+    if error:
+        assert error in (await member.client.refused("KV/Put", put, shown))[1]
+    else:
+        assert (await member.client.kv("KV/Put", put, shown)).prev_kv.value == b"value"
+    assert (len(proposed), local.applier.store.current_revision) == (attempts, revision + (not error))
+
+
+@pytest.mark.sources
+async def test_a_token_is_valid_before_watches_get_the_events_of_its_batch(member, monkeypatch):
+    tokens, known = member.member.tokens, []
+    monkeypatch.setattr(member.member.hub, "notify_batch", lambda _: known.append(len(tokens)) or ())
+    await member.login("both")
+    assert known == [1]
 
 
 async def read_to_the_end(stream: grpc.aio.UnaryStreamCall) -> None:

@@ -115,6 +115,14 @@ async def test_writes_under_way_take_the_room_only_from_a_prefix_with_much_histo
     with pytest.raises(QuotaExceededError, match="bytes of history"):
         check(large)
 
+    deleted = pb.PutRequest(key=b"b/1", value=DELETED_JSON.ljust(3000))
+    check(deleted)
+    with monkeypatch.context() as patch:
+        patch.setattr(paced.guard, "_is_tenant", lambda *_: True)
+        check(pb.PutRequest(key=b"b/1", value=DELETED_JSON))
+        with pytest.raises(QuotaExceededError, match="bytes of history"):
+            check(deleted)
+
     # Without the garbage collector, which runs rarely, a refusal must not keep its request.
     kind, payload = command(large)
     references = sys.getrefcount(payload)
@@ -129,6 +137,13 @@ async def test_writes_over_a_rate_wait_and_are_then_refused_but_deletions_are_no
     assert paced.delay(pb.PutRequest(key=b"a/1", value=DELETED_JSON)) == MAX_DELAY_S
     assert outcomes[:5] == [[0], [0], [1], [2], [3]]
     assert "100 bytes per second; try again in 1 s" in outcomes[5][0]
+
+
+async def test_a_tenant_cant_escape_its_rate_by_imitating_deletions(paced: Paced) -> None:
+    await paced.limit(owner="grant for a")
+    outcomes = [paced.send(pb.PutRequest(key=b"a/1", value=DELETED_JSON.ljust(997))) for _ in range(50)]
+    paced.run(MAX_DELAY_S)
+    assert sum(not isinstance(outcome, str) for (outcome,) in outcomes) == 4
 
 
 async def test_a_write_that_one_prefix_refuses_costs_the_other_nothing(paced: Paced) -> None:

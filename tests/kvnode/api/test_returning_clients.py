@@ -104,3 +104,33 @@ async def test_a_refused_login_gets_a_code_after_which_clients_keep_their_watche
     await until(lambda: site.passwords.window.refused == 7)  # one runs, one has the reserve, and one waits
     site.may_compare.set()
     assert sorted(await logins) == ["INVALID_ARGUMENT"] * 3 + ["UNAVAILABLE"] * 7
+
+
+async def test_a_remembered_password_waits_for_the_guesses_before_it(site):
+    await site.log_in("right")
+    site.passwords.window.limit_us = 1
+    stored = site.member.member.applier.auth.user("app").password_hash
+
+    async def compared_before(password, host=b"guesser"):
+        await site.passwords.matches("app", password, stored, host)
+        return len(site.compared)
+
+    *_, same_host, other_host = await asyncio.gather(
+        *(compared_before(f"wrong {number}") for number in range(50)),
+        compared_before("right"),
+        compared_before("right", b"application"),
+    )
+    assert other_host <= 3 < 50 <= same_host
+    assert site.compared.count("right") == 1
+
+
+async def test_cancelling_guesses_doesnt_make_them_free(site):
+    await site.log_in("right")
+    site.may_compare.clear()
+    guess = asyncio.create_task(site.log_in("wrong"))
+    await until(site.waiters)
+    guess.cancel()
+    await until(lambda: not site.waiters())
+    site.may_compare.set()
+    assert [await site.log_in("right") for _ in range(3)] == ["OK"] * 3
+    assert site.compared.count("right") == 2

@@ -6,6 +6,9 @@ few threads are enough.  Clients share them through a fair queue.
 After a restart, thousands of clients log in with one password.  So identical logins share a comparison, and a
 correct password is cached briefly.  Only an HMAC is kept.  It covers the stored hash, so it matches nothing
 once the password has changed or the user is gone.
+
+Neither shortcut may speed up guessing.  So such a login still waits for the earlier logins of its host and
+user.  And if a guess is cancelled or refused before it has been compared, its user's password is forgotten.
 """
 
 from __future__ import annotations
@@ -78,9 +81,10 @@ class Passwords:
         #: Compared for users who don't exist.  No password matches it, and it takes as long as a real hash.
         self._dummy_hash = b"$2b$%02d$" % cost + b"." * 53
         self._secret = secrets.token_bytes(32)
-        #: Unfinished comparisons, and recent correct logins.  The key of both is the login's digest.
+        #: Unfinished comparisons, by the login's digest.
         self._comparisons: dict[bytes, _Comparison] = {}
-        self._verified: set[bytes] = set()
+        #: By user, the digest of a recent correct login.
+        self._verified: dict[str, bytes] = {}
 
     async def hashed(self, password: str, flow: Flow) -> bytes:
         """Return the hash of a new password.
@@ -111,7 +115,9 @@ class Passwords:
             return await self._compare(name, data, stored, host)
         login = b"".join(b"%d:%b" % (len(part), part) for part in (name.encode(), stored, data))
         digest = hmac.digest(self._secret, login, "sha256")
-        if digest in self._verified:
+        if self._verified.get(name) == digest or digest in self._comparisons:
+            await self._wait_for_earlier(_flow_of(name, host))
+        if self._verified.get(name) == digest:
             return True
         if digest not in self._comparisons:
             self._comparisons[digest] = _Comparison(
@@ -123,21 +129,24 @@ class Passwords:
             await asyncio.wait([comparison.task])
         finally:
             comparison.waiters -= 1
-            if not comparison.waiters:
-                comparison.task.cancel()
+            if not comparison.waiters and (comparison.task.cancel() or comparison.task.exception()):
+                self._verified.pop(name, None)
             is_over = comparison.task.done() or not comparison.waiters
             if is_over and self._comparisons.get(digest) is comparison:
                 del self._comparisons[digest]
-        if comparison.task.result() and digest not in self._verified:
-            self._verified.add(digest)
-            asyncio.get_running_loop().call_later(REMEMBER_S, self._verified.discard, digest)
+        if comparison.task.result() and self._verified.get(name) != digest:
+            self._verified[name] = digest
+            asyncio.get_running_loop().call_later(REMEMBER_S, self._verified.pop, name, None)
         return comparison.task.result()
 
+    async def _wait_for_earlier(self, flow: Flow) -> None:
+        await asyncio.sleep(0)  # the tasks of comparisons that began in this turn have yet to join the queue
+        if self.window.waiting.has(flow):
+            async with slot_in(self.window, flow, units=0):
+                pass
+
     async def _compare(self, name: str, password: bytes, password_hash: bytes, host: bytes) -> bool:
-        # Nobody is logged in yet, so the fair queue gives each host one share, and another for logins as
-        # root.
-        flow = Flow(host + b" root" if name == ROOT else host, name)
-        is_same = await self._run(flow, lambda: _matches(password, password_hash))
+        is_same = await self._run(_flow_of(name, host), lambda: _matches(password, password_hash))
         self._charge(host, self._cost_us)
         return is_same
 
@@ -162,6 +171,11 @@ class Passwords:
                 raise StoppedError from None
             self.window.expire(0.0)  # frees the places of clients that have left
             raise
+
+
+def _flow_of(name: str, host: bytes) -> Flow:
+    """Nobody is logged in yet, so each host gets one share of the queue, and another for logins as root."""
+    return Flow(host + b" root" if name == ROOT else host, name)
 
 
 def _hash(password: bytes, cost: int) -> bytes:

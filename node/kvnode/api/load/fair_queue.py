@@ -92,7 +92,7 @@ def _weight_of(node: _Node) -> int:
 
 
 class FairQueue(Generic[T]):
-    """Items are served by cost, and dropped by weight when the queue is too full.  Both must be positive."""
+    """Items are served by cost, and dropped by weight when the queue is too full.  Weights are positive."""
 
     def __init__(self) -> None:
         self._root = _Node(None)

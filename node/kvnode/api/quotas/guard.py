@@ -1,8 +1,12 @@
-"""Applies the quotas of prefixes to a write before it is admitted.  There are three checks:
+"""Applies the quotas of prefixes to a write before it is admitted.  There are four checks:
 
 - A write waits, or is refused, while its prefix is over its bytes per second (see ``rates``).
 - In a nearly full store, a write is refused if its prefix has too much history (see ``history``).
 - After a restore, a write that adds data waits until the keys of its prefix are counted again.
+- A tenant's write is refused if its prefix has overdrawn too much (see ``overdrafts``).
+
+Updates that Kubernetes needs for a deletion are exempt from most limits.  Anybody can imitate them, so a
+tenant's exemptions are bounded.  A tenant is a user without the role root, or any writer under a grant.
 """
 
 from __future__ import annotations
@@ -19,6 +23,7 @@ from kvnode.api.load.cost import operations_in
 from kvnode.api.load.usage import Meter
 from kvnode.api.load.window import Slot, Ticket
 from kvnode.api.quotas.history import COUNTING_FRACTION, FULL_FRACTION, RECORD_BYTES, HistorySizes
+from kvnode.api.quotas.overdrafts import Claim, Limit, OverdraftGuard
 from kvnode.api.quotas.rates import BURST_S, Bucket
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.intent import Intent
@@ -46,9 +51,8 @@ WAITING_BYTES: Final = 2000
 BUCKET_BYTES: Final = 2000
 #: Kubernetes updates this key before each compaction.
 _COMPACTION_KEY: Final = b"compact_rev_key"
-
-#: A rule, and one prefix that it applies to.  A wildcard rule has many.
-_Limit = tuple[Rule, bytes]
+#: The operator begins the owner of a grant's rule with this.
+_GRANT_OWNER: Final = "grant for "
 
 
 class QuotaGuard:
@@ -69,6 +73,7 @@ class QuotaGuard:
         self._uncounted_rules = member.applier.quotas.uncounted
         self._awaiting_count: list[RatePermit] = []
         self._poll_timer: asyncio.TimerHandle | None = None
+        self.overdrafts = OverdraftGuard(member, self._stored_size)
         self._sweeper = Poller()
         self._first_rule = self._await_first_rule()
 
@@ -100,10 +105,33 @@ class QuotaGuard:
         if (request := self._txn_to_check(intent, caller)) is None:
             return None
         permit = RatePermit(self, write, *self._sizes(request))
-        permit.is_never_refused = all(_may_precede_deletion(put, request) for put in _puts(request))
+        permit.may_precede_deletion = all(_may_precede_deletion(put, request) for put in _puts(request))
+        permit.is_of_tenant = any(self._is_tenant(caller, rule) for rule in rules)
         if uncounted and any(self._size_of(put) > self._stored_size(put.key) for put in _puts(request)):
             permit.uncounted = list(uncounted)
         return permit
+
+    def claim(self, write: Ticket, intent: Intent, caller: Caller | None) -> Claim | None:
+        """Return what a write must claim from ``overdrafts``, if anything."""
+        limiting = self._member.applier.quotas.table.limiting
+        limits = {
+            (rule, prefix)
+            for key in intent.puts
+            for rule, prefix in limiting(key)
+            if rule.max_bytes and not rule.message.report_only and self._is_tenant(caller, rule)
+        }
+        if not limits or (request := self._txn_to_check(intent, caller)) is None:
+            return None
+        claim = Claim({}, write.arrived_s)
+        for put in _puts(request):
+            if is_encrypted(put.value) or is_being_deleted(put.value):
+                for limit in limits.intersection(limiting(put.key)):
+                    claim.puts.setdefault(limit, []).append((put.key, self._size_of(put)))
+        return claim if claim.puts else None
+
+    def _is_tenant(self, caller: Caller | None, rule: Rule) -> bool:
+        is_root = caller is None or self._member.applier.auth.is_root(caller)
+        return not is_root or rule.message.owner.startswith(_GRANT_OWNER)
 
     def check_history(self, intent: Intent, caller: Caller | None, pending_bytes: int) -> None:
         """Refuse a prefix with too much history.  ``pending_bytes`` are on their way into the store."""
@@ -124,10 +152,16 @@ class QuotaGuard:
         for rule, prefix in {limit for key in intent.puts for limit in limiting(key)}:
             if history.fits(prefix, room_bytes) or (request := self._txn_to_check(intent, caller)) is None:
                 continue
-            puts = [put for put in _puts(request) if put.key.startswith(prefix) and not _makes_room(put)]
+            puts = [put for put in _puts(request) if put.key.startswith(prefix)]
+            if not self._is_tenant(caller, rule):
+                puts = [put for put in puts if not _makes_room(put)]
             is_update = any(applier.store.index.latest(put.key) for put in puts)
+            kind = "deletion" if all(map(_makes_room, puts)) else "update" if is_update else "creation"
             size_bytes = sum(self._size_of(put) + RECORD_BYTES for put in puts)
-            if puts and not history.allows(prefix, is_update, size_bytes, quota_bytes - used_bytes):
+            free_bytes = quota_bytes - (
+                self._member.state.db_size_bytes if kind == "deletion" else used_bytes
+            )
+            if puts and not history.allows(prefix, kind, size_bytes, free_bytes):
                 self.count("reported" if rule.message.report_only else "refused")
                 if not rule.message.report_only:
                     raise history.refusal(prefix, room_bytes)
@@ -260,9 +294,9 @@ class QuotaGuard:
             return None  # it is refused when it is applied, and must not use up a rate
         return request
 
-    def _sizes(self, request: TxnRequest) -> tuple[Counter[_Limit], Counter[_Limit]]:
+    def _sizes(self, request: TxnRequest) -> tuple[Counter[Limit], Counter[Limit]]:
         """Return the bytes that each branch puts.  In a nested transaction, the larger branch counts."""
-        branches = Counter[_Limit](), Counter[_Limit]()
+        branches = Counter[Limit](), Counter[Limit]()
         for sizes, ops in zip(branches, (request.success, request.failure), strict=True):
             for op in ops:
                 if op.HasField("request_txn"):
@@ -287,7 +321,7 @@ class RatePermit:
     _done: Callable[[KvError | None], None]
 
     def __init__(
-        self, guard: QuotaGuard, write: Ticket, success: Counter[_Limit], failure: Counter[_Limit]
+        self, guard: QuotaGuard, write: Ticket, success: Counter[Limit], failure: Counter[Limit]
     ) -> None:
         self.flow = write.flow
         self.arrived_s = guard.now_s()
@@ -296,10 +330,11 @@ class RatePermit:
         self._failure_bytes = failure
         #: Nobody knows yet which branch will run, so the larger one counts.
         self._unpaid = list((success | failure).items())
-        self._paid: list[tuple[_Limit, Bucket]] = []
+        self._paid: list[tuple[Limit, Bucket]] = []
         self._held_bytes = write.size_bytes + WAITING_BYTES
         #: Set for an update that Kubernetes may need in order to delete an object.
-        self.is_never_refused = False
+        self.may_precede_deletion = False
+        self.is_of_tenant = False
         #: The rules whose keys must be counted before the write goes on.
         self.uncounted: list[Rule] = []
 
@@ -328,7 +363,7 @@ class RatePermit:
                 if bucket.debt_s(now_s) > 0:
                     guard.count("reported")
                 bucket.charge(self.flow.client, size_bytes, now_s)
-            elif not self.is_never_refused and bucket.would_time_out(slot, now_s):
+            elif not self._is_exempt(bucket) and bucket.would_time_out(slot, now_s):
                 slot.refuse(bucket.refusal(size_bytes, now_s))
                 return
             elif not bucket.enter(slot, now_s):
@@ -338,9 +373,12 @@ class RatePermit:
             self._paid.append((limit, bucket))
         self.end(None)
 
-    def _after_wait(self, limit: _Limit, bucket: Bucket, size_bytes: int, error: KvError | None) -> None:
+    def _is_exempt(self, bucket: Bucket) -> bool:
+        return self.may_precede_deletion and (not self.is_of_tenant or bucket.may_lend(self._guard.now_s()))
+
+    def _after_wait(self, limit: Limit, bucket: Bucket, size_bytes: int, error: KvError | None) -> None:
         if error is not None:
-            if not self.is_never_refused:
+            if not self._is_exempt(bucket):
                 self._guard.count("refused")
                 self.end(error)
                 return
@@ -355,7 +393,7 @@ class RatePermit:
     def close(self, result: object) -> None:
         """Refund the bytes that the write has not stored.  ``result`` is None if it was never proposed."""
         paid, self._paid = self._paid, []
-        stored = Counter[_Limit]()
+        stored = Counter[Limit]()
         if isinstance(result, KvError):
             if result.code is StatusCode.UNAVAILABLE:
                 return  # it may have been applied

@@ -27,7 +27,7 @@ COUNTING_FRACTION: Final = 0.7
 FULL_FRACTION: Final = 0.85
 #: What a stored version takes besides its key and value.
 RECORD_BYTES: Final = 32
-#: A refused prefix may still use this fraction of the free space for new keys, and as much for updates.
+#: A refused prefix may still use this fraction of the free space for each kind of write.
 ALLOWANCE_FRACTION: Final = 1 / 16
 #: The sizes of this many prefixes take about a megabyte.  Small prefixes are dropped: only the largest are
 #: refused.
@@ -42,7 +42,7 @@ class HistorySizes:
         self._ledger = applier.quotas
         self._cache_key = _cache_key_of(applier)
         self._sizes: Counter[bytes] = Counter()
-        self._used_allowance: Counter[tuple[bytes, bool]] = Counter()
+        self._used_allowance: Counter[tuple[bytes, str]] = Counter()
 
     def is_current(self, applier: Applier) -> bool:
         return self._cache_key == _cache_key_of(applier)
@@ -76,14 +76,14 @@ class HistorySizes:
             " raise the store's quota, or compact if you won't roll back"
         )
 
-    def allows(self, prefix: bytes, is_update: bool, size_bytes: int, room_bytes: int) -> bool:
+    def allows(self, prefix: bytes, kind: str, size_bytes: int, room_bytes: int) -> bool:
         """Charge a write to a refused prefix's allowance, and return whether it fits.
 
         The allowance lets a rollback put back the values that were replaced.
         """
-        if self._used_allowance[prefix, is_update] + size_bytes > room_bytes * ALLOWANCE_FRACTION:
+        if self._used_allowance[prefix, kind] + size_bytes > room_bytes * ALLOWANCE_FRACTION:
             return False
-        self._used_allowance[prefix, is_update] += size_bytes
+        self._used_allowance[prefix, kind] += size_bytes
         return True
 
     @property

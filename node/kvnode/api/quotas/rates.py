@@ -59,6 +59,10 @@ class Bucket:
     def debt_s(self, now_s: float) -> float:
         return self._paid_s - self._credit_s - now_s
 
+    def may_lend(self, now_s: float) -> bool:
+        """Whether the debt is well below its cap, beyond which writes would be free."""
+        return max(self._paid_s, self._huge_paid_s) - now_s < MAX_DEBT_S / 2
+
     def enter(self, ticket: Ticket, now_s: float) -> bool:
         """Charge a write and return True, or queue it until ``release`` starts or refuses it."""
         flow, size_bytes = ticket.flow, ticket.size_bytes

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar, cast
 
+from kvnode.api.auth.stream_permissions import StreamPermissions
 from kvnode.api.gate import Gate
 from kvnode.api.load.cost import CALL_US, READ_BYTES_PER_US
 from kvnode.api.load.usage import EXTRA_WORK, READ
@@ -26,7 +27,6 @@ from kvnode.api.port import RpcError, StreamCall
 from kvnode.api.slots import slot_in
 from kvnode.api.streams import parse
 from kvnode.apply.checks import check_range
-from kvnode.auth.caller import Caller
 from kvnode.auth.errors import AuthRevisionOldError
 from kvnode.base.scheduler import this_scheduler
 from kvnode.base.steps import Steps
@@ -81,18 +81,22 @@ class RangeStreams:
             _check(request)
             if not request.serializable:
                 await self._gate.confirm_linearizable()
-            caller = self._gate.read_caller(call)
-            if caller is not None:
-                self._member.applier.permissions.check_range(caller, request)
+            self._gate.read_caller(call)
+            permissions = StreamPermissions(self._gate, call)
+            permissions.admit(request.key, request.range_end)
             meter = partial(self._gate.meter.count, self._gate.flow(call).client, request.key)
             try:
-                await self._answer(request, call, caller, partial(meter, EXTRA_WORK))
+                await self._answer(request, call, permissions, partial(meter, EXTRA_WORK))
             finally:
                 meter(READ, CALL_US, len(payload), 0, self._gate.now_s() - arrived_s)
             return
 
     async def _answer(
-        self, request: RangeRequest, call: StreamCall, caller: Caller | None, meter: Callable[..., None]
+        self,
+        request: RangeRequest,
+        call: StreamCall,
+        permissions: StreamPermissions,
+        meter: Callable[..., None],
     ) -> None:
         cursor = _Cursor(self._member, request)
         target_bytes = self._member.config.max_request_bytes
@@ -100,8 +104,8 @@ class RangeStreams:
         fields: list[bytes] = []
 
         async def write(before: bytes = b"", after: bytes = b"") -> None:
-            if caller is not None and caller.auth_revision != self._member.applier.auth.revision:
-                # The caller may have lost the permission to see what was just read.
+            if permissions.refusal(request.key, request.range_end) is not None:
+                # The caller has lost the permission to see what was just read.  This is etcd's error.
                 raise AuthRevisionOldError
             response = b"".join(filter(None, (before, *fields, after)))
             # Free this copy first: the write may wait long for the client, and only the transport's copy is

@@ -1,11 +1,14 @@
 """Proposes a client's write to Raft, and meters it.  Every write passes these checks, in this order:
 
-1. The rate limits of its prefixes.  It may wait.
+1. The rate limits of its prefixes, and then their overdrafts.  It may wait.
 2. Its client's fair share of the member.  It may wait.
 3. The size of its prefixes' history, in a nearly full store.
 4. The memory that members need to apply it.
 5. The store's quota, and then the memory for what it adds.  It waits if a compaction may make room.
 6. The NOSPACE alarm.  Refused values would otherwise fill the rest of the disk with their log entries.
+
+Apply refuses a write if any user or role has changed since its caller was identified.  It has had no effect
+then, so it is submitted again.
 
 A write that waits is an object, because compiled closures form cycles that are slow to collect.
 """
@@ -14,7 +17,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
@@ -25,14 +28,16 @@ from kvnode.api.load.usage import EXTRA_WORK, WRITE
 from kvnode.api.load.window import Ticket
 from kvnode.api.port import Call, UnaryCall
 from kvnode.api.quotas.guard import WAITING_BYTES, RatePermit
+from kvnode.api.quotas.overdrafts import Claim
 from kvnode.api.requests.large_writes import check_write_fits
 from kvnode.apply.deferred_ranges import DeferredRanges
 from kvnode.apply.errors import NoSpaceError
 from kvnode.apply.footprint import growth_of
 from kvnode.apply.intent import Intent
+from kvnode.apply.quotas.kubernetes import may_hold_object
 from kvnode.apply.written import Written, as_message
 from kvnode.auth.caller import Caller
-from kvnode.auth.errors import PermissionDeniedError
+from kvnode.auth.errors import AuthRevisionOldError, PermissionDeniedError
 from kvnode.mvcc.view import StoreView
 from kvnode.server.core.outcomes import resolver
 from kvnode.server.errors import RequestTimeoutError
@@ -41,6 +46,12 @@ from kvnode.server.upkeep.quota_compaction import Shortage
 from kvnode.status import KvError
 
 __all__ = ["AwaitedWrite", "UnaryWrite", "is_permitted"]
+
+#: While hundreds of users are added, every attempt could meet another change.  So after this many, a write
+#: names an auth revision that is never old.  Apply still checks the permissions, and each refusal has shown
+#: that the credentials were valid during the call, which is all that administrative calls ask for.
+_EXACT_ATTEMPTS: Final = 3
+_NEVER_OLD: Final = 1 << 60
 
 
 def is_permitted(gate: Gate, call: Call, intent: Intent) -> bool:
@@ -77,6 +88,8 @@ class Write(Ticket):
         self._key = keys[0] if keys else None
         self._window = gate.admission.writes
         self._permit: RatePermit | None = None
+        self._claim: Claim | None = None
+        self._attempts = 0
         self._view: StoreView | None = None
         #: The ranges of its response that must still be read after the write is applied.
         self.late: DeferredRanges | None = None
@@ -93,15 +106,34 @@ class Write(Ticket):
             self.correct_by(
                 admission.correction(self.flow.client, (intent.kind, self.cost_us > self._named_keys_us))
             )
-        if self._gate.applier.quotas.has_rates or admission.is_recounting:
+        self._pass_quotas()
+
+    def _pass_quotas(self) -> None:
+        admission, intent, quotas = self._gate.admission, self._intent, self._gate.applier.quotas
+        if quotas.is_on and may_hold_object(intent.payload):
+            self._claim = admission.quotas.claim(self, intent, self._caller)
+        if quotas.has_rates or admission.is_recounting:
             self._permit = admission.quotas.permit(self, intent, self._caller)
-        if self._permit is None:
+        if self._permit is not None:
+            try:
+                self._permit.begin(self._claim_overdraft)
+            except KvError as error:
+                self.refuse(error.without_frames())
+        elif self._claim is not None:
+            self._claim_overdraft(None)
+        else:
             admission.enter(self._window, self)
+
+    def _claim_overdraft(self, error: KvError | None) -> None:
+        if error is not None or self._claim is None:
+            self._enter_window(error)
             return
         try:
-            self._permit.begin(self._enter_window)
-        except KvError as error:
-            self.refuse(error.without_frames())
+            self._gate.member.memory.requests.take_for((self.flow.client,), self.size_bytes + WAITING_BYTES)
+        except KvError as refusal:
+            self.refuse(refusal.without_frames())
+            return
+        self._gate.admission.quotas.overdrafts.enter(self._claim, self._after_wait)
 
     def _enter_window(self, error: KvError | None) -> None:
         if error is None and not self.is_abandoned():
@@ -114,10 +146,9 @@ class Write(Ticket):
 
     def start(self) -> None:
         """Run checks 3 to 6, then propose or wait.  On ``KvError``, the window refuses the write."""
-        gate, caller, intent = self._gate, self._caller, self._intent
+        gate, intent = self._gate, self._intent
         applier, admission = gate.applier, gate.admission
-        if caller is not None and caller.auth_revision != applier.auth.revision:
-            caller = gate.caller(self._call)  # users or roles have changed while it waited
+        caller = self._caller = gate.renewed(self._call, self._caller)
         if applier.quotas.is_on and applier.store.retained_bytes > admission.history_check_bytes:
             admission.quotas.check_history(intent, caller, admission.writes.used_us * WRITTEN_BYTES_PER_US)
         if not intent.is_plain:
@@ -175,7 +206,12 @@ class Write(Ticket):
             if not intent.is_plain:
                 view.oldest_revision = view.compact_revision
             view.hold()
-        payload, intent.payload = intent.payload, b""  # the proposal has a copy
+        payload = intent.payload
+        if self._gate.consensus.divert is None:
+            intent.payload = b""  # the proposal has a copy
+        self._attempts += 1
+        if caller is not None and self._attempts > _EXACT_ATTEMPTS:
+            caller = Caller(caller.user, _NEVER_OLD)
         self._gate.consensus.propose(intent.kind, payload, self._finish, caller)
 
     def refuse(self, error: KvError) -> None:
@@ -188,8 +224,11 @@ class Write(Ticket):
         self._answer(error, self._base_us)
 
     def _finish(self, result: object) -> None:
-        if not isinstance(result, Written) and isinstance(result, DeferredRanges):
-            self.late, result = result, result.response
+        if not isinstance(result, Written):
+            if isinstance(result, DeferredRanges):
+                self.late, result = result, result.response
+            elif isinstance(result, AuthRevisionOldError) and self._submit_again():
+                return
         self._close(result)
         self.leave()
         cost_us = self._base_us + self._gate.applied_us()
@@ -203,9 +242,30 @@ class Write(Ticket):
         self.note_cost(cost_us)
         self._answer(result, cost_us)
 
+    def _submit_again(self) -> bool:
+        """Return False if the caller's credentials have ended, or name the old revision themselves."""
+        gate = self._gate
+        try:
+            caller = gate.read_caller(self._call)
+        except KvError:
+            return False
+        self._caller = caller
+        if not self._intent.payload:
+            command = gate.consensus.proposals.answered_command
+            self._intent.payload = command[len(command) - self.size_bytes :]
+        self._close(None)
+        self.leave()
+        self._base_us += gate.applied_us()
+        self._pass_quotas()
+        return True
+
     def _close(self, result: object) -> None:
         if self._view is not None:
             self._view.release()
+            self._view = None
+        if self._claim is not None:
+            self._gate.admission.quotas.overdrafts.leave(self._claim)
+            self._claim = None
         if self._permit is not None:
             self._permit.close(result)
             self._permit = None

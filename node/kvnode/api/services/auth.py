@@ -24,7 +24,7 @@ from kvnode.api.requests.writing import AwaitedWrite
 from kvnode.api.slots import slot_in
 from kvnode.apply.commands import CommandKind, encode_authenticate
 from kvnode.apply.intent import Intent
-from kvnode.auth.caller import ANONYMOUS
+from kvnode.auth.caller import ANONYMOUS, Caller
 from kvnode.auth.errors import (
     AuthFailedError,
     AuthNotEnabledError,
@@ -114,15 +114,18 @@ class AuthService:
     async def _authenticate(self, request: pb.AuthenticateRequest, call: Call) -> pb.AuthenticateResponse:
         member = self._member
         await member.consensus.confirm_linearizable()
+        check_password = partial(self._check_password, request.name, request.password, host_of(call.peer))
+        user, auth_revision = await check_password()
         while True:
-            user, auth_revision = await self._check_password(
-                request.name, request.password, host_of(call.peer)
-            )
             payload = encode_authenticate(request.name, member.tokens.new_prefix())
             async with slot_in(self._login_window, Flow(host_of(call.peer), request.name)):
                 answer = await member.consensus.propose_and_wait(CommandKind.AUTHENTICATE, payload)
             if member.applier.auth.revision == auth_revision:
                 break
+            checked = Caller(user.name, auth_revision)
+            user, auth_revision = await check_password()
+            if member.applier.auth.has_same_password(checked):
+                break  # the change has left the token valid
         response = cast(pb.AuthenticateResponse, answer)
         response.token = member.tokens.issue(user.name, auth_revision, response.token, user.password_id())
         return response

@@ -21,8 +21,7 @@ from kvnode.api.slots import slot_in
 from kvnode.api.streams import Streams
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.intent import Intent
-from kvnode.auth.caller import ANONYMOUS, Caller
-from kvnode.auth.errors import AuthRevisionOldError
+from kvnode.auth.caller import ANONYMOUS
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import ITEMS_PER_STEP, RECORDS_PER_STEP, Steps
 from kvnode.lease.lessor import check_ttl
@@ -138,7 +137,7 @@ class LeaseService:
         auth = member.applier.auth
         if request.keys and auth.is_enabled:
             if auth.revision != auth_revision:
-                raise AuthRevisionOldError
+                caller = self._gate.read_caller(call) or ANONYMOUS
             if not auth.is_root(caller):
                 # The leader may have returned keys that this member did not know when it checked the lease.
                 auth.check_read_keys(caller, response.keys)
@@ -153,16 +152,16 @@ class LeaseService:
         if self._member.applier.following.is_on and (listed := await self._member.forwarder.leases()):
             return listed
         async with slot_in(self._gate.admission.reports, self._gate.flow(call)):
-            return await this_scheduler().run(self._list(self._gate.caller(call)), Priority.CLIENT)
+            return await this_scheduler().run(self._list(call), Priority.CLIENT)
 
-    def _list(self, caller: Caller | None) -> Steps[LeaseLeasesResponse]:
+    def _list(self, call: Call) -> Steps[LeaseLeasesResponse]:
         lease_ids = yield from self._member.applier.lessor.leases_in_steps()
         response = LeaseLeasesResponse()
         self._gate.fill(response.header)
         for start in range(0, len(lease_ids), ITEMS_PER_STEP):
             yield None
             batch = lease_ids[start : start + ITEMS_PER_STEP]
-            if caller is not None:
+            if (caller := self._gate.caller(call)) is not None:
                 self._member.applier.permissions.check_lease_read(caller, batch)
             response.leases.extend(LeaseStatus(ID=lease_id) for lease_id in batch)
         return response

@@ -162,7 +162,8 @@ class LoadService:
         range_end = b"" if is_key else prefix_end(prefix) or b"\0"
         try:
             if caller is not None:
-                self._member.applier.auth.check_read(caller, prefix or b"\0", range_end)
+                auth = self._member.applier.auth  # users and roles may change between the steps
+                auth.check_read(Caller(caller.user, auth.revision), prefix or b"\0", range_end)
         except AuthError:
             return False
         return True

@@ -78,7 +78,7 @@ class QuotaService:
 
     async def _usage(self, request: pb.QuotaUsageRequest, call: Call) -> pb.QuotaUsageResponse:
         caller = self._gate.read_caller(call)
-        is_wanted = partial(self._is_wanted, request.prefix, caller)
+        is_wanted = partial(self._is_wanted, request.prefix, call, caller)
         steps = fullest(self._member.applier.quotas.table, request.limit or MAX_USAGES, is_wanted)
         try:
             # Run the first step without yielding, so that a short list matches the header's revision exactly.
@@ -92,11 +92,13 @@ class QuotaService:
                 usage.rule.owner = ""  # it may name another user
         return response
 
-    def _is_wanted(self, requested_prefix: bytes, caller: Caller | None, rule: Rule, prefix: bytes) -> bool:
+    def _is_wanted(
+        self, requested_prefix: bytes, call: Call, caller: Caller | None, rule: Rule, prefix: bytes
+    ) -> bool:
         if requested_prefix != rule.pattern and not prefix.startswith(requested_prefix):
             return False
         try:
-            if caller is not None:
+            if (caller := self._gate.renewed(call, caller)) is not None:
                 self._member.applier.auth.check_read(caller, prefix or b"\0", prefix_end(prefix) or FROM_KEY)
         except PermissionDeniedError:
             return False

@@ -8,7 +8,7 @@ from typing import Final
 
 from kvnode.mvcc.records import find_field
 
-__all__ = ["is_being_deleted", "is_encrypted"]
+__all__ = ["is_being_deleted", "is_encrypted", "may_hold_object"]
 
 _PROTOBUF: Final = b"k8s\0"
 _CBOR: Final = b"\xd9\xd9\xf7"
@@ -16,6 +16,11 @@ _CBOR: Final = b"\xd9\xd9\xf7"
 _TIMESTAMP_PATH: Final = (0x12, 0x0A, 0x4A)
 #: The type of the condition that a pod gets before it is evicted, as protobuf encodes it.
 _EVICTION: Final = b"\x0a\x10DisruptionTarget"
+
+
+def may_hold_object(request: bytes) -> bool:
+    """A quick test of a serialized request.  If it fails, no value is encrypted or being deleted."""
+    return b"k8s" in request or b"deletionTimestamp" in request
 
 
 def is_encrypted(value: bytes) -> bool:

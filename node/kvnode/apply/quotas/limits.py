@@ -23,7 +23,7 @@ from kvnode.read.ranges import stop_of
 from kvnode.read.txn import Branch, Op
 from kvnode.storage.keyspace import prefix_end
 
-__all__ = ["Limits"]
+__all__ = ["UPDATE_MARGIN_PERCENT", "Limits"]
 
 #: Updates may exceed the byte limit by this percentage, so that existing keys stay writable when new keys are
 #: already refused.

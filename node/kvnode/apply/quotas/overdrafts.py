@@ -15,7 +15,7 @@ from kvnode.base.steps import ITEMS_PER_STEP, Steps
 from kvnode.storage.engine import ReadView, WriteBatch
 from kvnode.storage.keyspace import prefix_end
 
-__all__ = ["MAX_OVERDRAFT_BYTES", "Overdrafts"]
+__all__ = ["MARK_BYTES", "MAX_OVERDRAFT_BYTES", "Overdrafts"]
 
 #: The allowance of one key.  It must cover a pod's termination messages, which have up to 12 KiB.
 MAX_OVERDRAFT_BYTES: Final = 32 * 1024
@@ -23,7 +23,7 @@ MAX_OVERDRAFT_BYTES: Final = 32 * 1024
 _MAX_MULTIPLE: Final = 16
 #: Marking an object as deleted adds fewer bytes than this.  The last eighth of the allowance is reserved for
 #: such small updates.
-_MARK_BYTES: Final = 128
+MARK_BYTES: Final = 128
 
 
 class Overdrafts:
@@ -46,7 +46,7 @@ class Overdrafts:
     def allows(self, key: bytes, size_bytes: int, added_bytes: int) -> bool:
         """Whether a key that has ``size_bytes`` now may grow by this much."""
         allowed_bytes = min(MAX_OVERDRAFT_BYTES, _MAX_MULTIPLE * (size_bytes - self.of(key)))
-        if added_bytes > _MARK_BYTES:
+        if added_bytes > MARK_BYTES:
             allowed_bytes -= allowed_bytes // 8
         return self.of(key) + added_bytes <= allowed_bytes
 

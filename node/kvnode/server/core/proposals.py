@@ -84,6 +84,8 @@ class Proposals:
         self._is_stopped = False
         #: The request whose result ``resolve`` is delivering.
         self.answered_id = 0
+        #: Its command, which ends with its payload.  So a write that may be repeated needs no copy.
+        self.answered_command = b""
         #: When the leader was lost, or None; selects the error message for a timeout.
         self.leader_lost_s: float | None = None
 
@@ -207,7 +209,9 @@ class Proposals:
                 del self._waiting[request_id]  # compiled, this is faster than ``pop``
                 self._bytes -= len(write.command)
                 self.answered_id = request_id
+                self.answered_command = write.command
                 tell(write.done, result, self._on_error)
+        self.answered_command = b""
 
     def term_passed(self, term: int) -> bool:
         """Call when an entry of ``term`` was applied: requeue the writes of earlier terms, which are lost.

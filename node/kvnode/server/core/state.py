@@ -134,6 +134,9 @@ class State:
 
     def applied(self, batch: AppliedBatch) -> Steps[None]:
         """Tell watches and tokens what was applied, in steps, before any client gets its answer."""
+        # Tokens come first: between the steps, a call may bring one that another member has just issued.
+        if batch.auth_events:
+            self.tokens.apply(batch.auth_events)
         self._wake()
         yield from self.auth_changes.tell(self.applier.auth, batch.auth_events)
         applier = self.applier
@@ -147,8 +150,6 @@ class State:
             yield from self.hub.notify_batch(batch.changes)
             if applier.has_applied_follow:
                 self._after_follow_commands()
-        if batch.auth_events:
-            self.tokens.apply(batch.auth_events)
         if batch.membership_changed:
             self._read_membership()
 
