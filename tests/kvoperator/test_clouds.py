@@ -7,15 +7,15 @@ import sys
 import pytest
 from kvoperator.manifests.agent import storage_of
 from kvoperator.manifests.archiver import Archiver
-from kvoperator.model.spec import parse_cluster_spec
 from kvtest.buckets import use_dummy_credentials
 from kvtest.operator.archiver import BACKUP
+from kvtest.operator.specs import settled_spec
 from kvtest.ports import free_port
 from kvtest.waiting import DEADLINE_S
 
 
 def test_the_archivers_policy_admits_the_ambient_tunnel_and_probes():
-    spec = parse_cluster_spec({"backup": BACKUP})
+    spec = settled_spec({"backup": BACKUP})
     names = {"cluster": "demo", "namespace": "apps", "uid": "uid", "image": "operator"}
     policy = Archiver(**names, cluster_id=1, spec=spec, backup=spec.backup).network_policy("system")
     report, *others = ((one["from"], one["ports"][0]["port"]) for one in policy["spec"]["ingress"])
@@ -37,7 +37,7 @@ async def test_a_bucket_is_reached_through_the_proxy_in_its_secret(monkeypatch):
         "region": "here",
         "proxySecretName": "proxy",
     }
-    target = parse_cluster_spec({"backup": {**BACKUP, "target": {"s3": bucket}}}).backup.target
+    target = settled_spec({"backup": {**BACKUP, "target": {"s3": bucket}}}).backup.target
     storage = storage_of(target, is_read_only=False)
     async with await asyncio.start_server(serve, "127.0.0.1", port := free_port()):
         secrets = {("proxy", "HTTPS_PROXY"): f"http://127.0.0.1:{port}"}

@@ -8,12 +8,13 @@ import pytest
 from kvoperator.clients.connect import MemberConnector
 from kvoperator.clients.kube import SECRETS
 from kvoperator.errors import MemberError
-from kvoperator.model.spec import ClusterSpec, parse_cluster_spec
+from kvoperator.model.spec import EffectiveSpec
 from kvtest.certificates import TestAuthority
 from kvtest.operator.fake_kube import FakeKube
+from kvtest.operator.specs import settled_spec
 
-WITH_TLS = parse_cluster_spec({"tls": {"client": {"secretName": "one"}, "peer": {"secretName": "peer"}}})
-WITH_USER = parse_cluster_spec({"auth": {"secretName": "one"}})
+WITH_TLS = settled_spec({"tls": {"client": {"secretName": "one"}, "peer": {"secretName": "peer"}}})
+WITH_USER = settled_spec({"auth": {"secretName": "one"}})
 
 
 def kube_with(secret: dict[str, bytes]) -> FakeKube:
@@ -24,7 +25,7 @@ def kube_with(secret: dict[str, bytes]) -> FakeKube:
     return kube
 
 
-async def connect(spec: ClusterSpec, secret: dict[str, bytes]) -> None:
+async def connect(spec: EffectiveSpec, secret: dict[str, bytes]) -> None:
     connector = MemberConnector(kube_with(secret))
     try:
         await connector("apps", spec)
@@ -55,7 +56,7 @@ async def test_the_key_of_a_deleted_cluster_does_not_stay_on_disk(tmp_path: Path
         kube_with({key: one.read_bytes() for key, one in files.items()}), lambda: now_s
     )
     try:
-        for spec, keys in ((WITH_TLS, 1), (ClusterSpec(), 0), (WITH_TLS, 1)):
+        for spec, keys in ((WITH_TLS, 1), (settled_spec({}), 0), (WITH_TLS, 1)):
             for _ in range(3):
                 now_s += 4000
                 await connector("apps", spec)

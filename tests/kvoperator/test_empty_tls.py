@@ -1,8 +1,8 @@
 """A tls section without Secrets: the first release read it as off."""
 
 import pytest
-from kvoperator.model.spec import parse_cluster_spec
 from kvtest.operator.apiserver import ApiServer
+from kvtest.operator.specs import settled_spec
 
 pytestmark = pytest.mark.outside
 
@@ -24,7 +24,7 @@ def test_it_means_off_in_v1alpha1_and_is_refused_in_v1beta1(
 
     code, stored = create("v1alpha1")
     assert code == 201, stored
-    assert not parse_cluster_spec(stored["spec"]).has_tls
+    assert not settled_spec(stored["spec"]).has_tls
     # The operator writes with v1beta1.
     path = f"{PATH.format('v1beta1')}/{stored['metadata']['name']}"
     codes = [

@@ -19,10 +19,11 @@ from kvoperator.manifests.services import client_service, headless_service
 from kvoperator.manifests.workload import WorkloadInputs, spec_hash, stateful_set
 from kvoperator.model.images import node_image
 from kvoperator.model.snapshot import parse_snapshot_spec
-from kvoperator.model.spec import ClusterSpec, ImageSpec, parse_cluster_spec
+from kvoperator.model.spec import ImageSpec
 from kvoperator.model.status import Images
 from kvoperator.snapshot.job import snapshot_job
 from kvtest.operator.full_spec import FULL_SPEC
+from kvtest.operator.specs import settled_spec
 
 GOLDEN = Path(__file__).parent / "golden"
 IMAGES = Images(node="registry:5000/kvcluster-node:1.0", agent="registry:5000/kvcluster-operator:1.0")
@@ -41,7 +42,7 @@ FULL: dict[str, Any] = {
 def workload(
     raw: dict[str, Any], *, replicas: int, state: str, restore: dict[str, Any] | None = None
 ) -> dict[str, Any]:
-    spec = parse_cluster_spec({**raw, **({"bootstrap": {"restore": restore}} if restore else {})})
+    spec = settled_spec({**raw, **({"bootstrap": {"restore": restore}} if restore else {})})
     source = spec.restore.source if spec.restore is not None else None
     return stateful_set(
         WorkloadInputs(
@@ -52,6 +53,7 @@ def workload(
             images=IMAGES,
             replicas=replicas,
             initial_state=state,
+            quota_bytes=None,
             claim_size=spec.storage_size,
             storage_class=spec.storage_class,
             restore=storage_of(source, is_read_only=True) if source is not None else None,
@@ -66,7 +68,7 @@ def job(target: dict[str, Any], cluster: dict[str, Any]) -> dict[str, Any]:
         namespace=OWNER[1],
         uid="99999999-2222-3333-4444-555555555555",
         snapshot=parse_snapshot_spec({"clusterRef": {"name": OWNER[0]}, "target": target}),
-        cluster=parse_cluster_spec(cluster),
+        cluster=settled_spec(cluster),
         cluster_id=0xC0FFEE,
         image=IMAGES.agent,
     )
@@ -196,13 +198,13 @@ def test_founding_or_restoring_a_cluster_changes_no_settings_of_pods() -> None:
 def test_pods_are_restarted_only_when_their_own_settings_change(
     change: dict[str, Any], restarts: bool
 ) -> None:
-    before = spec_hash(parse_cluster_spec(SHORTEST), IMAGES, "")
-    after = spec_hash(parse_cluster_spec({**SHORTEST, **change}), IMAGES, "")
+    before = spec_hash(settled_spec(SHORTEST), IMAGES, "")
+    after = spec_hash(settled_spec({**SHORTEST, **change}), IMAGES, "")
     assert (before != after) is restarts
 
 
 def test_a_requested_restart_changes_the_hash() -> None:
-    spec = parse_cluster_spec(SHORTEST)
+    spec = settled_spec(SHORTEST)
     assert spec_hash(spec, IMAGES, "") != spec_hash(spec, IMAGES, "2030-01-01")
 
 
@@ -284,7 +286,7 @@ def test_a_prefix_cannot_read_the_agents_credentials() -> None:
         namespace="apps",
         uid="u",
         snapshot=snapshot,
-        cluster=ClusterSpec(),
+        cluster=settled_spec({}),
         cluster_id=1,
         image="i",
     )

@@ -11,9 +11,9 @@ from kvoperator.clients.login import log_in
 from kvoperator.clients.warning_events import WarningReader
 from kvoperator.cluster.observe import observe_objects
 from kvoperator.manifests.workload import WorkloadInputs, stateful_set
-from kvoperator.model.spec import parse_cluster_spec
 from kvoperator.model.status import Images
 from kvtest.operator.apiserver import ApiServer, running_controllers
+from kvtest.operator.specs import settled_spec
 from kvtest.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.outside
@@ -46,10 +46,11 @@ def workload(size: str, *, namespace: str = NAMESPACE, storage_class: str | None
             cluster="demo",
             namespace=namespace,
             uid="none",
-            spec=parse_cluster_spec({"storage": {"size": size}}),
+            spec=settled_spec({"storage": {"size": size}}),
             images=Images(node="node:1", agent="operator:1"),
             replicas=3,
             initial_state="existing",
+            quota_bytes=None,
             claim_size=size,
             storage_class=storage_class,
         )
@@ -101,7 +102,7 @@ async def test_pods_survive_the_deletion_of_their_stateful_set_and_belong_to_the
 async def test_kubernetes_says_in_events_why_a_volume_is_missing(
     kube: KubeClient, api_server: ApiServer
 ) -> None:
-    namespace, spec = "limited", parse_cluster_spec({"storage": {"storageClassName": "fst"}})
+    namespace, spec = "limited", settled_spec({"storage": {"storageClassName": "fst"}})
     quota = {"metadata": {"name": "claims"}, "spec": {"hard": {"persistentvolumeclaims": "1"}}}
     api_server.request("POST", "/api/v1/namespaces", {"metadata": {"name": namespace}})
     api_server.request("POST", f"/api/v1/namespaces/{namespace}/resourcequotas", quota)

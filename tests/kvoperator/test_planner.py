@@ -45,8 +45,9 @@ from kvoperator.model.observed import (
     ObservedPod,
     ObservedWorkload,
 )
-from kvoperator.model.spec import ClusterSpec, parse_cluster_spec
+from kvoperator.model.spec import EffectiveSpec
 from kvoperator.model.status import Images, Operation, OperationType, PreviousStatus, Step, to_timestamp
+from kvtest.operator.specs import settled_spec
 
 NAME, NAMESPACE, UID = "demo", "apps", "cluster-uid"
 IMAGES = Images(node="node:1", agent="operator:1")
@@ -59,11 +60,11 @@ def member_id(ordinal: int, incarnation: int = 0) -> MemberId:
     return MemberId(0x100 + ordinal + 0x10 * incarnation)
 
 
-def make_spec(replicas: int = 3, **fields: Any) -> ClusterSpec:
-    return parse_cluster_spec({"replicas": replicas, "storage": {"size": "1Gi"}, **fields})
+def make_spec(replicas: int = 3, **fields: Any) -> EffectiveSpec:
+    return settled_spec({"replicas": replicas, "storage": {"size": "1Gi"}, **fields})
 
 
-def pod(ordinal: int, spec: ClusterSpec, **fields: Any) -> ObservedPod:
+def pod(ordinal: int, spec: EffectiveSpec, **fields: Any) -> ObservedPod:
     defaults: dict[str, Any] = {
         "name": names.pod_name(NAME, ordinal),
         "uid": f"pod-{ordinal}",
@@ -79,7 +80,7 @@ def pod(ordinal: int, spec: ClusterSpec, **fields: Any) -> ObservedPod:
     return ObservedPod(**{**defaults, **fields})
 
 
-def crashed(ordinal: int, spec: ClusterSpec, code: int, **fields: Any) -> ObservedPod:
+def crashed(ordinal: int, spec: EffectiveSpec, code: int, **fields: Any) -> ObservedPod:
     return pod(
         ordinal,
         spec,
@@ -128,7 +129,7 @@ def status(ordinal: int, *, leader: int = 0, is_learner: bool = False, **fields:
     return MemberStatus(**{**defaults, **fields})
 
 
-def children(spec: ClusterSpec, replicas: int, voters: int) -> dict[ChildKind, Mapping[str, object]]:
+def children(spec: EffectiveSpec, replicas: int, voters: int) -> dict[ChildKind, Mapping[str, object]]:
     workload = stateful_set(
         WorkloadInputs(
             cluster=NAME,
@@ -138,6 +139,7 @@ def children(spec: ClusterSpec, replicas: int, voters: int) -> dict[ChildKind, M
             images=IMAGES,
             replicas=replicas,
             initial_state="existing",
+            quota_bytes=None,
             claim_size=spec.storage_size,
             storage_class=None,
         )
@@ -155,7 +157,7 @@ def children(spec: ClusterSpec, replicas: int, voters: int) -> dict[ChildKind, M
 
 
 def settled(
-    spec: ClusterSpec,
+    spec: EffectiveSpec,
     *,
     ordinals: tuple[int, ...] = (0, 1, 2),
     leader: int = 0,
@@ -220,7 +222,7 @@ def with_claim(observed: Observed, new: ObservedClaim) -> Observed:
     return replace(observed, claims=tuple(sorted([*claims, new], key=lambda one: one.ordinal)))
 
 
-def decide(spec: ClusterSpec, observed: Observed) -> Plan:
+def decide(spec: EffectiveSpec, observed: Observed) -> Plan:
     """The plan. Its action is that of the children's lane, if the serial lane has none."""
     context = context_of(spec, observed, NOW_S)
     planned = plan(context, {"children": plan_children(context)})
@@ -250,7 +252,7 @@ def test_a_settled_cluster_is_left_alone() -> None:
 # -- new clusters --------------------------------------------------------------------
 
 
-def new_cluster(spec: ClusterSpec) -> Observed:
+def new_cluster(spec: EffectiveSpec) -> Observed:
     return Observed(
         name=NAME,
         namespace=NAMESPACE,
@@ -536,7 +538,7 @@ REPLACING = Operation(
 )
 
 
-def replacing(spec: ClusterSpec) -> Observed:
+def replacing(spec: EffectiveSpec) -> Observed:
     return with_pod(without(settled(spec, operation=REPLACING), 1), crashed(1, spec, 13))
 
 
@@ -918,7 +920,7 @@ def test_the_status_is_unknown_if_no_member_answers() -> None:
 
 
 @st.composite
-def anything(draw: st.DrawFn) -> tuple[ClusterSpec, Observed]:
+def anything(draw: st.DrawFn) -> tuple[EffectiveSpec, Observed]:
     """A cluster in any state, likely or not."""
     spec = make_spec(
         draw(st.sampled_from([1, 3, 5, 7])),
@@ -959,7 +961,7 @@ def anything(draw: st.DrawFn) -> tuple[ClusterSpec, Observed]:
 
 @settings(max_examples=400, deadline=None)
 @given(anything())
-def test_no_plan_ever_breaks_the_quorum(case: tuple[ClusterSpec, Observed]) -> None:
+def test_no_plan_ever_breaks_the_quorum(case: tuple[EffectiveSpec, Observed]) -> None:
     spec, observed = case
     planned = decide(spec, observed)
     for change in planned.changes.values():

@@ -29,7 +29,6 @@ from kvoperator.clients.login import log_in
 from kvoperator.manifests.metadata import drift
 from kvoperator.manifests.services import client_service
 from kvoperator.model.snapshot import parse_snapshot_spec
-from kvoperator.model.spec import parse_cluster_spec
 from kvoperator.snapshot.job import snapshot_job
 from kvtest.helm import CHARTS, needs_helm, template
 from kvtest.operator.apiserver import ApiServer, running_controllers
@@ -37,6 +36,7 @@ from kvtest.operator.archiver import BACKUP
 from kvtest.operator.follower import FOLLOW
 from kvtest.operator.mistakes import pod_uids, turns
 from kvtest.operator.server_world import CONTROLLERS, ServerWorld
+from kvtest.operator.specs import settled_spec
 from kvtest.operator.world import NAME, NAMESPACE, World
 from kvtest.waiting import until, wait_until
 
@@ -167,7 +167,7 @@ async def objects_of(spec: dict[str, Any]) -> list[Manifest]:
         namespace=NAMESPACE,
         uid="1",
         snapshot=parse_snapshot_spec({"clusterRef": {"name": "demo"}, "target": BACKUP["target"]}),
-        cluster=parse_cluster_spec(spec, "demo"),
+        cluster=settled_spec(spec, "demo"),
         cluster_id=1,
         image=AGENT,
     )
@@ -238,7 +238,7 @@ async def test_the_service_goes_through_all_types(api_server: ApiServer, client:
     """The API server fills in fields, and refuses those of another type unless it may drop them."""
 
     async def applied(**service: object) -> Manifest:
-        wanted = client_service("demo", "types", "1", parse_cluster_spec({"service": service}))
+        wanted = client_service("demo", "types", "1", settled_spec({"service": service}))
         del wanted["metadata"]["ownerReferences"]
         live = await client.apply(wanted)
         assert drift(wanted, live) is None

@@ -10,6 +10,7 @@ from kvoperator.clients.kube import CLUSTERS, EVENTS, JOBS, LIMIT_RANGES, PODS, 
 from kvoperator.errors import KubeError, KubeRefusedError, KubeUnavailableError
 from kvoperator.model.consent import ConsentPolicy
 from kvoperator.model.names import ALLOW_SNAPSHOTS
+from kvoperator.model.status import Images
 from kvoperator.snapshot.reconcile import SnapshotReconciler
 from kvtest.operator.fake_kube import FakeKube
 from kvtest.operator.world import AlwaysLeading
@@ -29,7 +30,7 @@ class Stage:
             kube=self.kube,
             events=EventRecorder(self.kube, "test"),
             guard=AlwaysLeading(),
-            agent_image="operator:1",
+            default_images=Images(node="node:1", agent="operator:1"),
             consent=lambda: self.consent,
             clock=lambda: self.now_s,
         )

@@ -12,6 +12,7 @@ from kvoperator.model.spec import parse_cluster_spec
 from kvoperator.model.status import Images
 from kvtest.operator.apiserver import ApiServer
 from kvtest.operator.full_spec import FULL_SPEC
+from kvtest.operator.specs import settled_spec
 from kvtest.operator.world import NAMESPACE, Cluster, Disk, Member, Process, World
 
 MADE_BY_0_1_0 = yaml.safe_load((Path(__file__).parent / "released/from-0.1.0.yaml").read_text())
@@ -81,7 +82,7 @@ async def test_a_cluster_of_0_1_0_continues_without_a_restart() -> None:
 
 @pytest.mark.parametrize("made", MADE_BY_0_1_0["hashes"], ids=lambda made: made["hash"])
 def test_a_spec_of_0_1_0_gives_the_same_pods(made: dict[str, Any]) -> None:
-    assert spec_hash(parse_cluster_spec(made["spec"]), IMAGES, "") == made["hash"]
+    assert spec_hash(settled_spec(made["spec"]), IMAGES, "") == made["hash"]
 
 
 @pytest.mark.parametrize("image", [{"tag": "main"}, {"digest": f"sha256:{'ab' * 32}"}], ids=["tag", "digest"])

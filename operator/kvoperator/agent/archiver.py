@@ -6,17 +6,16 @@ Kubernetes' RBAC decides who may make one.
 
 import asyncio
 import logging
-import tempfile
 import time
-from collections.abc import Collection, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from aiohttp import web
-from kvclient import KvClientError, TlsConfig
+from kvclient import KvClientError
 from kvclient.aio import Client
 from kvtools.backup.archive import Archive
 from kvtools.backup.archiver import Archiver, Settings
@@ -30,10 +29,9 @@ from kvtools.stores import Key, StoreError, StoreOptions, open_store
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.survey import ArchiveScanner
 from kvoperator.agent.takeovers import record_takeover
-from kvoperator.clients.tls import client_config
 from kvoperator.model.backup_status import PROOF_JOB, ArchiverReport
 
-__all__ = ["ArchiverService", "client_tls"]
+__all__ = ["ArchiverService"]
 
 logger = logging.getLogger(__name__)
 
@@ -48,18 +46,6 @@ _CATCH_UP_S: Final = 15.0
 """How long to archive the last writes at shutdown. With the preStop hook and the last upload, this fits into
 the pod's grace period of 30 s."""
 _MAX_ERROR_LENGTH: Final = 1024
-
-
-@contextmanager
-def client_tls(directory: Path | None, more_authorities: str) -> Iterator[TlsConfig | None]:
-    """The TLS settings for a mounted Secret. ``more_authorities`` has further CAs to trust, as PEM."""
-    if directory is None or not more_authorities:
-        # Use the mounted ca.crt itself, because a copy would miss a rotation of the CA.
-        yield None if directory is None else client_config(directory)
-        return
-    with tempfile.NamedTemporaryFile("w", suffix=".crt") as authorities:
-        print((directory / "ca.crt").read_text(), more_authorities, sep="\n", file=authorities, flush=True)
-        yield replace(client_config(directory), ca_file=Path(authorities.name))
 
 
 class ArchiverService:

@@ -21,6 +21,7 @@ from kvtools.stores import Key, StoreError, StoreOptions, open_store
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.old_releases import former_place_of
 from kvoperator.agent.places import place_of
+from kvoperator.clients.tls import client_tls
 from kvoperator.extra import missing_extra
 from kvoperator.model.backup import ARCHIVER_PORT, LAST_PROOF, MORE_AUTHORITIES
 from kvoperator.model.backup_status import MAX_REVISION
@@ -196,16 +197,17 @@ def _until_stopped(work: Coroutine[None, None, _T], code: int) -> _T:
 def _snapshot(args: argparse.Namespace) -> dict[str, Any]:
     from kvoperator.agent.snapshot import take_snapshot
 
-    work = take_snapshot(
-        args.endpoint,
-        place_of(args.target, _store_options(args)),
-        cluster_id=int(args.cluster_id, 16) if args.cluster_id else None,
-        tls_directory=args.tls_dir,
-        credentials=_credentials(),
-        key=_key(),
-        compress=args.compress,
-    )
-    return _until_stopped(work, 128 + signal.SIGTERM).to_json()
+    with client_tls(args.tls_dir, os.environ.get(MORE_AUTHORITIES, "")) as tls:
+        work = take_snapshot(
+            args.endpoint,
+            place_of(args.target, _store_options(args)),
+            cluster_id=int(args.cluster_id, 16) if args.cluster_id else None,
+            tls=tls,
+            credentials=_credentials(),
+            key=_key(),
+            compress=args.compress,
+        )
+        return _until_stopped(work, 128 + signal.SIGTERM).to_json()
 
 
 def _archive(args: argparse.Namespace) -> dict[str, Any]:
@@ -214,7 +216,7 @@ def _archive(args: argparse.Namespace) -> dict[str, Any]:
     from kvtools.backup.retention import Retention
     from kvtools.backup.schedule import Schedule
 
-    from kvoperator.agent.archiver import ArchiverService, client_tls
+    from kvoperator.agent.archiver import ArchiverService
 
     if args.namespace not in (None, os.environ.get("POD_NAMESPACE")):
         raise AgentError(

@@ -10,10 +10,9 @@ from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass
 from itertools import chain
-from pathlib import Path
 from typing import Final
 
-from kvclient import KvClientError
+from kvclient import KvClientError, TlsConfig
 from kvclient._services.maintenance import SnapshotChunk
 from kvclient.aio import Client
 from kvclient.tokens import Credentials
@@ -21,7 +20,6 @@ from kvtools.stores import Key, pack
 
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.places import Place
-from kvoperator.clients.tls import client_config
 
 __all__ = ["SnapshotResult", "take_snapshot"]
 
@@ -52,7 +50,7 @@ async def take_snapshot(
     place: Place,
     *,
     cluster_id: int | None = None,
-    tls_directory: Path | None = None,
+    tls: TlsConfig | None = None,
     credentials: Credentials | None = None,
     key: Key | None = None,
     compress: bool = False,
@@ -69,7 +67,6 @@ async def take_snapshot(
     from kvnode.storage.errors import SnapshotError
     from kvnode.storage.snapshots import SnapshotHeader, SnapshotReader
 
-    tls = None if tls_directory is None else client_config(tls_directory)
     reader = SnapshotReader("the stream", allows_digest=True)
 
     async def checked() -> AsyncGenerator[SnapshotChunk]:

@@ -10,13 +10,13 @@ from kvoperator.base.kind import Tools
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import SECRETS
 from kvoperator.manifests.credentials import content_of
-from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.spec import EffectiveSpec
 
 __all__ = ["open_accounts"]
 
 
 async def open_accounts(
-    tools: Tools, namespace: str, spec: ClusterSpec, endpoints: Sequence[str], *, logs_in: bool = True
+    tools: Tools, namespace: str, spec: EffectiveSpec, endpoints: Sequence[str], *, logs_in: bool = True
 ) -> AbstractAsyncContextManager[AccountsApi]:
     members = await tools.connect(namespace, replace(spec, auth_secret=None))
     if not logs_in or spec.auth_secret is None:

@@ -16,12 +16,11 @@ from kvoperator.clients.member import MemberApi, MemberClient
 from kvoperator.clients.member_logins import MemberLogins
 from kvoperator.clients.tls import client_context
 from kvoperator.errors import MemberError, SecretMissingError
-from kvoperator.manifests.tls import transport_of
-from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.spec import EffectiveSpec
 
 __all__ = ["ConnectMembers", "MemberConnector"]
 
-ConnectMembers = Callable[[str, ClusterSpec], Awaitable[MemberApi]]
+ConnectMembers = Callable[[str, EffectiveSpec], Awaitable[MemberApi]]
 """Makes a client for the members of a cluster. Raises an error if it can't read the cluster's Secrets."""
 
 _FILES: Final = ("ca.crt", "tls.crt", "tls.key")
@@ -41,7 +40,7 @@ class MemberConnector:
         self._used_secrets: set[tuple[str, str]] = set()
         self._last_cleanup_s = clock()
 
-    async def __call__(self, namespace: str, spec: ClusterSpec) -> MemberApi:
+    async def __call__(self, namespace: str, spec: EffectiveSpec) -> MemberApi:
         """Return a client for the members of a cluster in ``namespace``.
 
         Raises:
@@ -49,7 +48,7 @@ class MemberConnector:
             KubeError: a Secret could not be read.
         """
         self._delete_unused()
-        client_tls = transport_of(spec).client
+        client_tls = spec.transport.client
         directory = None
         if spec.has_tls and client_tls.operator_secret is not None:
             directory = await self._files(namespace, client_tls.operator_secret, client_tls.authorities)

@@ -27,7 +27,8 @@ from kvoperator.clients.member import MemberReport
 from kvoperator.clients.objects import claim_from, mounts_claim, pod_from, workload_from
 from kvoperator.cluster.observe_readers import observe_readers
 from kvoperator.cluster.observe_tls import observe_tls
-from kvoperator.cluster.plan.facts.transport import next_transport
+from kvoperator.cluster.observe_upgrade import with_upgrade_facts
+from kvoperator.cluster.plan.facts.effective import effective_spec
 from kvoperator.cluster.surroundings import limited_resources, own_account_name
 from kvoperator.errors import KubeRefusedError, OperatorError, SecretMissingError
 from kvoperator.manifests.credentials import content_of
@@ -37,10 +38,10 @@ from kvoperator.model.network import member_labels, policies_for
 from kvoperator.model.observed import ChildKind, Observed, SnapshotSource
 from kvoperator.model.old_releases import has_new_defaults
 from kvoperator.model.readers import reader_labels
-from kvoperator.model.spec import ClusterSpec, TlsSpec
+from kvoperator.model.spec import ClusterSpec, EffectiveSpec, TlsSpec, parse_cluster_spec
 from kvoperator.model.status import Images, from_timestamp, parse_previous_status
 
-__all__ = ["observe", "observe_objects"]
+__all__ = ["observe", "observe_objects", "read_effective_spec"]
 
 _CHILDREN: Final[Mapping[ChildKind, tuple[ResourceType, Callable[[str], str]]]] = {
     ChildKind.SERVICE_ACCOUNT: (SERVICE_ACCOUNTS, lambda cluster: cluster),
@@ -137,25 +138,38 @@ async def _unlabelled(
     return [obj for obj in others if obj is not None]
 
 
+async def _observe_settings(
+    kube: KubeReader, cluster: Manifest, asked: ClusterSpec, default_images: Images, now_s: float
+) -> Observed:
+    observed = await observe_objects(kube, cluster, default_images, now_s)
+    observed = replace(observed, readers=await observe_readers(kube, observed, asked.readers, now_s))
+    return replace(observed, tls=await observe_tls(kube, asked, observed))
+
+
+async def read_effective_spec(
+    kube: KubeReader, cluster: Manifest, default_images: Images, now_s: float
+) -> EffectiveSpec:
+    """The settings with which to connect to the members now. Raises SpecError for an invalid spec."""
+    asked = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"])
+    return effective_spec(asked, await _observe_settings(kube, cluster, asked, default_images, now_s), now_s)
+
+
 async def observe(
     kube: KubeReader,
     connect: ConnectMembers,
     cluster: Manifest,
-    spec: ClusterSpec,
+    asked: ClusterSpec,
     default_images: Images,
     now_s: float,
 ) -> Observed:
     """What Kubernetes and the members know about the cluster."""
-    observed = await observe_objects(kube, cluster, default_images, now_s)
-    observed = replace(observed, readers=await observe_readers(kube, observed, spec.readers, now_s))
-    spec = replace(spec, has_new_defaults=observed.has_new_defaults)
-    observed = replace(observed, tls=await observe_tls(kube, spec, observed))
-    spec = replace(spec, transport=next_transport(spec, observed, now_s))
+    observed = await _observe_settings(kube, cluster, asked, default_images, now_s)
+    spec = effective_spec(asked, observed, now_s)
     report = await _ask_members(connect, spec, observed)
     pod_labels = [*observed.pod_labels, *member_labels(observed.name, spec.replicas, spec.pod.labels)]
     if spec.readers:
         pod_labels.append({**spec.pod.labels, **reader_labels(observed.name)})
-    return replace(
+    observed = replace(
         observed,
         membership=report.membership,
         statuses=report.statuses,
@@ -169,9 +183,10 @@ async def observe(
         snapshot_source=await _snapshot_source(kube, spec, observed),
         shares_authority=spec.tls is not None and await _shares_authority(kube, observed.namespace, spec.tls),
     )
+    return await with_upgrade_facts(kube, connect, spec, observed)
 
 
-async def _ask_members(connect: ConnectMembers, spec: ClusterSpec, observed: Observed) -> MemberReport:
+async def _ask_members(connect: ConnectMembers, spec: EffectiveSpec, observed: Observed) -> MemberReport:
     endpoints = {
         pod.ordinal: names.client_url(observed.name, observed.namespace, pod.ordinal, has_tls=spec.has_tls)
         for pod in observed.pods

@@ -18,10 +18,10 @@ __all__ = ["authorities_in", "observe_tls"]
 
 
 async def observe_tls(kube: KubeReader, spec: ClusterSpec, observed: Observed) -> ObservedTls:
-    transports = [wanted_transport(spec, observed.name), *present_transports(observed)]
+    wanted = wanted_transport(spec, observed.name, has_new_defaults=observed.has_new_defaults)
     secret_names = {
         name
-        for transport in transports
+        for transport in (wanted, *present_transports(observed))
         for name in (transport.client.secret, transport.client.operator_secret, transport.peer.secret)
     }
     authorities = {}

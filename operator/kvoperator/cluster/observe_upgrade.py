@@ -7,14 +7,14 @@ from kvoperator.clients.kube import SNAPSHOTS, KubeReader
 from kvoperator.model.images import version_of
 from kvoperator.model.names import client_url
 from kvoperator.model.observed import Observed
-from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.spec import EffectiveSpec
 from kvoperator.model.upgrade import UpgradeFacts, UpgradePhase, may_be_downgrade
 
 __all__ = ["with_upgrade_facts"]
 
 
 async def with_upgrade_facts(
-    kube: KubeReader, connect: ConnectMembers, spec: ClusterSpec, observed: Observed
+    kube: KubeReader, connect: ConnectMembers, spec: EffectiveSpec, observed: Observed
 ) -> Observed:
     upgrade = observed.status.upgrade
     facts = UpgradeFacts()

@@ -35,7 +35,6 @@ from kvoperator.cluster.memory import PassHistory
 from kvoperator.cluster.metadata import is_deleted, update_metadata
 from kvoperator.cluster.observe import observe, observe_objects
 from kvoperator.cluster.observe_trial import with_trial
-from kvoperator.cluster.observe_upgrade import with_upgrade_facts
 from kvoperator.cluster.plan.changes import Change, Proposal, change_of
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.planner import Plan, context_of, plan
@@ -180,7 +179,6 @@ class _Pass:
             takeovers=takeovers_among(tools.cache.everywhere(CLUSTERS), cluster),
         )
         observed = await tools.zones.add_to(observed, tools.kube, now_s)
-        observed = await with_upgrade_facts(kube, tools.connect, spec, observed)
         observed = await with_trial(tools.cache, observed)
         observed = await self._history.warnings.add_to(observed, spec)
         observed = self._history.with_refused_resizes(observed, spec, now_s)

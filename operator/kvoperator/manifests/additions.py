@@ -7,7 +7,7 @@ from typing import Final
 from kvoperator.manifests.metadata import Manifest, annotation_ref
 from kvoperator.model import names
 from kvoperator.model.history import QuotaCompaction
-from kvoperator.model.spec import AntiAffinity, ClusterSpec
+from kvoperator.model.spec import AntiAffinity, EffectiveSpec
 
 __all__ = ["hashed_additions", "quota_annotations", "with_additions"]
 
@@ -15,7 +15,7 @@ _DEFAULT_REQUESTS: Final = {"cpu": "100m", "memory": "256Mi"}
 _QUOTA_MOUNT: Final = "/etc/kvcluster/quota"
 
 
-def hashed_additions(spec: ClusterSpec) -> Manifest:
+def hashed_additions(spec: EffectiveSpec) -> Manifest:
     """The additions that go into the pod's spec hash, so that changing them restarts the members.
 
     Unset ones are left out, so that existing clusters keep their hash.
@@ -24,15 +24,17 @@ def hashed_additions(spec: ClusterSpec) -> Manifest:
     return {name: astuple(value) for name, value in given.items() if value is not None}
 
 
-def quota_annotations(spec: ClusterSpec) -> dict[str, str]:
+def quota_annotations(quota_bytes: int | None) -> dict[str, str]:
     """The pod annotation with the storage quota.
 
     The kubelet mirrors it into a file, from which the running member picks up changes.
     """
-    return {names.ANNOTATION_QUOTA: str(spec.volume_quota_bytes)} if spec.volume_quota_bytes else {}
+    return {names.ANNOTATION_QUOTA: str(quota_bytes)} if quota_bytes else {}
 
 
-def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Collection[str]) -> Manifest:
+def with_additions(
+    pod: Manifest, cluster: str, spec: EffectiveSpec, limited: Collection[str], *, has_quota: bool
+) -> Manifest:
     """The PodSpec with all additions. ``limited`` names the resources that a LimitRange governs."""
     pod = dict(pod)
     member, *others = pod["containers"]
@@ -42,7 +44,7 @@ def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Coll
         # It is left out of the pod's spec hash, so that removing `spec.follow` later doesn't restart the
         # members.
         member["env"].append({"name": "ETCD_WAIT_FOR_FILL", "value": "true"})
-    if spec.volume_quota_bytes:
+    if has_quota:
         source = annotation_ref(names.ANNOTATION_QUOTA)
         files = {"items": [{"path": "bytes", **source}]}
         pod["volumes"] = [*pod["volumes"], {"name": "quota", "downwardAPI": files}]
@@ -78,7 +80,7 @@ def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Coll
     return {**pod, "containers": [member, *others]}
 
 
-def _quota_compaction_env(spec: ClusterSpec) -> list[Manifest]:
+def _quota_compaction_env(spec: EffectiveSpec) -> list[Manifest]:
     """The variables for `quotaCompaction`. Members of version 0.1.0 would refuse these as flags."""
     compaction = spec.config.quota_compaction or QuotaCompaction(is_enabled=spec.has_new_defaults)
     if not compaction.is_enabled:

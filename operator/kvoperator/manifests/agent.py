@@ -10,9 +10,10 @@ from typing import Final
 from kvoperator.manifests.metadata import Manifest, short_hash
 from kvoperator.manifests.security import container_security, pod_security
 from kvoperator.model import names
+from kvoperator.model.backup import MORE_AUTHORITIES
 from kvoperator.model.places import S3Bucket, S3Object, VolumeFile
 from kvoperator.model.quantity import parse_quantity
-from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.spec import ClusterSpec, EffectiveSpec
 
 __all__ = [
     "CLIENT_TLS_MOUNT",
@@ -22,6 +23,7 @@ __all__ = [
     "agent_pod",
     "agent_resources",
     "claim_labels",
+    "member_access",
     "secret_env",
     "single_pod_spec",
     "storage_of",
@@ -135,6 +137,20 @@ def secret_env(secret: str, keys: Mapping[str, str], *, is_optional: bool = Fals
         {"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": key, **rest}}}
         for name, key in keys.items()
     ]
+
+
+def member_access(spec: EffectiveSpec) -> tuple[list[str], list[Manifest], list[Manifest], list[Manifest]]:
+    """The arguments, variables, mounts and volumes with which an agent connects to the members."""
+    login = {names.AUTH_USER: "username", names.AUTH_PASSWORD: "password"}
+    env = secret_env(spec.auth_secret, login) if spec.auth_secret is not None else []
+    tls = spec.transport.client
+    if not spec.has_tls or tls.operator_secret is None:
+        return [], env, [], []
+    if tls.authorities:
+        env.insert(0, {"name": MORE_AUTHORITIES, "value": tls.authorities})
+    mount = {"name": "operator-tls", "mountPath": CLIENT_TLS_MOUNT, "readOnly": True}
+    volume = {"name": "operator-tls", "secret": {"secretName": tls.operator_secret, "defaultMode": 0o440}}
+    return [f"--tls-dir={CLIENT_TLS_MOUNT}"], env, [mount], [volume]
 
 
 def agent_container(

@@ -12,13 +12,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvoperator.manifests.agent import (
-    CLIENT_TLS_MOUNT,
     agent_container,
     agent_labels,
     agent_pod,
     agent_resources,
     claim_labels,
-    secret_env,
+    member_access,
     single_pod_spec,
     storage_of,
 )
@@ -32,20 +31,18 @@ from kvoperator.manifests.metadata import (
     with_common,
 )
 from kvoperator.manifests.network import mesh_rules, operator_pods
-from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
 from kvoperator.model.backup import (
     ARCHIVER_CONTAINER,
     ARCHIVER_PORT,
     LAST_PROOF,
-    MORE_AUTHORITIES,
     BackupSpec,
     archiver_name,
 )
 from kvoperator.model.names import ANNOTATION_BACKUP_NOW, ANNOTATION_LAST_PROOF, LABEL_BACKUP_OF
 from kvoperator.model.places import S3Object, VolumeFile, below
 from kvoperator.model.quantity import quantity_text
-from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.spec import EffectiveSpec
 
 __all__ = ["Archiver", "selector_labels"]
 
@@ -63,7 +60,7 @@ class Archiver:
     namespace: str
     uid: str
     cluster_id: int
-    spec: ClusterSpec
+    spec: EffectiveSpec
     backup: BackupSpec
     image: str
     limited_resources: Collection[str] = ()
@@ -178,25 +175,15 @@ class Archiver:
             {"name": "request", "mountPath": _REQUEST_MOUNT, "readOnly": True},
             {"name": "scratch", "mountPath": _SCRATCH_MOUNT},
         ]
-        client_tls = transport_of(spec).client
-        if spec.has_tls and client_tls.operator_secret is not None:
-            args.append(f"--tls-dir={CLIENT_TLS_MOUNT}")
-            mounts.append({"name": "operator-tls", "mountPath": CLIENT_TLS_MOUNT, "readOnly": True})
-            secret = {"secretName": client_tls.operator_secret, "defaultMode": 0o440}
-            volumes.append({"name": "operator-tls", "secret": secret})
-            if client_tls.authorities:
-                env.append({"name": MORE_AUTHORITIES, "value": client_tls.authorities})
-        if spec.auth_secret is not None:
-            env += secret_env(
-                spec.auth_secret, {names.AUTH_USER: "username", names.AUTH_PASSWORD: "password"}
-            )
+        access_args, access_env, access_mounts, access_volumes = member_access(spec)
+        volumes += access_volumes
         container = agent_container(
             name=ARCHIVER_CONTAINER,
             image=self.image,
             command="archive",
-            args=args,
-            env=env,
-            mounts=mounts,
+            args=args + access_args,
+            env=env + access_env,
+            mounts=mounts + access_mounts,
             pull_policy=spec.image.pull_policy,
             resources={key: dict(quantities) for key, quantities in self.backup.resources.items()}
             or agent_resources(spec.resources, self.limited_resources, cpu="50m", memory="128Mi"),

@@ -26,11 +26,10 @@ from kvoperator.manifests.metadata import (
     with_common,
 )
 from kvoperator.manifests.security import container_security
-from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
 from kvoperator.model.follow import FOLLOWER_CONTAINER, FollowSpec, follower_name
 from kvoperator.model.names import LABEL_FOLLOWER_OF
-from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.spec import EffectiveSpec
 
 __all__ = ["TLS_OPTIONS", "Follower", "selector_labels"]
 
@@ -53,7 +52,7 @@ class Follower:
     cluster: str
     namespace: str
     uid: str
-    spec: ClusterSpec
+    spec: EffectiveSpec
     follow: FollowSpec
     image: str
     """The members' image, so that an operator upgrade doesn't interrupt requests forwarded to the source."""
@@ -71,7 +70,7 @@ class Follower:
         labels = {**self.follow.labels, **operator_labels}
         annotations = {"kubectl.kubernetes.io/default-container": FOLLOWER_CONTAINER}
         annotations |= self.follow.annotations
-        if self.spec.has_tls and (authorities := transport_of(self.spec).client.authorities):
+        if self.spec.has_tls and (authorities := self.spec.transport.client.authorities):
             annotations[names.ANNOTATION_CLIENT_AUTHORITIES] = authorities
         annotations[names.ANNOTATION_SPEC_HASH] = short_hash([labels, annotations, pod, secrets_hash])
         if self.follow.auth_secret is not None and (login := self.spec.auth_secret) is not None:
@@ -104,7 +103,7 @@ class Follower:
             secret = {"secretName": follow.tls_secret, "defaultMode": 0o440, "items": items}
             mount(_SOURCE_TLS_MOUNT, secret=secret)
             args += (f"--from-{TLS_OPTIONS[key]}={_SOURCE_TLS_MOUNT}/{key}" for key in self.source_tls_keys)
-        client_tls = transport_of(spec).client
+        client_tls = spec.transport.client
         if spec.has_tls and client_tls.operator_secret is not None:
             mount(CLIENT_TLS_MOUNT, secret={"secretName": client_tls.operator_secret, "defaultMode": 0o440})
             folders = dict.fromkeys(TLS_OPTIONS, CLIENT_TLS_MOUNT)

@@ -18,7 +18,6 @@ __all__ = [
     "tls_mounts",
     "tls_volumes",
     "transport_in",
-    "transport_of",
     "wanted_transport",
 ]
 
@@ -27,11 +26,11 @@ _CERT_OPTIONAL_VARIABLE: Final = "ETCD_CLIENT_CERT_OPTIONAL"
 """An environment variable, because members of version 0.1.0 would refuse to start with an unknown flag."""
 
 
-def wanted_transport(spec: ClusterSpec, cluster: str) -> Transport:
+def wanted_transport(spec: ClusterSpec, cluster: str, *, has_new_defaults: bool) -> Transport:
     """The TLS settings that the spec asks for, as they will be once any change is complete."""
     tls = spec.tls
     if tls is None:
-        if not spec.has_new_defaults:
+        if not has_new_defaults:
             return Transport()
         peer = PortTls(secret=peer_secret(cluster), serves_plain=False, checks_certificate=True)
         return Transport(peer=peer, has_peer_tls=True)
@@ -49,11 +48,6 @@ def wanted_transport(spec: ClusterSpec, cluster: str) -> Transport:
         secret=tls.peer_secret, serves_plain=False, checks_certificate=True, host_name=tls.peer_host_name
     )
     return Transport(client=client, peer=peer, has_client_tls=True, has_peer_tls=True)
-
-
-def transport_of(spec: ClusterSpec, cluster: str = "") -> Transport:
-    """The TLS settings for new pods: the current step of a change, or else the spec's settings."""
-    return spec.transport or wanted_transport(spec, cluster)
 
 
 def schemes(port_tls: PortTls) -> list[str]:

@@ -38,7 +38,7 @@ from kvoperator.model.observed import LABEL_ZONE, Role
 from kvoperator.model.old_releases import defaults_annotations
 from kvoperator.model.restore import Progress
 from kvoperator.model.serving import DRAIN_S, SERVING
-from kvoperator.model.spec import AntiAffinity, ClusterSpec
+from kvoperator.model.spec import AntiAffinity, EffectiveSpec
 from kvoperator.model.standbys import Takeover
 from kvoperator.model.status import Images
 from kvoperator.model.transport import PortTls, Transport
@@ -72,11 +72,13 @@ class WorkloadInputs:
     cluster: str
     namespace: str
     uid: str
-    spec: ClusterSpec
+    spec: EffectiveSpec
     images: Images
     """The default images at the time when the cluster was created."""
     replicas: int
     initial_state: str
+    quota_bytes: int | None
+    """The quota that follows from the volumes. Changing it restarts no member."""
     claim_size: str
     storage_class: str | None
     claim_metadata: CommonMetadata | None = None
@@ -108,7 +110,7 @@ class WorkloadInputs:
 
     @property
     def transport(self) -> Transport:
-        return tls.transport_of(self.spec, self.cluster)
+        return self.spec.transport
 
 
 def cluster_token(namespace: str, cluster: str, uid: str) -> str:
@@ -133,7 +135,7 @@ def initial_cluster(inputs: WorkloadInputs) -> str:
     return ",".join(f"{name}={url}" for name, url in pairs)
 
 
-def spec_hash(spec: ClusterSpec, images: Images, restarted_at: str) -> str:
+def spec_hash(spec: EffectiveSpec, images: Images, restarted_at: str) -> str:
     """A hash that changes only if the user asks for different pods or, by annotation, for a restart.
 
     It doesn't cover the rendered template: a newer operator may render it differently, and must not restart
@@ -161,7 +163,7 @@ def spec_hash(spec: ClusterSpec, images: Images, restarted_at: str) -> str:
             ],
             "config": _config_args(spec),
             "maxRequestBytes": config.max_request_bytes,
-            "tls": tls.tls_hash_input(tls.transport_of(spec)),
+            "tls": tls.tls_hash_input(spec.transport),
             "restartedAt": restarted_at,
             **hashed_additions(spec),
         }
@@ -172,7 +174,13 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
     cluster = inputs.cluster
     spec = inputs.spec
     restorer = _restorer(inputs)
-    pod = with_additions(_pod_spec(inputs, restorer), cluster, spec, inputs.limited_resources)
+    pod = with_additions(
+        _pod_spec(inputs, restorer),
+        cluster,
+        spec,
+        inputs.limited_resources,
+        has_quota=bool(inputs.quota_bytes),
+    )
     pod_labels = {
         **spec.pod.labels,
         **names.common_labels(cluster, "member"),
@@ -185,7 +193,7 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
         **DEFAULT_CONTAINER,
         **spec.pod.annotations,
         **defaults_annotations(spec.has_new_defaults),
-        **quota_annotations(spec),
+        **quota_annotations(inputs.quota_bytes),
         **tls.tls_annotations(inputs.transport),
         names.ANNOTATION_SPEC_HASH: spec_hash(spec, inputs.images, inputs.restarted_at),
         names.ANNOTATION_INITIAL_CLUSTER: initial_cluster(inputs),
@@ -378,7 +386,7 @@ def delayed_stop(seconds: int) -> Manifest:
     return {"preStop": {"exec": {"command": ["sleep", str(seconds)]}}}
 
 
-def _resources(spec: ClusterSpec) -> Manifest:
+def _resources(spec: EffectiveSpec) -> Manifest:
     return {key: dict(value) for key, value in spec.resources.items()}
 
 
@@ -432,7 +440,7 @@ def _listen_urls(families: tuple[str, ...], port_tls: PortTls, port: int) -> str
     )
 
 
-def _config_args(spec: ClusterSpec) -> list[str]:
+def _config_args(spec: EffectiveSpec) -> list[str]:
     config = spec.config
     args = []
     if config.heartbeat_ms is not None:

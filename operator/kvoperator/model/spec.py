@@ -29,13 +29,14 @@ from kvoperator.model.service import ServiceSpec, read_service
 from kvoperator.model.tls import TlsSpec, read_tls
 from kvoperator.model.transport import Transport
 from kvoperator.model.units import refuse_tiny_limits
-from kvoperator.model.upgrade import UpgradeSpec, read_upgrade_spec
+from kvoperator.model.upgrade import Upgrade, UpgradeSpec, read_upgrade_spec
 from kvoperator.model.v1alpha1 import with_new_names
 
 __all__ = [
     "AntiAffinity",
     "AutoCompaction",
     "ClusterSpec",
+    "EffectiveSpec",
     "ImageSpec",
     "MemberConfig",
     "PodAdditions",
@@ -129,6 +130,8 @@ class PodAdditions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterSpec:
+    """The spec as the user wrote it. The members may not have its image or its TLS settings yet."""
+
     replicas: int = 3
     readers: int = 0
     image: ImageSpec = field(default_factory=ImageSpec)
@@ -164,21 +167,27 @@ class ClusterSpec:
     lost_node_timeout_s: float | None = None
     """How long a member's node may be lost before the member is replaced. None means forever."""
     progress_deadline_s: float = DEFAULT_PROGRESS_DEADLINE_S
-    volume_quota_bytes: int | None = None
-    """Set by the planner: the storage quota derived from the volumes. Changing it restarts no member."""
-    has_new_defaults: bool = False
-    """Set by the planner: the cluster was created by version 0.2.0 or later, and gets its defaults."""
-    transport: Transport | None = None
-    """Set by the planner: the TLS settings for the current step of a TLS change."""
-
-    @property
-    def has_tls(self) -> bool:
-        """Whether client URLs begin with https."""
-        return self.tls is not None if self.transport is None else self.transport.has_client_tls
 
     @property
     def storage_bytes(self) -> int:
         return int(parse_quantity(self.storage_size))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EffectiveSpec(ClusterSpec):
+    """The settings that apply now, for pods and connections. `cluster.plan.facts.effective` computes them."""
+
+    has_new_defaults: bool
+    """The cluster was created by version 0.2.0 or later, and gets its defaults."""
+    transport: Transport
+    """The current step on the way to ``tls``."""
+    current_upgrade: Upgrade | None
+    """Before its rollout and after its failure, ``image`` is the old one."""
+
+    @property
+    def has_tls(self) -> bool:
+        """Whether client URLs begin with https."""
+        return self.transport.has_client_tls
 
 
 def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> ClusterSpec:

@@ -3,19 +3,18 @@
 from collections.abc import Collection
 
 from kvoperator.manifests.agent import (
-    CLIENT_TLS_MOUNT,
     agent_container,
     agent_labels,
     agent_pod,
     agent_resources,
-    secret_env,
+    member_access,
     storage_of,
     with_archiver_affinity,
 )
 from kvoperator.manifests.metadata import Manifest, owner_reference, with_common
 from kvoperator.model import names
 from kvoperator.model.snapshot import SnapshotSpec
-from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.spec import EffectiveSpec
 
 __all__ = ["snapshot_job"]
 
@@ -26,7 +25,7 @@ def snapshot_job(
     namespace: str,
     uid: str,
     snapshot: SnapshotSpec,
-    cluster: ClusterSpec,
+    cluster: EffectiveSpec,
     cluster_id: int,
     image: str,
     bounded: Collection[str] = (),
@@ -46,25 +45,16 @@ def snapshot_job(
     ]
     if snapshot.is_compressed:
         args.append("--compress")
-    mounts, volumes = list(storage.mounts), list(storage.volumes)
-    if cluster.tls is not None:
-        args.append(f"--tls-dir={CLIENT_TLS_MOUNT}")
-        mounts.append({"name": "operator-tls", "mountPath": CLIENT_TLS_MOUNT, "readOnly": True})
-        secret = {"secretName": cluster.tls.operator_secret, "defaultMode": 0o440}
-        volumes.append({"name": "operator-tls", "secret": secret})
-    env = list(storage.env)
-    if cluster.auth_secret is not None:
-        env.extend(
-            secret_env(cluster.auth_secret, {names.AUTH_USER: "username", names.AUTH_PASSWORD: "password"})
-        )
+    access_args, env, mounts, access_volumes = member_access(cluster)
+    volumes = [*storage.volumes, *access_volumes]
     labels = {**agent_labels("snapshot"), names.LABEL_SNAPSHOT: name}
     container = agent_container(
         name="snapshot",
         image=image,
         command="snapshot",
-        args=args,
-        env=env,
-        mounts=mounts,
+        args=args + access_args,
+        env=[*storage.env, *env],
+        mounts=[*storage.mounts, *mounts],
         pull_policy=cluster.image.pull_policy,
         resources=dict(snapshot.resources) or agent_resources(cluster.resources, bounded),
     )

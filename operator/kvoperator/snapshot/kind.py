@@ -16,7 +16,7 @@ def _make_reconciler(tools: Tools) -> SnapshotReconciler:
         kube=tools.kube,
         events=tools.events,
         guard=tools.guard,
-        agent_image=tools.default_images.agent,
+        default_images=tools.default_images,
         consent=lambda: tools.consent,
         metrics=tools.metrics,
         clock=tools.clock,

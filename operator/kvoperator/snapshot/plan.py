@@ -17,7 +17,7 @@ from kvoperator.model.messages import shortened
 from kvoperator.model.names import snapshot_job_name
 from kvoperator.model.reading import Reader
 from kvoperator.model.snapshot import Artifact, SnapshotPhase, SnapshotSpec
-from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.spec import EffectiveSpec
 from kvoperator.model.status import to_timestamp
 from kvoperator.snapshot.job import snapshot_job
 
@@ -32,7 +32,7 @@ _MAX_MESSAGE = 1024
 class SnapshotCluster:
     """The cluster to take a snapshot of."""
 
-    spec: ClusterSpec
+    spec: EffectiveSpec
     cluster_id: int
     is_available: bool
 

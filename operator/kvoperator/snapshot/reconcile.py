@@ -14,6 +14,7 @@ from kvoperator.clients.events import Event, EventRecorder
 from kvoperator.clients.kube import CLUSTERS, JOBS, LIMIT_RANGES, PODS, SNAPSHOTS, KubeApi, Manifest
 from kvoperator.clients.pod_state import PodState
 from kvoperator.clients.warning_events import latest_warnings
+from kvoperator.cluster.observe import read_effective_spec
 from kvoperator.errors import (
     KubeConflictError,
     KubeError,
@@ -28,8 +29,7 @@ from kvoperator.model.consent import ConsentPolicy, consent_for_snapshot
 from kvoperator.model.job import ObservedJob
 from kvoperator.model.reading import SpecError
 from kvoperator.model.snapshot import SnapshotPhase, parse_snapshot_spec
-from kvoperator.model.spec import parse_cluster_spec
-from kvoperator.model.status import from_timestamp, parse_previous_status
+from kvoperator.model.status import Images, from_timestamp, parse_previous_status
 from kvoperator.snapshot.plan import (
     ObservedSnapshot,
     SnapshotCluster,
@@ -55,7 +55,7 @@ class SnapshotReconciler:
         kube: KubeApi,
         events: EventRecorder,
         guard: Guard,
-        agent_image: str,
+        default_images: Images,
         consent: Callable[[], ConsentPolicy] = ConsentPolicy,
         metrics: Metrics | None = None,
         clock: Callable[[], float] = time.time,
@@ -64,7 +64,7 @@ class SnapshotReconciler:
         self._kube = kube
         self._events = events
         self._guard = guard
-        self._agent_image = agent_image
+        self._default_images = default_images
         # This is a callable because the policy depends on the Lease, which the process acquires later.
         self._consent = consent
         self._metrics = metrics or Metrics()
@@ -177,7 +177,7 @@ class SnapshotReconciler:
             generation=int(metadata.get("generation", 0)),
             created_s=from_timestamp(metadata.get("creationTimestamp")),
             status=snapshot.get("status") or {},
-            agent_image=self._agent_image,
+            agent_image=self._default_images.agent,
             cluster=cluster,
             cluster_problem=problem,
             job=job,
@@ -193,7 +193,7 @@ class SnapshotReconciler:
         if previous.cluster_id is None:
             return None, f"KVCluster {name} is still being created"
         try:
-            spec = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"])
+            spec = await read_effective_spec(self._cache, cluster, self._default_images, self._clock())
         except SpecError as error:
             return None, f"KVCluster {name}: {error}"
         available = next(

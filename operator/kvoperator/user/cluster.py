@@ -1,23 +1,21 @@
 """The cluster of a KVUser: how the operator reaches it, and what an application needs to reach it."""
 
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from kvoperator.base.accounts import open_accounts
 from kvoperator.base.kind import Tools
 from kvoperator.base.user_home import cluster_with_account, visible_cluster
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import Manifest
-from kvoperator.cluster.observe import observe_objects
-from kvoperator.cluster.observe_tls import observe_tls
-from kvoperator.cluster.plan.facts.transport import next_transport
-from kvoperator.manifests.tls import transport_of, wanted_transport
+from kvoperator.cluster.observe import read_effective_spec
+from kvoperator.manifests.tls import wanted_transport
 from kvoperator.model import auth, names, tls
 from kvoperator.model.conditions import Reason
 from kvoperator.model.follow import is_following
 from kvoperator.model.grants import Grant
 from kvoperator.model.reading import SpecError
-from kvoperator.model.spec import ClusterSpec, parse_cluster_spec
+from kvoperator.model.spec import EffectiveSpec
 from kvoperator.model.status import parse_previous_status
 from kvoperator.model.users import Identity, cluster_namespace
 from kvoperator.user.plan import Account, Accounts
@@ -30,7 +28,7 @@ __all__ = ["UserCluster", "find_cluster", "read_accounts"]
 class UserCluster:
     name: str
     namespace: str
-    spec: ClusterSpec
+    spec: EffectiveSpec
     cluster_id: int | None
     ordinals: tuple[int, ...]
     """The voters that are ready according to the status."""
@@ -57,7 +55,8 @@ class UserCluster:
         tls_names = (tls.client_ca_secret, tls.peer_ca_secret, tls.server_secret, tls.peer_secret)
         used = [spec.root_secret, spec.auth_secret, tls.operator_secret(cluster)]
         used += (name_of(cluster) for name_of in (*auth_names, *tls_names))
-        for transport in (transport_of(spec, cluster), wanted_transport(spec, cluster)):
+        wanted = wanted_transport(spec, cluster, has_new_defaults=spec.has_new_defaults)
+        for transport in (spec.transport, wanted):
             used += (transport.client.secret, transport.client.operator_secret, transport.peer.secret)
         return name in used
 
@@ -90,7 +89,7 @@ async def find_cluster(tools: Tools, user: Manifest, identity: Identity) -> User
     if cluster is None or "deletionTimestamp" in cluster["metadata"]:
         raise BlockedError(Reason.CLUSTER_MISSING, f"namespace {namespace} has no KVCluster {name}")
     try:
-        spec = await _effective_spec(tools, cluster)
+        spec = await read_effective_spec(tools.cache, cluster, tools.default_images, tools.clock())
     except SpecError as error:
         problem = "its owner must correct its spec" if grant else error
         raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {name}: {problem}") from error
@@ -116,16 +115,6 @@ async def find_cluster(tools: Tools, user: Manifest, identity: Identity) -> User
         grant=grant,
         user_quotas=tuple(previous_status.sections.get("quotas", {}).get("users", ())),
     )
-
-
-async def _effective_spec(tools: Tools, cluster: Manifest) -> ClusterSpec:
-    """The cluster's spec, with ``transport`` set to the current step of any TLS change."""
-    spec = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"])
-    now_s = tools.clock()
-    observed = await observe_objects(tools.cache, cluster, tools.default_images, now_s)
-    spec = replace(spec, has_new_defaults=observed.has_new_defaults)
-    observed = replace(observed, tls=await observe_tls(tools.cache, spec, observed))
-    return replace(spec, transport=next_transport(spec, observed, now_s))
 
 
 async def read_accounts(accounts: AccountsApi, identity: Identity) -> Accounts:

@@ -6,7 +6,6 @@ from dataclasses import dataclass, field
 from kvoperator.base.certificates import KeyPair, certificate_info, is_issued_by, is_trusted_by, issue
 from kvoperator.clients.kube import SECRETS, has_labels
 from kvoperator.manifests.credentials import content_of
-from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
 from kvoperator.model.conditions import Reason
 from kvoperator.model.tls import ManagedTls, client_ca_secret
@@ -29,7 +28,7 @@ class UserTls:
 async def user_tls(sources: SecretReader, spec: UserSpec, old_values: Mapping[str, bytes]) -> UserTls:
     """The Secret's TLS values. A certificate in ``old_values`` is kept until renewal is due."""
     tools, cluster = sources.tools, sources.cluster
-    client_tls = transport_of(cluster.spec).client
+    client_tls = cluster.spec.transport.client
     if not spec.has_password and not client_tls.checks_certificate:
         message = f"spec.login is Certificate, but KVCluster {cluster.name} asks no client for a certificate"
         raise BlockedError(Reason.CERTIFICATE_MISSING, message)

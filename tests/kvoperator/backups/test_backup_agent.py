@@ -23,10 +23,10 @@ from kvoperator.errors import OperatorError
 from kvoperator.manifests.archiver import Archiver
 from kvoperator.model.backup_status import ArchiverReport
 from kvoperator.model.names import BACKUP_KEY
-from kvoperator.model.spec import parse_cluster_spec
 from kvtest.buckets import mock_bucket, use_dummy_credentials
 from kvtest.etcd_versions import Etcd, etcdctl, restore_flags
 from kvtest.operator.archiver import BACKUP
+from kvtest.operator.specs import settled_spec
 from kvtest.operator.world import World
 from kvtest.ports import free_port
 from kvtest.processes import MemberProcess
@@ -145,7 +145,7 @@ async def test_the_pod_s_command_backs_up_and_ends_cleanly(
     with mock_bucket() as bucket:
         bucket.is_r2 = bucket.is_locked = True
         target = {"s3": {"bucket": "backups", "endpoint": bucket.url, "addressingStyle": "Path"}}
-        spec = parse_cluster_spec({"backup": {**BACKUP, "timeZone": "Asia/Tokyo", "target": target}})
+        spec = settled_spec({"backup": {**BACKUP, "timeZone": "Asia/Tokyo", "target": target}})
         assert spec.backup is not None
         names = {"cluster": "demo", "namespace": "apps", "uid": "uid", "image": "operator"}
         archiver = Archiver(**names, cluster_id=cluster_id, spec=spec, backup=spec.backup)

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from kvoperator.agent.main import add_commands
 from kvoperator.manifests.archiver import Archiver
-from kvoperator.model.spec import parse_cluster_spec
 from kvoperator.plugin.cluster import Cluster
 from kvoperator.plugin.restore_point import planned_archive
+from kvtest.operator.specs import settled_spec
 from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Snapshot
 from kvtools.ctl.session import CommandFailedError
@@ -26,7 +26,7 @@ def test_the_archiver_s_pod_names_the_history_or_refuses(
         )
         archive.put_manifest(snapshot, archive.put_snapshot_data(cluster_id, snapshot, [b"unread"], 0))
     archive.store.put("replaces/a-5", b"")
-    spec = parse_cluster_spec({"backup": {"target": {"pvc": {"claimName": "files"}}}})
+    spec = settled_spec({"backup": {"target": {"pvc": {"claimName": "files"}}}})
     names = {"cluster": "demo", "namespace": "apps", "uid": "uid", "image": "operator"}
     archiver = Archiver(**names, cluster_id=0xB, spec=spec, backup=spec.backup)
     pod = archiver.stateful_set(replicas=1, secrets_hash="", last_proof="")["spec"]["template"]

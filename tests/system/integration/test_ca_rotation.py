@@ -6,7 +6,7 @@ from pathlib import Path
 
 from kvclient import ConnectionFailedError, TlsConfig
 from kvclient.aio import Client
-from kvoperator.agent.archiver import client_tls
+from kvoperator.clients.tls import client_tls
 from kvtest.certificates import TestAuthority
 from kvtest.processes import ClusterProcesses, MemberFiles
 from kvtest.waiting import DEADLINE_S, until

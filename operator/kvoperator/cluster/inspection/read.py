@@ -27,7 +27,7 @@ async def inspect_certificates(
     """
     uses = _uses(spec, observed)
     # During a change of TLS, restarted members still present the former certificate for a step or two.
-    step = next_transport(replace(spec, has_new_defaults=observed.has_new_defaults), observed, now_s)
+    step = next_transport(spec, observed, now_s)
     if (presented_secret := step.peer.secret) is not None and all(
         use.secret != presented_secret for use in uses
     ):

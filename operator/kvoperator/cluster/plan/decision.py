@@ -14,14 +14,13 @@ from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.storage import StorageGoal
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.manifests.metadata import Manifest
-from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
 from kvoperator.model.actions import Action
 from kvoperator.model.advice import Advice, Diagnosis, Remedy, advise
 from kvoperator.model.causes import is_transient
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason, condition
 from kvoperator.model.observed import ClusterId, Observed, ObservedClaim, ObservedPod
-from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.spec import EffectiveSpec
 from kvoperator.model.status import Images, Operation, OperationType, Step, from_timestamp
 from kvoperator.model.upgrade import Upgrade
 
@@ -66,7 +65,7 @@ KEEP: Final = _Keep.KEEP
 class Context:
     """Everything that the planners know about one cluster in one pass."""
 
-    spec: ClusterSpec
+    spec: EffectiveSpec
     observed: Observed
     view: ClusterView
     mode: Mode
@@ -81,8 +80,10 @@ class Context:
     """The value of --initial-cluster-state for new pods."""
     attempts: Attempts
     """The recent attempts to change the voters, their pods and their volumes."""
-    upgrade: Upgrade | None = None
-    """The current upgrade. Except during its rollout, ``spec`` has the old image."""
+
+    @property
+    def upgrade(self) -> Upgrade | None:
+        return self.spec.current_upgrade
 
     def is_backing_off(self, action: Action) -> bool:
         """Whether the action was just refused, or had no effect. A rule that can do without it skips it."""
@@ -145,7 +146,7 @@ class Context:
         return names.pod_name(self.observed.name, ordinal)
 
     def peer_url(self, ordinal: int) -> str:
-        transport = transport_of(self.spec)
+        transport = self.spec.transport
         pod = self.observed.pod(ordinal)
         member = self.view.by_ordinal.get(ordinal)
         is_joining = member is None or not member.has_started

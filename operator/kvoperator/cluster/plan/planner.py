@@ -24,13 +24,12 @@ from kvoperator.cluster.plan.decision import (
     wait,
 )
 from kvoperator.cluster.plan.facts import access, past
+from kvoperator.cluster.plan.facts.effective import effective_spec
 from kvoperator.cluster.plan.facts.mode import Mode, mode_of
 from kvoperator.cluster.plan.facts.previous_status import corrected_status
 from kvoperator.cluster.plan.facts.storage import storage_goal
-from kvoperator.cluster.plan.facts.transport import next_transport
 from kvoperator.cluster.plan.facts.view import view_of
 from kvoperator.cluster.plan.modes import hibernated
-from kvoperator.cluster.plan.modes.serving import upgrade
 from kvoperator.cluster.plan.modes.table import MODES, SETTLED, Rule
 from kvoperator.cluster.plan.report.status import report
 from kvoperator.cluster.plan.steps import evidence
@@ -174,15 +173,14 @@ def _requeue_after_s(context: Context, decision: Decision) -> float:
 
 
 def context_of(
-    spec: ClusterSpec, observed: Observed, now_s: float, attempts: Attempts | None = None
+    asked: ClusterSpec, observed: Observed, now_s: float, attempts: Attempts | None = None
 ) -> Context:
     """The input of all lanes. ``now_s`` is wall-clock time in seconds since the epoch.
 
     Raises:
         SpecError: the spec contradicts what exists.
     """
-    spec = replace(spec, has_new_defaults=observed.has_new_defaults)
-    spec = replace(spec, transport=next_transport(spec, observed, now_s))
+    spec = effective_spec(asked, observed, now_s)
     observed = replace(observed, status=corrected_status(spec, observed, now_s))
     view = view_of(observed)
     mode = mode_of(spec, observed, view)
@@ -193,12 +191,7 @@ def context_of(
         observed = hibernated.with_new_deadlines(spec, observed, now_s)
 
     images = observed.status.images or observed.default_images
-    current_upgrade = upgrade.current_upgrade(spec, observed, images)
-    spec = upgrade.spec_during(current_upgrade, spec)
-    is_upgrading = current_upgrade is not None and not current_upgrade.has_failed
-    storage = storage_goal(spec, observed, view, now_s, is_upgrading=is_upgrading)
-    spec = replace(spec, volume_quota_bytes=storage.quota_bytes)
-
+    storage = storage_goal(spec, observed, view, now_s)
     state = past.initial_state(observed)
     restarted_at = observed.annotations.get(names.ANNOTATION_RESTARTED_AT, "")
     return Context(
@@ -222,5 +215,4 @@ def context_of(
         ),
         initial_state=state,
         attempts=attempts or Attempts(),
-        upgrade=current_upgrade,
     )

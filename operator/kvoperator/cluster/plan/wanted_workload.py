@@ -16,7 +16,7 @@ from kvoperator.model import names
 from kvoperator.model.images import node_image
 from kvoperator.model.observed import ChildKind, Observed
 from kvoperator.model.snapshot import file_of_uri
-from kvoperator.model.spec import ClusterSpec, S3Object, VolumeFile
+from kvoperator.model.spec import EffectiveSpec, S3Object, VolumeFile
 from kvoperator.model.standbys import ignored_standbys
 from kvoperator.model.status import Images
 
@@ -24,7 +24,7 @@ __all__ = ["wanted_workload"]
 
 
 def wanted_workload(
-    spec: ClusterSpec,
+    spec: EffectiveSpec,
     observed: Observed,
     view: ClusterView,
     storage: StorageGoal,
@@ -53,6 +53,7 @@ def wanted_workload(
         replicas=workload.replicas if workload is not None else first_replicas,
         starts_together=starts_together,
         initial_state=initial_state,
+        quota_bytes=storage.quota_bytes,
         claim_size=workload.claim_size if workload is not None else storage.size,
         storage_class=workload.storage_class if workload is not None else spec.storage_class,
         claim_metadata=workload.claim_metadata if workload is not None else None,
@@ -100,7 +101,9 @@ def _ip_families(observed: Observed) -> tuple[str, ...]:
     return tuple((service.get("spec") or {}).get("ipFamilies") or ("IPv4",))
 
 
-def _restore_source(spec: ClusterSpec, observed: Observed) -> tuple[VolumeFile | S3Object | None, str | None]:
+def _restore_source(
+    spec: EffectiveSpec, observed: Observed
+) -> tuple[VolumeFile | S3Object | None, str | None]:
     if spec.restore is None:
         return None, None
     if spec.restore.archive is not None:

@@ -27,6 +27,7 @@ from kvoperator.clients.kube import CLAIMS, CLUSTERS, JOBS, PODS, SNAPSHOTS, STA
 from kvoperator.errors import KubeError, KubeUnavailableError, MemberError
 from kvoperator.model import names
 from kvoperator.model.names import ALLOW_SNAPSHOTS
+from kvoperator.model.status import Images
 from kvoperator.snapshot.reconcile import SnapshotReconciler
 from kvtest.operator.accounts import add_user, set_secret, unmet_promise
 from kvtest.operator.archiver import BACKUP
@@ -117,7 +118,7 @@ class FailpointWorld(World):
             kube=self.kube,
             events=EventRecorder(self.kube, "test"),
             guard=AlwaysLeading(),
-            agent_image="operator:1",
+            default_images=Images(node="node:1", agent="operator:1"),
             clock=self.clock,
         )
 

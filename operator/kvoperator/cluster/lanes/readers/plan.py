@@ -18,7 +18,7 @@ from kvoperator.cluster.plan.facts.faults import fault_of
 from kvoperator.cluster.plan.modes.table import MODES
 from kvoperator.manifests.metadata import Manifest, short_hash, with_common
 from kvoperator.manifests.readers import readers_stateful_set
-from kvoperator.manifests.tls import schemes, transport_of
+from kvoperator.manifests.tls import schemes
 from kvoperator.manifests.workload import spec_hash
 from kvoperator.model import names
 from kvoperator.model.actions import DeletePod, PatchPod, RemoveMember, UpdateMember
@@ -78,7 +78,7 @@ class Readers:
         self._size = _volume_size(context)
         restarted_at = observed.annotations.get(names.ANNOTATION_RESTARTED_AT, "")
         pods_hash = spec_hash(spec, context.images, restarted_at)
-        self._hash = short_hash([pods_hash, self._size, spec.volume_quota_bytes])
+        self._hash = short_hash([pods_hash, self._size, context.storage.quota_bytes])
         must_stop = "readers" in MODES[context.mode].stops
         self.blocker = self._find_blocker(certificate_problem, is_own=is_own, must_stop=must_stop)
         current_replicas = self.workload["spec"]["replicas"] if self.workload is not None else 0
@@ -254,7 +254,7 @@ class Readers:
 
     def _peer_url_updates(self) -> Iterator[Change[Action]]:
         """Update the readers' peer URLs after a change of TLS, and undo manual edits of them."""
-        has_tls = transport_of(self.context.spec, self.context.observed.name).has_peer_tls
+        has_tls = self.context.spec.transport.has_peer_tls
         for ordinal, pod in self.pods.items():
             member = self._member(ordinal)
             if member is None or pod.transport is None or pod.is_terminating:
@@ -276,7 +276,7 @@ class Readers:
         for ordinal, pod in self.pods.items():
             is_waiting = _has_run(pod) and not pod.is_terminating and fault_of(pod) is None
             if is_waiting and ordinal < self.replicas and self._member(ordinal) is None:
-                transport = pod.transport or transport_of(context.spec, context.observed.name)
+                transport = pod.transport or context.spec.transport
                 url = self._url(ordinal, has_tls=transport.has_peer_tls)
                 yield Change(
                     action=AddReader(pod_name=pod.name, pod_uid=pod.uid, peer_url=url),

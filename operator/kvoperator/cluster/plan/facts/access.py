@@ -14,7 +14,7 @@ from kvoperator.model.names import LABEL_SERVING
 from kvoperator.model.observed import ChildKind, Observed
 from kvoperator.model.reading import Reader
 from kvoperator.model.serving import CLOSED
-from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.spec import EffectiveSpec
 from kvoperator.model.users import AWAITED_ROLE_PREFIX
 
 __all__ = ["awaited_roles", "awaits_users", "is_service_closed", "is_stopped", "role_to_await"]
@@ -35,7 +35,7 @@ def is_stopped(observed: Observed) -> bool:
     return all(pod.is_terminating for pod in observed.pods)
 
 
-def role_to_await(spec: ClusterSpec, observed: Observed) -> str:
+def role_to_await(spec: EffectiveSpec, observed: Observed) -> str:
     """The role for the pod template, or "". It doesn't change while the cluster runs."""
     workload, status = observed.workload, observed.status
     if is_following(spec.follow, status):

@@ -22,7 +22,7 @@ from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.cluster.plan.facts.volume_change import Sizes, VolumeAction, VolumeChange, volume_change
 from kvoperator.model.observed import Observed, ObservedClaim, ObservedWorkload
 from kvoperator.model.quantity import parse_quantity, quantity_text
-from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.spec import ClusterSpec, EffectiveSpec
 from kvoperator.model.storage import Method, StorageEdit, StorageRecord
 
 __all__ = ["StorageGoal", "storage_goal"]
@@ -76,9 +76,7 @@ class StorageGoal:
         return has_class and _bytes(workload.claim_size or "0") == _bytes(self.size)
 
 
-def storage_goal(
-    spec: ClusterSpec, observed: Observed, view: ClusterView, now_s: float, *, is_upgrading: bool
-) -> StorageGoal:
+def storage_goal(spec: EffectiveSpec, observed: Observed, view: ClusterView, now_s: float) -> StorageGoal:
     record = storage_record(spec, observed)
     edit = record.edit or StorageEdit()
     new_bytes, lacks_room = _new_size(spec, observed, view, edit)
@@ -90,7 +88,7 @@ def storage_goal(
         changes=dict(_changes(spec, observed, edit, new_bytes, quota_bytes or 0)),
         member_count=spec.replicas,
         lacks_room=lacks_room,
-        awaits_rollout=_awaits_rollout(spec, observed, view, is_upgrading=is_upgrading),
+        awaits_rollout=_awaits_rollout(spec, observed, view),
     )
     if record.edit is None:
         return goal
@@ -115,7 +113,8 @@ def _keeps_all_volumes(goal: StorageGoal, observed: Observed) -> bool:
     return has_template and {change.treatment for change in goal.changes.values()} == {VolumeAction.KEEP}
 
 
-def _awaits_rollout(spec: ClusterSpec, observed: Observed, view: ClusterView, *, is_upgrading: bool) -> bool:
+def _awaits_rollout(spec: EffectiveSpec, observed: Observed, view: ClusterView) -> bool:
+    is_upgrading = spec.current_upgrade is not None and not spec.current_upgrade.has_failed
     has_rollout = is_upgrading or is_rolling_out(spec, observed)
     # Neither a single member nor its voting spare may restart, so their rollout has to come afterwards.
     blocks_rollout = spec.replicas == 1 and len(view.voter_ids) == 2
@@ -218,7 +217,7 @@ def _data_fits(
 
 def _quota_bytes(spec: ClusterSpec, observed: Observed, edit: StorageEdit, new_bytes: int) -> int | None:
     """The quota rises when all volumes have grown. It falls only with the size of new volumes."""
-    if not spec.has_new_defaults or spec.config.quota_bytes:
+    if not observed.has_new_defaults or spec.config.quota_bytes:
         return None
     # Ignore former members' volumes, even if they block scaling up: no member writes to them.
     running = [pod.ordinal + 1 for pod in observed.pods]

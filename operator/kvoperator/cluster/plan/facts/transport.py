@@ -54,7 +54,7 @@ def next_transport(spec: ClusterSpec, observed: Observed, now_s: float) -> Trans
     Raises:
         SpecError: the members' image can't take the step.
     """
-    wanted = wanted_transport(spec, observed.name)
+    wanted = wanted_transport(spec, observed.name, has_new_defaults=observed.has_new_defaults)
     present = present_transports(observed)
     if not present or _has_never_run(observed):
         return wanted

@@ -17,7 +17,6 @@ from kvoperator.cluster.plan.report.ready import ready_condition
 from kvoperator.cluster.plan.report.restore import restore_section, why_empty
 from kvoperator.cluster.plan.report.storage import storage_ready
 from kvoperator.cluster.plan.report.units import unit_conditions
-from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
 from kvoperator.model.advice import Advice, Diagnosis
 from kvoperator.model.conditions import (
@@ -218,7 +217,7 @@ def _members(context: Context) -> tuple[MemberSummary, ...]:
 def _peers_protected(context: Context) -> ConditionState:
     """Whether only members can reach the peer port: a peer can write anything to the log."""
     spec, tls = context.spec, context.spec.tls
-    if transport_of(spec).peer.serves_plain:
+    if spec.transport.peer.serves_plain:
         if problem := peer_port_problem(spec, context.observed):
             message = f"anyone who can connect to the peer port can write anything: {problem}"
             return False, Diagnosis(Reason.OPEN, message)

@@ -27,8 +27,8 @@ def label_pods(context: Context) -> Decision | None:
         annotations = {}
         if is_bootstrapped and pod.initial_state != STATE_EXISTING:
             annotations = _existing_annotations(context)
-        if pod.quota != str(context.spec.volume_quota_bytes):
-            annotations |= quota_annotations(context.spec)
+        if pod.quota != str(context.storage.quota_bytes):
+            annotations |= quota_annotations(context.storage.quota_bytes)
         # To change the claim template, the operator deletes the StatefulSet and orphans its pods. If the
         # KVCluster were deleted at that point, the pods would never be garbage-collected. So the KVCluster
         # owns each pod until the new StatefulSet adopts it.

@@ -22,7 +22,7 @@ from kvoperator.errors import (
 )
 from kvoperator.manifests.credentials import content_of
 from kvoperator.model.backup_status import ArchiverReport
-from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.spec import EffectiveSpec
 from kvoperator.model.status import Images
 from kvoperator.user.reconcile import UserReconciler
 from kvtest.operator.accounts import Accounts, simulated_accounts
@@ -116,7 +116,7 @@ class World(SafetyRules, Faults, Controllers):
         """The operator's cache reports a change."""
 
     def restart_operator(self) -> None:
-        async def connect(namespace: str, spec: ClusterSpec) -> "FakeMembers":
+        async def connect(namespace: str, spec: EffectiveSpec) -> "FakeMembers":
             if spec.root_secret is None or spec.auth_secret is None:
                 return FakeMembers(self)
             content = content_of(await self.cache.get(SECRETS, namespace, spec.auth_secret))

@@ -8,7 +8,7 @@ from dataclasses import replace
 from kvoperator.cluster.plan.decision import Context, Decision, act, wait
 from kvoperator.cluster.plan.facts.transport import present_transports
 from kvoperator.cluster.plan.steps.evidence import foreign_member_problem
-from kvoperator.manifests.tls import schemes, transport_of
+from kvoperator.manifests.tls import schemes
 from kvoperator.model.actions import UpdateMember
 from kvoperator.model.conditions import Reason
 
@@ -29,7 +29,7 @@ def change_scheme(context: Context) -> Decision | None:
 
 
 def wait_for_next_step(context: Context) -> Decision | None:
-    pending = transport_of(context.spec, context.observed.name).pending
+    pending = context.spec.transport.pending
     if pending and (problem := foreign_member_problem(context)):
         # The peer URL of a member outside this cluster's pods may be what blocks the change.
         return replace(

@@ -6,7 +6,6 @@ that restarts for another reason keeps its version, and a rollback is an ordinar
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final
 
 from kvoperator.cluster.plan.decision import (
     REQUEUE_ACTED_S,
@@ -18,124 +17,21 @@ from kvoperator.cluster.plan.decision import (
     wait,
 )
 from kvoperator.cluster.plan.facts.faults import fault_of
-from kvoperator.cluster.plan.facts.origin import is_copy
+from kvoperator.cluster.plan.facts.upgrade import is_broken, is_upgrade_forced, needs_feature_level_check
 from kvoperator.cluster.plan.modes.serving.rollout import not_serving, roll_out
 from kvoperator.cluster.plan.remedies import by_annotating, by_patch
 from kvoperator.cluster.plan.steps.pods import restartable
-from kvoperator.manifests.workload import spec_hash
-from kvoperator.model import names
 from kvoperator.model.actions import CreateSnapshot, DeletePod
 from kvoperator.model.advice import Remedy
 from kvoperator.model.conditions import Condition, ConditionType, Reason
-from kvoperator.model.images import node_image, version_of, with_image
+from kvoperator.model.images import node_image, version_of
 from kvoperator.model.names import ANNOTATION_RETRY
-from kvoperator.model.observed import Observed, ObservedPod
+from kvoperator.model.observed import ObservedPod
 from kvoperator.model.snapshot import SnapshotPhase
-from kvoperator.model.spec import ClusterSpec
-from kvoperator.model.status import Images, OperationType
-from kvoperator.model.upgrade import Upgrade, UpgradePhase, may_be_downgrade, why_too_old
+from kvoperator.model.status import OperationType
+from kvoperator.model.upgrade import Upgrade, UpgradePhase, why_too_old
 
-__all__ = [
-    "conclude",
-    "current_upgrade",
-    "prepare",
-    "spec_during",
-    "unblock_recovery",
-    "upgrade_conditions",
-    "watch",
-]
-
-_BROKEN_IMAGE_REASONS: Final = frozenset(
-    {
-        "CrashLoopBackOff",
-        "CreateContainerError",
-        "ErrImageNeverPull",
-        "ErrImagePull",
-        "ImagePullBackOff",
-        "InvalidImageName",
-        "RunContainerError",
-    }
-)
-
-
-def current_upgrade(spec: ClusterSpec, observed: Observed, images: Images) -> Upgrade | None:
-    """The upgrade in the status, or the one that the spec now asks for."""
-    target_image = node_image(spec.image, images.node)
-    recorded = observed.status.upgrade
-    attempt = observed.annotations.get(ANNOTATION_RETRY, "")
-    workload = observed.workload
-    if observed.status.cluster_id is None or is_copy(observed):
-        return None
-    wanted_hash = spec_hash(spec, images, observed.annotations.get(names.ANNOTATION_RESTARTED_AT, ""))
-    if recorded is None:
-        return _new_upgrade(observed, target_image, wanted_hash, attempt)
-    is_rolled_back = recorded.has_failed and workload is not None and workload.image == recorded.old_image
-    if is_rolled_back and _working_image(observed) == target_image:
-        # The rollback doesn't work, and all members that serve have the wanted image. So roll forward.
-        return Upgrade(
-            old_image=target_image, new_image=target_image, attempt=attempt, phase=UpgradePhase.ROLLING_OUT
-        )
-    is_applied = workload is not None and workload.spec_hash == wanted_hash
-    return _continue_upgrade(spec, recorded, target_image, attempt, is_applied=is_applied)
-
-
-def _new_upgrade(observed: Observed, target_image: str, wanted_hash: str, attempt: str) -> Upgrade | None:
-    workload = observed.workload
-    working_image = _working_image(observed)
-    if workload is not None and working_image and target_image in (workload.image, working_image):
-        # The status was lost in the middle of a rollout.
-        return Upgrade(
-            old_image=working_image, new_image=target_image, attempt=attempt, phase=UpgradePhase.ROLLING_OUT
-        )
-    if workload is None or workload.image in ("", target_image):
-        return None
-    # The spec's hash is unchanged, so somebody has edited the template's image. That isn't an upgrade.
-    if wanted_hash in (workload.spec_hash, *(pod.spec_hash for pod in observed.pods)):
-        return None
-    return Upgrade(old_image=working_image or workload.image, new_image=target_image, attempt=attempt)
-
-
-def _continue_upgrade(
-    spec: ClusterSpec, recorded: Upgrade, target_image: str, attempt: str, *, is_applied: bool
-) -> Upgrade | None:
-    """Adapt the upgrade recorded in the status to the image that the spec now asks for.
-
-    For example, after a failed upgrade from version 1 to 2: asking for 1 ends the upgrade, 2 leaves it
-    failed, and 3 starts a new one.
-    """
-    new_upgrade = Upgrade(old_image=recorded.old_image, new_image=target_image, attempt=attempt)
-    if recorded.phase is UpgradePhase.ROLLING_OUT:
-        # If the version is corrected during a rollout, take no second snapshot and don't wait for healthy
-        # members. Only a possible downgrade to a third version is checked again.
-        is_known_image = target_image in (recorded.old_image, recorded.new_image)
-        is_checked = is_known_image or not _needs_feature_level_check(new_upgrade)
-        return replace(recorded, new_image=target_image, attempt=attempt) if is_checked else new_upgrade
-    if target_image == recorded.old_image:
-        return None
-    is_same = (recorded.new_image, recorded.attempt) == (target_image, attempt)
-    upgrade = (
-        recorded if is_same and not (recorded.has_failed and _is_forced(spec, recorded)) else new_upgrade
-    )
-    if is_applied and not upgrade.has_failed:
-        # The StatefulSet already has the new image, so the status comes from an old backup. Skip to the
-        # rollout, because an earlier phase would put the members back on the old image.
-        return replace(upgrade, phase=UpgradePhase.ROLLING_OUT)
-    return upgrade
-
-
-def _working_image(observed: Observed) -> str:
-    """The image that all ready pods share, if every pod with the template's image is broken; else ""."""
-    updated_pods = [
-        pod for pod in observed.pods if observed.workload and pod.image == observed.workload.image
-    ]
-    ready = {pod.image for pod in observed.pods if pod.is_ready and pod.is_running}
-    return ready.pop() if len(ready) == 1 and updated_pods and all(map(_is_broken, updated_pods)) else ""
-
-
-def spec_during(upgrade: Upgrade | None, spec: ClusterSpec) -> ClusterSpec:
-    if upgrade is None or upgrade.phase is UpgradePhase.ROLLING_OUT:
-        return spec
-    return replace(spec, image=with_image(spec.image, upgrade.old_image))
+__all__ = ["conclude", "prepare", "unblock_recovery", "upgrade_conditions", "watch"]
 
 
 def watch(context: Context) -> Decision | None:
@@ -143,7 +39,7 @@ def watch(context: Context) -> Decision | None:
     upgrade = context.upgrade
     if upgrade is None:
         return None
-    is_forced = _is_forced(context.spec, upgrade)
+    is_forced = is_upgrade_forced(context.spec, upgrade)
     if upgrade.phase is UpgradePhase.ROLLING_OUT and upgrade.new_image != upgrade.old_image and not is_forced:
         for pod in context.observed.pods:
             if problem := _why_failed(context, pod):
@@ -156,7 +52,7 @@ def watch(context: Context) -> Decision | None:
         learners = (
             context.observed.pod(n) for n, member in context.view.by_ordinal.items() if member.is_learner
         )
-        stuck = [pod.ordinal for pod in learners if pod is not None and _is_broken(pod)]
+        stuck = [pod.ordinal for pod in learners if pod is not None and is_broken(pod)]
         return prepare(context) if stuck and not not_serving(context, besides=stuck) else None
     return _roll_out_without_quorum(context, upgrade, context.observed.pods)
 
@@ -177,7 +73,7 @@ def _roll_out_without_quorum(
 ) -> Decision | None:
     """Roll the wanted image out to ``pods`` without a quorum, if their image may have caused the outage."""
     if upgrade.phase in (UpgradePhase.CHECKING, UpgradePhase.SNAPSHOTTING):
-        if _is_forced(context.spec, upgrade) or any(map(_is_broken, pods)):
+        if is_upgrade_forced(context.spec, upgrade) or any(map(is_broken, pods)):
             message = "without a quorum, nothing was checked and no snapshot was taken"
             return _enter_phase(context, replace(upgrade, phase=UpgradePhase.ROLLING_OUT, message=message))
     elif upgrade.phase is not UpgradePhase.REFUSED:
@@ -190,7 +86,7 @@ def prepare(context: Context) -> Decision | None:
     upgrade = context.upgrade
     if upgrade is None or upgrade.phase not in (UpgradePhase.CHECKING, UpgradePhase.SNAPSHOTTING):
         return None
-    is_forced = _is_forced(context.spec, upgrade)
+    is_forced = is_upgrade_forced(context.spec, upgrade)
     if (
         upgrade.phase is UpgradePhase.CHECKING
         and not is_forced
@@ -198,7 +94,7 @@ def prepare(context: Context) -> Decision | None:
     ):
         return blocker
     # A member whose container can't run is upgraded first. The others follow only if it then serves.
-    broken = [pod.ordinal for pod in context.observed.pods if _is_broken(pod)]
+    broken = [pod.ordinal for pod in context.observed.pods if is_broken(pod)]
     if not is_forced and (unavailable_member := not_serving(context, besides=broken)):
         # Another change of the spec may be what this member needs.
         restart = roll_out(context)
@@ -232,7 +128,7 @@ def upgrade_conditions(context: Context, upgrade: Upgrade | None) -> tuple[Condi
 
 
 def _check_version(context: Context, upgrade: Upgrade) -> Decision | None:
-    if not _needs_feature_level_check(upgrade):
+    if not needs_feature_level_check(upgrade):
         return None
     level = context.observed.upgrade_facts.feature_level
     if level is None:
@@ -264,7 +160,7 @@ def _take_snapshot(context: Context, upgrade: Upgrade) -> Decision | None:
         return wait(
             f"{_upgrade_text(upgrade)} waits for KVSnapshot {name}: {detail}", reason=Reason.UPGRADING
         )
-    phase = UpgradePhase.ROLLING_OUT if _is_forced(context.spec, upgrade) else UpgradePhase.REFUSED
+    phase = UpgradePhase.ROLLING_OUT if is_upgrade_forced(context.spec, upgrade) else UpgradePhase.REFUSED
     return _enter_phase(
         context, replace(upgrade, phase=phase, message=f"KVSnapshot {name} has failed: {detail}")
     )
@@ -279,7 +175,7 @@ def _why_failed(context: Context, pod: ObservedPod) -> str:
         return ""
     if view.membership is not None and member is None:
         return ""
-    if _is_broken(pod) and age_s >= START_S:
+    if is_broken(pod) and age_s >= START_S:
         return f"{pod.name} doesn't start: {pod.message or pod.waiting_reason}"
     if member is not None and member.is_learner:
         return ""  # it may copy the data for as long as it needs
@@ -307,7 +203,7 @@ def _replace_hung_pod(context: Context, upgrade: Upgrade, pods: Sequence[Observe
     """Delete a pod that runs a bad image and doesn't serve. Without a quorum, no rollout would do that."""
     target_image = node_image(context.spec.image, context.images.node)
     good_versions = (version_of(upgrade.old_image), version_of(target_image))
-    is_forced = _is_forced(context.spec, upgrade)
+    is_forced = is_upgrade_forced(context.spec, upgrade)
     for pod in restartable(context):
         if pod not in pods or not context.is_outdated(pod):
             continue
@@ -350,17 +246,3 @@ def _how_to_force(context: Context, upgrade: Upgrade) -> Remedy:
 def _upgrade_text(upgrade: Upgrade) -> str:
     old, new = version_of(upgrade.old_image), version_of(upgrade.new_image)
     return f"the change from {old} to {new}" if old != new else f"the change to {upgrade.new_image}"
-
-
-def _is_broken(pod: ObservedPod) -> bool:
-    """Whether the container can't run, and the image may be the cause."""
-    return not pod.is_running and pod.waiting_reason in _BROKEN_IMAGE_REASONS and fault_of(pod) is None
-
-
-def _is_forced(spec: ClusterSpec, upgrade: Upgrade) -> bool:
-    return spec.upgrade.forced_version == version_of(upgrade.new_image)
-
-
-def _needs_feature_level_check(upgrade: Upgrade) -> bool:
-    """Whether this may be a downgrade, so that the feature level of the stored data must be checked."""
-    return may_be_downgrade(version_of(upgrade.old_image), version_of(upgrade.new_image))
