@@ -48,7 +48,7 @@ class RestoreStatus(TypedDict, total=False):
 
 
 class StorageStatus(TypedDict, total=False):
-    """See `cluster.plan.facts.storage`."""
+    """See `cluster.plan.modes.storage.goal`."""
 
     size: str
     storageClassName: str

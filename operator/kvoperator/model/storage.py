@@ -1,15 +1,23 @@
-"""`status.storage`: the `spec.storage` that the operator has last seen, and the edit that is under way."""
+"""What the operator records about storage in `status.storage`, what it observes, and what it aims for."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Self
+from typing import NamedTuple, Self
 
 from kvoperator.model.conditions import Reason
 from kvoperator.model.quantity import parse_quantity, quantity_text
 from kvoperator.model.sections import StorageStatus
 
-__all__ = ["Method", "ObservedTrial", "StorageEdit", "StorageRecord"]
+__all__ = [
+    "Method",
+    "ObservedTrial",
+    "StorageEdit",
+    "StorageGoal",
+    "StorageRecord",
+    "VolumeAction",
+    "VolumeChange",
+]
 
 
 class Method(StrEnum):
@@ -115,3 +123,46 @@ class ObservedTrial:
     cause: Reason | None = None
     obstacle: str = ""
     """Why it hasn't passed, according to Kubernetes."""
+
+
+class VolumeAction(StrEnum):
+    KEEP = "keep"
+    GROW = "grow"
+    REPLACE = "replace"
+
+
+class VolumeChange(NamedTuple):
+    treatment: VolumeAction
+    size_bytes: int
+    """What the claim or its replacement should request."""
+    why: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StorageGoal:
+    record: StorageRecord
+    size: str
+    """The size of new volumes. It exceeds the spec's size while an existing volume stays larger."""
+    quota_bytes: int | None
+    """None if the quota doesn't come from the volumes."""
+    changes: Mapping[int, VolumeChange]
+    """By ordinal."""
+    member_count: int
+    """`spec.replicas`, and the spare if one is wanted now."""
+    lacks_room: bool
+    """The data isn't known to fit into the smaller volumes that an edit asks for."""
+    awaits_rollout: bool
+    is_template_outdated: bool
+    """The StatefulSet would make other volumes than the wanted ones."""
+
+    @property
+    def method(self) -> Method | None:
+        """None unless an edit is under way."""
+        return self.record.edit.method if self.record.edit else None
+
+    @property
+    def outdated(self) -> Mapping[int, str]:
+        """Why a volume must be replaced, by ordinal."""
+        return {
+            n: change.why for n, change in self.changes.items() if change.treatment is VolumeAction.REPLACE
+        }

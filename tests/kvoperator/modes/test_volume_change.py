@@ -3,9 +3,9 @@
 from itertools import product
 
 import pytest
-from kvoperator.cluster.plan.facts.volume_change import Sizes, VolumeAction, volume_change
+from kvoperator.cluster.plan.modes.storage.volume_change import Sizes, volume_change
 from kvoperator.model.observed import ObservedClaim
-from kvoperator.model.storage import Method, StorageEdit, StorageRecord
+from kvoperator.model.storage import Method, StorageEdit, StorageRecord, VolumeAction
 
 SIZES = (2, 4, 8)
 WHOLE_DISK = 1800

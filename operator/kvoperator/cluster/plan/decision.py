@@ -11,7 +11,6 @@ from typing import Final
 from kvoperator.cluster.plan.changes import Attempts, change_of
 from kvoperator.cluster.plan.facts.claims import Volume, classify, own_claims, used_claims
 from kvoperator.cluster.plan.facts.mode import Mode
-from kvoperator.cluster.plan.facts.storage import StorageGoal
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.manifests.metadata import Manifest
 from kvoperator.model import names
@@ -22,6 +21,7 @@ from kvoperator.model.conditions import Condition, ConditionStatus, ConditionTyp
 from kvoperator.model.observed import ClusterId, Observed, ObservedClaim, ObservedPod
 from kvoperator.model.spec import EffectiveSpec
 from kvoperator.model.status import Images, Operation, OperationType, Step, from_timestamp
+from kvoperator.model.storage import StorageGoal
 from kvoperator.model.upgrade import Upgrade
 
 __all__ = [

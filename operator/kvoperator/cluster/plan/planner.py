@@ -27,9 +27,9 @@ from kvoperator.cluster.plan.facts import access, past
 from kvoperator.cluster.plan.facts.effective import effective_spec
 from kvoperator.cluster.plan.facts.mode import Mode, mode_of
 from kvoperator.cluster.plan.facts.previous_status import corrected_status
-from kvoperator.cluster.plan.facts.storage import storage_goal
 from kvoperator.cluster.plan.facts.view import view_of
 from kvoperator.cluster.plan.modes import hibernated
+from kvoperator.cluster.plan.modes.storage.goal import storage_goal
 from kvoperator.cluster.plan.modes.table import MODES, SETTLED, Rule
 from kvoperator.cluster.plan.report.status import report
 from kvoperator.cluster.plan.steps import evidence
@@ -191,7 +191,7 @@ def context_of(
         observed = hibernated.with_new_deadlines(spec, observed, now_s)
 
     images = observed.status.images or observed.default_images
-    storage = storage_goal(spec, observed, view, now_s)
+    storage = storage_goal(spec, observed, view, mode, now_s)
     state = past.initial_state(observed)
     restarted_at = observed.annotations.get(names.ANNOTATION_RESTARTED_AT, "")
     return Context(

@@ -5,10 +5,9 @@ from dataclasses import replace
 from typing import Any
 
 from kvoperator.cluster.plan.facts import past
-from kvoperator.cluster.plan.facts.spare import place_of_spare
-from kvoperator.cluster.plan.facts.storage import StorageGoal
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.cluster.plan.modes import copy, recovering, restoring
+from kvoperator.cluster.plan.modes.storage.spare import place_of_spare
 from kvoperator.manifests.agent import storage_of
 from kvoperator.manifests.metadata import Manifest
 from kvoperator.manifests.workload import STATE_EXISTING, STATE_NEW, WorkloadInputs, stateful_set
@@ -19,6 +18,7 @@ from kvoperator.model.snapshot import file_of_uri
 from kvoperator.model.spec import EffectiveSpec, S3Object, VolumeFile
 from kvoperator.model.standbys import ignored_standbys
 from kvoperator.model.status import Images
+from kvoperator.model.storage import StorageGoal
 
 __all__ = ["wanted_workload"]
 

@@ -8,9 +8,12 @@ from kvoperator.cluster.plan.facts.claims import Content, with_content
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.past import former_id, initial_state
 from kvoperator.cluster.plan.modes.restore_request import report_lost_volumes
+from kvoperator.cluster.plan.modes.storage.resize import (
+    replace_template,
+    resize_volumes,
+)
 from kvoperator.cluster.plan.remedies import by_deleting, by_patch, fresh_start
 from kvoperator.cluster.plan.steps.marks import label_pods
-from kvoperator.cluster.plan.steps.storage import is_template_outdated, replace_template, resize_volumes
 from kvoperator.cluster.plan.steps.volumes import delete_volumes
 from kvoperator.manifests.workload import STATE_NEW
 from kvoperator.model.actions import DeletePod
@@ -116,7 +119,10 @@ def _volume_remedies(context: Context) -> Iterator[Remedy]:
     if context.volume(claim).content is Content.NOTHING and means_missing_class(claim.warning):
         purpose = "Create the class, or name one that `kubectl get storageclass` lists"
         yield by_patch(observed, purpose, {"storage": {"storageClassName": "<class>"}}, outcome)
-    elif context.spec.storage_class not in (None, claim.storage_class) and not is_template_outdated(context):
+    elif (
+        context.spec.storage_class not in (None, claim.storage_class)
+        and not context.storage.is_template_outdated
+    ):
         purpose = "Its volume has another class than the spec. If it has no data that you need"
         yield by_deleting(observed, purpose, f"pvc/{claim.name} pod/{context.pod_name(0)}", outcome)
 
@@ -150,7 +156,7 @@ def apply_spec_corrections(context: Context) -> Decision | None:
     if pod and is_founder_unresponsive(context) and context.is_outdated(pod) and not pod.is_terminating:
         why = "its spec is outdated, and its member doesn't answer"
         return act(DeletePod(name=pod.name, uid=pod.uid, why=why), f"replacing pod {pod.name}")
-    if is_template_outdated(context) and _may_be_edited(context):
+    if context.storage.is_template_outdated and _may_be_edited(context):
         return label_pods(context) or replace_template(context)
     return resize_volumes(context)
 

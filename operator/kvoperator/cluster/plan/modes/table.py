@@ -20,8 +20,9 @@ from kvoperator.cluster.plan.modes import (
     restore_request,
     restoring,
 )
-from kvoperator.cluster.plan.modes.serving import membership, new_volumes, peer_urls, repair, rollout, upgrade
-from kvoperator.cluster.plan.steps import drain, marks, pods, storage
+from kvoperator.cluster.plan.modes.serving import membership, peer_urls, repair, rollout, upgrade
+from kvoperator.cluster.plan.modes.storage import new_volumes, resize
+from kvoperator.cluster.plan.steps import drain, marks, pods
 from kvoperator.cluster.plan.steps.workload import apply_workload
 from kvoperator.model.conditions import Reason
 
@@ -148,8 +149,8 @@ MODES: Final = {
             membership.wait_for_members,
             _annotate_claims_early,
             # Volumes grow first, because a new member may need the space.
-            storage.replace_template,
-            storage.resize_volumes,
+            resize.replace_template,
+            resize.resize_volumes,
             # Members that lost their data come next: the quorum can't rely on them.
             repair.take_replace_request,
             repair.correct_peer_url,

@@ -10,12 +10,12 @@ from kvoperator.cluster.plan.facts.view import Health
 from kvoperator.cluster.plan.modes.founding import last_known_members
 from kvoperator.cluster.plan.modes.recover_request import recovery_advice
 from kvoperator.cluster.plan.modes.serving.upgrade import upgrade_conditions
+from kvoperator.cluster.plan.modes.storage.report import storage_ready
 from kvoperator.cluster.plan.report import risk
 from kvoperator.cluster.plan.report.certificates import certificate_conditions
 from kvoperator.cluster.plan.report.health import ConditionState, health_of
 from kvoperator.cluster.plan.report.ready import ready_condition
 from kvoperator.cluster.plan.report.restore import restore_section, why_empty
-from kvoperator.cluster.plan.report.storage import storage_ready
 from kvoperator.cluster.plan.report.units import unit_conditions
 from kvoperator.model import names
 from kvoperator.model.advice import Advice, Diagnosis

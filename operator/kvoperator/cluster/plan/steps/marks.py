@@ -2,7 +2,6 @@
 
 from kvoperator.cluster.plan.decision import Context, Decision, act
 from kvoperator.cluster.plan.facts.claims import Home, home_of
-from kvoperator.cluster.plan.steps.storage import is_template_outdated
 from kvoperator.manifests.additions import quota_annotations
 from kvoperator.manifests.workload import STATE_EXISTING
 from kvoperator.model import names
@@ -19,7 +18,7 @@ def label_pods(context: Context) -> Decision | None:
     """Set the metadata that the pod template can't provide, and restore labels that somebody removed."""
     observed = context.observed
     is_bootstrapped = observed.status.cluster_id is not None
-    is_replacing = is_template_outdated(context)
+    is_replacing = context.storage.is_template_outdated
     for pod in observed.pods:
         if pod.is_terminating:
             continue

@@ -18,7 +18,6 @@ from kvoperator.cluster.plan.modes.serving.repair import discard_volume, faults,
 from kvoperator.cluster.plan.remedies import by_deleting
 from kvoperator.cluster.plan.steps.drain import drain
 from kvoperator.cluster.plan.steps.evidence import foreign_member_problem, why_unused
-from kvoperator.cluster.plan.steps.storage import is_template_outdated
 from kvoperator.cluster.plan.steps.volumes import delete_volume
 from kvoperator.cluster.plan.steps.workload import scale_to
 from kvoperator.model.actions import AddLearner, DeletePod, PromoteMember, RemoveMember
@@ -113,7 +112,7 @@ def start_pods_ahead(context: Context) -> Decision | None:
     observed, view, workload = context.observed, context.view, context.observed.workload
     if (
         workload is None
-        or is_template_outdated(context)
+        or context.storage.is_template_outdated
         or foreign_member_problem(context)
         or not has_quorum(view.voter_ids, view.healthy_ids)
     ):

@@ -1,20 +1,13 @@
 """Decides for one volume: keep it, expand it, or replace it."""
 
-from enum import StrEnum
 from typing import NamedTuple
 
 from kvoperator.model.causes import means_not_expandable
 from kvoperator.model.observed import ObservedClaim
 from kvoperator.model.quantity import quantity_text
-from kvoperator.model.storage import StorageEdit
+from kvoperator.model.storage import StorageEdit, VolumeAction, VolumeChange
 
-__all__ = ["Sizes", "VolumeAction", "VolumeChange", "volume_change"]
-
-
-class VolumeAction(StrEnum):
-    KEEP = "keep"
-    GROW = "grow"
-    REPLACE = "replace"
+__all__ = ["Sizes", "volume_change"]
 
 
 class Sizes(NamedTuple):
@@ -22,13 +15,6 @@ class Sizes(NamedTuple):
     """The minimum size of every volume, to satisfy both the spec and the backend quota."""
     new_bytes: int
     """The size of new volumes. It is smaller than a volume in use only if the spec's size was lowered."""
-
-
-class VolumeChange(NamedTuple):
-    treatment: VolumeAction
-    size_bytes: int
-    """What the claim or its replacement should request."""
-    why: str = ""
 
 
 def volume_change(claim: ObservedClaim, edit: StorageEdit, sizes: Sizes) -> VolumeChange:

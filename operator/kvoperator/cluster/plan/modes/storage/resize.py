@@ -1,28 +1,16 @@
 """The first steps after an edit of `spec.storage`: the template for new claims, then growth in place.
 
-Volumes that can't be resized in place are replaced by `modes.serving.new_volumes`.
+Volumes that can't be resized in place are replaced by `new_volumes`.
 """
 
 from kvoperator.cluster.plan.decision import Context, Decision, act
-from kvoperator.cluster.plan.facts.mode import Mode
-from kvoperator.cluster.plan.facts.volume_change import VolumeAction
 from kvoperator.model.actions import DeleteObject, ResizeClaim
 from kvoperator.model.causes import means_not_expandable
 from kvoperator.model.conditions import Reason
 from kvoperator.model.quantity import quantity_text
+from kvoperator.model.storage import VolumeAction
 
-__all__ = ["is_template_outdated", "replace_template", "resize_volumes"]
-
-
-def is_template_outdated(context: Context) -> bool:
-    workload = context.observed.workload
-    if workload is None:
-        return False
-    if workload.claim_metadata != context.spec.common_metadata:
-        return True
-    if context.mode is Mode.FOUNDING and workload.storage_class != context.spec.storage_class:
-        return True
-    return not context.storage.accepts_template(workload)
+__all__ = ["replace_template", "resize_volumes"]
 
 
 def replace_template(context: Context) -> Decision | None:
@@ -32,7 +20,7 @@ def replace_template(context: Context) -> Decision | None:
     a new one, which takes them over.
     """
     workload = context.observed.workload
-    if workload is None or not is_template_outdated(context):
+    if workload is None or not context.storage.is_template_outdated:
         return None
     action = DeleteObject(
         kind="StatefulSet", name=context.observed.name, uid=workload.uid, keeps_dependents=True

@@ -6,7 +6,7 @@
    deleted, `spec.replicas` voters have all data, or one fewer without a spare.
 3. The spare is removed.
 
-`facts.storage` says which volumes are outdated, and whether there is a spare.
+`goal` says which volumes are outdated, and whether there is a spare.
 """
 
 from dataclasses import replace
@@ -14,10 +14,10 @@ from dataclasses import replace
 from kvoperator.cluster.plan.decision import KEEP, Context, Decision, act, wait
 from kvoperator.cluster.plan.facts.faults import Fault
 from kvoperator.cluster.plan.facts.quorum import can_remove
-from kvoperator.cluster.plan.facts.spare import is_changing_nodes
 from kvoperator.cluster.plan.modes.serving import membership
 from kvoperator.cluster.plan.modes.serving.repair import remove_to_replace
 from kvoperator.cluster.plan.modes.serving.rollout import not_serving
+from kvoperator.cluster.plan.modes.storage.spare import is_changing_nodes
 from kvoperator.manifests.metadata import Manifest
 from kvoperator.manifests.trial import trial_job
 from kvoperator.model.actions import CreateJob, DeleteObject, DeletePod

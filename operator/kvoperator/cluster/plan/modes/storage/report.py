@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 
 from kvoperator.cluster.plan.decision import Context, Decision
-from kvoperator.cluster.plan.facts.volume_change import VolumeAction
 from kvoperator.cluster.plan.remedies import by_patch, by_request
 from kvoperator.model.advice import Diagnosis, advise
 from kvoperator.model.causes import means_missing_class, means_not_expandable, means_quota_exceeded
@@ -11,6 +10,7 @@ from kvoperator.model.conditions import Condition, ConditionStatus, ConditionTyp
 from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
 from kvoperator.model.observed import Observed, ObservedClaim
 from kvoperator.model.quantity import quantity_text
+from kvoperator.model.storage import VolumeAction
 
 __all__ = ["storage_ready"]
 

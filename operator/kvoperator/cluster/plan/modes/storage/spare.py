@@ -13,6 +13,7 @@ from kvoperator.model.causes import means_quota_exceeded
 from kvoperator.model.observed import Observed, ObservedPod, ObservedWorkload
 from kvoperator.model.spec import ClusterSpec, Retention
 from kvoperator.model.status import OperationType
+from kvoperator.model.storage import Method, StorageEdit
 
 __all__ = ["has_spare_failed", "is_changing_nodes", "is_rolling_out", "may_have_spare", "place_of_spare"]
 
@@ -43,11 +44,15 @@ def is_changing_nodes(observed: Observed) -> bool:
     )
 
 
-def may_have_spare(spec: ClusterSpec, observed: Observed, view: ClusterView, *, awaits_rollout: bool) -> bool:
+def may_have_spare(
+    spec: ClusterSpec, observed: Observed, view: ClusterView, edit: StorageEdit, *, awaits_rollout: bool
+) -> bool:
     """Whether a spare may run now.
 
     Until it votes, a spare gives way to repairs, to rollouts, and to members that need a node.
     """
+    if edit.method is not Method.SPARE:
+        return False
     voters = view.voter_ordinals
     ordinals = range(spec.replicas)
     is_harmless = is_changing_nodes(observed) or all(_has_node(observed.pod(n)) for n in ordinals)

@@ -6,26 +6,34 @@ large enough, because local and static volumes report their whole disk.
 An edit is a change of `spec.storage`. A spare is an extra voter that runs while volumes are replaced.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from kvoperator.cluster.plan.facts.claims import own_claims, used_claims
-from kvoperator.cluster.plan.facts.spare import (
+from kvoperator.cluster.plan.facts.mode import Mode
+from kvoperator.cluster.plan.facts.view import ClusterView
+from kvoperator.cluster.plan.modes.storage.edit import storage_record
+from kvoperator.cluster.plan.modes.storage.spare import (
     has_spare_failed,
     is_changing_nodes,
     is_rolling_out,
     may_have_spare,
 )
-from kvoperator.cluster.plan.facts.storage_edit import storage_record
-from kvoperator.cluster.plan.facts.view import ClusterView
-from kvoperator.cluster.plan.facts.volume_change import Sizes, VolumeAction, VolumeChange, volume_change
+from kvoperator.cluster.plan.modes.storage.volume_change import Sizes, volume_change
 from kvoperator.model.observed import Observed, ObservedClaim, ObservedWorkload
 from kvoperator.model.quantity import parse_quantity, quantity_text
 from kvoperator.model.spec import ClusterSpec, EffectiveSpec
-from kvoperator.model.storage import Method, StorageEdit, StorageRecord
+from kvoperator.model.storage import (
+    Method,
+    StorageEdit,
+    StorageGoal,
+    StorageRecord,
+    VolumeAction,
+    VolumeChange,
+)
 
-__all__ = ["StorageGoal", "storage_goal"]
+__all__ = ["storage_goal"]
 
 # A new quota applies to running members, so never change these two constants in a way that lowers it.
 _VOLUME_PARTS: Final = 3
@@ -40,47 +48,14 @@ _LOG_BYTES: Final = 64 * 2**20
 """Room for the Raft log, which even an empty member needs."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StorageGoal:
-    record: StorageRecord
-    size: str
-    """The size of new volumes. It exceeds the spec's size while an existing volume stays larger."""
-    quota_bytes: int | None
-    """None if the quota doesn't come from the volumes."""
-    changes: Mapping[int, VolumeChange]
-    """By ordinal."""
-    member_count: int
-    """`spec.replicas`, and the spare if one is wanted now."""
-    lacks_room: bool
-    """The data isn't known to fit into the smaller volumes that an edit asks for."""
-    awaits_rollout: bool
-
-    @property
-    def method(self) -> Method | None:
-        """None unless an edit is under way."""
-        return self.record.edit.method if self.record.edit else None
-
-    @property
-    def outdated(self) -> Mapping[int, str]:
-        """Why a volume must be replaced, by ordinal."""
-        return {
-            n: change.why for n, change in self.changes.items() if change.treatment is VolumeAction.REPLACE
-        }
-
-    def accepts_template(self, workload: ObservedWorkload) -> bool:
-        """Whether new volumes of this StatefulSet would have the right class and size."""
-        # An admission policy may change the class in each new StatefulSet, so check the class only in the
-        # StatefulSet from before the edit.
-        predates_edit = self.record.edit is not None and workload.uid == self.record.edit.workload_uid
-        has_class = not predates_edit or workload.storage_class == self.record.storage_class
-        return has_class and _bytes(workload.claim_size or "0") == _bytes(self.size)
-
-
-def storage_goal(spec: EffectiveSpec, observed: Observed, view: ClusterView, now_s: float) -> StorageGoal:
+def storage_goal(
+    spec: EffectiveSpec, observed: Observed, view: ClusterView, mode: Mode, now_s: float
+) -> StorageGoal:
     record = storage_record(spec, observed)
     edit = record.edit or StorageEdit()
     new_bytes, lacks_room = _new_size(spec, observed, view, edit)
     quota_bytes = _quota_bytes(spec, observed, edit, new_bytes)
+    has_template = _has_template(observed.workload, record, new_bytes)
     goal = StorageGoal(
         record=record,
         size=spec.storage_size if new_bytes == spec.storage_bytes else quantity_text(new_bytes),
@@ -89,28 +64,39 @@ def storage_goal(spec: EffectiveSpec, observed: Observed, view: ClusterView, now
         member_count=spec.replicas,
         lacks_room=lacks_room,
         awaits_rollout=_awaits_rollout(spec, observed, view),
+        is_template_outdated=_is_template_outdated(spec, observed, mode, has_template=has_template),
     )
     if record.edit is None:
         return goal
-    if _is_reached(goal, spec, observed):
+    if has_template and _is_reached(goal, spec, observed):
         final_quota_bytes = _quota_bytes(spec, observed, StorageEdit(), new_bytes)
         return replace(goal, record=replace(record, edit=None), quota_bytes=final_quota_bytes)
     # The edit can outlast its changes of volumes, for example while a scale-out is stuck.
-    if new_bytes == spec.storage_bytes and _keeps_all_volumes(goal, observed):
+    # Until the StatefulSet has the new template, `_changes` replaces none of the volumes that it has made.
+    treatments = {change.treatment for change in goal.changes.values()}
+    if has_template and new_bytes == spec.storage_bytes and treatments == {VolumeAction.KEEP}:
         edit = replace(edit, settled_bytes=new_bytes)
     edit = _with_method(edit, new_bytes, spec, observed, view, now_s)
-    has_spare = (
-        edit.method is Method.SPARE
-        and any(ordinal < spec.replicas and ordinal in view.by_ordinal for ordinal in goal.outdated)
-        and may_have_spare(spec, observed, view, awaits_rollout=goal.awaits_rollout)
-    )
+    is_needed = any(ordinal < spec.replicas and ordinal in view.by_ordinal for ordinal in goal.outdated)
+    has_spare = is_needed and may_have_spare(spec, observed, view, edit, awaits_rollout=goal.awaits_rollout)
     return replace(goal, record=replace(record, edit=edit), member_count=spec.replicas + has_spare)
 
 
-def _keeps_all_volumes(goal: StorageGoal, observed: Observed) -> bool:
-    # Until the StatefulSet has the new template, `_changes` replaces none of the volumes that it has made.
-    has_template = observed.workload is not None and goal.accepts_template(observed.workload)
-    return has_template and {change.treatment for change in goal.changes.values()} == {VolumeAction.KEEP}
+def _has_template(workload: ObservedWorkload | None, record: StorageRecord, new_bytes: int) -> bool:
+    """Whether new volumes of this StatefulSet would have the right class and size."""
+    if workload is None or _bytes(workload.claim_size or "0") != new_bytes:
+        return False
+    # An admission policy may change the class in each new StatefulSet, so check the class only in the
+    # StatefulSet from before the edit.
+    predates_edit = record.edit is not None and workload.uid == record.edit.workload_uid
+    return not predates_edit or workload.storage_class == record.storage_class
+
+
+def _is_template_outdated(spec: ClusterSpec, observed: Observed, mode: Mode, *, has_template: bool) -> bool:
+    if (workload := observed.workload) is None:
+        return False
+    lacks_class = mode is Mode.FOUNDING and workload.storage_class != spec.storage_class
+    return lacks_class or not has_template or workload.claim_metadata != spec.common_metadata
 
 
 def _awaits_rollout(spec: EffectiveSpec, observed: Observed, view: ClusterView) -> bool:
@@ -248,13 +234,7 @@ def _bytes_for_quota(quota_bytes: int) -> int:
 
 
 def _is_reached(goal: StorageGoal, spec: ClusterSpec, observed: Observed) -> bool:
-    workload = observed.workload
-    return (
-        workload is not None
-        and goal.accepts_template(workload)
-        and not (goal.lacks_room or observed.status.operation or observed.pod(spec.replicas))
-        and all(
-            claim.capacity_bytes and goal.changes[claim.ordinal].treatment is VolumeAction.KEEP
-            for claim in used_claims(spec, observed)
-        )
+    return not (goal.lacks_room or observed.status.operation or observed.pod(spec.replicas)) and all(
+        claim.capacity_bytes and goal.changes[claim.ordinal].treatment is VolumeAction.KEEP
+        for claim in used_claims(spec, observed)
     )
