@@ -14,6 +14,12 @@ from kvoperator.cluster.plan.facts.claims import own_claims, used_claims
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.cluster.plan.modes.storage.edit import storage_record
+from kvoperator.cluster.plan.modes.storage.quota import (
+    VOLUME_PARTS,
+    bytes_for_quota,
+    settled_size,
+    volume_quota,
+)
 from kvoperator.cluster.plan.modes.storage.spare import (
     has_spare_failed,
     is_changing_nodes,
@@ -35,12 +41,6 @@ from kvoperator.model.storage import (
 
 __all__ = ["storage_goal"]
 
-# A new quota applies to running members, so never change these two constants in a way that lowers it.
-_VOLUME_PARTS: Final = 3
-"""The quota is a third of the volume. Another third is for a snapshot from the leader, and the last for the
-Raft log and LevelDB's compactions."""
-_MAX_QUOTA_BYTES: Final = 8 * 2**30
-"""More data takes long to copy, and its keys take much memory."""
 _SHRINK_HEADROOM_FACTOR: Final = 5
 """Volumes shrink only if the new size is this many times the size of the data. The default quota is a third
 of the volume, and members start to compact history at 70 % of the quota: 3 / 0.7, rounded up, is 5."""
@@ -54,7 +54,7 @@ def storage_goal(
     record = storage_record(spec, observed)
     edit = record.edit or StorageEdit()
     new_bytes, lacks_room = _new_size(spec, observed, view, edit)
-    quota_bytes = _quota_bytes(spec, observed, edit, new_bytes)
+    quota_bytes = volume_quota(spec, observed, edit, new_bytes)
     has_template = _has_template(observed.workload, record, new_bytes)
     goal = StorageGoal(
         record=record,
@@ -69,7 +69,7 @@ def storage_goal(
     if record.edit is None:
         return goal
     if has_template and _is_reached(goal, spec, observed):
-        final_quota_bytes = _quota_bytes(spec, observed, StorageEdit(), new_bytes)
+        final_quota_bytes = volume_quota(spec, observed, StorageEdit(), new_bytes)
         return replace(goal, record=replace(record, edit=None), quota_bytes=final_quota_bytes)
     # The edit can outlast its changes of volumes, for example while a scale-out is stuck.
     # Until the StatefulSet has the new template, `_changes` replaces none of the volumes that it has made.
@@ -110,10 +110,10 @@ def _awaits_rollout(spec: EffectiveSpec, observed: Observed, view: ClusterView) 
 def _changes(
     spec: ClusterSpec, observed: Observed, edit: StorageEdit, new_bytes: int, quota_bytes: int
 ) -> Iterator[tuple[int, VolumeChange]]:
-    bytes_for_quota = min(_bytes_for_quota(quota_bytes), new_bytes)
+    needed_bytes = min(bytes_for_quota(quota_bytes), new_bytes)
     for claim in own_claims(observed):
-        holds_quota = claim.capacity_bytes // _VOLUME_PARTS >= quota_bytes
-        sizes = Sizes(max(spec.storage_bytes, 0 if holds_quota else bytes_for_quota), new_bytes)
+        holds_quota = claim.capacity_bytes // VOLUME_PARTS >= quota_bytes
+        sizes = Sizes(max(spec.storage_bytes, 0 if holds_quota else needed_bytes), new_bytes)
         # Don't replace a volume that the current StatefulSet has made: its replacement would be the same.
         is_from_current_template = (
             observed.workload is not None and claim.created_s > observed.workload.created_s
@@ -160,18 +160,8 @@ def _new_size(
     elif _data_fits(spec, observed, view, claims):
         new_bytes = spec.storage_bytes
     else:
-        new_bytes = max(largest_bytes, _settled_size(edit, claims))
+        new_bytes = max(largest_bytes, settled_size(edit, claims))
     return new_bytes, new_bytes > spec.storage_bytes
-
-
-def _settled_size(edit: StorageEdit, claims: Sequence[ObservedClaim]) -> int:
-    """The size that the quota rested on before the edit, or 0 if a volume is smaller than that.
-
-    A static volume can be far larger than its claim's request, so the spec's size and the data may have grown
-    while the request stayed small.
-    """
-    size_bytes = edit.settled_bytes or min(edit.former_bytes or 0, _bytes_for_quota(_MAX_QUOTA_BYTES))
-    return size_bytes if min((claim.capacity_bytes for claim in claims), default=0) >= size_bytes else 0
 
 
 def _largest_request(spec: ClusterSpec, observed: Observed, claims: Sequence[ObservedClaim]) -> int:
@@ -197,40 +187,8 @@ def _data_fits(
     has_begun = any(
         claim.ordinal in started and claim.requested_bytes == spec.storage_bytes for claim in claims
     )
-    factor = _VOLUME_PARTS if has_begun else _SHRINK_HEADROOM_FACTOR
+    factor = VOLUME_PARTS if has_begun else _SHRINK_HEADROOM_FACTOR
     return bool(sizes) and max(sizes) * factor + _LOG_BYTES <= spec.storage_bytes
-
-
-def _quota_bytes(spec: ClusterSpec, observed: Observed, edit: StorageEdit, new_bytes: int) -> int | None:
-    """The quota rises when all volumes have grown. It falls only with the size of new volumes."""
-    if not observed.has_new_defaults or spec.config.quota_bytes:
-        return None
-    # Ignore former members' volumes, even if they block scaling up: no member writes to them.
-    running = [pod.ordinal + 1 for pod in observed.pods]
-    count = max([observed.workload.replicas if observed.workload else 0, *running]) or spec.replicas
-    # A larger size counts only once all volumes match the spec, because until then it may be a typo.
-    # An edit from version 0.5.0 lacks `settled_bytes`.
-    estimated_bytes = max(spec.storage_bytes, _settled_size(edit, used_claims(spec, observed)))
-    size_bytes = min(new_bytes, edit.settled_bytes or estimated_bytes)
-    usable_sizes = (
-        min(claim.capacity_bytes or claim.requested_bytes, max(claim.requested_bytes, size_bytes))
-        for claim in observed.claims
-        if claim.ordinal < min(count, spec.replicas)
-    )
-    supported_quota = min(filter(None, usable_sizes), default=spec.storage_bytes) // _VOLUME_PARTS
-    kept_quota = min(_current_quota(observed), new_bytes // _VOLUME_PARTS)
-    return min(max(supported_quota, kept_quota), _MAX_QUOTA_BYTES)
-
-
-def _current_quota(observed: Observed) -> int:
-    # Skip pending pods: no volume is known to be large enough for their quota.
-    quotas = (pod.quota or "" for pod in observed.pods if pod.phase != "Pending")
-    return max((int(quota) for quota in quotas if quota.isdecimal()), default=0)
-
-
-def _bytes_for_quota(quota_bytes: int) -> int:
-    """The volume size that a quota needs. Rounding up to whole MiB undoes the quota's rounding down."""
-    return -(-quota_bytes * _VOLUME_PARTS // 2**20) * 2**20
 
 
 def _is_reached(goal: StorageGoal, spec: ClusterSpec, observed: Observed) -> bool:
