@@ -22,6 +22,7 @@ from kvoperator.cluster.lanes.single_pod_requests import apply_or_delete, latest
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import Context
+from kvoperator.cluster.plan.facts.claims import template_of
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.errors import KubeRefusedError, MemberError
 from kvoperator.manifests.credentials import content_of
@@ -76,9 +77,8 @@ async def _has_lost_status(context: Context, tools: Tools) -> bool:
     """Whether the members follow or were promoted, but the status that said so is lost."""
     # Version 0.2.0 didn't annotate a standby's claims. So any adopted claim, which is older than its
     # StatefulSet, may be a standby's too.
-    workload_created_s = context.observed.workload.created_s if context.observed.workload else 0
     may_follow = any(
-        claim.has_followed or claim.created_s < workload_created_s for claim in context.own_claims
+        claim.has_followed or template_of(claim, context.observed) == "former" for claim in context.own_claims
     )
     if plan.previous_status(context) or not may_follow:
         return False

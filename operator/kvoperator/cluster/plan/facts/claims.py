@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import lru_cache
-from typing import Final
+from typing import Final, Literal
 
 from kvoperator.manifests.metadata import short_hash
 from kvoperator.model.observed import Observed, ObservedClaim, hex_id
@@ -25,6 +25,7 @@ __all__ = [
     "home_of",
     "own_claims",
     "own_or_unlabelled_claims",
+    "template_of",
     "used_claims",
     "with_content",
 ]
@@ -133,6 +134,13 @@ def own_claims(observed: Observed) -> tuple[ObservedClaim, ...]:
 def used_claims(spec: ClusterSpec, observed: Observed) -> list[ObservedClaim]:
     """This cluster's claims below `spec.replicas`: not a spare member's, or those left by a scale-down."""
     return [claim for claim in own_claims(observed) if claim.ordinal < spec.replicas]
+
+
+def template_of(claim: ObservedClaim, observed: Observed) -> Literal["current", "former", "unknown"]:
+    """Which StatefulSet has made the claim. Creation times have whole seconds, so a tie tells nothing."""
+    if observed.workload is None or claim.created_s == observed.workload.created_s:
+        return "unknown"
+    return "current" if claim.created_s > observed.workload.created_s else "former"
 
 
 def own_or_unlabelled_claims(observed: Observed) -> list[ObservedClaim]:

@@ -5,6 +5,7 @@ from kvoperator.cluster.plan.facts.claims import (
     classify,
     own_claims,
     own_or_unlabelled_claims,
+    template_of,
     with_content,
 )
 from kvoperator.cluster.plan.facts.view import ClusterView
@@ -56,7 +57,7 @@ def _may_have_lost_annotations(claim: ObservedClaim, observed: Observed) -> bool
     if classify(claim, observed).content is Content.NOTHING:
         return False
     is_from_bootstrap = former_id(observed) is None and claim.created_s >= observed.created_s
-    return not is_from_bootstrap and (workload is None or claim.created_s < workload.created_s)
+    return not is_from_bootstrap and (workload is None or template_of(claim, observed) == "former")
 
 
 def starts_together(spec: ClusterSpec, images: Images) -> bool:

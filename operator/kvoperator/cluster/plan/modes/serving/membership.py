@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from kvoperator.cluster.plan.decision import START_S, Context, Decision, act, continue_operation, wait
-from kvoperator.cluster.plan.facts.claims import Content
+from kvoperator.cluster.plan.facts.claims import Content, template_of
 from kvoperator.cluster.plan.facts.faults import fault_of
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.past import initial_replicas
@@ -202,7 +202,7 @@ def _is_stale_unbound_claim(context: Context, claim: ObservedClaim) -> bool:
     if workload is None or context.volume(claim).content is not Content.NOTHING:
         return False
     is_too_large = claim.requested_bytes > parse_quantity(workload.claim_size or "0")
-    return claim.created_s < workload.created_s and (bool(claim.warning) or is_too_large)
+    return template_of(claim, context.observed) == "former" and (bool(claim.warning) or is_too_large)
 
 
 def _skip_back_off(pod: ObservedPod | None, operation: Operation) -> Decision | None:
@@ -326,10 +326,10 @@ def delete_leftover_volumes(context: Context) -> Decision | None:
 
 
 def _is_retained(context: Context, claim: ObservedClaim) -> bool:
-    storage, workload = context.storage, context.observed.workload
+    storage = context.storage
     # Don't retain the volume of a spare that was removed early: it would block the spare's return.
     is_spare = claim.ordinal == context.spec.replicas and any(n < claim.ordinal for n in storage.outdated)
-    is_recent = workload is not None and claim.created_s >= workload.created_s
+    is_recent = template_of(claim, context.observed) != "former"
     volume = context.volume(claim)
     if volume.content is Content.NOTHING or (is_spare and (is_recent or volume.is_fresh)):
         return False

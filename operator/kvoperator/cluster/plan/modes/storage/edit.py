@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from kvoperator.cluster.plan.facts.claims import used_claims
+from kvoperator.cluster.plan.facts.claims import template_of, used_claims
 from kvoperator.model.observed import Observed, ObservedClaim
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.storage import StorageEdit, StorageRecord
@@ -51,7 +51,7 @@ def _with_default_class(edit: StorageEdit, spec: ClusterSpec, observed: Observed
     is_assumed = spec.storage_class is None and edit.storage_class is not None
     if is_assumed and workload is not None and workload.uid != edit.workload_uid:
         for claim in used_claims(spec, observed):
-            if claim.capacity_bytes and claim.created_s > workload.created_s:
+            if claim.capacity_bytes and template_of(claim, observed) == "current":
                 return replace(edit, storage_class=claim.storage_class or "")
     return edit
 

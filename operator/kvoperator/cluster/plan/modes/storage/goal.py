@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from kvoperator.cluster.plan.facts.claims import own_claims, used_claims
+from kvoperator.cluster.plan.facts.claims import own_claims, template_of, used_claims
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.cluster.plan.modes.storage.edit import storage_record
@@ -115,9 +115,7 @@ def _changes(
         holds_quota = claim.capacity_bytes // VOLUME_PARTS >= quota_bytes
         sizes = Sizes(max(spec.storage_bytes, 0 if holds_quota else needed_bytes), new_bytes)
         # Don't replace a volume that the current StatefulSet has made: its replacement would be the same.
-        is_from_current_template = (
-            observed.workload is not None and claim.created_s > observed.workload.created_s
-        )
+        is_from_current_template = template_of(claim, observed) == "current"
         yield claim.ordinal, volume_change(claim, StorageEdit() if is_from_current_template else edit, sizes)
 
 

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
+from kvoperator.cluster.plan.facts.claims import template_of
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.manifests.metadata import drift
 from kvoperator.model.causes import means_quota_exceeded
@@ -88,8 +89,9 @@ def _is_pod_blocked(spec: ClusterSpec, observed: Observed, workload: ObservedWor
     if workload.replicas > spec.replicas:
         return means_quota_exceeded(workload.warning)
     claim = observed.claim(spec.replicas)
-    is_left_over = claim is not None and claim.member_id is not None and claim.created_s < workload.created_s
-    return is_left_over and spec.when_scaled is Retention.RETAIN
+    if claim is None or claim.member_id is None:
+        return False
+    return template_of(claim, observed) == "former" and spec.when_scaled is Retention.RETAIN
 
 
 def place_of_spare(spec: ClusterSpec, observed: Observed, view: ClusterView) -> dict[str, str] | None:
