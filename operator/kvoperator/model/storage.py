@@ -147,8 +147,7 @@ class StorageGoal:
     """None if the quota doesn't come from the volumes."""
     changes: Mapping[int, VolumeChange]
     """By ordinal."""
-    member_count: int
-    """`spec.replicas`, and the spare if one is wanted now."""
+    has_spare: bool
     lacks_room: bool
     """The data isn't known to fit into the smaller volumes that an edit asks for."""
     awaits_rollout: bool

@@ -4,6 +4,7 @@ In each reconcile pass, the planner calls its rules in order with a `Context`. T
 `Decision` determines the next step.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import Enum, StrEnum
 from typing import Final
@@ -33,6 +34,7 @@ __all__ = [
     "START_S",
     "Context",
     "Decision",
+    "MemberGoal",
     "act",
     "continue_operation",
     "wait",
@@ -62,6 +64,22 @@ KEEP: Final = _Keep.KEEP
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class MemberGoal:
+    """What the rules for scaling and replacing aim for. Volumes and members are given by their ordinals."""
+
+    count: int
+    why: str
+    can_start_ahead: bool
+    """Pods that start now get the right volumes."""
+    unusable_volumes: Mapping[int, str]
+    """Why no new member may start on a volume."""
+    temporary_volume: int | None
+    """It is deleted after its member, whatever `retention.whenScaled` says."""
+    notes: Mapping[int, str]
+    """What messages add to a learner's name."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Context:
     """Everything that the planners know about one cluster in one pass."""
 
@@ -70,6 +88,7 @@ class Context:
     view: ClusterView
     mode: Mode
     storage: StorageGoal
+    wanted_members: MemberGoal
     images: Images
     now_s: float
     wanted_hash: str

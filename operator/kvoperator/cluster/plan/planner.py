@@ -30,6 +30,7 @@ from kvoperator.cluster.plan.facts.previous_status import corrected_status
 from kvoperator.cluster.plan.facts.view import view_of
 from kvoperator.cluster.plan.modes import hibernated
 from kvoperator.cluster.plan.modes.storage.goal import storage_goal
+from kvoperator.cluster.plan.modes.storage.new_volumes import member_goal
 from kvoperator.cluster.plan.modes.table import MODES, SETTLED, Rule
 from kvoperator.cluster.plan.report.status import report
 from kvoperator.cluster.plan.steps import evidence
@@ -200,6 +201,7 @@ def context_of(
         view=view,
         mode=mode,
         storage=storage,
+        wanted_members=member_goal(spec, observed, view, storage),
         images=images,
         now_s=now_s,
         wanted_hash=spec_hash(spec, images, restarted_at),

@@ -1,14 +1,10 @@
-"""Adding and removing members: one membership change at a time.
-
-The target size, `storage.member_count`, is `spec.replicas` plus the spare, if there is one. The spare is a
-temporary extra member that keeps up the voter count while volumes are replaced.
-"""
+"""Scaling: adds and removes members until there are as many as wanted, one membership change at a time."""
 
 from dataclasses import replace
 from typing import Final
 
 from kvoperator.cluster.plan.decision import START_S, Context, Decision, act, continue_operation, wait
-from kvoperator.cluster.plan.facts.claims import Content, template_of
+from kvoperator.cluster.plan.facts.claims import Content
 from kvoperator.cluster.plan.facts.faults import fault_of
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.past import initial_replicas
@@ -23,7 +19,6 @@ from kvoperator.cluster.plan.steps.workload import scale_to
 from kvoperator.model.actions import AddLearner, DeletePod, PromoteMember, RemoveMember
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import MemberView, ObservedClaim, ObservedPod, hex_id
-from kvoperator.model.quantity import parse_quantity
 from kvoperator.model.spec import Retention
 from kvoperator.model.status import Operation, OperationType, Step
 
@@ -47,12 +42,6 @@ def _pods_needed(context: Context) -> int:
     return max(context.view.by_ordinal, default=0) + 1
 
 
-def _member_count_reason(context: Context) -> str:
-    has_spare = context.storage.member_count > context.spec.replicas
-    spare = ", and the volumes change with the help of a spare member" if has_spare else ""
-    return f"spec.replicas is {context.spec.replicas}{spare}"
-
-
 def _is_replacing(context: Context, ordinal: int) -> bool:
     operation = context.operation
     return operation is not None and operation.type is OperationType.REPLACE and operation.ordinal == ordinal
@@ -62,7 +51,7 @@ def _pod_count_from_members(context: Context) -> int:
     """How many pods the members need. Extra members that never started get none: they will be removed."""
     members = context.view.by_ordinal.items()
     return 1 + max(
-        (n for n, member in members if member.has_started or n < context.storage.member_count), default=0
+        (n for n, member in members if member.has_started or n < context.wanted_members.count), default=0
     )
 
 
@@ -112,19 +101,19 @@ def start_pods_ahead(context: Context) -> Decision | None:
     observed, view, workload = context.observed, context.view, context.observed.workload
     if (
         workload is None
-        or context.storage.is_template_outdated
+        or not context.wanted_members.can_start_ahead
         or foreign_member_problem(context)
         or not has_quorum(view.voter_ids, view.healthy_ids)
     ):
         return None
     count = workload.replicas
     while (
-        count < context.storage.member_count and observed.pod(count) is None and observed.claim(count) is None
+        count < context.wanted_members.count and observed.pod(count) is None and observed.claim(count) is None
     ):
         count += 1
     if count == workload.replicas:
         return None
-    action = scale_to(context, count, _member_count_reason(context))
+    action = scale_to(context, count, context.wanted_members.why)
     return act(action, f"starting pod {context.pod_name(count - 1)}", reason=Reason.SCALING_OUT)
 
 
@@ -134,7 +123,7 @@ def promote_learner(context: Context) -> Decision | None:
     if problem is not None and any(member.is_learner for member in context.view.foreign_members):
         return problem
     for ordinal, member in context.view.by_ordinal.items():
-        if member.is_learner and ordinal < context.storage.member_count:
+        if member.is_learner and ordinal < context.wanted_members.count:
             return _advance_learner(context, ordinal, member)
     return None
 
@@ -185,24 +174,13 @@ def _why_unusable(context: Context, claim: ObservedClaim, since_s: float) -> str
     Container exits before ``since_s`` are ignored: they belong to the previous member.
     """
     pod = context.observed.pod(claim.ordinal)
-    if why := context.storage.outdated.get(claim.ordinal):
+    if why := context.wanted_members.unusable_volumes.get(claim.ordinal):
         return why
-    if _is_stale_unbound_claim(context, claim):
-        return "it got no volume with the former template"
     fault = fault_of(pod)
     operation = context.operation
     if fault is None or fault.keeps_volume or (operation and operation.discard_claim_uid):
         return ""
     return fault.why if pod and pod.last_exit and pod.last_exit.finished_s >= since_s else ""
-
-
-def _is_stale_unbound_claim(context: Context, claim: ObservedClaim) -> bool:
-    """Whether an unbound claim from an older claim template fails to provision, or is too large."""
-    workload = context.observed.workload
-    if workload is None or context.volume(claim).content is not Content.NOTHING:
-        return False
-    is_too_large = claim.requested_bytes > parse_quantity(workload.claim_size or "0")
-    return template_of(claim, context.observed) == "former" and (bool(claim.warning) or is_too_large)
 
 
 def _skip_back_off(pod: ObservedPod | None, operation: Operation) -> Decision | None:
@@ -230,11 +208,7 @@ def _promote(context: Context, ordinal: int, member: MemberView) -> Decision:
     )
     if not has_caught_up:
         detail = context.observed.obstacle(ordinal) or "catching up"
-        if ordinal >= context.spec.replicas:
-            name += ", the spare for the edit of spec.storage, which you can take back"
-        elif context.storage.method is not None and not member.has_started:
-            name += ", whose volume follows the edit of spec.storage, which you can take back"
-        return wait(f"learner {name}: {detail}")
+        return wait(f"learner {name}{context.wanted_members.notes.get(ordinal, '')}: {detail}")
     # The step stays CATCH_UP and keeps its deadline: the members decide whether the learner has caught up.
     if not can_promote(member.id, view.voter_ids, view.healthy_ids):
         return wait(f"{name} has caught up, but too few voters are healthy")
@@ -283,11 +257,11 @@ def stop_leftover_pods(context: Context) -> Decision | None:
     if (
         operation is not None
         and operation.type is OperationType.REPLACE
-        and operation.ordinal < context.storage.member_count
+        and operation.ordinal < context.wanted_members.count
     ):
         # This ordinal has no member right now, but will get one.
         needed = max(needed, operation.ordinal + 1)
-    while needed < context.storage.member_count and _is_unused_ordinal(context, needed):
+    while needed < context.wanted_members.count and _is_unused_ordinal(context, needed):
         needed += 1
     if workload.replicas > needed:
         ordinal = workload.replicas - 1
@@ -326,18 +300,14 @@ def delete_leftover_volumes(context: Context) -> Decision | None:
 
 
 def _is_retained(context: Context, claim: ObservedClaim) -> bool:
-    storage = context.storage
-    # Don't retain the volume of a spare that was removed early: it would block the spare's return.
-    is_spare = claim.ordinal == context.spec.replicas and any(n < claim.ordinal for n in storage.outdated)
-    is_recent = template_of(claim, context.observed) != "former"
-    volume = context.volume(claim)
-    if volume.content is Content.NOTHING or (is_spare and (is_recent or volume.is_fresh)):
+    is_temporary = claim.ordinal == context.wanted_members.temporary_volume
+    if is_temporary or context.volume(claim).content is Content.NOTHING:
         return False
     return context.spec.when_scaled is Retention.RETAIN
 
 
 def shrink(context: Context) -> Decision | None:
-    """Remove one member beyond ``spec.replicas`` and the spare.
+    """Remove one member beyond the wanted number.
 
     Learners go first, then members whose data is lost or about to be lost, so that the quorum never depends
     on them. Among equals the highest ordinal goes first, unless only a lower one can be removed without
@@ -346,10 +316,10 @@ def shrink(context: Context) -> Decision | None:
     view = context.view
     faulty = {fault.ordinal for fault in faults(context)}
     extra = sorted(
-        (ordinal for ordinal in view.by_ordinal if ordinal >= context.storage.member_count),
+        (ordinal for ordinal in view.by_ordinal if ordinal >= context.wanted_members.count),
         key=lambda ordinal: (not view.by_ordinal[ordinal].is_learner, ordinal not in faulty, -ordinal),
     )
-    is_member_missing = any(n not in view.by_ordinal for n in range(context.storage.member_count))
+    is_member_missing = any(n not in view.by_ordinal for n in range(context.wanted_members.count))
     if not extra or (is_member_missing and not view.by_ordinal[extra[0]].is_learner):
         # Add missing members before removing others, so that there is still a member to copy the data from.
         return None
@@ -375,7 +345,7 @@ def shrink(context: Context) -> Decision | None:
     action = RemoveMember(
         member_id=member.id,
         pod_name=name,
-        why=_member_count_reason(context),
+        why=context.wanted_members.why,
         is_wanted=True,
     )
     return act(action, f"removing {name}", reason=Reason.SCALING_IN, operation=operation)
@@ -384,7 +354,7 @@ def shrink(context: Context) -> Decision | None:
 def grow(context: Context) -> Decision | None:
     """Add the lowest missing member as a learner, on a new volume."""
     view, workload = context.view, context.observed.workload
-    missing = [n for n in range(context.storage.member_count) if n not in view.by_ordinal]
+    missing = [n for n in range(context.wanted_members.count) if n not in view.by_ordinal]
     if not missing or workload is None:
         return None
     ordinal = missing[0]

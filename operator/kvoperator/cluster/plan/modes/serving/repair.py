@@ -129,7 +129,7 @@ def repair(context: Context) -> Decision | None:
         # A member that still serves is needed until others have its data. The cluster may have to grow first.
         if fault.still_serves and not can_remove(member.id, context.view.voter_ids, context.view.healthy_ids):
             continue
-        if fault.ordinal < context.storage.member_count:
+        if fault.ordinal < context.wanted_members.count:
             return remove_to_replace(context, fault, member)
     return None
 

@@ -61,7 +61,7 @@ def storage_goal(
         size=spec.storage_size if new_bytes == spec.storage_bytes else quantity_text(new_bytes),
         quota_bytes=quota_bytes,
         changes=dict(_changes(spec, observed, edit, new_bytes, quota_bytes or 0)),
-        member_count=spec.replicas,
+        has_spare=False,
         lacks_room=lacks_room,
         awaits_rollout=_awaits_rollout(spec, observed, view),
         is_template_outdated=_is_template_outdated(spec, observed, mode, has_template=has_template),
@@ -79,7 +79,7 @@ def storage_goal(
     edit = _with_method(edit, new_bytes, spec, observed, view, now_s)
     is_needed = any(ordinal < spec.replicas and ordinal in view.by_ordinal for ordinal in goal.outdated)
     has_spare = is_needed and may_have_spare(spec, observed, view, edit, awaits_rollout=goal.awaits_rollout)
-    return replace(goal, record=replace(record, edit=edit), member_count=spec.replicas + has_spare)
+    return replace(goal, record=replace(record, edit=edit), has_spare=has_spare)
 
 
 def _has_template(workload: ObservedWorkload | None, record: StorageRecord, new_bytes: int) -> bool:

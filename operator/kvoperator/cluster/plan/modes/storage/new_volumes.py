@@ -11,9 +11,11 @@
 
 from dataclasses import replace
 
-from kvoperator.cluster.plan.decision import KEEP, Context, Decision, act, wait
+from kvoperator.cluster.plan.decision import KEEP, Context, Decision, MemberGoal, act, wait
+from kvoperator.cluster.plan.facts.claims import Content, classify, template_of
 from kvoperator.cluster.plan.facts.faults import Fault
 from kvoperator.cluster.plan.facts.quorum import can_remove
+from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.cluster.plan.modes.serving import membership
 from kvoperator.cluster.plan.modes.serving.repair import remove_to_replace
 from kvoperator.cluster.plan.modes.serving.rollout import not_serving
@@ -23,10 +25,47 @@ from kvoperator.manifests.trial import trial_job
 from kvoperator.model.actions import CreateJob, DeleteObject, DeletePod
 from kvoperator.model.conditions import Reason
 from kvoperator.model.names import ANNOTATION_APPLIED_HASH
+from kvoperator.model.observed import Observed, ObservedClaim
+from kvoperator.model.quantity import parse_quantity
+from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import OperationType
-from kvoperator.model.storage import Method
+from kvoperator.model.storage import Method, StorageGoal
 
-__all__ = ["end_trial", "free_node", "remove_unneeded_spare", "replace_outdated", "run_trial"]
+__all__ = ["end_trial", "free_node", "member_goal", "remove_unneeded_spare", "replace_outdated", "run_trial"]
+
+
+def member_goal(spec: ClusterSpec, observed: Observed, view: ClusterView, storage: StorageGoal) -> MemberGoal:
+    """All that scaling and replacing need to know of storage."""
+    edit = "the edit of spec.storage, which you can take back"
+    unstarted = (n for n, member in view.by_ordinal.items() if storage.method and not member.has_started)
+    notes = dict.fromkeys(unstarted, f", whose volume follows {edit}")
+    stale = (claim.ordinal for claim in observed.claims if _is_stale_unbound_claim(claim, observed))
+    unusable = dict.fromkeys(stale, "it got no volume with the former template")
+    spare = ", and the volumes change with the help of a spare member" if storage.has_spare else ""
+    return MemberGoal(
+        count=spec.replicas + storage.has_spare,
+        why=f"spec.replicas is {spec.replicas}{spare}",
+        can_start_ahead=not storage.is_template_outdated,
+        unusable_volumes={**unusable, **storage.outdated},
+        temporary_volume=spec.replicas if _would_block_spare(spec, observed, storage) else None,
+        notes=notes | {spec.replicas: f", the spare for {edit}"},
+    )
+
+
+def _is_stale_unbound_claim(claim: ObservedClaim, observed: Observed) -> bool:
+    """Whether an unbound claim from an older claim template fails to provision, or is too large."""
+    if observed.workload is None or classify(claim, observed).content is not Content.NOTHING:
+        return False
+    is_too_large = claim.requested_bytes > parse_quantity(observed.workload.claim_size or "0")
+    return template_of(claim, observed) == "former" and (bool(claim.warning) or is_too_large)
+
+
+def _would_block_spare(spec: ClusterSpec, observed: Observed, storage: StorageGoal) -> bool:
+    """Whether a spare that is removed early would find its own volume in the way when it returns."""
+    claim = observed.claim(spec.replicas)
+    if claim is None or not any(ordinal < spec.replicas for ordinal in storage.outdated):
+        return False
+    return template_of(claim, observed) != "former" or classify(claim, observed).is_fresh
 
 
 def free_node(context: Context) -> Decision | None:
@@ -56,7 +95,7 @@ def free_node(context: Context) -> Decision | None:
 def remove_unneeded_spare(context: Context) -> Decision | None:
     """Remove an unneeded spare early: a new member may be waiting for the spare's node or volume."""
     view, storage, count = context.view, context.storage, context.spec.replicas
-    if storage.method is None or storage.member_count > count or max(view.by_ordinal, default=0) > count:
+    if storage.method is None or storage.has_spare or max(view.by_ordinal, default=0) > count:
         return None
     if count in view.voter_ordinals and (
         storage.method is Method.SPARE
