@@ -20,7 +20,7 @@ from kvoperator.cluster.plan.modes import (
     restore_request,
     restoring,
 )
-from kvoperator.cluster.plan.modes.serving import membership, peer_urls, repair, rollout, upgrade
+from kvoperator.cluster.plan.modes.serving import learners, membership, peer_urls, repair, rollout, upgrade
 from kvoperator.cluster.plan.modes.storage import new_volumes, resize
 from kvoperator.cluster.plan.steps import drain, marks, pods
 from kvoperator.cluster.plan.steps.workload import apply_workload
@@ -159,7 +159,7 @@ MODES: Final = {
             new_volumes.remove_unneeded_spare,
             new_volumes.end_trial,
             # Finish with the current learner before adding or removing other members.
-            membership.promote_learner,
+            learners.promote_learner,
             # Remove what former members left before adding new ones.
             membership.stop_leftover_pods,
             membership.delete_leftover_volumes,
@@ -167,6 +167,8 @@ MODES: Final = {
             new_volumes.replace_outdated,
             drain.end_drains,
             repair.discard_misplaced_volume,
+            learners.wait_to_add,
+            repair.add_replacement,
             membership.grow,
             new_volumes.run_trial,
             # Restart members only when the membership is as specified.

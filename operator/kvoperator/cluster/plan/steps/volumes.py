@@ -1,16 +1,19 @@
 """The only place that deletes volumes. `evidence` then checks that no member needs them."""
 
 from collections.abc import Iterable
+from dataclasses import replace
 
 from kvoperator.cluster.plan.decision import Context, Decision, act, wait
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.quorum import has_quorum
 from kvoperator.cluster.plan.remedies import by_deleting
-from kvoperator.model.actions import DeleteClaim
+from kvoperator.cluster.plan.steps.evidence import why_unused
+from kvoperator.model.actions import DeleteClaim, DeletePod
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import ObservedClaim
+from kvoperator.model.status import Operation
 
-__all__ = ["delete_volume", "delete_volumes", "deletion_of"]
+__all__ = ["delete_volume", "delete_volumes", "deletion_of", "discard_volume"]
 
 
 def deletion_of(claim: ObservedClaim, why: str) -> DeleteClaim:
@@ -45,3 +48,26 @@ def delete_volume(context: Context, claim: ObservedClaim, why: str, reason: Reas
     if context.mode is Mode.SERVING and not has_quorum(context.view.voter_ids, context.view.healthy_ids):
         return wait(f"volume claim {claim.name} is kept until most voters are healthy", reason=reason)
     return act(deletion_of(claim, why), f"deleting volume claim {claim.name}", reason=reason)
+
+
+def discard_volume(context: Context, ordinal: int, operation: Operation) -> Decision | None:
+    """Delete the volume claim that the operation names; None once it is gone.
+
+    The claim is deleted before the pod. Kubernetes keeps the claim until the pod is gone, and the next pod
+    can't start with a claim that is being deleted.
+    """
+    claim = context.observed.claim(ordinal)
+    if claim is None or claim.uid != operation.discard_claim_uid:
+        return None
+    pod = context.observed.pod(ordinal)
+    decision = delete_volume(context, claim, why_unused(context, claim), Reason.REPAIRING)
+    if claim.is_terminating and pod is not None and (not pod.is_terminating or pod.is_node_lost):
+        action = DeletePod(
+            name=pod.name,
+            uid=pod.uid,
+            why="its volume is discarded",
+            is_forced=pod.is_node_lost,
+            has_clients=False,
+        )
+        decision = act(action, f"discarding the volume of {pod.name}", reason=Reason.REPAIRING)
+    return replace(decision, operation=operation)

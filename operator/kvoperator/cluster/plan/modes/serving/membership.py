@@ -1,32 +1,28 @@
 """Scaling: adds and removes members until there are as many as wanted, one membership change at a time."""
 
 from dataclasses import replace
-from typing import Final
 
 from kvoperator.cluster.plan.decision import START_S, Context, Decision, act, continue_operation, wait
 from kvoperator.cluster.plan.facts.claims import Content
-from kvoperator.cluster.plan.facts.faults import fault_of
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.past import initial_replicas
-from kvoperator.cluster.plan.facts.quorum import can_promote, can_remove, has_quorum
-from kvoperator.cluster.plan.facts.view import Health
-from kvoperator.cluster.plan.modes.serving.repair import discard_volume, faults, move_leader_off
+from kvoperator.cluster.plan.facts.quorum import can_remove, has_quorum
+from kvoperator.cluster.plan.modes.serving import learners
+from kvoperator.cluster.plan.modes.serving.repair import faults, move_leader_off
 from kvoperator.cluster.plan.remedies import by_deleting
 from kvoperator.cluster.plan.steps.drain import drain
 from kvoperator.cluster.plan.steps.evidence import foreign_member_problem, why_unused
 from kvoperator.cluster.plan.steps.volumes import delete_volume
 from kvoperator.cluster.plan.steps.workload import scale_to
-from kvoperator.model.actions import AddLearner, DeletePod, PromoteMember, RemoveMember
+from kvoperator.model.actions import DeletePod, RemoveMember
 from kvoperator.model.conditions import Reason
-from kvoperator.model.observed import MemberView, ObservedClaim, ObservedPod, hex_id
+from kvoperator.model.observed import ObservedClaim, hex_id
 from kvoperator.model.spec import Retention
 from kvoperator.model.status import Operation, OperationType, Step
 
 __all__ = [
-    "MAX_PROMOTABLE_LAG",
     "delete_leftover_volumes",
     "grow",
-    "promote_learner",
     "shrink",
     "start_missing_pods",
     "start_pods_ahead",
@@ -34,17 +30,9 @@ __all__ = [
     "wait_for_members",
 ]
 
-MAX_PROMOTABLE_LAG: Final = 1000
-"""Ask for a learner's promotion once it lags by at most this many log entries. The members then decide."""
-
 
 def _pods_needed(context: Context) -> int:
     return max(context.view.by_ordinal, default=0) + 1
-
-
-def _is_replacing(context: Context, ordinal: int) -> bool:
-    operation = context.operation
-    return operation is not None and operation.type is OperationType.REPLACE and operation.ordinal == ordinal
 
 
 def _pod_count_from_members(context: Context) -> int:
@@ -83,7 +71,7 @@ def start_missing_pods(context: Context) -> Decision | None:
     ordinal = needed - 1
     member = context.view.by_ordinal.get(ordinal)
     if member is not None and member.is_learner:
-        kind = OperationType.REPLACE if _is_replacing(context, ordinal) else OperationType.SCALE_OUT
+        kind = OperationType.REPLACE if learners.is_replacing(context, ordinal) else OperationType.SCALE_OUT
         operation = continue_operation(context, kind, ordinal, Step.START_POD, member_id=member.id)
     missing = ", ".join(context.pod_name(n) for n in range(workload.replicas, needed))
     action = scale_to(context, needed, f"the members need {missing}")
@@ -117,136 +105,6 @@ def start_pods_ahead(context: Context) -> Decision | None:
     return act(action, f"starting pod {context.pod_name(count - 1)}", reason=Reason.SCALING_OUT)
 
 
-def promote_learner(context: Context) -> Decision | None:
-    """Start the new learner, wait until it has caught up, and promote it; remove it if no node can run it."""
-    problem = foreign_member_problem(context)
-    if problem is not None and any(member.is_learner for member in context.view.foreign_members):
-        return problem
-    for ordinal, member in context.view.by_ordinal.items():
-        if member.is_learner and ordinal < context.wanted_members.count:
-            return _advance_learner(context, ordinal, member)
-    return None
-
-
-def _advance_learner(context: Context, ordinal: int, member: MemberView) -> Decision:
-    current = context.operation
-    is_replacement = _is_replacing(context, ordinal)
-    kind = OperationType.REPLACE if is_replacement else OperationType.SCALE_OUT
-    reason = Reason.REPAIRING if is_replacement else Reason.SCALING_OUT
-    step = Step.CATCH_UP if member.has_started else Step.START_POD
-    operation = continue_operation(context, kind, ordinal, step, member_id=member.id)
-    pod = context.observed.pod(ordinal)
-
-    is_overdue = current is not None and current.ordinal == ordinal and context.now_s >= operation.deadline_s
-    if is_overdue and _is_tied_to_bad_node(context, ordinal):
-        # The volume pins the pod to its node, so replace both. A learner that is just slow is never removed.
-        return _remove_stuck_learner(context, ordinal, member, operation)
-
-    if not member.has_started:
-        operation = _discard_volume_if_unusable(context, operation)
-        if discarding := discard_volume(context, ordinal, operation):
-            return discarding
-        operation = replace(operation, discard_claim_uid=None)
-    restart = None if member.has_started else _skip_back_off(pod, operation)
-    return replace(restart or _promote(context, ordinal, member), reason=reason, operation=operation)
-
-
-def _is_tied_to_bad_node(context: Context, ordinal: int) -> bool:
-    # A claim that is still unprovisioned (Content.NOTHING) ties the pod to no node.
-    pod, claim = context.observed.pod(ordinal), context.observed.claim(ordinal)
-    has_volume = claim is None or context.volume(claim).content is not Content.NOTHING
-    return pod is not None and (pod.is_node_lost or (pod.waiting_reason == "Unschedulable" and has_volume))
-
-
-def _discard_volume_if_unusable(context: Context, operation: Operation) -> Operation:
-    """If a member that has never run can't use its volume, keep the member and replace only the volume."""
-    claim = context.observed.claim(operation.ordinal)
-    if claim is None or operation.discard_claim_uid == claim.uid:
-        return operation
-    if not (why := _why_unusable(context, claim, operation.started_s)):
-        return operation
-    return replace(operation, step=Step.DISCARD_VOLUME, discard_claim_uid=claim.uid, message=why)
-
-
-def _why_unusable(context: Context, claim: ObservedClaim, since_s: float) -> str:
-    """Why a learner that has never started needs a new volume, or "".
-
-    Container exits before ``since_s`` are ignored: they belong to the previous member.
-    """
-    pod = context.observed.pod(claim.ordinal)
-    if why := context.wanted_members.unusable_volumes.get(claim.ordinal):
-        return why
-    fault = fault_of(pod)
-    operation = context.operation
-    if fault is None or fault.keeps_volume or (operation and operation.discard_claim_uid):
-        return ""
-    return fault.why if pod and pod.last_exit and pod.last_exit.finished_s >= since_s else ""
-
-
-def _skip_back_off(pod: ObservedPod | None, operation: Operation) -> Decision | None:
-    """Recreate a pod that is in CrashLoopBackOff because of the previous member's failures.
-
-    Otherwise the kubelet would wait for minutes before it starts the new member.
-    """
-    if pod is None or pod.is_running or pod.is_terminating:
-        return None
-    if pod.waiting_reason != "CrashLoopBackOff" or pod.created_s >= operation.started_s:
-        return None
-    action = DeletePod(name=pod.name, uid=pod.uid, why="its container has to start again as a new member")
-    return act(action, f"recreating pod {pod.name}")
-
-
-def _promote(context: Context, ordinal: int, member: MemberView) -> Decision:
-    view = context.view
-    name = context.pod_name(ordinal)
-    status = context.observed.statuses.get(ordinal)
-    applied = max((other.applied_index for other in context.observed.statuses.values()), default=0)
-    has_caught_up = (
-        view.health(member) is Health.HEALTHY
-        and status is not None
-        and applied - status.applied_index <= MAX_PROMOTABLE_LAG
-    )
-    if not has_caught_up:
-        detail = context.observed.obstacle(ordinal) or "catching up"
-        return wait(f"learner {name}{context.wanted_members.notes.get(ordinal, '')}: {detail}")
-    # The step stays CATCH_UP and keeps its deadline: the members decide whether the learner has caught up.
-    if not can_promote(member.id, view.voter_ids, view.healthy_ids):
-        return wait(f"{name} has caught up, but too few voters are healthy")
-    promotion = PromoteMember(member_id=member.id, pod_name=name)
-    return act(promotion, f"promoting {name} as soon as it has caught up")
-
-
-def _remove_stuck_learner(
-    context: Context, ordinal: int, member: MemberView, operation: Operation
-) -> Decision:
-    """Remove a learner that no node can run, together with its volume, and start over."""
-    view = context.view
-    name = context.pod_name(ordinal)
-    claim = context.observed.claim(ordinal)
-    if not can_remove(member.id, view.voter_ids, view.healthy_ids):
-        return wait(
-            f"learner {name} is past its deadline", reason=Reason.DEADLINE_EXCEEDED, operation=operation
-        )
-    replacement = Operation(
-        type=OperationType.REPLACE,
-        ordinal=ordinal,
-        step=Step.REMOVE_MEMBER,
-        started_s=int(context.now_s),
-        deadline_s=int(context.now_s) + context.spec.progress_deadline_s,
-        member_id=member.id,
-        discard_claim_uid=claim.uid if claim is not None else None,
-        message="no node runs the learner",
-    )
-    action = RemoveMember(
-        member_id=member.id,
-        pod_name=name,
-        why=f"no node has run this learner for {context.spec.progress_deadline_s:.0f} s",
-    )
-    return act(
-        action, f"learner {name} is past its deadline", reason=Reason.DEADLINE_EXCEEDED, operation=replacement
-    )
-
-
 def stop_leftover_pods(context: Context) -> Decision | None:
     """Stop the pods that are left after their members were removed."""
     workload = context.observed.workload
@@ -261,7 +119,7 @@ def stop_leftover_pods(context: Context) -> Decision | None:
     ):
         # This ordinal has no member right now, but will get one.
         needed = max(needed, operation.ordinal + 1)
-    while needed < context.wanted_members.count and _is_unused_ordinal(context, needed):
+    while needed < context.wanted_members.count and learners.is_unused_ordinal(context, needed):
         needed += 1
     if workload.replicas > needed:
         ordinal = workload.replicas - 1
@@ -353,47 +211,12 @@ def shrink(context: Context) -> Decision | None:
 
 def grow(context: Context) -> Decision | None:
     """Add the lowest missing member as a learner, on a new volume."""
-    view, workload = context.view, context.observed.workload
-    missing = [n for n in range(context.wanted_members.count) if n not in view.by_ordinal]
-    if not missing or workload is None:
+    ordinal, workload = learners.next_ordinal(context), context.observed.workload
+    if ordinal is None or workload is None:
         return None
-    ordinal = missing[0]
-    name = context.pod_name(ordinal)
-    problem = foreign_member_problem(context)
-    if problem is not None:
-        return problem
-    if not has_quorum(view.voter_ids, view.healthy_ids):
-        return wait(f"{name} can't be added: too few voters are healthy", reason=Reason.SCALING_OUT)
-    if ordinal >= workload.replicas or _is_unused_ordinal(context, ordinal):
-        operation = continue_operation(context, OperationType.SCALE_OUT, ordinal, Step.ADD_LEARNER)
-        blocked = _remove_old_volume(context, ordinal, operation) if ordinal >= workload.replicas else None
-        reason = Reason.SCALING_OUT
-    else:
-        operation = _replacement(context, ordinal)
-        blocked = discard_volume(context, ordinal, operation)
-        operation = replace(operation, step=Step.ADD_LEARNER)
-        reason = Reason.REPAIRING
-    if blocked is not None:
-        return blocked
-    action = AddLearner(ordinal=ordinal, peer_url=context.peer_url(ordinal))
-    return act(action, f"adding {name} as a learner", reason=reason, operation=operation)
-
-
-def _is_unused_ordinal(context: Context, ordinal: int) -> bool:
-    """Whether no member has run at this ordinal yet: its pod may have been started ahead."""
-    claim = context.observed.claim(ordinal)
-    if _is_replacing(context, ordinal):
-        return False
-    return claim is None or (context.volume(claim).is_fresh and not claim.is_terminating)
-
-
-def _replacement(context: Context, ordinal: int) -> Operation:
-    """The current replacement at ``ordinal``, or a new one that discards the volume."""
-    if _is_replacing(context, ordinal):
-        return continue_operation(context, OperationType.REPLACE, ordinal, Step.DISCARD_VOLUME)
-    claim = context.observed.claim(ordinal)
-    fresh = continue_operation(context, OperationType.REPLACE, ordinal, Step.DISCARD_VOLUME)
-    return replace(fresh, discard_claim_uid=claim.uid if claim is not None else None)
+    operation = continue_operation(context, OperationType.SCALE_OUT, ordinal, Step.ADD_LEARNER)
+    blocked = _remove_old_volume(context, ordinal, operation) if ordinal >= workload.replicas else None
+    return blocked or learners.add_learner(context, operation, Reason.SCALING_OUT)
 
 
 def _remove_old_volume(context: Context, ordinal: int, operation: Operation) -> Decision | None:

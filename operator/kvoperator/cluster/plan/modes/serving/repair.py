@@ -14,12 +14,12 @@ from kvoperator.cluster.plan.decision import Context, Decision, act, continue_op
 from kvoperator.cluster.plan.facts.faults import Fault, fault_of
 from kvoperator.cluster.plan.facts.quorum import can_remove
 from kvoperator.cluster.plan.facts.view import Health
+from kvoperator.cluster.plan.modes.serving import learners
 from kvoperator.cluster.plan.modes.serving.placement import shares_node, was_placed_too_early
 from kvoperator.cluster.plan.steps.drain import drain
-from kvoperator.cluster.plan.steps.evidence import why_unused
 from kvoperator.cluster.plan.steps.request import accept, give_up, operation_in_progress, refuse, request_of
-from kvoperator.cluster.plan.steps.volumes import delete_volume
-from kvoperator.model.actions import DeletePod, MoveLeader, RemoveMember, UpdateMember
+from kvoperator.cluster.plan.steps.volumes import discard_volume
+from kvoperator.model.actions import MoveLeader, RemoveMember, UpdateMember
 from kvoperator.model.causes import means_missing_class
 from kvoperator.model.conditions import Reason
 from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
@@ -29,9 +29,9 @@ from kvoperator.model.spec import RepairMode
 from kvoperator.model.status import Operation, OperationType, Step
 
 __all__ = [
+    "add_replacement",
     "correct_peer_url",
     "discard_misplaced_volume",
-    "discard_volume",
     "faults",
     "move_leader_off",
     "remove_to_replace",
@@ -218,7 +218,7 @@ def remove_to_replace(
 def discard_misplaced_volume(context: Context) -> Decision | None:
     """Discard the next member's empty volume if it may be on another member's node or in its zone.
 
-    `membership.grow` then adds the member on a new volume.
+    `add_replacement` then adds the member on a new volume.
     """
     missing = next((n for n in range(context.spec.replicas) if n not in context.view.by_ordinal), None)
     claim = None if missing is None else context.observed.claim(missing)
@@ -232,6 +232,19 @@ def discard_misplaced_volume(context: Context) -> Decision | None:
         context, OperationType.REPLACE, claim.ordinal, Step.DISCARD_VOLUME, message=why
     )
     return discard_volume(context, claim.ordinal, replace(operation, discard_claim_uid=claim.uid))
+
+
+def add_replacement(context: Context) -> Decision | None:
+    """Where a member was removed, discard its volume, and add a learner in its place."""
+    ordinal, workload = learners.next_ordinal(context), context.observed.workload
+    has_pod = ordinal is not None and workload is not None and ordinal < workload.replicas
+    if ordinal is None or not has_pod or learners.is_unused_ordinal(context, ordinal):
+        return None
+    operation = continue_operation(context, OperationType.REPLACE, ordinal, Step.DISCARD_VOLUME)
+    if not learners.is_replacing(context, ordinal) and (claim := context.observed.claim(ordinal)):
+        operation = replace(operation, discard_claim_uid=claim.uid)
+    discarding = discard_volume(context, ordinal, operation)
+    return discarding or learners.add_learner(context, operation, Reason.REPAIRING)
 
 
 def move_leader_off(context: Context, ordinal: int, *, why: str, operation: Operation) -> Decision | None:
@@ -258,26 +271,3 @@ def move_leader_off(context: Context, ordinal: int, *, why: str, operation: Oper
                 else operation,
             )
     return wait(f"{context.pod_name(ordinal)} leads and no other voter is healthy", operation=operation)
-
-
-def discard_volume(context: Context, ordinal: int, operation: Operation) -> Decision | None:
-    """Delete the volume claim that the operation names; None once it is gone.
-
-    The claim is deleted before the pod. Kubernetes keeps the claim until the pod is gone, and the next pod
-    can't start with a claim that is being deleted.
-    """
-    claim = context.observed.claim(ordinal)
-    if claim is None or claim.uid != operation.discard_claim_uid:
-        return None
-    pod = context.observed.pod(ordinal)
-    decision = delete_volume(context, claim, why_unused(context, claim), Reason.REPAIRING)
-    if claim.is_terminating and pod is not None and (not pod.is_terminating or pod.is_node_lost):
-        action = DeletePod(
-            name=pod.name,
-            uid=pod.uid,
-            why="its volume is discarded",
-            is_forced=pod.is_node_lost,
-            has_clients=False,
-        )
-        decision = act(action, f"discarding the volume of {pod.name}", reason=Reason.REPAIRING)
-    return replace(decision, operation=operation)

@@ -153,7 +153,7 @@ def run_trial(context: Context) -> Decision | None:
 
 
 def replace_outdated(context: Context) -> Decision | None:
-    """Remove the next member with an outdated volume, the leader last. `grow` continues from there."""
+    """Remove the next member with an outdated volume, the leader last. `repair` continues from there."""
     view = context.view
     storage = context.storage
     ordinals = _outdated_members(context)
