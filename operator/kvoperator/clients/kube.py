@@ -37,6 +37,7 @@ __all__ = [
     "NAMESPACES",
     "NETWORK_POLICIES",
     "PODS",
+    "RESOURCE_QUOTAS",
     "SECRETS",
     "SERVICES",
     "SERVICE_ACCOUNTS",
@@ -113,6 +114,7 @@ CLAIMS: Final = ResourceType("v1", "persistentvolumeclaims", "PersistentVolumeCl
 SERVICES: Final = ResourceType("v1", "services", "Service")
 SERVICE_ACCOUNTS: Final = ResourceType("v1", "serviceaccounts", "ServiceAccount")
 LIMIT_RANGES: Final = ResourceType("v1", "limitranges", "LimitRange")
+RESOURCE_QUOTAS: Final = ResourceType("v1", "resourcequotas", "ResourceQuota")
 NAMESPACES: Final = ResourceType("v1", "namespaces", "Namespace")
 SECRETS: Final = ResourceType("v1", "secrets", "Secret")
 # A namespace can have thousands of Events. The operator reads only warnings.

@@ -34,7 +34,7 @@ from kvoperator.cluster.lanes.table import Lane, all_lanes
 from kvoperator.cluster.memory import PassHistory
 from kvoperator.cluster.metadata import is_deleted, update_metadata
 from kvoperator.cluster.observe import observe, observe_objects
-from kvoperator.cluster.observe_trial import with_trial
+from kvoperator.cluster.observe_storage import with_storage_room, with_trial
 from kvoperator.cluster.plan.changes import Change, Proposal, change_of
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.planner import Plan, context_of, plan
@@ -180,6 +180,7 @@ class _Pass:
         )
         observed = await tools.zones.add_to(observed, tools.kube, now_s)
         observed = await with_trial(tools.cache, observed)
+        observed = await with_storage_room(tools.kube, observed)
         observed = await self._history.warnings.add_to(observed, spec)
         observed = self._history.with_refused_resizes(observed, spec, now_s)
         return observed, context_of(spec, observed, now_s, self._history.attempts[SERIAL])

@@ -12,10 +12,14 @@ from kvoperator.model.observed import Observed
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import Images
 
-__all__ = ["TRIAL", "trial_job", "trial_labels"]
+__all__ = ["TRIAL", "trial_job", "trial_labels", "trial_name"]
 
 TRIAL: Final = "trial"
 """The name of the container and of its volume."""
+
+
+def trial_name(cluster: str) -> str:
+    return f"{cluster}-volume-trial"
 
 
 def trial_labels(cluster: str) -> dict[str, str]:
@@ -49,7 +53,7 @@ def trial_job(cluster: Observed, spec: ClusterSpec, images: Images, size: str) -
     pod |= {"restartPolicy": "OnFailure", "volumes": [volume]}
     if isinstance(spec.pod.affinity, Mapping) and (nodes := spec.pod.affinity.get("nodeAffinity")):
         pod["affinity"] = {"nodeAffinity": nodes}
-    name = f"{cluster.name}-volume-trial"
+    name = trial_name(cluster.name)
     labels = trial_labels(cluster.name)
     # The user's own anti-affinity rules may select the members by their custom labels. With those labels,
     # this pod would count as a member for scheduling, so omit them if the user has set an affinity.

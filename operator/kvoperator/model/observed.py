@@ -374,6 +374,8 @@ class Observed:
     claims: tuple[ObservedClaim, ...] = ()
     trial: ObservedTrial | None = None
     """The Job that tests a volume of a new class or size."""
+    storage_room: Mapping[tuple[str, str], int] = field(default_factory=dict)
+    """During an edit of storage: what is left of each limit on claims, by ResourceQuota and resource."""
     membership: Membership | None = None
     statuses: Mapping[int, MemberStatus] = field(default_factory=dict)
     """The statuses, by ordinal of the pod that answered."""

@@ -148,8 +148,8 @@ class Reason(StrEnum):
     STORAGE_CLASS_MISSING = ("StorageClassMissing", _BROKEN,
         "The class doesn't exist, or none is the default.",
         "Create the storage class, or correct spec.storage.storageClassName.")
-    RESIZE_FAILED = ("ResizeFailed", _BROKEN, "A volume can't grow, or the data doesn't fit a smaller one.",
-        "Remove the cause that the message names, or take back the edit of spec.storage.size.")
+    RESIZE_FAILED = ("ResizeFailed", _BROKEN, "A volume can't grow, or can't be replaced safely.",
+        "Remove the cause that the message names, or take back the edit of spec.storage.")
     LOST = "Lost", _BROKEN, "A claim's PersistentVolume was deleted.", "Replace that member."
     FOREIGN_VOLUME = ("ForeignVolume", _PERSON, "A volume claim isn't this cluster's.",
         "Adopt it or delete it, with a command in the message.")

@@ -17,6 +17,7 @@ __all__ = [
     "StorageRecord",
     "VolumeAction",
     "VolumeChange",
+    "claim_usage",
 ]
 
 
@@ -120,6 +121,8 @@ class ObservedTrial:
     storage_class: str | None
     size_bytes: int
     has_passed: bool
+    is_bound_early: bool
+    """Its volume was made without regard to the pod's node, or is gone, so that nobody can tell."""
     cause: Reason | None = None
     obstacle: str = ""
     """Why it hasn't passed, according to Kubernetes."""
@@ -165,3 +168,9 @@ class StorageGoal:
         return {
             n: change.why for n, change in self.changes.items() if change.treatment is VolumeAction.REPLACE
         }
+
+
+def claim_usage(storage_class: str | None, size_bytes: int) -> dict[str, int]:
+    """What a claim counts for in ResourceQuotas."""
+    usage = {"requests.storage": size_bytes, "persistentvolumeclaims": 1}
+    return usage | {f"{storage_class}.storageclass.storage.k8s.io/{name}": n for name, n in usage.items()}

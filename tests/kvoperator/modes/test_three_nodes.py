@@ -9,10 +9,12 @@ from kvoperator.clients.kube import (
     DISRUPTION_BUDGETS,
     JOBS,
     PODS,
+    RESOURCE_QUOTAS,
     STATEFUL_SETS,
     has_labels,
 )
 from kvoperator.model.names import ANNOTATION_QUOTA, ANNOTATION_REPLACE_MEMBER
+from kvtest.operator import advice
 from kvtest.operator.cloud import severity
 from kvtest.operator.mistakes import annotate, identities, pod_uids, storage_classes, the_cluster, turns
 from kvtest.operator.site import THREE_ZONES, Site, production_spec
@@ -372,3 +374,77 @@ async def test_a_mistyped_first_edit_does_not_raise_the_quota():
     edit(world, size="200Gi", storageClassName="fsat")
     await turns(world, 12, seconds=4)
     assert (smallest_quota(world), world.condition("Ready")["reason"]) == (before, "StorageClassMissing")
+
+
+def set_quota(world, resource, limit):
+    metadata = {"name": "team", "namespace": NAMESPACE}
+    world.kube.put(RESOURCE_QUOTAS, {"metadata": metadata, "spec": {"hard": {resource: limit}}})
+
+
+async def stops_with(world, reason):
+    """Return the message, once it has lasted through an hour and a restart without any removal."""
+    before = {voter.id for voter in world.voters()}
+    await run(world, lambda: world.condition("Ready")["reason"] == reason, copies=3, is_calm=False)
+    world.restart_operator()
+    await turns(world, 1, seconds=3600)
+    await turns(world, 20, seconds=4)
+    assert before <= world.healthy_ids()
+    assert world.condition("Ready")["reason"] == reason
+    return world.condition("Ready")["message"]
+
+
+@pytest.mark.parametrize(
+    ("zones", "limit", "enough"),
+    [(THREE_ZONES, "100Gi", "120Gi"), (FOUR_NODES, "140Gi", "160Gi")],
+    ids=["trial", "spare"],
+)
+async def test_no_member_is_removed_until_all_new_volumes_fit_the_resource_quota(zones, limit, enough):
+    world = await cluster(zones)
+    world.allows_growth = False
+    set_quota(world, "requests.storage", limit)
+    edit(world, size="40Gi")
+    assert "requests.storage of ResourceQuota team by 20Gi" in await stops_with(world, "QuotaExceeded")
+    set_quota(world, "requests.storage", enough)
+    await run(world, is_calm=False)
+    assert [claim["status"]["capacity"]["storage"] for claim in world.kube.all(CLAIMS, NAMESPACE)] == 3 * [
+        "40Gi"
+    ]
+
+
+async def test_a_resource_quota_for_the_new_class_counts_too():
+    world = await cluster()
+    before = identities(world)
+    set_quota(world, "fast.storageclass.storage.k8s.io/persistentvolumeclaims", "2")
+    edit(world, storageClassName="fast")
+    assert "team by 1." in await stops_with(world, "QuotaExceeded")
+    edit(world)
+    await run(world, is_calm=False)
+    assert identities(world) == before
+
+
+async def test_a_class_that_chooses_the_zone_itself_stops_no_member():
+    world = await cluster()
+    edit(world, storageClassName="zonal")
+    assert "WaitForFirstConsumer" in await stops_with(world, "ResizeFailed")
+    edit(world, storageClassName="fast")
+    await run(world, is_calm=False)
+    assert classes(world) == ["fast"] * 3
+
+
+async def test_the_advice_moves_members_to_a_class_that_works_in_all_zones():
+    world = await cluster()
+    edit(world, storageClassName="network")
+    for _ in range(3):
+        (remedy,) = await advice.await_advice(world, "ResizeFailed")
+        advice.run(world, remedy)
+    await run(world, is_calm=False)
+    assert classes(world) == ["network"] * 3
+    assert not list(world.kube.all(JOBS, NAMESPACE))
+
+
+async def test_early_binding_in_one_zone_and_unreadable_quotas_stop_nothing():
+    world = await cluster(dict.fromkeys(THREE_ZONES, "a"))
+    world.forbidden["list", RESOURCE_QUOTAS.plural] = 403
+    edit(world, storageClassName="network")
+    await run(world)
+    assert classes(world) == ["network"] * 3

@@ -24,6 +24,10 @@ class Driver:
     """A growth takes this long, with timeouts meanwhile. None if the driver has no resizer."""
     disk: str | None = None
     """The capacity that every volume reports, whatever its claim requests."""
+    binds_early: bool = False
+    """It makes a volume without waiting for the scheduler."""
+    node: str = ""
+    """The only node that can use its volumes."""
 
 
 DRIVERS: Final = {
@@ -31,6 +35,8 @@ DRIVERS: Final = {
     "static": Driver(allows_growth=False, disk="1800Gi"),
     "throttled": Driver(growth_s=60),
     "no-resizer": Driver(growth_s=None),
+    "zonal": Driver(binds_early=True, node="node-1"),
+    "network": Driver(binds_early=True),
 }
 """By the name of the storage class. All other classes are tidy."""
 
@@ -52,7 +58,10 @@ def run_trial_job(world: "World", namespace: str) -> None:
         metadata = {**template["metadata"], "name": name, "namespace": namespace, "ownerReferences": owners}
         kube.put(PODS, {**new, **template, "kind": PODS.kind, "metadata": metadata})
         wanted = template["spec"]["volumes"][0]["ephemeral"]["volumeClaimTemplate"]
-        metadata = {"name": f"{name}-trial", "namespace": namespace}
+        annotations = {"volume.kubernetes.io/storage-provisioner": "simulated"}
+        if not DRIVERS.get(wanted["spec"].get("storageClassName"), Driver()).binds_early:
+            annotations["volume.kubernetes.io/selected-node"] = "node-1"
+        metadata = {"name": f"{name}-trial", "namespace": namespace, "annotations": annotations}
         kube.put(CLAIMS, {**new, **wanted, "kind": CLAIMS.kind, "metadata": metadata})
 
 

@@ -14,7 +14,7 @@ from kvoperator.model.standbys import source_digest
 from kvoperator.model.status import to_timestamp
 from kvtest.operator.accounts import Accounts, pods_that_admit_users
 from kvtest.operator.archiver import POD, SimulatedArchiver
-from kvtest.operator.drivers import UNBOUND
+from kvtest.operator.drivers import DRIVERS, UNBOUND, Driver
 from kvtest.operator.follower import SimulatedFollower
 from kvtest.operator.restores import RestoringWorld
 from kvtest.operator.truth import Truth
@@ -155,7 +155,8 @@ class Site(RestoringWorld):
 
     def _schedule(self, pod: Manifest, claim: Manifest) -> None:
         taken = [other["spec"].get("nodeName") for other in self.kube.all(PODS, NAMESPACE)]
-        node = self._volume_nodes.get(claim["metadata"]["uid"]) or self._best(taken, pod)
+        driver = DRIVERS.get(claim["spec"].get("storageClassName"), Driver())
+        node = driver.node or self._volume_nodes.get(claim["metadata"]["uid"]) or self._best(taken, pod)
         why = ""
         if claim["status"]["phase"] != "Bound":
             why = UNBOUND

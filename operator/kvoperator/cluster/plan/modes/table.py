@@ -170,6 +170,7 @@ MODES: Final = {
             learners.wait_to_add,
             repair.add_replacement,
             membership.grow,
+            new_volumes.check_resource_quotas,
             new_volumes.run_trial,
             # Restart members only when the membership is as specified.
             rollout.hold_restarts,

@@ -7,6 +7,7 @@ from kvoperator.clients.kube import (
     EVENTS,
     NETWORK_POLICIES,
     PODS,
+    RESOURCE_QUOTAS,
     SERVICE_ACCOUNTS,
     SERVICES,
     STATEFUL_SETS,
@@ -110,7 +111,7 @@ class Controllers(WorldState):
     def _make_claim(self, workload: Manifest, ordinal: int) -> bool:
         template = workload["spec"]["volumeClaimTemplates"][0]
         name = names.claim_name(NAME, ordinal)
-        if len(list(self.kube.all(CLAIMS, NAMESPACE))) >= self.max_claims:
+        if len(list(self.kube.all(CLAIMS, NAMESPACE))) >= self.max_claims or self._exceeds_quota(template):
             refusal = f'persistentvolumeclaims "{name}" is forbidden: exceeded quota: claims'
             self._warn(workload, "FailedCreate", f"create Claim {name} failed error: {refusal}")
             return False
@@ -131,6 +132,14 @@ class Controllers(WorldState):
         self.disks[claim["metadata"]["uid"]] = None
         self._provision(claim)
         return True
+
+    def _exceeds_quota(self, claim: Manifest) -> bool:
+        claims = [claim, *self.kube.all(CLAIMS, NAMESPACE)]
+        total = sum(parse_quantity(each["spec"]["resources"]["requests"]["storage"]) for each in claims)
+        limits = (quota["spec"]["hard"] for quota in self.kube.all(RESOURCE_QUOTAS, NAMESPACE))
+        return any(
+            total > parse_quantity(hard["requests.storage"]) for hard in limits if "requests.storage" in hard
+        )
 
     def _provision(self, claim: Manifest) -> None:
         """Make a claim's volume, or let it grow."""

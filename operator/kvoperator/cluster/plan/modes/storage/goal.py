@@ -128,7 +128,9 @@ def _with_method(
     if edit.method is Method.SPARE and not has_spare_failed(spec, observed, view, now_s):
         return edit
     trial = observed.trial
-    if trial and trial.has_passed and trial.storage_class == spec.storage_class:
+    # The trial's pod can follow its volume into any zone, but a member may find no room there.
+    may_miss_zone = trial and trial.is_bound_early and len({pod.zone for pod in observed.pods} - {""}) > 1
+    if trial and trial.has_passed and trial.storage_class == spec.storage_class and not may_miss_zone:
         edit = replace(edit, tried_bytes=trial.size_bytes)
     return replace(edit, method=Method.IN_PLACE if edit.tried_bytes == new_bytes else Method.TRIAL)
 

@@ -9,9 +9,10 @@
 `goal` says which volumes are outdated, and whether there is a spare.
 """
 
+from collections import Counter
 from dataclasses import replace
 
-from kvoperator.cluster.plan.decision import KEEP, Context, Decision, MemberGoal, act, wait
+from kvoperator.cluster.plan.decision import KEEP, REQUEUE_IDLE_S, Context, Decision, MemberGoal, act, wait
 from kvoperator.cluster.plan.facts.claims import Content, classify, template_of
 from kvoperator.cluster.plan.facts.faults import Fault
 from kvoperator.cluster.plan.facts.quorum import can_remove
@@ -20,18 +21,28 @@ from kvoperator.cluster.plan.modes.serving import membership
 from kvoperator.cluster.plan.modes.serving.repair import remove_to_replace
 from kvoperator.cluster.plan.modes.serving.rollout import not_serving
 from kvoperator.cluster.plan.modes.storage.spare import is_changing_nodes
+from kvoperator.cluster.plan.remedies import by_request
 from kvoperator.manifests.metadata import Manifest
 from kvoperator.manifests.trial import trial_job
 from kvoperator.model.actions import CreateJob, DeleteObject, DeletePod
+from kvoperator.model.advice import Remedy
 from kvoperator.model.conditions import Reason
-from kvoperator.model.names import ANNOTATION_APPLIED_HASH
+from kvoperator.model.names import ANNOTATION_APPLIED_HASH, ANNOTATION_REPLACE_MEMBER
 from kvoperator.model.observed import Observed, ObservedClaim
-from kvoperator.model.quantity import parse_quantity
+from kvoperator.model.quantity import parse_quantity, quantity_text
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import OperationType
-from kvoperator.model.storage import Method, StorageGoal
+from kvoperator.model.storage import Method, StorageGoal, claim_usage
 
-__all__ = ["end_trial", "free_node", "member_goal", "remove_unneeded_spare", "replace_outdated", "run_trial"]
+__all__ = [
+    "check_resource_quotas",
+    "end_trial",
+    "free_node",
+    "member_goal",
+    "remove_unneeded_spare",
+    "replace_outdated",
+    "run_trial",
+]
 
 
 def member_goal(spec: ClusterSpec, observed: Observed, view: ClusterView, storage: StorageGoal) -> MemberGoal:
@@ -146,10 +157,46 @@ def run_trial(context: Context) -> Decision | None:
         return act(
             CreateJob(manifest=desired_job, why=message), message, reason=Reason.RESIZING, operation=None
         )
+    if trial.has_passed and trial.is_bound_early:
+        problem = (
+            "the storage class may put a new volume into a zone that has no node for its member. Choose a "
+            "class with volumeBindingMode: WaitForFirstConsumer, or take back the edit of spec.storage"
+        )
+        purpose = "If its volumes work in all zones, replace each member yourself, beginning with this one"
+        remedy = by_request(
+            context.observed, purpose, ANNOTATION_REPLACE_MEMBER, _outdated_members(context)[0]
+        )
+        return _stop(Reason.RESIZE_FAILED, problem, remedy)
     reason = trial.cause or Reason.RESIZING
     if context.now_s - trial.created_s >= context.spec.progress_deadline_s and not reason.severity.is_problem:
         reason = Reason.DEADLINE_EXCEEDED
     return wait(message + (trial.obstacle and f": {trial.obstacle}"), reason=reason, operation=None)
+
+
+def _stop(reason: Reason, problem: str, *remedies: Remedy) -> Decision:
+    decision = wait(f"no volume is replaced: {problem}", *remedies, reason=reason, operation=None)
+    return replace(decision, requeue_after_s=REQUEUE_IDLE_S)
+
+
+def check_resource_quotas(context: Context) -> Decision | None:
+    """Stop unless all new volumes fit. The spare or the trial shows that only for one."""
+    storage, edit = context.storage, context.storage.record.edit
+    if edit is None or storage.awaits_rollout or not _outdated_members(context):
+        return None
+    growth = Counter[str]()
+    for claim in context.used_claims:
+        new_class = edit.storage_class or claim.storage_class
+        growth.update(claim_usage(new_class, storage.changes[claim.ordinal].size_bytes))
+        growth.subtract(claim_usage(claim.storage_class, claim.requested_bytes))
+    for (name, resource), room in context.observed.storage_room.items():
+        if growth[resource] > max(room, 0):
+            problem = (
+                f"the new volumes would exceed {resource} of ResourceQuota {name} by "
+                f"{quantity_text(growth[resource] - room)}. Take back the edit of spec.storage, or raise the "
+                f"quota: kubectl edit resourcequota {name} -n {context.observed.namespace}"
+            )
+            return _stop(Reason.QUOTA_EXCEEDED, problem)
+    return None
 
 
 def replace_outdated(context: Context) -> Decision | None:
@@ -160,6 +207,8 @@ def replace_outdated(context: Context) -> Decision | None:
     needed = range(context.spec.replicas + (storage.method is not Method.IN_PLACE))
     if not ordinals or storage.awaits_rollout or not view.voter_ordinals.issuperset(needed):
         return None
+    if check_resource_quotas(context):
+        return None  # that rule reports it later, after a drain has been undone
 
     def order(ordinal: int) -> tuple[bool, bool, int]:
         member_id = view.by_ordinal[ordinal].id

@@ -1,24 +1,50 @@
-"""Reads the state of the trial Job, which tests a new kind of volume before members depend on it."""
+"""Reads what tells whether new volumes will work: the trial Job, and the room in ResourceQuotas."""
 
 import contextlib
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import replace
 
-from kvoperator.clients.kube import CLAIMS, JOBS, PODS, KubeReader, Manifest
+from kvoperator.clients.kube import CLAIMS, JOBS, PODS, RESOURCE_QUOTAS, KubeReader, Manifest
 from kvoperator.clients.pod_state import PodState
 from kvoperator.clients.warning_events import latest_warnings
-from kvoperator.errors import KubeError
+from kvoperator.errors import KubeError, KubeRefusedError
 from kvoperator.manifests.metadata import is_owned_by
-from kvoperator.manifests.trial import TRIAL, trial_labels
+from kvoperator.manifests.trial import TRIAL, trial_labels, trial_name
 from kvoperator.model.causes import means_missing_class, means_quota_exceeded
 from kvoperator.model.conditions import Reason
 from kvoperator.model.names import ANNOTATION_APPLIED_HASH
 from kvoperator.model.observed import Observed
 from kvoperator.model.quantity import parse_quantity
 from kvoperator.model.status import from_timestamp
-from kvoperator.model.storage import ObservedTrial
+from kvoperator.model.storage import ObservedTrial, claim_usage
 
-__all__ = ["with_trial"]
+__all__ = ["with_storage_room", "with_trial"]
+
+
+async def with_storage_room(kube: KubeReader, observed: Observed) -> Observed:
+    """Ask the API server, but only during an edit."""
+    quotas: list[Manifest] = []
+    if "edit" in observed.status.sections.get("storage", {}):
+        with contextlib.suppress(KubeRefusedError):  # the roles of 0.6.0 lack this right
+            quotas = await kube.list(RESOURCE_QUOTAS, observed.namespace)
+    limits = {
+        (quota["metadata"]["name"], resource): int(parse_quantity(limit))
+        for quota in quotas
+        if not (quota["spec"].get("scopes") or quota["spec"].get("scopeSelector"))
+        for resource, limit in (quota["spec"].get("hard") or {}).items()
+        if resource.endswith(("requests.storage", "persistentvolumeclaims"))
+    }
+    if not limits:
+        return observed
+    # A quota's own `status.used` would count the claims that are about to go, such as the trial's.
+    used = Counter[str]()
+    for claim in await kube.list(CLAIMS, observed.namespace):
+        metadata, spec = claim["metadata"], claim["spec"]
+        if "deletionTimestamp" not in metadata and not metadata["name"].startswith(trial_name(observed.name)):
+            size_bytes = int(parse_quantity(spec["resources"]["requests"]["storage"]))
+            used.update(claim_usage(spec.get("storageClassName"), size_bytes))
+    return replace(observed, storage_room={key: limit - used[key[1]] for key, limit in limits.items()})
 
 
 async def with_trial(kube: KubeReader, observed: Observed) -> Observed:
@@ -46,10 +72,24 @@ async def with_trial(kube: KubeReader, observed: Observed) -> Observed:
         storage_class=claim.get("storageClassName"),
         size_bytes=int(parse_quantity(claim["resources"]["requests"]["storage"])),
         has_passed=has_passed,
+        is_bound_early=has_passed and _is_bound_early(await _claim_of(kube, namespace, pod)),
         cause=cause,
         obstacle=obstacle,
     )
     return replace(observed, trial=trial)
+
+
+async def _claim_of(kube: KubeReader, namespace: str, pod: Manifest | None) -> Manifest | None:
+    return pod and await kube.get(CLAIMS, namespace, f"{pod['metadata']['name']}-{TRIAL}")
+
+
+def _is_bound_early(claim: Manifest | None) -> bool:
+    """With `WaitForFirstConsumer`, the scheduler names a node on the claim before a provisioner is asked."""
+    if claim is None:
+        return True
+    annotations = claim["metadata"].get("annotations") or {}
+    is_provisioned = "volume.kubernetes.io/storage-provisioner" in annotations
+    return is_provisioned and "volume.kubernetes.io/selected-node" not in annotations
 
 
 async def _why_not_passed(
@@ -59,7 +99,7 @@ async def _why_not_passed(
     with contextlib.suppress(KubeError):  # the operator may lack the right to read Events
         warnings = await latest_warnings(kube, namespace)
     warning = warnings.get((pod or job)["metadata"]["uid"], "")
-    claim = pod and await kube.get(CLAIMS, namespace, f"{pod['metadata']['name']}-{TRIAL}")
+    claim = await _claim_of(kube, namespace, pod)
     if pod is None or claim is None:
         refusal = Reason.QUOTA_EXCEEDED if means_quota_exceeded(warning) else Reason.REFUSED
         return refusal if warning else None, warning
