@@ -46,5 +46,8 @@ hunt-administrator: $(VENV)/.installed ## simulate an administrator who changes 
 	$(BIN)/python -m kvtest.operator.years --seeds $(or $(YEARS),2) --first $(or $(FIRST),0)
 	$(if $(DAYS),KVOPERATOR_DAYS=$(DAYS) $(BIN)/python -m pytest -q tests/kvoperator/test_mistakes_on_api_server.py)
 
+hunt-storage-edits: $(VENV)/.installed ## edit, revert and grow the storage of simulated clusters at random; SEEDS=2000
+	$(BIN)/python -m kvtest.operator.storage_edits --seeds $(SEEDS) --first $(or $(FIRST),0)
+
 hunt-logs: $(VENV)/.installed ## apply logs of odd commands and random bytes to two state machines; SEEDS=600
 	$(BIN)/python -m kvtest.hunts.any_log $(SEEDS)

@@ -151,6 +151,7 @@ class StorageGoal:
     changes: Mapping[int, VolumeChange]
     """By ordinal."""
     has_spare: bool
+    needs_trial: bool
     lacks_room: bool
     """The data isn't known to fit into the smaller volumes that an edit asks for."""
     awaits_rollout: bool

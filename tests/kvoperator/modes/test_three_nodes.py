@@ -448,3 +448,22 @@ async def test_early_binding_in_one_zone_and_unreadable_quotas_stop_nothing():
     edit(world, storageClassName="network")
     await run(world)
     assert classes(world) == ["network"] * 3
+
+
+async def test_a_spare_from_an_earlier_edit_proves_nothing_about_the_next():
+    world = await cluster(FOUR_NODES)
+    world.missing_classes = {"fsat"}
+    edit(world, storageClassName="fast")
+    await run(world, lambda: len(world.voters()) == 4)
+    edit(world, storageClassName="fsat")
+    await stops_with(world, "StorageClassMissing")
+    edit(world, storageClassName="faster")
+    await run(world, copies=3, is_calm=False)
+    assert classes(world) == ["faster"] * 3
+
+
+async def test_the_data_cannot_outgrow_the_smaller_volume_of_a_spare():
+    world = await cluster(replicas=1)
+    edit(world, size="3Gi")
+    await run(world, lambda: len(world.voters()) == 2, copies=1)
+    assert smallest_quota(world) == 2**30

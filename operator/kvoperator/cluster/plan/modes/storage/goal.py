@@ -21,6 +21,7 @@ from kvoperator.cluster.plan.modes.storage.quota import (
     volume_quota,
 )
 from kvoperator.cluster.plan.modes.storage.spare import (
+    has_other_volume,
     has_spare_failed,
     is_changing_nodes,
     is_rolling_out,
@@ -62,6 +63,7 @@ def storage_goal(
         quota_bytes=quota_bytes,
         changes=dict(_changes(spec, observed, edit, new_bytes, quota_bytes or 0)),
         has_spare=False,
+        needs_trial=False,
         lacks_room=lacks_room,
         awaits_rollout=_awaits_rollout(spec, observed, view),
         is_template_outdated=_is_template_outdated(spec, observed, mode, has_template=has_template),
@@ -76,10 +78,7 @@ def storage_goal(
     treatments = {change.treatment for change in goal.changes.values()}
     if has_template and new_bytes == spec.storage_bytes and treatments == {VolumeAction.KEEP}:
         edit = replace(edit, settled_bytes=new_bytes)
-    edit = _with_method(edit, new_bytes, spec, observed, view, now_s)
-    is_needed = any(ordinal < spec.replicas and ordinal in view.by_ordinal for ordinal in goal.outdated)
-    has_spare = is_needed and may_have_spare(spec, observed, view, edit, awaits_rollout=goal.awaits_rollout)
-    return replace(goal, record=replace(record, edit=edit), has_spare=has_spare)
+    return _with_method(goal, _with_trial_result(edit, spec, observed), spec, observed, view, now_s)
 
 
 def _has_template(workload: ObservedWorkload | None, record: StorageRecord, new_bytes: int) -> bool:
@@ -119,20 +118,36 @@ def _changes(
         yield claim.ordinal, volume_change(claim, StorageEdit() if is_from_current_template else edit, sizes)
 
 
-def _with_method(
-    edit: StorageEdit, new_bytes: int, spec: ClusterSpec, observed: Observed, view: ClusterView, now_s: float
-) -> StorageEdit:
-    """Choose how to replace volumes: with a spare member, or else in place after a trial Job has passed."""
-    if spec.replicas == 1:
-        return replace(edit, method=Method.SPARE)  # no other member has the data
-    if edit.method is Method.SPARE and not has_spare_failed(spec, observed, view, now_s):
-        return edit
+def _with_trial_result(edit: StorageEdit, spec: ClusterSpec, observed: Observed) -> StorageEdit:
     trial = observed.trial
+    if trial is None or not trial.has_passed or trial.storage_class != spec.storage_class:
+        return edit
     # The trial's pod can follow its volume into any zone, but a member may find no room there.
-    may_miss_zone = trial and trial.is_bound_early and len({pod.zone for pod in observed.pods} - {""}) > 1
-    if trial and trial.has_passed and trial.storage_class == spec.storage_class and not may_miss_zone:
-        edit = replace(edit, tried_bytes=trial.size_bytes)
-    return replace(edit, method=Method.IN_PLACE if edit.tried_bytes == new_bytes else Method.TRIAL)
+    may_miss_zone = trial.is_bound_early and len({pod.zone for pod in observed.pods} - {""}) > 1
+    return edit if may_miss_zone else replace(edit, tried_bytes=trial.size_bytes)
+
+
+def _with_method(
+    goal: StorageGoal,
+    edit: StorageEdit,
+    spec: ClusterSpec,
+    observed: Observed,
+    view: ClusterView,
+    now_s: float,
+) -> StorageGoal:
+    """Choose how to replace volumes: with a spare member, or else in place after a trial Job has passed."""
+    needs_trial, has_spare = edit.tried_bytes != _bytes(goal.size), False
+    method = Method.TRIAL if needs_trial else Method.IN_PLACE
+    # A single member can't do without a spare: no other member has the data.
+    if spec.replicas == 1 or (
+        edit.method is Method.SPARE and not has_spare_failed(spec, observed, view, now_s)
+    ):
+        method = Method.SPARE
+        is_needed = any(ordinal < spec.replicas and ordinal in view.by_ordinal for ordinal in goal.outdated)
+        has_spare = is_needed and may_have_spare(spec, observed, view, awaits_rollout=goal.awaits_rollout)
+        needs_trial = needs_trial and has_spare and has_other_volume(spec, observed, _bytes(goal.size))
+    record = replace(goal.record, edit=replace(edit, method=method))
+    return replace(goal, record=record, has_spare=has_spare, needs_trial=needs_trial)
 
 
 def _bytes(size: str) -> int:

@@ -1,7 +1,7 @@
 """Replaces the members' volumes with ones of another class or size, using the scaling and repair steps.
 
 1. Before any member is touched, a volume of the new kind must work. A temporary extra member, the spare,
-   joins on such a volume. If there is no room for a spare, a trial Job tests the volume instead.
+   joins on such a volume. If there is no room for a spare, or it has another kind, a trial Job tests one.
 2. Each member with an outdated volume is replaced, while all others are healthy voters. So when a volume is
    deleted, `spec.replicas` voters have all data, or one fewer without a spare.
 3. The spare is removed.
@@ -130,7 +130,7 @@ def _outdated_members(context: Context) -> list[int]:
 
 
 def _desired_trial_job(context: Context) -> Manifest | None:
-    if context.storage.method is not Method.TRIAL or not _outdated_members(context):
+    if not context.storage.needs_trial or not _outdated_members(context):
         return None
     return trial_job(context.observed, context.spec, context.images, context.storage.size)
 
@@ -152,7 +152,7 @@ def run_trial(context: Context) -> Decision | None:
     if desired_job is None or context.storage.awaits_rollout:
         return None
     name = desired_job["metadata"]["name"]
-    message = f"Job {name} tries a volume as in spec.storage, before members are replaced without a spare"
+    message = f"Job {name} tries a volume as in spec.storage, before members are replaced"
     if trial is None:
         return act(
             CreateJob(manifest=desired_job, why=message), message, reason=Reason.RESIZING, operation=None
@@ -207,8 +207,8 @@ def replace_outdated(context: Context) -> Decision | None:
     needed = range(context.spec.replicas + (storage.method is not Method.IN_PLACE))
     if not ordinals or storage.awaits_rollout or not view.voter_ordinals.issuperset(needed):
         return None
-    if check_resource_quotas(context):
-        return None  # that rule reports it later, after a drain has been undone
+    if storage.needs_trial or check_resource_quotas(context):
+        return None  # later rules report this, after a drain has been undone
 
     def order(ordinal: int) -> tuple[bool, bool, int]:
         member_id = view.by_ordinal[ordinal].id

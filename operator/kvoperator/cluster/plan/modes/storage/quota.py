@@ -24,21 +24,27 @@ def volume_quota(spec: ClusterSpec, observed: Observed, edit: StorageEdit, new_b
     """The quota rises when all volumes have grown. It falls only with the size of new volumes."""
     if not observed.has_new_defaults or spec.config.quota_bytes:
         return None
-    # Ignore former members' volumes, even if they block scaling up: no member writes to them.
-    running = [pod.ordinal + 1 for pod in observed.pods]
-    count = max([observed.workload.replicas if observed.workload else 0, *running]) or spec.replicas
     # A larger size counts only once all volumes match the spec, because until then it may be a typo.
     # An edit from version 0.5.0 lacks `settled_bytes`.
     estimated_bytes = max(spec.storage_bytes, settled_size(edit, used_claims(spec, observed)))
     size_bytes = min(new_bytes, edit.settled_bytes or estimated_bytes)
     usable_sizes = (
         min(claim.capacity_bytes or claim.requested_bytes, max(claim.requested_bytes, size_bytes))
-        for claim in observed.claims
-        if claim.ordinal < min(count, spec.replicas)
+        for claim in _written_claims(spec, observed, is_shrinking=new_bytes < (edit.former_bytes or 0))
     )
     supported_quota = min(filter(None, usable_sizes), default=spec.storage_bytes) // VOLUME_PARTS
     kept_quota = min(_current_quota(observed), new_bytes // VOLUME_PARTS)
     return min(max(supported_quota, kept_quota), _MAX_QUOTA_BYTES)
+
+
+def _written_claims(spec: ClusterSpec, observed: Observed, *, is_shrinking: bool) -> list[ObservedClaim]:
+    # Ignore former members' volumes, even if they block scaling up: no member writes to them.
+    running = [pod.ordinal + 1 for pod in observed.pods]
+    count = max([observed.workload.replicas if observed.workload else 0, *running]) or spec.replicas
+    # During a shrink, the spare may soon have the only copy, so its volume must hold the quota too.
+    spare = observed.claim(spec.replicas)
+    counts_spare = spare is not None and spare.member_id is not None and is_shrinking
+    return [claim for claim in observed.claims if claim.ordinal < min(count, spec.replicas + counts_spare)]
 
 
 def _current_quota(observed: Observed) -> int:

@@ -14,9 +14,15 @@ from kvoperator.model.causes import means_quota_exceeded
 from kvoperator.model.observed import Observed, ObservedPod, ObservedWorkload
 from kvoperator.model.spec import ClusterSpec, Retention
 from kvoperator.model.status import OperationType
-from kvoperator.model.storage import Method, StorageEdit
 
-__all__ = ["has_spare_failed", "is_changing_nodes", "is_rolling_out", "may_have_spare", "place_of_spare"]
+__all__ = [
+    "has_other_volume",
+    "has_spare_failed",
+    "is_changing_nodes",
+    "is_rolling_out",
+    "may_have_spare",
+    "place_of_spare",
+]
 
 _NODE_WAIT_S: Final = 180.0
 """If a member can't be scheduled for this long, a voting spare gives up its node. Until then, an autoscaler
@@ -45,19 +51,23 @@ def is_changing_nodes(observed: Observed) -> bool:
     )
 
 
-def may_have_spare(
-    spec: ClusterSpec, observed: Observed, view: ClusterView, edit: StorageEdit, *, awaits_rollout: bool
-) -> bool:
+def may_have_spare(spec: ClusterSpec, observed: Observed, view: ClusterView, *, awaits_rollout: bool) -> bool:
     """Whether a spare may run now.
 
     Until it votes, a spare gives way to repairs, to rollouts, and to members that need a node.
     """
-    if edit.method is not Method.SPARE:
-        return False
     voters = view.voter_ordinals
     ordinals = range(spec.replicas)
     is_harmless = is_changing_nodes(observed) or all(_has_node(observed.pod(n)) for n in ordinals)
     return spec.replicas in voters or (is_harmless and not awaits_rollout and voters.issuperset(ordinals))
+
+
+def has_other_volume(spec: ClusterSpec, observed: Observed, new_bytes: int) -> bool:
+    """Whether the spare got its volume before the latest change, so that it proves nothing about new ones."""
+    claim = observed.claim(spec.replicas)
+    if claim is None or template_of(claim, observed) != "former":
+        return False
+    return (claim.storage_class, claim.granted_bytes) != (spec.storage_class, new_bytes)
 
 
 def _has_node(pod: ObservedPod | None) -> bool:
