@@ -1,7 +1,4 @@
-"""What the runtime needs to know about a kind of resource, and what it gives to the kind's passes.
-
-A pass is one reconciliation of one object.
-"""
+"""What the runtime needs to know about a kind of resource, and what it gives to the kind's passes."""
 
 import time
 from collections.abc import Callable, Mapping
@@ -53,8 +50,7 @@ class Tools:
     clock: Callable[[], float] = time.time
     ask_archiver: AskArchiver = ask_archiver
     lane_wait_s: float | None = None
-    """How long a pass waits for the plans of its lanes (areas of work, such as backups); None for no
-    limit."""
+    """How long a pass waits for the plans of its lanes; None for no limit."""
     known_roles: dict[tuple[str, str], tuple[AuthStatus, Mapping[str, Permissions]]] = field(
         default_factory=dict
     )

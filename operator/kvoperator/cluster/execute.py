@@ -1,4 +1,4 @@
-"""Carries out one change of a lane (one area of work on a cluster), and records the outcome."""
+"""Carries out one change of a lane, and records the outcome."""
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence

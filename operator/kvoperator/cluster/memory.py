@@ -1,6 +1,7 @@
 """What the operator remembers about one KVCluster between passes.
 
-It only improves messages and delays. After a restart without it, the operator acts the same.
+Most of it only improves messages and delays. But a refused resize decides that a volume is replaced, so a
+restarted operator first asks for the resize again.
 """
 
 from collections import defaultdict
@@ -35,7 +36,7 @@ class PassHistory:
     warnings: WarningReader
     proposals: Proposals = field(default_factory=Proposals)
     no_plan_since_s: dict[str, float] = field(default_factory=dict)
-    """For each lane (area of work) that fails or is late: since when it has made no plan."""
+    """For each lane that fails or is late: since when it has made no plan."""
     attempts: defaultdict[str, Attempts] = field(default_factory=lambda: defaultdict(Attempts))
     """By the name of the lane."""
     refusals: dict[str, Refusal] = field(default_factory=dict)

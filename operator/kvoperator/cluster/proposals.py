@@ -1,8 +1,7 @@
 """Runs the lanes of one cluster concurrently, and collects their proposals.
 
-A lane is an independent area of work on a cluster, such as backups. Its proposal holds the changes that it
-wants and its conditions. A reconcile pass waits only briefly. A slower lane continues in the background, and
-a later pass collects its proposal. So a slow lane neither blocks the others nor starves.
+A pass waits only briefly. A slower lane continues in the background, and a later pass collects its proposal.
+So a slow lane neither blocks the others nor starves.
 """
 
 import asyncio

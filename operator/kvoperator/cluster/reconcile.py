@@ -1,8 +1,4 @@
-"""Reconciles a KVCluster.
-
-The work is split into lanes: independent areas such as backups or certificates. The serial lane changes
-members, pods and volumes, one step at a time. Each run of the reconcile loop (a pass) observes the cluster,
-plans every lane, writes the status, and executes at most one action per lane.
+"""One pass over a KVCluster: observe, plan every lane, write the status, and take one action in each lane.
 
 A pass reads from the cache, which may be stale. So an action that could do harm needs a recheck: the operator
 confirms its Lease, reads the KVCluster, its StatefulSet, pods and volumes from the API server, and plans

@@ -2,8 +2,6 @@
 
 `needs_recheck` says which actions could do harm if the plan is out of date. Before such an action, the
 operator observes and plans a second time, and confirms its Lease. It acts only if both plans agree.
-
-A pass is one run of the reconcile loop. A lane is an independent area of work on a cluster, such as backups.
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,6 @@
 """`KVCluster.status`: all that users see, and the part that later passes read back.
 
-Later passes read the cluster ID, the images from the cluster's creation, the current operation and upgrade,
-and the names and IDs of the members. Everything else is computed anew in every pass.
+That part is `PreviousStatus`, and includes the conditions. operator/README.md lists who reads what.
 """
 
 from collections.abc import Mapping

@@ -25,7 +25,7 @@ class Method(StrEnum):
     """How volumes are replaced. Each edit begins with the first method."""
 
     SPARE = "Spare"
-    """A temporary extra member, the spare, keeps up the number of voters."""
+    """The spare keeps up the number of voters."""
     TRIAL = "Trial"
     """There is no room for a spare. A Job has to show that a new volume works."""
     IN_PLACE = "InPlace"

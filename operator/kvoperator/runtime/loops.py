@@ -1,4 +1,4 @@
-"""The leader's reconcile loops: one per object, woken by events and timers. A pass is one iteration."""
+"""The leader's reconcile loops: one per object, woken by events and timers."""
 
 import asyncio
 import contextlib

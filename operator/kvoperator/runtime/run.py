@@ -29,7 +29,7 @@ logger = logging.getLogger(__name__)
 EXIT_LOST = 1
 
 _LANE_WAIT_S = 1.0
-"""How long a reconcile pass waits for its lanes (independent areas of work, such as backups).
+"""How long a reconcile pass waits for its lanes.
 
 This is normally enough for a lane's requests, including a login.
 """

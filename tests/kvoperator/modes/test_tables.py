@@ -28,6 +28,24 @@ def test_every_mode_has_a_row_and_is_in_the_readme() -> None:
     assert [mode for mode in Mode if f"| {mode} |" not in (ROOT / "operator/README.md").read_text()] == []
 
 
+def readme_section(title: str) -> str:
+    return (ROOT / "operator/README.md").read_text().split(f"### {title}")[1].split("###")[0]
+
+
+def test_the_readme_lists_the_rules_of_scaling_and_storage() -> None:
+    rules = {f"{rule.__module__.split('.')[-1]}.{rule.__name__}" for rule in MODES[Mode.SERVING].rules}
+    listed = set(re.findall(r"`(\w+\.\w+)`(?=.* \| )", readme_section("Jobs")))
+    needed = {rule for rule in rules if rule.startswith(("membership", "learners", "resize", "new_volumes"))}
+    assert needed - {"membership.wait_for_members"} <= listed <= rules
+
+
+def test_the_readme_names_all_remembered_sections_and_only_modules_that_exist() -> None:
+    text = readme_section("What the operator remembers")
+    assert [name for name in get_type_hints(Sections) if f"`{name}`" not in text] == []
+    modules = re.findall(r"`(\w+/[\w/]+)`", text)
+    assert [name for name in modules if not any(re.search(f"{name}[./]", path) for path in SOURCES)] == []
+
+
 def test_every_label_and_annotation_is_in_the_table() -> None:
     used = {key for text in SOURCES.values() for key in re.findall(r'GROUP}/([\w-]+)"', text)} - {"unused"}
     assert [key for key in used if f"{names.GROUP}/{key}" not in vars(names).values()] == []

@@ -1,4 +1,4 @@
-"""Lists the lanes: the areas of work that run beside the serial lane, which changes the members."""
+"""Lists the lanes that run beside the serial lane."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""The changes that a lane (one area of work on a cluster) proposes, and the backoff for repeating them.
+"""The changes that a lane proposes, and the backoff for repeating them.
 
 A change may have no effect. The API server may store a user's affinity or toleration in a different
 form, which then looks like drift, and an admission policy may remove or refuse labels. Repeating such a

@@ -2,10 +2,6 @@
 
 The cluster's mode chooses the rules of the serial lane; see `modes.table`. A plan needs nothing from earlier
 passes except the status and the marks on objects, so an operator that was killed at any point can continue.
-
-A pass is one run of the reconcile loop. A lane is an independent area of work on a cluster, such as backups.
-The serial lane changes members, pods and volumes, one step at a time. Marks are the operator's labels and
-annotations.
 """
 
 from collections.abc import Collection, Mapping

@@ -1,8 +1,4 @@
-"""The rules for each mode of a cluster, in order. The first rule that acts or waits decides the pass.
-
-A pass is one run of the reconcile loop. A lane is an independent area of work on a cluster, such as backups.
-These rules form the serial lane, which changes members, pods and volumes.
-"""
+"""The rules for each mode of a cluster, in order. The first rule that acts or waits decides the pass."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace

@@ -141,8 +141,8 @@ def _certificate_causes(context: Context, unmet: Sequence[Condition]) -> list[Di
 def _pod_and_lane_causes(context: Context, unmet: Sequence[Condition]) -> list[Diagnosis]:
     """Possible causes from the pods and from the unmet conditions, best explanation first.
 
-    The conditions outrank SecretMissing and Unreachable: a lane (an area of work, such as certificates) may
-    know why a Secret is missing or a member doesn't answer.
+    The conditions outrank SecretMissing and Unreachable: a lane may know why a Secret is missing or a
+    member doesn't answer.
     """
     pod_causes = [*_object_causes(context), *_member_causes(context)]
     pod_causes.sort(key=lambda cause: not _is_problem(cause.reason))

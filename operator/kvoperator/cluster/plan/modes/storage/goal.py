@@ -2,8 +2,6 @@
 
 Sizes come from the spec and from the claims' requests. A claim's capacity only shows whether its volume is
 large enough, because local and static volumes report their whole disk.
-
-An edit is a change of `spec.storage`. A spare is an extra voter that runs while volumes are replaced.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,7 @@
 """Replaces the members' volumes with ones of another class or size, using the scaling and repair steps.
 
-1. Before any member is touched, a volume of the new kind must work. A temporary extra member, the spare,
-   joins on such a volume. If there is no room for a spare, or it has another kind, a trial Job tests one.
+1. Before any member is touched, a volume of the new kind must work. The spare joins on such a volume.
+   If there is no room for a spare, or it has another kind, a trial Job tests one.
 2. Each member with an outdated volume is replaced, while all others are healthy voters. So when a volume is
    deleted, `spec.replicas` voters have all data, or one fewer without a spare.
 3. The spare is removed.

@@ -1,7 +1,4 @@
-"""Decides whether the cluster can have a spare: an extra member that votes while volumes are replaced.
-
-The spare's ordinal is `spec.replicas`.
-"""
+"""Decides whether the cluster can have a spare, and where its members belong meanwhile."""
 
 from collections import Counter
 from collections.abc import Sequence
