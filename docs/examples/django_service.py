@@ -11,18 +11,18 @@ from django.http import HttpRequest, JsonResponse
 from django.urls import path
 from kvclient.sync import Client, View
 
-kv = Client.from_env()
+kv = Client.from_env(prefix=True)
 
 
 @cache
 def live_settings() -> View:
     """The first request starts the view, so manage.py needs no cluster."""
-    return kv.view("/shop/settings/")
+    return kv.view("settings/")
 
 
 def visit(_: HttpRequest) -> JsonResponse:
     greeting = live_settings().state.text("greeting", "Hello")
-    visits = kv.update("/shop/visits", lambda old: str(int(old.text) + 1 if old else 1))
+    visits = kv.update("visits", lambda old: str(int(old.text) + 1 if old else 1))
     return JsonResponse({"greeting": greeting, "visits": int(visits.text)})
 
 

@@ -1,6 +1,6 @@
 """Of several processes, only the leader works. If it dies, another one takes over.
 
-python leader.py [NAME [ENDPOINTS]]
+KVCTL_ENDPOINTS=127.0.0.1:2379 python leader.py [NAME]
 """
 
 import contextlib
@@ -23,8 +23,8 @@ def lead(kv: Client, name: str) -> None:
 
 
 def main() -> None:
-    name, *endpoints = sys.argv[1:] or [f"process {os.getpid()}"]
-    with Client(*endpoints) as kv:
+    name = sys.argv[1] if sys.argv[1:] else f"process {os.getpid()}"
+    with Client.from_env(prefix=True) as kv:
         while True:
             try:
                 lead(kv, name)

@@ -1,9 +1,8 @@
 """At most two processes work at a time, in the order in which they came.
 
-python semaphore.py [ENDPOINTS]
+KVCTL_ENDPOINTS=127.0.0.1:2379 python semaphore.py
 """
 
-import sys
 import time
 import uuid
 
@@ -18,7 +17,7 @@ def is_my_turn(state: State) -> bool:
     return me in waiting[:LIMIT] and not state.is_stale
 
 
-with Client(*sys.argv[1:]) as kv, kv.registration(f"semaphore/{me}", ""), kv.view("semaphore/") as view:
+with Client.from_env(prefix=True) as kv, kv.registration(f"semaphore/{me}", ""), kv.view("semaphore/") as view:
     for step in range(3):
         view.wait(is_my_turn)  # before each step: a process that was cut off goes to the end of the line
         print(f"step {step}", flush=True)

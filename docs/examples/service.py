@@ -11,14 +11,14 @@ from contextlib import asynccontextmanager
 from fastapi import FastAPI
 from kvclient.aio import Client
 
-kv = Client.from_env()
-settings, peers = kv.view("/shop/settings/"), kv.view("/shop/web/")
+kv = Client.from_env(prefix=True)
+settings, peers = kv.view("settings/"), kv.view("web/")
 
 
 @asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncIterator[None]:
     host = socket.gethostname()
-    async with kv, kv.registration(f"/shop/web/{host}-{os.getpid()}", host), settings, peers:
+    async with kv, kv.registration(f"web/{host}-{os.getpid()}", host), settings, peers:
         yield
 
 
@@ -27,6 +27,6 @@ app = FastAPI(lifespan=lifespan)
 
 @app.get("/")
 async def visit() -> dict[str, object]:
-    visits = await kv.update("/shop/visits", lambda old: str(int(old.text) + 1 if old else 1))
+    visits = await kv.update("visits", lambda old: str(int(old.text) + 1 if old else 1))
     greeting = settings.state.text("greeting", "Hello")
     return {"greeting": greeting, "visits": int(visits.text), "peers": list(peers.state)}

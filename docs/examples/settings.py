@@ -1,6 +1,6 @@
 """Follows settings while the program runs. Every key under settings/ is one setting.
 
-python settings.py [ENDPOINTS]
+KVCTL_ENDPOINTS=127.0.0.1:2379 python settings.py
 """
 
 import contextlib
@@ -19,7 +19,7 @@ def follow(kv: Client) -> None:
 
 
 def main() -> None:
-    with Client(*sys.argv[1:]) as kv:
+    with Client.from_env(prefix=True) as kv:
         while True:
             try:
                 follow(kv)

@@ -1,6 +1,6 @@
 """Does the jobs whose keys begin with jobs/. Any number of workers can share them.
 
-python worker.py [ENDPOINTS]
+KVCTL_ENDPOINTS=127.0.0.1:2379 python worker.py
 """
 
 import contextlib
@@ -36,7 +36,7 @@ def work(kv: Client) -> None:
 
 
 def main() -> None:
-    with Client(*sys.argv[1:]) as kv:
+    with Client.from_env(prefix=True) as kv:
         while True:
             try:
                 work(kv)

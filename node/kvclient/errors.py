@@ -91,7 +91,10 @@ class KvClientError(_Picklable):
         endpoint: The endpoint that failed; None if it was not a single one.
         is_maybe_applied: Whether the request was a write with an unknown result.  It was sent, so it may have
             been applied, or may be applied later.  The caller has to decide whether to retry it.
+        advice: For people: why the user was refused, or what to do.  ``str(error)`` includes it.
     """
+
+    advice = ""
 
     def __init__(
         self,
@@ -108,7 +111,8 @@ class KvClientError(_Picklable):
         self.is_maybe_applied = is_maybe_applied
 
     def __str__(self) -> str:
-        return f"{self.text} (endpoint {self.endpoint})" if self.endpoint else self.text
+        text = f"{self.text} (endpoint {self.endpoint})" if self.endpoint else self.text
+        return f"{text}. {self.advice}" if self.advice else text
 
 
 class ConnectionFailedError(KvClientError):

@@ -71,6 +71,11 @@ class Tokens:
         """Like `current`, but None if that would have to log in."""
         return self._token if self._is_known else None
 
+    @property
+    def user(self) -> str:
+        """The user of the token; empty if calls have none."""
+        return self._credentials.user if self._credentials and self._token else ""
+
     async def current(self) -> str:
         """Return the token to send; empty if there is none, for example while authentication is off.
 

@@ -6,14 +6,11 @@ receipt shows whether the transaction was applied.
 
 from typing import Final
 
-__all__ = ["NESTED_RECEIPTS", "RECEIPTS", "RECEIPTS_ENTRY", "is_hidden_receipt"]
+__all__ = ["NESTED_RECEIPTS", "RECEIPTS", "is_hidden_receipt"]
 
 RECEIPTS: Final = "kvclient-receipts/"
 #: Appended to the prefix of a user that may write nowhere else.  The tilde sorts after the user's own keys.
 NESTED_RECEIPTS: Final = "~" + RECEIPTS
-#: The Secret entry or environment variable that names such a prefix.  If it is unset, no receipt is written
-#: among a user's keys, because existing programs that list those keys don't expect receipts.
-RECEIPTS_ENTRY: Final = "KVCLUSTER_RECEIPTS_UNDER"
 
 _TOP, _NESTED = RECEIPTS.encode(), NESTED_RECEIPTS.encode()
 

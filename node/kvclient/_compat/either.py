@@ -154,6 +154,7 @@ class Client(sync.Client):
         timeout_s: float = 5.0,
         dial_timeout_s: float = 2.0,
         connecting: ConnectionOptions | None = None,
+        prefix: str | bytes = "",
     ) -> None:
         options: dict[str, Any] = {
             "tls": tls,
@@ -161,6 +162,7 @@ class Client(sync.Client):
             "timeout_s": timeout_s,
             "dial_timeout_s": dial_timeout_s,
             "connecting": connecting,
+            "prefix": prefix,
         }
         # Neither client connects or starts a thread before its first call.
         self._aio = asynchronous.Client(endpoints, **options)

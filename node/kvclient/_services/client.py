@@ -71,6 +71,7 @@ class Client:
         timeout_s: float = 5.0,
         dial_timeout_s: float = 2.0,
         connecting: ConnectionOptions | None = None,
+        prefix: str | bytes = "",
     ) -> None:
         """
         Args:
@@ -80,6 +81,7 @@ class Client:
             timeout_s: For each call as a whole, unless the call has its own.
             dial_timeout_s: For connecting to one endpoint.
             connecting: All connection options; replaces ``dial_timeout_s``.
+            prefix: All keys are relative to this, such as ``/shop/``.  Quotas and permissions are not.
         Raises:
             ValueError: An endpoint is invalid.
         """
@@ -97,6 +99,7 @@ class Client:
             timeout_s=timeout_s,
             options=connecting or ConnectionOptions(dial_timeout_s=dial_timeout_s),
             credentials=credentials,
+            prefix=as_bytes(prefix, "prefix"),
         )
         self._attach(connections)
 
@@ -116,17 +119,20 @@ class Client:
         return other
 
     @classmethod
-    def from_env(cls, *, timeout_s: float = 5.0, connecting: ConnectionOptions | None = None) -> Self:
+    def from_env(cls, *, timeout_s: float = 5.0, connecting: ConnectionOptions | None = None, prefix: bool | str | bytes = False) -> Self:
         """Return a client for the Secret that is mounted at ``/etc/kvcluster/client``.
 
         ``KVCLUSTER_CREDENTIALS`` names another folder.  kvctl's variables, such as ``KVCTL_ENDPOINTS``, work
         too.  The client rereads the Secret while it runs.  So it picks up a new password, new certificates,
         TLS being turned on or off, and a switch to a standby cluster.
 
+        Args:
+            prefix: Makes all keys relative.  True takes the prefix from ``KVCLUSTER_PREFIX``, a variable or
+                else the Secret's entry, and keeps it for the client's life.  Without a Secret, it may be unset.
         Raises:
             ValueError: There is neither a Secret nor a variable for the endpoints, or a value is invalid.
         """
-        return client_from_env(cls, timeout_s=timeout_s, connecting=connecting)
+        return client_from_env(cls, prefix, timeout_s=timeout_s, connecting=connecting)
 
     def _follow(self, secret: FollowedSecret) -> None:
         self._connections.follow(secret)

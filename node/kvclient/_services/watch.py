@@ -23,6 +23,7 @@ from kvclient._base.tasks import in_background, isolated
 from kvclient._services.history import HistoryCalls, When
 from kvclient._services.takeover import Origin
 from kvclient._transport.connection import Connections, error_from_rpc, is_cancelled
+from kvclient._transport.namespace import absolute, relative
 from kvclient.errors import (
     ClientClosedError,
     CompactedError,
@@ -261,7 +262,9 @@ class Watcher:
             if response.canceled:
                 self._is_closed = True
                 await self._drop()
-                raise self._cancellation(response)
+                cancellation = self._cancellation(response)
+                await self._connections.explain(cancellation, self._request)
+                raise cancellation
             if response.created:
                 continue
             self._advance(response)
@@ -294,6 +297,7 @@ class Watcher:
                     renewals -= 1
                     continue
                 if _is_final(error):
+                    await self._connections.explain(error, self._request)
                     raise
                 # Before the first success, fail instead of retrying forever, as the address may be mistyped.
                 spare_attempts -= 1
@@ -346,7 +350,7 @@ class Watcher:
         self._stack.callback(stream.cancel)
         self._new_stream = stream
         request = rpc_pb2.WatchCreateRequest()
-        request.CopyFrom(self._request)
+        request.CopyFrom(absolute(self._request, self._connections.prefix))
         request.start_revision = self.next_revision
         # Otherwise a quiet watch would reconnect at its last event, which may have been compacted long ago.
         request.progress_notify = True
@@ -390,7 +394,7 @@ class Watcher:
             response = None
         if not isinstance(response, rpc_pb2.WatchResponse):
             raise KvClientError("the stream has ended", code=StatusCode.UNAVAILABLE, endpoint=self.endpoint)
-        return response
+        return relative(response, self._connections.prefix)
 
     def _advance(self, response: rpc_pb2.WatchResponse) -> None:
         self._origin.note(response.header.revision, response.header.raft_term)

@@ -20,6 +20,7 @@ from kvclient._base.real_time import may_be_faked, monotonic
 from kvclient._transport.channel import Connection
 from kvclient._transport.connection import Connections, blames_endpoint
 from kvclient._transport.grpc_errors import error_from_rpc
+from kvclient._transport.namespace import absolute, relative
 from kvclient.errors import ClientClosedError
 from kvclient.methods import Method, Req, Resp
 from kvclient.tokens import token_metadata
@@ -164,9 +165,9 @@ class BlockingCalls:
                 stub = channel.grpc.unary_unary(method.path, method.serialize, method.deserialize)
                 channel.stubs[method.path] = stub
             response: Resp = stub(
-                request, None if timeout_s == inf else timeout_s, token_metadata(token) or None
+                absolute(request, connections.prefix), None if timeout_s == inf else timeout_s, token_metadata(token) or None
             )
-            return response
+            return relative(response, connections.prefix)
         except ValueError:
             if self._channel is channel:
                 raise

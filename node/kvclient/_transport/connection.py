@@ -22,6 +22,10 @@ from grpc import aio
 from kvnode.backoff import Backoff
 from kvnode.status import StatusCode
 
+from kvclient._base.receipt_keys import NESTED_RECEIPTS
+from kvclient.keys import as_text
+from kvclient._transport.namespace import absolute, relative
+from kvclient._transport.refusals import DENIED, Denials, certificate_user, login_advice
 from kvclient._base.tasks import Releases
 from kvclient._transport.channel import Connection, ConnectionOptions, is_cancelled
 from kvclient._transport.endpoints import Endpoint, parse_endpoint
@@ -47,6 +51,9 @@ _HEDGE_AFTER_S: Final = 1.0
 # While users and roles are being changed, a new token may be outdated before it is used.
 _TOKEN_RENEWALS: Final = 3
 
+# A denied call may spend this share of its timeout on finding out what the user may use.
+_ADVICE_SHARE: Final = 0.25
+
 _CALLS_OF_A_STARTING_WATCH: Final = (AUTHENTICATE.path, HISTORY_STATUS.path)
 
 _FIRST_BACKOFF_S: Final = 0.05
@@ -68,8 +75,11 @@ class Connections:
         timeout_s: float,
         options: ConnectionOptions,
         credentials: Credentials | None = None,
+        prefix: bytes = b"",
     ) -> None:
         self.timeout_s = timeout_s
+        #: Callers' keys are relative to this; see `namespace`.
+        self.prefix = prefix
         self._endpoints = endpoints
         self._credentials = credentials
         self._tls = tls
@@ -88,6 +98,7 @@ class Connections:
         """Discard all state that is tied to an event loop, as a forked child must."""
         self.gate = Gate()
         self.releases = Releases()
+        self._denials = Denials(self._with_retries)
         self._hedge_timer: HedgeTimer | None = None
         #: For the key of each active `Registration`: its lease, and the callback for a new value.
         self.registered: dict[bytes, tuple[int, Callable[[bytes], None]]] = {}
@@ -110,8 +121,10 @@ class Connections:
 
     @property
     def receipts(self) -> str:
-        """The prefix for receipts (the bookkeeping keys of ``update``), if the Secret names one."""
-        return self._secret.receipts if self._secret else ""
+        """The prefix for receipts (the bookkeeping keys of ``update``), if they are among the user's keys."""
+        named = self._secret.receipts if self._secret else ""
+        own = as_text(self.prefix)
+        return named.removeprefix(own) if named.startswith(own) else NESTED_RECEIPTS
 
     @property
     def endpoints(self) -> list[str]:
@@ -177,6 +190,33 @@ class Connections:
         """
         if self._watch_starts and method.path not in _CALLS_OF_A_STARTING_WATCH:
             await asyncio.wait(self._watch_starts)
+        sent = absolute(request, self.prefix)
+        try:
+            return relative(await self._with_retries(method, sent, timeout_s, endpoint, is_read), self.prefix)
+        except KvClientError as error:
+            await self.explain(error, request, timeout_s)
+            raise
+
+    async def explain(self, error: KvClientError, request: Message, timeout_s: float | None = None) -> None:
+        """Give ``error`` its advice, if the server has refused the user."""
+        if error.advice:  # It comes from the login before the request.
+            return
+        if error.text == DENIED:
+            without_frames(error)  # A fork may happen during the look-up.
+            user = self.tokens.user or certificate_user(self._tls.cert_file if self._tls else None)
+            patience_s = (timeout_s or self.timeout_s) * _ADVICE_SHARE
+            error.advice = await self._denials.advice(user, absolute(request, self.prefix), patience_s)
+        else:
+            error.advice = login_advice(error, request)
+
+    async def _with_retries(
+        self,
+        method: Method[Req, Resp],
+        request: Req,
+        timeout_s: float | None = None,
+        endpoint: str | None = None,
+        is_read: bool | None = None,
+    ) -> Resp:
         loop = asyncio.get_running_loop()
         timeout_s = self.timeout_s if timeout_s is None else timeout_s
         deadline_s = loop.time() + timeout_s

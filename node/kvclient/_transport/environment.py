@@ -11,7 +11,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Protocol, Self, TypeVar
 
-from kvclient._base.receipt_keys import NESTED_RECEIPTS, RECEIPTS_ENTRY
+from kvclient._base.receipt_keys import NESTED_RECEIPTS
+from kvclient._base.secret_entries import PREFIX_ENTRY, RECEIPTS_ENTRY
 from kvclient._transport.endpoints import Endpoint, parse_endpoints
 from kvclient.tls import TlsConfig
 from kvclient.tokens import STAND_IN_SUFFIX, Credentials
@@ -61,7 +62,7 @@ class Access:
             return self
         secret_endpoints, name, password = _read(folder, "endpoints", "username", "password")
         endpoints = _split(secret_endpoints)
-        if self.endpoints and endpoints and not _addresses(self.endpoints) <= _addresses(endpoints):
+        if self.is_for_other_cluster(endpoints):
             return self
         resolved = self
         if endpoints and list(self.endpoints) in ([], _split(os.environ.get("ETCDCTL_ENDPOINTS"))):
@@ -85,6 +86,9 @@ class Access:
             key_file=file(self.key_file, "tls.key"),
             receipts_under=_read(folder, RECEIPTS_ENTRY)[0] or self.receipts_under,
         )
+
+    def is_for_other_cluster(self, secret_endpoints: Sequence[str]) -> bool:
+        return bool(secret_endpoints) and not _addresses(self.endpoints) <= _addresses(secret_endpoints)
 
     def has_endpoints_of_secret(self) -> bool:
         """Whether the endpoints come from the Secret, as a file or as a variable.  Raises ValueError."""
@@ -176,15 +180,34 @@ class FollowedSecret:
 _Client = TypeVar("_Client", bound=_SecretConsumer)
 
 
-def client_from_env(kind: Callable[..., _Client], **options: object) -> _Client:
+def client_from_env(kind: Callable[..., _Client], prefix: bool | str | bytes, **options: object) -> _Client:
     """Return a client of this kind that follows the Secret.  Raises ValueError."""
     given = Access.from_variables()
     resolved = given.with_secret()
+    if prefix is True:
+        prefix = _named_prefix(given)
+    if prefix not in (False, ""):  # The constructor of a subclass may lack this argument.
+        options["prefix"] = prefix
     client = kind(
         resolved.required_endpoints(), tls=resolved.tls(), credentials=resolved.credentials(), **options
     )
     FollowedSecret(given).attach(client)
     return client
+
+
+def _named_prefix(given: Access) -> str:
+    if PREFIX_ENTRY in os.environ:
+        return os.environ[PREFIX_ENTRY]
+    folder = _folder()
+    if folder is None or given.is_for_other_cluster(_split(*_read(folder, "endpoints"))):
+        return ""
+    # Without this error, the program's keys would move as soon as the Secret got the entry.
+    if not (folder / PREFIX_ENTRY).exists():
+        raise ValueError(
+            f"the Secret at {folder} names no prefix: its KVUser has none, or the operator is 0.6.0 or older."
+            f" Set the variable {PREFIX_ENTRY}"
+        )
+    return _read(folder, PREFIX_ENTRY)[0]
 
 
 def _variable(name: str) -> str | None:

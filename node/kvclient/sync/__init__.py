@@ -62,6 +62,7 @@ class Client:
         timeout_s: float = 5.0,
         dial_timeout_s: float = 2.0,
         connecting: ConnectionOptions | None = None,
+        prefix: str | bytes = "",
     ) -> None:
         """
         Args:
@@ -70,6 +71,7 @@ class Client:
             timeout_s: For each call, including retries on other members.
             dial_timeout_s: For connecting to one endpoint.
             connecting: All connection options; replaces ``dial_timeout_s``.
+            prefix: All keys are relative to this, such as ``/shop/``.  Quotas and permissions are not.
         """
         self._client = asynchronous.Client(
             endpoints,
@@ -78,6 +80,7 @@ class Client:
             timeout_s=timeout_s,
             dial_timeout_s=dial_timeout_s,
             connecting=connecting,
+            prefix=prefix,
         )
         self._thread = Runner(self._client._connections)
 
@@ -87,9 +90,9 @@ class Client:
         return Quotas(self._thread, self._client.quotas)
 
     @classmethod
-    def from_env(cls, *, timeout_s: float = 5.0, connecting: ConnectionOptions | None = None) -> Self:
+    def from_env(cls, *, timeout_s: float = 5.0, connecting: ConnectionOptions | None = None, prefix: bool | str | bytes = False) -> Self:
         """Return a client for the mounted Secret of a KVUser; see `kvclient.aio.Client.from_env`."""
-        return client_from_env(cls, timeout_s=timeout_s, connecting=connecting)
+        return client_from_env(cls, prefix, timeout_s=timeout_s, connecting=connecting)
 
     def _follow(self, secret: FollowedSecret) -> None:
         self._client._follow(secret)

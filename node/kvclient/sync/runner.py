@@ -15,7 +15,7 @@ from kvclient._base.tasks import forget, stop_renewing
 from kvclient._transport.blocking import BlockingCalls
 from kvclient._transport.connection import Connections
 from kvclient._transport.forking import FORKS
-from kvclient.errors import ClientClosedError, KvClientError, without_frames
+from kvclient.errors import ClientClosedError, KvClientError, PermissionDeniedError, without_frames
 from kvclient.methods import Method, Req, Resp
 
 __all__ = ["Runner"]
@@ -74,7 +74,12 @@ class Runner:
         if thread is None:
             return self.run(self._connections.unary(method, request))
         blocking, begun_s = thread.blocking, monotonic()
-        if (response := blocking.call(method, request, begun_s)) is None:
+        try:
+            response = blocking.call(method, request, begun_s)
+        except PermissionDeniedError as error:
+            self.run(self._connections.explain(error, request))
+            raise
+        if response is None:
             response = self.run(
                 self._connections.unary(method, request, timeout_s=blocking.remaining_s(begun_s))
             )

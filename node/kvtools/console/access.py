@@ -11,20 +11,7 @@ from kvnode.pb import auth_pb2
 from kvtools.console.messages import Answers, Json, to_wire
 from kvtools.console.store import NO_END, Store, merged, overlap
 
-__all__ = ["access", "certificate_user", "learn_permissions"]
-
-
-def certificate_user(cert_file: str | None) -> str:
-    """Return the common name of the client certificate, which is the user if there is no password."""
-    if cert_file is None:
-        return ""
-    from cryptography import x509
-
-    with suppress(OSError, ValueError):  # The client reports what is wrong with the file.
-        subject = x509.load_pem_x509_certificate(Path(cert_file).read_bytes()).subject
-        for name in subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME):
-            return str(name.value)
-    return ""
+__all__ = ["access", "learn_permissions"]
 
 
 async def _is_enabled(store: Store) -> bool:

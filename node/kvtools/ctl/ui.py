@@ -13,6 +13,7 @@ from typing import Final
 
 import click
 from kvclient._services.client import Client
+from kvclient._transport.refusals import certificate_user
 
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import CommandFailedError, say, session, warn
@@ -53,7 +54,6 @@ def ui(listen: str, can_write: bool, no_open: bool, cluster_name: str | None = N
             threading.Thread(target=webbrowser.open, args=[address], daemon=True).start()
 
     async def run(client: Client) -> None:
-        from kvtools.console.access import certificate_user
         from kvtools.console.server import serve
 
         # A wrong endpoint or password is reported here, and not on a page.  This needs no quorum.

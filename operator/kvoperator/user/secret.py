@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
-from kvclient._base.receipt_keys import RECEIPTS_ENTRY
+from kvclient._base.secret_entries import PREFIX_ENTRY, RECEIPTS_ENTRY
 
 from kvoperator.manifests.credentials import content_of, secret_with
 from kvoperator.manifests.metadata import Manifest, owner_reference
@@ -95,6 +95,11 @@ def user_secret(
     writable = [key for (key, end), access in spec.permissions.items() if end and access == "readwrite"]
     if spec.identity.tenant and (prefix := min(writable, default=b"").strip(b"\0")):
         content[RECEIPTS_ENTRY] = prefix
+    # The first prefix, so that a further permission doesn't move a program's keys. With a NUL in a variable,
+    # no container would start.
+    prefixes = [b"" if key == end == b"\0" else key for key, end in spec.permissions if end]
+    if prefixes and b"\0" not in prefixes[0]:
+        content.setdefault(PREFIX_ENTRY, prefixes[0])
     user_metadata = user["metadata"]
     metadata = {
         "name": spec.secret_name,

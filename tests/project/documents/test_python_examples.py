@@ -43,6 +43,8 @@ async def test_an_example_runs_with_a_mock(name: str, monkeypatch: pytest.Monkey
     monkeypatch.setattr(sys, "argv", [name])
     with mock.patch(f"{module}.{kind}", autospec=True) as mocked:
         instance = mocked.return_value
+        if kind == "Client":
+            mocked.from_env.return_value = instance
         getattr(instance, "__aenter__" if module.endswith("aio") else "__enter__").return_value = instance
         if name.endswith(".py"):  # these start again until Ctrl-C
             for method in (instance.election, instance.watch_prefix, instance.view):

@@ -106,7 +106,7 @@ def main(release, bucket, image: str) -> Iterator[Cluster]:
         grant(cluster)
         for team in (SHOP, SHOP2):
             team.add_user("web")
-            service = (ROOT / "docs/examples/service.py").read_text().replace("/shop/", f"/{team.namespace}/")
+            service = (ROOT / "docs/examples/service.py").read_text()
             team.start("web", image, "python", "-c", f"{service}\nimport uvicorn; uvicorn.run(app)")
             team.visit()
         yield cluster

@@ -1,6 +1,7 @@
 """Runs the programs of docs/examples during the faults. None may end, and all must work afterwards."""
 
 import asyncio
+import os
 import subprocess
 import sys
 from contextlib import suppress
@@ -29,10 +30,11 @@ class Examples:
         """Start the programs, and give them jobs and settings."""
         for name, path in self._logs.items():
             script = ROOT / f"docs/examples/{name.partition('-')[0]}.py"
-            arguments = [*[name] * (script.stem == "leader"), ",".join(client.endpoints)]
+            arguments = [name] * (script.stem == "leader")
+            variables = os.environ | {"KVCTL_ENDPOINTS": ",".join(client.endpoints)}
             with path.open("wb") as log:
                 self._processes[name] = subprocess.Popen(
-                    [sys.executable, script, *arguments], stdout=log, stderr=log
+                    [sys.executable, script, *arguments], stdout=log, stderr=log, env=variables
                 )
         numbers = count()
         while not is_ending.is_set():
