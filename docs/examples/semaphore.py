@@ -17,7 +17,11 @@ def is_my_turn(state: State) -> bool:
     return me in waiting[:LIMIT] and not state.is_stale
 
 
-with Client.from_env(prefix=True) as kv, kv.registration(f"semaphore/{me}", ""), kv.view("semaphore/") as view:
+with (
+    Client.from_env(prefix=True) as kv,
+    kv.registration(f"semaphore/{me}", ""),
+    kv.view("semaphore/") as view,
+):
     for step in range(3):
         view.wait(is_my_turn)  # before each step: a process that was cut off goes to the end of the line
         print(f"step {step}", flush=True)

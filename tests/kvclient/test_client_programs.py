@@ -52,3 +52,9 @@ def test_a_leftover_folder_does_not_hide_a_moved_package(tmp_path: Path) -> None
     (tmp_path / "cli" / "__pycache__").mkdir(parents=True)
     setup = "import sys, kvclient; kvclient.__path__.append(sys.argv[1])"
     run("-c", f"{setup}; from kvclient.cli import main; print('done')", tmp_path)
+
+
+def test_several_clients_in_one_process_log_nothing(single):
+    program = Path(__file__).with_name("programs") / "several_clients.py"
+    done = subprocess.run([sys.executable, program, *single.endpoints], capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (0, "")

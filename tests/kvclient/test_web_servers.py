@@ -41,6 +41,7 @@ def site(tmp_path, monkeypatch):
         leader = cluster.leader()
         monkeypatch.setenv("KVCTL_ENDPOINTS", ",".join([leader.client_url, *cluster.endpoints]))
         monkeypatch.setenv("PYTHONPATH", f"{ROOT}/docs/examples:{Path(__file__).parent}/programs")
+        monkeypatch.setenv("KVCLUSTER_PREFIX", "/shop/")
         monkeypatch.setenv("HOME", str(tmp_path))  # for gunicorn's control socket
         yield leader, kv
 

@@ -119,7 +119,13 @@ class Client:
         return other
 
     @classmethod
-    def from_env(cls, *, timeout_s: float = 5.0, connecting: ConnectionOptions | None = None, prefix: bool | str | bytes = False) -> Self:
+    def from_env(
+        cls,
+        *,
+        timeout_s: float = 5.0,
+        connecting: ConnectionOptions | None = None,
+        prefix: bool | str | bytes = False,
+    ) -> Self:
         """Return a client for the Secret that is mounted at ``/etc/kvcluster/client``.
 
         ``KVCLUSTER_CREDENTIALS`` names another folder.  kvctl's variables, such as ``KVCTL_ENDPOINTS``, work
@@ -128,7 +134,8 @@ class Client:
 
         Args:
             prefix: Makes all keys relative.  True takes the prefix from ``KVCLUSTER_PREFIX``, a variable or
-                else the Secret's entry, and keeps it for the client's life.  Without a Secret, it may be unset.
+                else the Secret's entry, and keeps it for the client's life.
+                If there is neither a Secret nor the variable, there is no prefix.
         Raises:
             ValueError: There is neither a Secret nor a variable for the endpoints, or a value is invalid.
         """

@@ -75,7 +75,14 @@ class _PinnedConnections(Connections):
         tls = shared._tls
         options = shared._options
         credentials = shared._credentials if shared._secret is None else shared._secret.credentials()
-        super().__init__([parsed], tls, timeout_s=shared.timeout_s, options=options, credentials=credentials, prefix=shared.prefix)
+        super().__init__(
+            [parsed],
+            tls,
+            timeout_s=shared.timeout_s,
+            options=options,
+            credentials=credentials,
+            prefix=shared.prefix,
+        )
         self.tokens.has_certificate = shared.tokens.has_certificate
         self._shared = shared
         self.only = _PinnedConnection(parsed, tls, options, self.gate)

@@ -165,7 +165,9 @@ class BlockingCalls:
                 stub = channel.grpc.unary_unary(method.path, method.serialize, method.deserialize)
                 channel.stubs[method.path] = stub
             response: Resp = stub(
-                absolute(request, connections.prefix), None if timeout_s == inf else timeout_s, token_metadata(token) or None
+                absolute(request, connections.prefix),
+                None if timeout_s == inf else timeout_s,
+                token_metadata(token) or None,
             )
             return relative(response, connections.prefix)
         except ValueError:

@@ -19,6 +19,7 @@ from kvclient._transport.endpoints import Endpoint, Tunnel
 from kvclient._transport.forking import FORKS, check_real_threads, prepare_for_uwsgi
 from kvclient._transport.forking.gate import DropStream, Gate
 from kvclient._transport.grpc_errors import connect_reason, is_dial_timeout, tls_advice
+from kvclient._transport.grpc_noise import hide_spurious_wakeups
 from kvclient.errors import ClientClosedError, ConnectionFailedError
 from kvclient.methods import STATUS, Method, Req, Resp
 from kvclient.tls import TlsConfig, channel_security
@@ -216,6 +217,7 @@ class Connection:
                     await _close(channel)
             check_real_threads()
             prepare_for_uwsgi()
+            hide_spurious_wakeups()
             self.tls_stamp = _tls_files_stamp(self._tls)
             channel = await self._new_channel()
             FORKS.has_connected = True

@@ -23,9 +23,6 @@ from kvnode.backoff import Backoff
 from kvnode.status import StatusCode
 
 from kvclient._base.receipt_keys import NESTED_RECEIPTS
-from kvclient.keys import as_text
-from kvclient._transport.namespace import absolute, relative
-from kvclient._transport.refusals import DENIED, Denials, certificate_user, login_advice
 from kvclient._base.tasks import Releases
 from kvclient._transport.channel import Connection, ConnectionOptions, is_cancelled
 from kvclient._transport.endpoints import Endpoint, parse_endpoint
@@ -33,8 +30,11 @@ from kvclient._transport.environment import FollowedSecret
 from kvclient._transport.forking.gate import DropStream, Gate
 from kvclient._transport.grpc_errors import error_from_rpc, may_be_starting
 from kvclient._transport.hedge import Hedge, HedgeTimer
+from kvclient._transport.namespace import absolute, relative
+from kvclient._transport.refusals import DENIED, Denials, certificate_user, login_advice
 from kvclient._transport.relocation import LOOK_S, StreamMover, is_fenced
 from kvclient.errors import ConnectionFailedError, KvClientError, was_refused, without_frames
+from kvclient.keys import as_text
 from kvclient.methods import AUTHENTICATE, HISTORY_STATUS, Method
 from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials, Tokens

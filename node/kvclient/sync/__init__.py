@@ -90,7 +90,13 @@ class Client:
         return Quotas(self._thread, self._client.quotas)
 
     @classmethod
-    def from_env(cls, *, timeout_s: float = 5.0, connecting: ConnectionOptions | None = None, prefix: bool | str | bytes = False) -> Self:
+    def from_env(
+        cls,
+        *,
+        timeout_s: float = 5.0,
+        connecting: ConnectionOptions | None = None,
+        prefix: bool | str | bytes = False,
+    ) -> Self:
         """Return a client for the mounted Secret of a KVUser; see `kvclient.aio.Client.from_env`."""
         return client_from_env(cls, prefix, timeout_s=timeout_s, connecting=connecting)
 

@@ -15,7 +15,7 @@ from typing import TypeVar, cast
 from google.protobuf.message import DecodeError, Message
 
 from kvnode.api.errors import malformed_message
-from kvnode.api.gate import Gate
+from kvnode.api.gate import Gate, token_of
 from kvnode.api.policy import Policy, Rpc, descriptor_of
 from kvnode.api.port import Call, StreamCall, StreamHandler, StreamMethod, UnaryHandler
 from kvnode.api.wrapped_call import AwaitedCall
@@ -87,6 +87,8 @@ class Streams:
             self._open[task] = call.metadata.get("hasleader") == "true"
             if is_finite:
                 self._finite_streams.add(task)
+            if token := token_of(call):
+                self._member.token_sharing.held[task] = token
             try:
                 # Charge the stream's CPU time to its client.  Streamed ranges do that themselves, by key.
                 await (
@@ -102,6 +104,7 @@ class Streams:
                 raise reason from None
             finally:
                 del self._open[task]
+                self._member.token_sharing.held.pop(task, None)
                 self._finite_streams.discard(task)
                 self._end_errors.pop(task, None)
 

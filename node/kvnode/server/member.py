@@ -27,6 +27,7 @@ from kvnode.server.cluster.leveling import LevelRaiser
 from kvnode.server.cluster.opening import BeforeOpen, open_data_dir, open_databases, read_state
 from kvnode.server.cluster.readers import Readers
 from kvnode.server.cluster.reconfiguration import Reconfiguration
+from kvnode.server.cluster.token_sharing import TokenSharing
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.early_reads import EarlyReads
@@ -122,6 +123,7 @@ class Member:
         self.forwarder = Forwarder(config, consensus, state, self.leases, memory)
         self.leveling = LevelRaiser(config, consensus, state, transport, calls)
         self.clock = ClusterClock(consensus, transport, calls)
+        self.token_sharing = TokenSharing(identity.member_id, state, transport, calls)
         self._stamper = Stamper(replica, self.clock.now_ms)
         replica.before_proposal = self._stamper.before_proposal
         self.leadership = Leadership(config, consensus, state, transport, self.leases)
@@ -254,6 +256,7 @@ class Member:
         start("publishing this member's name", self._joining.publish)
         start("raising the feature level", self.leveling.raise_after_delay)
         start("comparing clocks", self.clock.keep_synchronized)
+        start("sharing tokens", self.token_sharing.keep_sharing)
         start("the expiry of leases", self.leases.expire)
         start("auto-compaction", self._compaction.follow_policy)
         start("following the quota's file", partial(follow_quota_file, self.config.quota_file, self.stats))
@@ -294,8 +297,9 @@ class Member:
         return self._joining.is_done
 
     async def ready(self) -> None:
-        """Wait until this member has joined, knows a leader, and has published its name and client URLs."""
+        """Wait until this member has joined, knows a leader and the tokens, and has published its URLs."""
         await self._joining.wait()
+        await self.token_sharing.copy()
 
     # Changes that concern several parts.
 

@@ -27,8 +27,8 @@ _Answer = rpc_pb2.StatusResponse | KvClientError
 class Members:
     """The members, and the endpoints at which they answer.
 
-    The user's endpoints come first, because the addresses that members advertise may be unreachable from
-    here, as behind a port-forward.
+    The addresses that members advertise may be unreachable from here, as behind a port-forward.  So they are
+    used only if the user's endpoints miss a member.  Then they are preferred: an endpoint may be a Service.
     """
 
     def __init__(self, client: Client) -> None:
@@ -42,10 +42,9 @@ class Members:
         """Return a row for each member."""
         endpoints = list(self._client.endpoints)
         reached_ids = {self._id_by_endpoint.get(endpoint) for endpoint in endpoints}
-        others = (
-            url for member in self._members if member.ID not in reached_ids for url in member.clientURLs
-        )
-        endpoints = list(dict.fromkeys([*endpoints, *others]))
+        if any(member.clientURLs and member.ID not in reached_ids for member in self._members):
+            advertised = (url for member in self._members for url in member.clientURLs)
+            endpoints = list(dict.fromkeys([*advertised, *endpoints]))
         is_first = not self._members
         _, found = await asyncio.gather(self._list(), asyncio.gather(*map(self._status, endpoints)))
         if is_first and self._members:

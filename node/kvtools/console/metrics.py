@@ -24,13 +24,17 @@ class Metrics:
     syncs: float
     sync_s: float
     quota_bytes: float
+    member_id: int = 0
+    """Who has answered.  Behind a Service, each request may reach another member."""
 
 
 def _parsed(text: str) -> Metrics:
     def total(series: str) -> float:
         return sum(map(float, re.findall(rf"\n{series} (\S+)", text)))
 
+    server = re.search(r'\netcd_server_id\{server_id="([0-9a-f]+)"', text)
     return Metrics(
+        member_id=int(server[1], 16) if server else 0,
         reads=total(r'grpc_server_started_total\{[^}]*grpc_method="Range(?:Stream)?"[^}]*\}'),
         syncs=total("etcd_disk_wal_fsync_duration_seconds_count"),
         sync_s=total("etcd_disk_wal_fsync_duration_seconds_sum"),

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections import deque
+from dataclasses import asdict
 from typing import Final
 
 from kvclient.errors import KvClientError, PermissionDeniedError
@@ -12,11 +13,14 @@ from kvtools.console.members import Members, health
 from kvtools.console.messages import Answers, Json, hex_id
 from kvtools.console.metrics import Fetch, Metrics, Scraper
 from kvtools.console.store import Store
+from kvtools.load.survey import fullest_quotas
+from kvtools.load.view import quota_line
 
 __all__ = ["Monitor"]
 
 _STATUS_EVERY_S: Final = 0.4
 _SAMPLE_EVERY_S: Final = 1.0
+_QUOTAS_EVERY_S: Final = 5.0
 _PROBE_TIMEOUT_S: Final = 2.0
 _MAX_SAMPLE_GAP_S: Final = 10.0
 _OVERLOADED: Final = (StatusCode.DEADLINE_EXCEEDED, StatusCode.RESOURCE_EXHAUSTED)
@@ -38,15 +42,17 @@ class Monitor:
         self._is_slow = False
         self._samples: deque[Json] = deque(maxlen=_KEPT_SAMPLES)
         self._events: deque[Json] = deque(maxlen=_KEPT_EVENTS)
+        self._quotas: list[Json] = []
         self._open_pages = 0
         self._has_open_pages = asyncio.Event()
         self._updated = asyncio.Event()
 
     async def run(self) -> None:
-        """Sample until cancelled.  Two separate loops keep a slow read from delaying the status."""
+        """Sample until cancelled.  Separate loops keep a slow read from delaying the status."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._poll_members())
             tasks.create_task(self._sample_traffic())
+            tasks.create_task(self._poll_quotas())
 
     async def overview(self) -> Answers:
         """Answer after each round with the state, and with the samples that this page doesn't have yet."""
@@ -64,6 +70,7 @@ class Monitor:
                     "cluster": hex_id(self._members.cluster_id),
                     "revision": self._members.revision,
                     "members": self._rows,
+                    "quotas": self._quotas,
                     "samples": samples,
                     "events": list(self._events),
                 }
@@ -86,6 +93,14 @@ class Monitor:
             self._updated.set()
             self._updated = asyncio.Event()
             await asyncio.sleep(_STATUS_EVERY_S)
+
+    async def _poll_quotas(self) -> None:
+        while await self._has_open_pages.wait():
+            quotas = await fullest_quotas(self._store.client)
+            self._quotas = [
+                asdict(quota_line(quota)) | {"share": min(quota.used_ratio, 1)} for quota in quotas
+            ]
+            await asyncio.sleep(_QUOTAS_EVERY_S)
 
     def _record_events(self, rows: list[Json]) -> None:
         before = {row["id"]: row for row in self._rows}
@@ -156,7 +171,12 @@ class Monitor:
         return (time.monotonic() - begun_s) * 1000
 
 
+def _by_member(by_endpoint: dict[str, Metrics]) -> dict[str, Metrics]:
+    return {str(metrics.member_id or endpoint): metrics for endpoint, metrics in by_endpoint.items()}
+
+
 def _rates(before: dict[str, Metrics], now: dict[str, Metrics], elapsed_s: float) -> Json:
+    before, now = _by_member(before), _by_member(now)
     # The counters of a member that has restarted begin at zero.
     pairs = [
         (before[name], new) for name, new in now.items() if name in before and new.reads >= before[name].reads

@@ -27,6 +27,9 @@ def main() -> None:
 
         if (status := (get if "get" in sys.argv else probe)(sys.argv[1:])) is not None:
             os._exit(status)
+    from kvtools.ctl.children import turn_off_fork_handler
+
+    turn_off_fork_handler()
     from kvtools.ctl.app import run
 
     if catches_interrupts:

@@ -17,6 +17,7 @@ from kvclient.errors import KvClientError
 from kvclient.keys import prefix as prefix_range
 
 from kvtools.ctl.commands import LazyGroup
+from kvtools.ctl.endpoint import own_address
 from kvtools.ctl.session import CommandFailedError, Session, session
 from kvtools.ctl.values import DURATION
 from kvtools.output.go_text import quoted
@@ -177,7 +178,8 @@ def datascale(load: str, prefix: str, auto_compact: bool, auto_defrag: bool) -> 
     async def measure() -> tuple[float, _Results]:
         async with _clients(workload.clients) as clients:
             await _require_unused(clients[0], prefix)
-            before = await _resident_bytes("before")
+            member = await own_address(clients[0], clients[0].endpoints[0])
+            before = await _resident_bytes(member, "before")
             write_line(
                 f"Start data scale check for work load [{workload.writes} key-value pairs, "
                 f"{_SCALE_BYTES} bytes per key-value, {workload.clients} concurrent clients]."
@@ -186,7 +188,7 @@ def datascale(load: str, prefix: str, auto_compact: bool, auto_defrag: bool) -> 
             try:
                 with _progress(workload.writes) as advance:
                     results = await _bulk_load(clients, workload, prefix, advance)
-                after = await _resident_bytes("after")
+                after = await _resident_bytes(member, "after")
             finally:
                 await _clean_up(clients[0], prefix, is_compacted=auto_compact)
             if auto_defrag:
@@ -318,23 +320,23 @@ async def _defragment(client: Client) -> None:
         write_line(f"Defragmented {quoted(endpoint)}")
 
 
-async def _resident_bytes(when: str) -> float:
+async def _resident_bytes(endpoint: str, when: str) -> float:
     try:
-        return await asyncio.to_thread(_fetched_metric, session())
+        return await asyncio.to_thread(_fetched_metric, session(), endpoint)
     except (OSError, ValueError) as error:
         write_line(f"fetch error: {error}")
         write_line(f"FAIL: Could not read {_MEMORY_METRIC} {when} the put operations.")
         raise CommandFailedError("") from None
 
 
-def _fetched_metric(options: Session) -> float:
-    """Return the memory use that the first endpoint reports in its metrics.
+def _fetched_metric(options: Session, endpoint: str) -> float:
+    """Return the memory use that an endpoint reports in its metrics.
 
     Raises:
         OSError: The endpoint can't be reached.
         ValueError: The metric is missing.
     """
-    for line in options.fetch(options.endpoint_list[0], "/metrics").decode().splitlines():
+    for line in options.fetch(endpoint, "/metrics").decode().splitlines():
         if line.startswith(f"{_MEMORY_METRIC} "):
             return float(line.split()[1])
     raise ValueError(f"could not find: {_MEMORY_METRIC}")

@@ -1,8 +1,10 @@
 """endpoint status, health, hashkv: each sends a request to every endpoint, all in parallel."""
 
 import asyncio
+import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import TypeVar
 
 import click
@@ -15,12 +17,12 @@ from kvnode.pb.follow_pb2 import FollowState
 from kvnode.status import StatusCode
 
 from kvtools.ctl.commands import LazyGroup
-from kvtools.ctl.session import CommandFailedError, session
+from kvtools.ctl.session import CommandFailedError, say, session
 from kvtools.ctl.values import REVISION
 from kvtools.output.printer import EndpointHash, EndpointHealth, EndpointStatus
 from kvtools.output.stdout import for_stderr
 
-__all__ = ["ask_each", "check_quorum", "chosen_endpoints", "endpoint", "follow_state"]
+__all__ = ["ask_each", "check_quorum", "chosen_endpoints", "endpoint", "follow_state", "own_address"]
 
 T = TypeVar("T")
 
@@ -101,10 +103,37 @@ def health() -> None:
 async def chosen_endpoints(client: Client, *, is_whole_cluster: bool) -> list[str]:
     """Return the client's endpoints, or the client URLs of all members that have started."""
     if not is_whole_cluster:
+        if len(client.endpoints) == 1 and sys.stderr.isatty() and not session().etcd_name:
+            await _mention_other_members(client)
         return client.endpoints
     # Not linearizable, because these commands must also work without a quorum.
     response = await client.cluster.list_members(is_linearizable=False)
     return [url for member in response.members for url in member.clientURLs]
+
+
+async def _mention_other_members(client: Client) -> None:
+    """An address that no member advertises may be a Service, which people take for the whole cluster."""
+    with suppress(KvClientError):
+        members = (
+            await client.cluster.list_members(is_linearizable=False, endpoint=client.endpoints[0])
+        ).members
+        urls = (url for member in members for url in member.clientURLs)
+        if len(members) > 1 and not any(url.endswith(client.endpoints[0]) for url in urls):
+            say(f"This reaches only one of {len(members)} members. For all, add --cluster.")
+
+
+async def own_address(client: Client, endpoint: str) -> str:
+    """Return an address of just the member that answers at ``endpoint``, which may be a Service.
+
+    If the member can't be reached otherwise, as behind a port-forward, that is ``endpoint`` itself.
+    """
+    listed = await client.cluster.list_members(is_linearizable=False, endpoint=endpoint)
+    member_id = listed.header.member_id
+    for url in (url for member in listed.members if member_id == member.ID for url in member.clientURLs):
+        with suppress(KvClientError, ValueError):
+            if (await client.maintenance.status(url)).header.member_id == member_id:
+                return url
+    return endpoint
 
 
 async def _endpoints(client: Client) -> list[str]:

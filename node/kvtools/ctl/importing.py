@@ -156,7 +156,8 @@ def import_(
         ) from None
     except PermissionDeniedError as error:
         raise CommandFailedError(
-            f"{error.text}. The import must read the whole prefix {scope!r}, and write the keys that differ"
+            f"{error.text}. The import must read the whole prefix {scope!r}, and write the keys that differ."
+            f" {error.advice}"
         ) from None
     _report(job, is_dry_run=dry_run)
 

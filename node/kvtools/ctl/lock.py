@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import os
 import signal
 from asyncio.subprocess import Process
 from collections.abc import AsyncIterator, Coroutine, Sequence
@@ -18,6 +17,7 @@ from kvclient._services.client import Client
 from kvclient.errors import KvClientError
 from kvnode.pb import rpc_pb2
 
+from kvtools.ctl.children import child_environment
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import CommandFailedError, say, session, warn
 from kvtools.output.printer import RangeView
@@ -132,7 +132,7 @@ async def _run(program: Sequence[str], mutex: Mutex, stopped: asyncio.Event, los
     # sends it to COMMAND too.
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminate)
     try:
-        process = await asyncio.create_subprocess_exec(*program, env={**os.environ, **variables})
+        process = await asyncio.create_subprocess_exec(*program, env=child_environment(variables))
     except OSError as error:
         raise CommandFailedError(
             f"cannot run {program[0]}: {error.strerror}", exit_code=_EXIT_CANNOT_RUN

@@ -13,7 +13,10 @@ from kvnode.status import StatusCode
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.endpoint import ask_each, check_quorum
 from kvtools.ctl.session import CommandFailedError, say, session
+from kvtools.load.survey import fullest_quotas
+from kvtools.load.view import quota_line
 from kvtools.output.printer import ClusterState, MemberState
+from kvtools.output.stdout import flush
 
 __all__ = ["status"]
 
@@ -22,6 +25,7 @@ __all__ = ["status"]
 def status() -> None:
     """Show whether the cluster serves requests, and each member's role, address and errors.
 
+    The three fullest quotas that you may read follow on standard error.
     The exit code is 1 if the cluster can't serve requests.
     """
 
@@ -45,6 +49,11 @@ def status() -> None:
         lineage, remark = (None, "") if failure else await _history(client)
         state = ClusterState(_summary(members, failure), members, lineage)
         session().printer(for_people="table").cluster(state)
+        if not failure and session().write_out in (None, "simple", "table"):
+            flush()
+            for quota in await fullest_quotas(client):
+                # Scripts take each further line of the standard output for a member.
+                click.echo(quota_line(quota).text, err=True)
         if remark:
             say(remark)
         if failure:

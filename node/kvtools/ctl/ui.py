@@ -97,6 +97,7 @@ def _listener(host: str, port: int, listen: str) -> socket.socket:
         raise CommandFailedError(f"cannot listen on {listen}: {reason.lower()} (--listen)") from None
     if not ipaddress.ip_address(listener.getsockname()[0]).is_loopback:
         warn(f"other machines can reach {listen}, and the console has no TLS")
-    elif os.environ.get("KVCLUSTER_IMAGE"):
+    elif os.environ.get("KVCLUSTER_IMAGE") and "KUBERNETES_SERVICE_HOST" not in os.environ:
+        # In a pod, `kubectl port-forward` reaches the loopback address.
         warn("to reach it from outside the container, publish a port, and add --listen 0.0.0.0:PORT")
     return listener

@@ -16,6 +16,7 @@ from kvclient.errors import CompactedError, WatchCanceledError
 from kvclient.keys import KeyRange
 from kvnode.pb import kv_pb2
 
+from kvtools.ctl.children import child_environment
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.kv import key_range_of
 from kvtools.ctl.session import CommandFailedError, say, session, warn
@@ -177,6 +178,8 @@ async def _follow(watcher: Watcher, program: Sequence[str]) -> None:
         ) from None
     except WatchCanceledError as error:
         click.echo(for_stderr(f"watch was canceled ({error.text})"), err=True)
+        if error.advice:
+            click.echo(for_stderr(error.advice), err=True)
         raise CommandFailedError(
             f"watch is canceled by the server (endpoint {error.endpoint})", exit_code=_EXIT_INTERRUPTED
         ) from None
@@ -196,7 +199,7 @@ async def run_for_events(batch: WatchBatch, program: Sequence[str]) -> None:
             "ETCD_WATCH_VALUE": quoted(event.kv.value),
         }
         try:
-            process = await asyncio.create_subprocess_exec(*program, env={**os.environ, **variables})
+            process = await asyncio.create_subprocess_exec(*program, env=child_environment(variables))
         except OSError as error:
             raise CommandFailedError(f"cannot run {program[0]}: {error.strerror}") from None
         try:

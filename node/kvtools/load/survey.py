@@ -11,9 +11,9 @@ from kvnode.pb import rpc_pb2
 from kvnode.pb.load_pb2 import TopResponse
 from kvnode.status import StatusCode
 
-from kvtools.load.report import Member, Report, add_up, quota_of
+from kvtools.load.report import Member, Quota, Report, add_up, quota_of
 
-__all__ = ["survey"]
+__all__ = ["fullest_quotas", "survey"]
 
 T = TypeVar("T")
 
@@ -37,6 +37,12 @@ async def survey(client: Client, limit: int, order: str = "cost", prefix: bytes 
     elif usage.code is not StatusCode.UNIMPLEMENTED:  # If the call is unknown, there are no quotas.
         report.quota_error = usage.text
     return report
+
+
+async def fullest_quotas(client: Client, limit: int = 3) -> list[Quota]:
+    """Return quotas for an overview.  A team gets only its own.  After a failure, there are none."""
+    usage = await _result_or_error(client.quotas.usage(limit=limit))
+    return [] if isinstance(usage, KvClientError) else [quota_of(row) for row in usage.usages]
 
 
 async def _load(client: Client, limit: int, order: str, prefix: bytes) -> Report:

@@ -7,7 +7,7 @@ from typing import Final, Literal
 from kvtools.load.report import GROWTH_S, Cpu, Growth, Load, Memory, Quota, Report, Space
 from kvtools.output.go_text import quoted, size
 
-__all__ = ["Line", "Table", "lines_of", "tables_of"]
+__all__ = ["Line", "Table", "lines_of", "quota_line", "tables_of"]
 
 Level = Literal["", "warning", "bad"]
 
@@ -171,6 +171,15 @@ def _growth_rows(growth: Sequence[Growth]) -> Iterator[Row]:
         keys = "" if row.keys is None else f"{row.keys:,}"
         cells = (_name(row), _bytes(row.written_bytes_per_s), _number(row.keys_per_s), keys)
         yield Row(cells, row.written_bytes_per_s / total, row.name)
+
+
+def quota_line(quota: Quota) -> Line:
+    """Return a quota and its usage as one sentence."""
+    row = _quota_row(quota)
+    name, percent, _, keys, stored, rate, _ = row.cells
+    parts = [percent and f"{percent} used", f"{keys} keys", stored]
+    parts += [rate and f"writes of up to {rate} a second", "not enforced" if quota.report_only else ""]
+    return Line(text=f"Quota of {name}: {', '.join(filter(None, parts))}.", level=row.level)
 
 
 def _quota_row(quota: Quota) -> Row:

@@ -22,6 +22,9 @@ def _run(args: list[str]) -> None:
     catches_interrupts = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if catches_interrupts:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
+    from kvtools.ctl.children import turn_off_fork_handler
+
+    turn_off_fork_handler()
     from kvoperator.plugin.app import run
 
     if catches_interrupts:

@@ -11,7 +11,9 @@ from kvoperator.model.old_releases import advice_before_0_3
 from kvoperator.model.v1alpha1 import with_new_names
 from kvoperator.plugin.kubectl import CLUSTERS, Json, Kubectl, KubectlError, at
 
-__all__ = ["Cluster", "condition_of", "find_cluster", "is_pod_ready"]
+__all__ = ["TEAM_ADVICE", "Cluster", "condition_of", "find_cluster", "is_pod_ready"]
+
+TEAM_ADVICE = "run kvctl or the console in a pod that mounts its Secret, as docs/guides/users.md shows"
 
 
 def condition_of(live: Json, kind: str) -> Json:
@@ -135,7 +137,8 @@ def find_cluster(kubectl: Kubectl, name: str | None) -> Cluster:
         others = kubectl.all(CLUSTERS) if name else []
     except KubectlError:
         others = []
-    hint = f"It has {_names(others)}" if others else "To see all: kubectl get kvclusters --all-namespaces"
+    elsewhere = f"To see all: kubectl get kvclusters --all-namespaces. With only a KVUser here, {TEAM_ADVICE}"
+    hint = f"It has {_names(others)}" if others else elsewhere
     raise CommandFailedError(f"{place} has no KVCluster{f' {name}' if name else ''}. {hint}")
 
 

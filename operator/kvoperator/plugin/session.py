@@ -12,7 +12,7 @@ from kvoperator.manifests.tls import transport_in
 from kvoperator.model import names
 from kvoperator.model.transport import PortTls
 from kvoperator.model.users import tenant_of
-from kvoperator.plugin.cluster import Cluster, find_cluster, is_pod_ready
+from kvoperator.plugin.cluster import TEAM_ADVICE, Cluster, find_cluster, is_pod_ready
 from kvoperator.plugin.forwards import Forwards
 from kvoperator.plugin.kubectl import USERS, Json, Kubectl, at
 from kvoperator.plugin.logins import login_of_user, operators_login
@@ -68,8 +68,7 @@ class ClusterSession(Session):
             raise CommandFailedError(f"there is no KVUser {self.kvuser}. To see all: kubectl get kvusers -A")
         if tenant_of(user):
             raise CommandFailedError(
-                f"the cluster of KVUser {self.kvuser} is in another namespace. "
-                "Run kvctl in a pod that mounts its Secret"
+                f"the cluster of KVUser {self.kvuser} is in another namespace, so {TEAM_ADVICE}"
             )
         return user
 

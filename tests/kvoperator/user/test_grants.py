@@ -96,6 +96,7 @@ async def test_the_same_name_gives_each_namespace_its_own_user(world: World) -> 
         assert (await join(world, team))["reason"] == "AllGood"
         login = secret(world, team)
         assert login["KVCLUSTER_RECEIPTS_UNDER"].decode() == f"/{team}/"
+        assert login["KVCLUSTER_PREFIX"].decode() == f"/{team}/"
         assert world.accounts.accepts(f"{team}/web", login["password"].decode())
         assert certificate_info(KeyPair(login["tls.crt"], login["tls.key"])).common_name == f"{team}/web"
         assert access(world, f"{team}/web") == {f"/{team}/": "readwrite"}

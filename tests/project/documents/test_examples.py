@@ -15,33 +15,44 @@ from kvclient import Client
 from kvtest.documents import ROOT
 from kvtest.ports import free_ports
 from kvtest.processes import ClusterProcesses
+from kvtest.teams import shared_cluster
 from kvtest.waiting import DEADLINE_S, until, wait_until
 
 Start = Callable[..., tuple[subprocess.Popen[bytes], Callable[[], str]]]
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    with ClusterProcesses(tmp_path_factory.mktemp("cluster")) as started:
-        yield started
+@pytest.fixture(scope="module", params=["tenant", pytest.param("dev", marks=pytest.mark.costly)])
+def variables(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[dict[str, str]]:
+    folder = tmp_path_factory.mktemp("cluster")
+    if request.param == "tenant":
+        with shared_cluster(folder) as team:
+            yield team.variables
+    else:
+        with ClusterProcesses(folder) as cluster:
+            yield {"KVCTL_ENDPOINTS": cluster.endpoints[0]}
 
 
-@pytest.fixture
-def kv(cluster: ClusterProcesses) -> Iterator[Client]:
-    with Client(cluster.endpoints, timeout_s=DEADLINE_S, dial_timeout_s=DEADLINE_S) as client:
+@pytest.fixture(autouse=True)
+def kv(variables: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    with Client.from_env(prefix=True, timeout_s=DEADLINE_S) as client:
+        client.delete_prefix("settings/")
         client.delete_prefix("jobs/")  # other tests leave one
         client.delete_prefix("locks/")
         yield client
 
 
 @pytest.fixture
-def start(cluster: ClusterProcesses, tmp_path: Path) -> Iterator[Start]:
+def start(tmp_path: Path) -> Iterator[Start]:
     """Start an example. Returns its process and a function that reads its output so far."""
     running = []
 
     def start(name: str, *args: str) -> tuple[subprocess.Popen[bytes], Callable[[], str]]:
         output = tmp_path / str(len(running))
-        command = [sys.executable, str(ROOT / "docs/examples" / name), *args, cluster.endpoints[0]]
+        command = [sys.executable, str(ROOT / "docs/examples" / name), *args]
         with output.open("wb") as file:
             running.append(subprocess.Popen(command, stdout=file, stderr=file))
         return running[-1], output.read_text
@@ -119,17 +130,16 @@ def test_the_semaphore_admits_two(kv: Client, start: Start) -> None:
         assert (process.wait(DEADLINE_S), output().count("step")) == (0, 3)
 
 
-async def test_the_service_counts_registers_and_follows_its_settings(cluster, kv, monkeypatch) -> None:
-    monkeypatch.setenv("KVCTL_ENDPOINTS", cluster.endpoints[0])
+async def test_the_service_counts_registers_and_follows_its_settings(kv) -> None:
     path, (port,) = ROOT / "docs/examples/service.py", free_ports(1)
     assert len(path.read_text().splitlines()) < 40
     service = runpy.run_path(str(path))
     async with service["lifespan"](service["app"]):  # as an earlier test of the service would
-        assert kv.count_prefix("/shop/web/") == 1
+        assert kv.count_prefix("web/") == 1
     server = uvicorn.Server(uvicorn.Config(service["app"], port=port, log_config=None, ws="none"))
     serving = asyncio.create_task(server.serve())
     await until(lambda: server.started)
-    kv.put("/shop/settings/greeting", "Hi")
+    kv.put("settings/greeting", "Hi")
     await until(lambda: service["settings"].state)
     for visits in 1, 2:
         async with aiohttp.request("GET", f"http://127.0.0.1:{port}") as response:
@@ -137,4 +147,4 @@ async def test_the_service_counts_registers_and_follows_its_settings(cluster, kv
         assert (page["greeting"], page["visits"], len(page["peers"])) == ("Hi", visits, 1)
     server.should_exit = True
     await serving
-    assert not kv.count_prefix("/shop/web/")
+    assert not kv.count_prefix("web/")

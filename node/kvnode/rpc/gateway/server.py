@@ -112,7 +112,10 @@ class Gateway:
     async def serve(self, exchange: Exchange, path: str) -> None:
         """Answer a request for ``path``, which begins with ``/v3/``."""
         if self._refuses_certificates() and exchange.common_name:
-            text = "the certificate's common name is not used as a user name here: send a token instead\n"
+            text = (
+                "the JSON gateway refuses a client certificate with a common name. Use one without (for a"
+                " KVUser, set spec.anonymousCertificate: true), and get a token from /v3/auth/authenticate\n"
+            )
             exchange.respond(400, text.encode(), "text/plain; charset=utf-8")
             return
         method_path = METHOD_OF_PATH.get(path)

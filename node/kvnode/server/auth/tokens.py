@@ -1,10 +1,11 @@
 """Tokens, which clients send instead of their password.
 
 There are two kinds.  A simple token is a random string that every member learns from the log and keeps in
-memory.  It is lost at a restart, and expires when it is not used for a while.  A signed token
-(``server.auth.jwt``) can be checked without being stored.
+memory.  It expires when it is not used for a while; see also ``server.cluster.token_sharing``.  A signed
+token (``server.auth.jwt``) can be checked without being stored.
 """
 
+import heapq
 import secrets
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
@@ -80,11 +81,11 @@ class SimpleTokens:
     """Tokens that are random strings, kept in memory.
 
     All have the same TTL, counted from their last use.  So in LRU order the expired tokens are at the front,
-    and no timer is needed.
+    and no timer is needed.  A copy from a peer may stay in memory for up to a TTL after it has expired.
     """
 
     def __init__(self, ttl_s: float, now_s: Callable[[], float]) -> None:
-        self._ttl_s = ttl_s
+        self.ttl_s = ttl_s
         self._now_s = now_s
         #: Token to user, password ID and expiry, least recently used first.
         self._tokens: OrderedDict[str, tuple[str, str, float]] = OrderedDict()
@@ -106,6 +107,11 @@ class SimpleTokens:
         return assigned
 
     def caller(self, token: str, auth_revision: int) -> Caller | None:
+        user = self.use(token)
+        return None if user is None else Caller(user, auth_revision)
+
+    def use(self, token: str) -> str | None:
+        """Start a token's TTL again, and return its user; None if it is unknown or has expired."""
         found = self._tokens.get(token)
         if found is None:
             return None
@@ -114,9 +120,30 @@ class SimpleTokens:
         if expires_s <= now_s:
             self._drop(token)
             return None
-        self._tokens[token] = (user, password_id, now_s + self._ttl_s)
+        self._tokens[token] = (user, password_id, now_s + self.ttl_s)
         self._tokens.move_to_end(token)
-        return Caller(user, auth_revision)
+        return user
+
+    def keep(self, token: str, user: str, password_id: str, expires_s: float) -> None:
+        """Make a token valid at least until ``expires_s``."""
+        self._drop_expired()
+        found = self._tokens.get(token)
+        if found is None:
+            self._counts[user] = self._counts.get(user, 0) + 1
+        elif found[2] >= expires_s:
+            return
+        self._tokens[token] = (user, password_id, expires_s)
+        self._tokens.move_to_end(token)
+
+    def page(self, last: str, limit: int) -> list[tuple[str, str, str, float]]:
+        """Return the tokens that sort after ``last``, with user, password ID and remaining seconds."""
+        now_s = self._now_s()
+        later = [token for token, found in self._tokens.items() if token > last and found[2] > now_s]
+        rows = []
+        for token in heapq.nsmallest(limit, later):
+            user, password_id, expires_s = self._tokens[token]
+            rows.append((token, user, password_id, expires_s - now_s))
+        return rows
 
     def is_revoked(self, token: str, auth: AuthStore) -> bool:
         # ``apply`` drops a revoked token only once a whole batch is applied, and calls may arrive before
@@ -133,9 +160,7 @@ class SimpleTokens:
         for event in events:
             match event:
                 case TokenAssigned(user, token, password_id):
-                    self._drop_expired()
-                    self._counts[user] = self._counts.get(user, 0) + 1
-                    self._tokens[token] = (user, password_id, self._now_s() + self._ttl_s)
+                    self.keep(token, user, password_id, self._now_s() + self.ttl_s)
                 case UserInvalidated(user):
                     for token in [token for token, (owner, _, _) in self._tokens.items() if owner == user]:
                         self._drop(token)

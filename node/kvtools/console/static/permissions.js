@@ -16,3 +16,7 @@ export const mayWriteSome = (session, folder) =>
 
 export const mayWriteAll = (session, folder) =>
   session.writable.some(([first, end]) => first <= folder && (end === NO_END || !isBefore(end, prefixEnd(folder))));
+
+/** How a new key in this folder begins: with the user's own prefix, if the folder lies above it. */
+export const newKeyIn = (session, folder) =>
+  mayWrite(session, folder + "\x00") ? folder : session.writable.find(([first]) => first.startsWith(folder))?.[0] ?? folder;

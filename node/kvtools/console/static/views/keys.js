@@ -3,7 +3,7 @@ import { useCall } from "../api.js";
 import { foldersOf, link, number } from "../format.js";
 import { Checkbox, KeyLink, Path } from "../parts/controls.js";
 import { Empty, Failure, Loading } from "../parts/states.js";
-import { mayWriteAll, mayWriteSome } from "../permissions.js";
+import { mayWriteAll, mayWriteSome, newKeyIn } from "../permissions.js";
 import { html, useState } from "../preact.js";
 import { DeleteDialog } from "./actions.js";
 import { DraftNotice, EditDialog } from "./editor.js";
@@ -39,7 +39,7 @@ function FolderPane({ folder, live, isLive, session }) {
         ${folder && mayWriteAll(session, folder) && html`<button class="danger" onClick=${() => setDialog("delete")}>Delete…</button>`}
       </span>
     </header>
-    ${!dialog && html`<${DraftNotice} name=${folder} isNew onOpen=${() => setDialog("new")} />`}
+    ${!dialog && html`<${DraftNotice} name=${newKeyIn(session, folder)} isNew onOpen=${() => setDialog("new")} />`}
     ${changes.length
       ? html`
         <p class="caption"><span>Latest changes</span><span>Revision</span></p>
@@ -55,7 +55,7 @@ function FolderPane({ folder, live, isLive, session }) {
         <${Empty} icon="keys" title="Choose a key to see its value">
           ${isLive ? "Changes in this folder appear here as they happen." : "Live changes are off."}
         <//>`}
-    ${dialog === "new" && html`<${EditDialog} name=${folder} isNew reveals=${reveals} onReveal=${setReveals} onClose=${close} />`}
+    ${dialog === "new" && html`<${EditDialog} name=${newKeyIn(session, folder)} isNew reveals=${reveals} onReveal=${setReveals} onClose=${close} />`}
     ${dialog === "export" && html`<${ExportDialog} name=${folder} onClose=${close} />`}
     ${dialog === "delete" && html`<${DeleteDialog} name=${folder} isFolder onClose=${close} />`}`;
 }

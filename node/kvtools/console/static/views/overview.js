@@ -47,7 +47,7 @@ function Member({ member }) {
 
 export function Overview({ overview }) {
   if (!overview) return html`<${Loading} />`;
-  const { health, members, samples, events } = overview;
+  const { health, members, quotas, samples, events } = overview;
   const leader = members.find(({ role }) => role === "leader");
   const answering = members.filter(({ version }) => version !== undefined);
   const largest = answering.toSorted((one, other) => other.size - one.size)[0];
@@ -73,6 +73,13 @@ export function Overview({ overview }) {
         Cluster <span class="mono">${overview.cluster}</span>
       <//>
     </div>
+    ${quotas.length > 0 && html`
+      <${Card} title="Fullest quotas">
+        <ul class="rows">
+          ${quotas.map(({ text, share, level }) => html`
+            <li><span class="beside"><${Meter} share=${share} level=${level} />${text}</span></li>`)}
+        </ul>
+      <//>`}
     <div class="halves">
       <${Chart} title="Traffic" unit="/s" series=${TRAFFIC} samples=${samples} />
       <${Chart} title="Latency" unit=" ms" series=${LATENCY} samples=${samples} />

@@ -1,0 +1,80 @@
+"""Keeps a simple token valid on all members while it is in use on one.
+
+A member sees only its own clients use a token, and forgets all tokens at a restart.  So it copies those of
+the others before it serves, and again several times in each TTL.  Otherwise a client that a rollout moves to
+another member would be refused, and some libraries then end their watches.
+"""
+
+import asyncio
+import json
+from contextlib import suppress
+from typing import Final
+
+from kvnode.server.auth.tokens import SimpleTokens
+from kvnode.server.core.calls import Calls
+from kvnode.server.core.state import State
+from kvnode.server.ports import PeerTransport
+from kvnode.status import KvError
+
+__all__ = ["TokenSharing"]
+
+_CALL: Final = "tokens"
+_ROUNDS_PER_TTL: Final = 5
+#: Tokens in one answer, which then has about 200 kB.
+_PAGE: Final = 2000
+#: A frozen peer delays a start by this time.
+_TIMEOUT_S: Final = 2.0
+#: While users change, a peer's answer can be outdated when it arrives.
+_OUTDATED_ANSWERS: Final = 3
+
+
+class TokenSharing:
+    """One member's part.  With signed tokens, it does nothing."""
+
+    def __init__(self, member_id: int, state: State, transport: PeerTransport, calls: Calls) -> None:
+        self._member_id = member_id
+        self._state = state
+        self._transport = transport
+        self._tokens = state.tokens if isinstance(state.tokens, SimpleTokens) else None
+        #: The token of each open stream.  It is in use even if the stream is quiet.
+        self.held: dict[object, str] = {}
+        calls.serve(_CALL, self._answer, needs_leader=False)
+
+    async def keep_sharing(self) -> None:
+        while self._tokens is not None:
+            await asyncio.sleep(self._tokens.ttl_s / _ROUNDS_PER_TTL)
+            for token in set(self.held.values()):
+                self._tokens.use(token)
+            await self.copy()
+
+    async def copy(self) -> None:
+        """Copy the tokens of all members that answer."""
+        applier, tokens = self._state.applier, self._tokens
+        if tokens is not None and applier.auth.is_enabled:
+            peers = [peer for peer in applier.membership.members if peer != self._member_id]
+            await asyncio.gather(*(self._copy_from(peer, tokens) for peer in peers))
+
+    async def _copy_from(self, peer: int, tokens: SimpleTokens) -> None:
+        last, outdated = "", 0
+        with suppress(KvError):  # The peer is down, or too old for this call.
+            while outdated < _OUTDATED_ANSWERS:
+                # Lifetimes count from the request, or copying back and forth would lengthen them.
+                asked_s = asyncio.get_running_loop().time()
+                revision, page = json.loads(
+                    await self._transport.call(peer, _CALL, last.encode(), _TIMEOUT_S)
+                )
+                applier = self._state.applier
+                if revision < applier.auth.revision:  # It may still have tokens that were revoked.
+                    outdated += 1
+                    continue
+                for token, user, password_id, left_s in page:
+                    if tokens.index_of(token) <= applier.applied_index:  # The log will bring the others.
+                        tokens.keep(token, user, password_id, asked_s + min(left_s, tokens.ttl_s))
+                if len(page) < _PAGE:
+                    return
+                last = page[-1][0]
+
+    async def _answer(self, last: bytes) -> bytes:
+        auth, tokens = self._state.applier.auth, self._tokens
+        page = tokens.page(last.decode(errors="replace"), _PAGE) if tokens and auth.is_enabled else []
+        return json.dumps([auth.revision, page]).encode()

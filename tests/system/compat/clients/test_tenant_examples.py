@@ -1,0 +1,77 @@
+"""The examples for Go, Java and Node, on a plain member and as tenants."""
+
+import os
+import subprocess
+import time
+
+import pytest
+from kvclient.sync import Client
+from kvtest.compat.examples import build_examples
+from kvtest.processes import ClusterProcesses
+from kvtest.teams import PREFIX, shared_cluster
+from kvtest.waiting import DEADLINE_S, wait_until
+
+pytestmark = pytest.mark.timeout(600)
+
+JAVA_REREADS_S = 60
+
+
+@pytest.fixture(scope="module")
+def commands(tmp_path_factory):
+    return build_examples(tmp_path_factory.mktemp("examples"))
+
+
+@pytest.fixture
+def start(commands, tmp_path):
+    """Start the programs.  Returns a function that waits until all have printed a line."""
+    processes = {}
+
+    def wait_for(line):
+        wait_until(
+            lambda: (
+                any(each.poll() for each in processes.values())
+                or all(line in log.read_text() for log in processes)
+            ),
+            line,
+        )
+        assert [log.name for log, each in processes.items() if each.poll() is not None] == []
+
+    def start(variables):
+        for name, command in commands.items():
+            with (log := tmp_path / name).open("w") as file:
+                processes[log] = subprocess.Popen(
+                    command, env=os.environ | variables, stdout=file, stderr=file
+                )
+        wait_for("locked\n")
+        return wait_for
+
+    yield start
+    for log, process in processes.items():
+        process.kill()
+        process.wait()
+        print(f"--- {log.name}\n{log.read_text()[-2500:]}")
+
+
+def test_they_run_without_a_secret(start, tmp_path):
+    with ClusterProcesses(tmp_path) as cluster, Client(cluster.endpoints) as kv:
+        wait_for = start({"KVCTL_ENDPOINTS": cluster.endpoints[0]})
+        kv.put("settings/a", "1")
+        wait_for("\nsettings/a = 1\n")
+        assert kv.count_prefix("locks/") == 3
+
+
+def test_tenants_keep_watch_and_lock_through_a_renewal_and_a_rollout(start, tmp_path):
+    with (
+        shared_cluster(tmp_path, 3) as team,
+        Client(team.cluster.endpoints, tls=team.root_tls, prefix=PREFIX, timeout_s=DEADLINE_S) as kv,
+    ):
+        wait_for = start(team.variables)
+        locks = kv.get_prefix("locks/")
+        team.renew_certificate()
+        time.sleep(JAVA_REREADS_S + 1)
+        team.refuse_old_certificate()
+        team.roll()
+        kv.get("settings/a")  # unlike a write, this is repeated if it meets a closed connection
+        kv.put("settings/a", "1")
+        wait_for("\nsettings/a = 1\n")
+        assert (len(locks), kv.get_prefix("locks/")) == (3, locks)
