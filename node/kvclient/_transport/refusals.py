@@ -37,7 +37,7 @@ def login_advice(error: KvClientError, request: object) -> str:
     if isinstance(request, pb.AuthenticateRequest):
         if error.text.endswith("password was given for no password user"):
             return f"The user {request.name} logs in with its certificate, so give no user or password"
-        if error.text.endswith("invalid user ID or password"):
+        if error.text.endswith("invalid user ID or password") and request.name != "root":
             return (
                 f"Check the password of {request.name}. If it is a KVUser, check that it is Ready, and mount"
                 " its Secret: variables keep an old password"

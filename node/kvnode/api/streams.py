@@ -88,7 +88,7 @@ class Streams:
             if is_finite:
                 self._finite_streams.add(task)
             if token := token_of(call):
-                self._member.token_sharing.held[task] = token
+                self._member.state.stream_tokens[task] = token
             try:
                 # Charge the stream's CPU time to its client.  Streamed ranges do that themselves, by key.
                 await (
@@ -104,7 +104,7 @@ class Streams:
                 raise reason from None
             finally:
                 del self._open[task]
-                self._member.token_sharing.held.pop(task, None)
+                self._member.state.stream_tokens.pop(task, None)
                 self._finite_streams.discard(task)
                 self._end_errors.pop(task, None)
 

@@ -51,6 +51,7 @@ async def test_a_new_cluster_has_no_service_before_authentication_is_on() -> Non
     assert works(world, read_secret(world, "demo-root"))
     secret = read_secret(world, "shop")
     assert secret == {
+        "KVCLUSTER_PREFIX": "/shop/",
         "endpoints": "http://demo.apps.svc:2379",
         "username": "shop",
         "password": secret["password"],
@@ -133,7 +134,14 @@ async def test_renamed_keys_keep_the_password(world: World) -> None:
     await turns(world, 2)
     secret = read_secret(world, "shop")
     assert secret["pass"] == password
-    assert secret.keys() == {"pass", "urls", "username", "ETCDCTL_ENDPOINTS", "ETCDCTL_USER"}
+    assert secret.keys() == {
+        "pass",
+        "urls",
+        "username",
+        "ETCDCTL_ENDPOINTS",
+        "ETCDCTL_USER",
+        "KVCLUSTER_PREFIX",
+    }
 
 
 async def test_foreign_users_and_secrets_are_left_alone(world: World) -> None:
@@ -270,3 +278,17 @@ async def test_the_secret_of_root_loses_the_label_by_which_argo_cd_would_prune_i
     await turns(world, 2)
     assert label not in world.kube.find(SECRETS, NAMESPACE, "demo-root")["metadata"]["labels"]
     assert read_secret(world, "demo-root") == before
+
+
+@pytest.mark.parametrize(
+    ("places", "named"),
+    [
+        ([{"key": "/k"}, {"prefix": "/z/"}, {"prefix": "/a/"}], "/z/"),
+        ([{"prefix": ""}], ""),
+        ([{"key": "/k"}], None),
+    ],
+)
+async def test_the_secret_names_the_first_prefix(world: World, places, named) -> None:
+    change_user(world, permissions=[place | {"access": "Read"} for place in places])
+    await turns(world, 2)
+    assert read_secret(world, "shop").get("KVCLUSTER_PREFIX") == named

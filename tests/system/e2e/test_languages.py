@@ -27,7 +27,7 @@ kv = Client.from_env(prefix=True, timeout_s=30)
 with kv.watch_prefix("settings/") as watch, kv.lock("locks/py"):
     print("locked")
     for change in watch:
-        print(change.key, "=", change.text)
+        print(change.record.key, "=", change.record.text)
 """
 
 

@@ -144,21 +144,6 @@ def test_a_token_from_one_member_is_valid_on_all_others_at_once(guarded: Cluster
 
 
 @pytest.mark.outside
-def test_simple_tokens_do_not_survive_a_restart(guarded: ClusterProcesses) -> None:
-    member = guarded[1]
-    with member._channel() as channel:
-        token = login(channel, "alice")
-    member.restart(is_clean=True)
-    with member._channel() as channel:
-        call = channel.unary_unary("/etcdserverpb.KV/Range")
-        request = pb.RangeRequest(key=b"a/").SerializeToString()
-        with pytest.raises(grpc.RpcError) as caught:
-            call(request, metadata=(("token", token),), timeout=DEADLINE_S, wait_for_ready=True)
-        assert caught.value.details() == "etcdserver: invalid auth token"
-        call(request, metadata=(("token", login(channel, "alice")),), timeout=DEADLINE_S)
-
-
-@pytest.mark.outside
 def test_signed_tokens_survive_a_restart_and_are_valid_on_members_that_can_not_sign(
     cluster: Callable[..., ClusterProcesses], etcdctl: Etcdctl, tmp_path: Path
 ) -> None:

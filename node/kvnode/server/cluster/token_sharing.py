@@ -36,14 +36,12 @@ class TokenSharing:
         self._state = state
         self._transport = transport
         self._tokens = state.tokens if isinstance(state.tokens, SimpleTokens) else None
-        #: The token of each open stream.  It is in use even if the stream is quiet.
-        self.held: dict[object, str] = {}
         calls.serve(_CALL, self._answer, needs_leader=False)
 
     async def keep_sharing(self) -> None:
         while self._tokens is not None:
             await asyncio.sleep(self._tokens.ttl_s / _ROUNDS_PER_TTL)
-            for token in set(self.held.values()):
+            for token in set(self._state.stream_tokens.values()):
                 self._tokens.use(token)
             await self.copy()
 

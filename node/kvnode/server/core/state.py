@@ -63,6 +63,8 @@ class State:
         self._quota_bytes = config.quota_backend_bytes
         self._size_bytes, self._size_measured_s = 0, -SIZE_CACHE_TTL_S
         self.tokens = tokens
+        #: The token of each open stream.  It is in use even if the stream is quiet.
+        self.stream_tokens: dict[object, str] = {}
         self._store = replica.applier.store
         self.hub = WatchHub(self._store)
         self.auth_changes = AuthChanges(replica.applier.auth)
