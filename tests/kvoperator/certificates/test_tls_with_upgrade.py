@@ -57,7 +57,7 @@ async def test_the_snapshot_reaches_the_members(change):
     await snapshots.run_pass(NAMESPACE, snapshot["metadata"]["name"])
     world.kube.remove(PODS, agent)
     await turns(world, 2)
-    assert world.condition("Ready")["reason"] != "UpgradeRefused"
+    assert world.condition("Upgraded")["reason"] == "Upgrading"
     assert (MORE_AUTHORITIES in str(job)) == (change == "other authorities")
     await world.settle()
     assert world.status()["version"] == "2"
