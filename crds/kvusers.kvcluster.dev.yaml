@@ -26,6 +26,7 @@ spec:
         - {name: Secret, type: string, jsonPath: .status.secretName}
         - {name: Ready, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].status'}
         - {name: Status, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].reason'}
+        - {name: Quota, type: string, jsonPath: .status.quotaUsed}
         - {name: Message, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].message', priority: 1}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
       schema:
@@ -275,6 +276,7 @@ spec:
                 secretUID: {type: string, description: The uid of that Secret.}
                 cluster: {type: string, description: The KVCluster that the Secret leads to.}
                 clusterID: {type: string, description: ID of the cluster in which the operator has created the user.}
+                quotaUsed: {type: string, description: "How full the fullest quota of its grant or spec is, in steps of 10%."}
                 lastPasswordReset:
                   type: string
                   format: date-time

@@ -29,6 +29,9 @@ rbac:
   create: true
   # Add the three resources to the roles view, edit and admin. Default: true, unless watchNamespaces is set.
   aggregate: null
+  # Let the operator list and watch all Secrets in its namespaces. It then watches its own, and no longer reads each
+  # KVUser's every 10 s. Set it for more than about 100 KVUsers.
+  watchSecrets: false
 serviceAccount:
   create: true
   name: "" # default: the release's full name, or "default" if create is false

@@ -423,6 +423,6 @@ def test_kubectl_get_prints_the_columns_that_the_readme_shows(api_server: ApiSer
             "Readers",
             "Age",
         ],
-        "kvusers.kvcluster.dev": ["Cluster", "Secret", "Ready", "Status", "Message", "Age"],
+        "kvusers.kvcluster.dev": ["Cluster", "Secret", "Ready", "Status", "Quota", "Message", "Age"],
         "kvsnapshots.kvcluster.dev": ["Cluster", "Phase", "Revision", "Bytes", "URI", "Message", "Age"],
     }

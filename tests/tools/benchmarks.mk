@@ -70,6 +70,9 @@ bench-clients: $(VENV)/.tools ## measure the CPU time of our Python clients besi
 bench-clusters: $(VENV)/.installed ## measure an operator that runs 300 clusters with simulated members; CLUSTERS=300
 	$(BIN)/python tests/tools/bench/clusters.py --clusters $(or $(CLUSTERS),300) --all
 
+bench-tenants: compiled ## measure an operator whose cluster has many tenants; TENANTS='100 1000'
+	$(BIN)/python tests/tools/bench/tenants.py $(or $(TENANTS),100 1000)
+
 bench-overload: compiled ## flood members with requests and with clients that read no answers; takes five minutes
 	$(BIN)/python tests/tools/bench/overload.py
 

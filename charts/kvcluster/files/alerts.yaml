@@ -188,6 +188,17 @@ groups:
         annotations:
           summary: A prefix is near its quota, or has reached it.
           description: "A prefix in {{ $labels.namespace }}/{{ $labels.kvcluster }} uses {{ $value | humanizePercentage }} of its quota. `kvctl quota usage` names it."
+      # Its label `namespace` is the tenant's, so that the team's own AlertmanagerConfig gets it.
+      - alert: KVClusterTenantNearlyFull
+        expr: >-
+          label_replace(label_replace(
+          max by (namespace, kvcluster, tenant) (last_over_time(kvoperator_tenant_quota_used_ratio{job="kvoperator"}[2m])),
+          "kvcluster_namespace", "$1", "namespace", "(.*)"), "namespace", "$1", "tenant", "(.*)") > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A tenant is near its quota, or has reached it.
+          description: "Namespace {{ $labels.tenant }} uses {{ $value | humanizePercentage }} of its quota in {{ $labels.kvcluster_namespace }}/{{ $labels.kvcluster }}."
       - alert: KVClusterDiskNearlyFull
         expr: min by (namespace, kvcluster, pod) (kvnode_disk_free_bytes{job="kvnode"} < 2 * kvnode_disk_reserve_bytes{job="kvnode"})
         for: 10m

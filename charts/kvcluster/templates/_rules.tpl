@@ -48,7 +48,7 @@ Services, because Kubernetes deletes them together with their owner. It deletes 
 # Certificates and passwords. The operator reads Secrets by name, and writes only those that it has created.
 - apiGroups: [""]
   resources: [secrets]
-  verbs: [get, create, update, patch, delete]
+  verbs: [get, create, update, patch, delete{{ if .Values.rbac.watchSecrets }}, list, watch{{ end }}]
 # For tls.issuerRef. These rules do no harm where cert-manager is not installed.
 - apiGroups: [cert-manager.io]
   resources: [certificates]

@@ -46,6 +46,10 @@ spec:
               value: {{ include "kvcluster.image" (list .Values.image .Chart) | quote }}
             - name: KVOPERATOR_WATCH_NAMESPACES
               value: {{ join "," .Values.watchNamespaces | quote }}
+            {{- if .Values.rbac.watchSecrets }}
+            - name: KVOPERATOR_WATCH_SECRETS
+              value: "true"
+            {{- end }}
             - name: KVOPERATOR_LEASE_NAME
               value: {{ include "kvcluster.fullname" . }}
             - name: KVOPERATOR_LOG_LEVEL

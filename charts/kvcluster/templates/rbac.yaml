@@ -40,6 +40,10 @@ metadata:
     {{- include "kvcluster.labels" . | nindent 4 }}
 rules:
   {{- include "kvcluster.rules" . | nindent 2 }}
+  # For grants by label. Without it, the operator polls each tenant's namespace.
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [list, watch]
   # For the zones of the members' nodes.
   - apiGroups: [""]
     resources: [nodes]

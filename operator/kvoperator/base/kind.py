@@ -1,23 +1,24 @@
 """What the runtime needs to know about a kind of resource, and what it gives to the kind's passes."""
 
 import time
-from collections.abc import Callable, Mapping
+from collections import defaultdict
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
+from kvoperator.base.known_auth import KnownAuth
 from kvoperator.base.metrics import Metrics
 from kvoperator.clients.archiver import AskArchiver, ask_archiver
 from kvoperator.clients.cache import Cache
 from kvoperator.clients.connect import ConnectMembers
 from kvoperator.clients.events import EventRecorder
-from kvoperator.clients.kube import KubeApi, Labels, ResourceType
+from kvoperator.clients.kube import KubeApi, Labels, Manifest, ResourceType
 from kvoperator.clients.zones import Zones
-from kvoperator.model.auth import AuthStatus, Permissions
 from kvoperator.model.consent import ConsentPolicy
 from kvoperator.model.quotas import QuotaCheck
 from kvoperator.model.status import Images
 
-__all__ = ["Guard", "Kind", "Reconciler", "Tools"]
+__all__ = ["Dependent", "Guard", "Kind", "Reconciler", "Tools"]
 
 
 class Guard(Protocol):
@@ -51,10 +52,9 @@ class Tools:
     ask_archiver: AskArchiver = ask_archiver
     lane_wait_s: float | None = None
     """How long a pass waits for the plans of its lanes; None for no limit."""
-    known_roles: dict[tuple[str, str], tuple[AuthStatus, Mapping[str, Permissions]]] = field(
-        default_factory=dict
+    known_auth: defaultdict[tuple[str, str], KnownAuth] = field(
+        default_factory=lambda: defaultdict(KnownAuth)
     )
-    """Each cluster's roles when they were last listed. Listing needs a login, which costs a bcrypt hash."""
     known_quotas: dict[tuple[str, str], QuotaCheck] = field(default_factory=dict)
 
 
@@ -66,6 +66,19 @@ class Reconciler(Protocol):
             LeadershipLostError: this process may no longer act.
             KubeError: the API server could not be asked.
         """
+        ...
+
+
+@runtime_checkable
+class Dependent(Protocol):
+    """The reconciler of a kind of which one KVCluster may have thousands."""
+
+    async def outdated(self, namespace: str, cluster: str) -> Iterable[tuple[str, str]]:
+        """The objects that need a pass, now that this cluster has had one."""
+        ...
+
+    async def queue_of(self, namespace: str, name: str) -> Hashable:
+        """Passes in one queue get only some of the slots, so that those in other queues can overtake them."""
         ...
 
 
@@ -81,5 +94,7 @@ class Kind:
     """Types that passes read from the cache, if the cache doesn't watch them anyway."""
     shared: tuple[ResourceType, ...] = ()
     """A change to an object of these types that lacks the label starts all passes in its namespace."""
+    other_namespaces: Callable[[Cache, ResourceType, Manifest], Iterable[str]] = lambda *_: ()
+    """Further namespaces in which a change to this object starts all passes."""
     spread_s: float = 0.0
     """The first pass waits up to this long, so that a new leader doesn't start all passes at once."""

@@ -99,7 +99,23 @@ class Metrics:
             [*labels, "secret"],
             registry=self.registry,
         )
+        self._tenant_usage = Gauge(
+            "kvoperator_tenant_quota_used_ratio",
+            "Used share of the fullest quota of a granted namespace, which is in the label tenant.",
+            [*labels, "tenant"],
+            registry=self.registry,
+        )
+        self._exported_usage: dict[tuple[str, str], Mapping[str, float]] = {}
         self.backups = BackupMetrics(self.registry)
+
+    def show_tenants(self, namespace: str, name: str, used: Mapping[str, float]) -> None:
+        exported = self._exported_usage.pop((namespace, name), {})
+        for tenant in exported.keys() - used.keys():
+            self._tenant_usage.remove(namespace, name, tenant)
+        for tenant, ratio in used.items() - exported.items():
+            self._tenant_usage.labels(namespace, name, tenant).set(ratio)
+        if used:
+            self._exported_usage[namespace, name] = used
 
     def show_expiries(self, namespace: str, name: str, expiries_s: Mapping[str, float]) -> None:
         if self._exported_expiries.get((namespace, name)) == expiries_s:
@@ -148,6 +164,7 @@ class Metrics:
         self._exported_conditions.pop((namespace, name), None)
         self._exported_expiries.pop((namespace, name), None)
         self.backups.show(namespace, name, {})
+        self.show_tenants(namespace, name, {})
         for gauge in (
             self._voters,
             self._learners,

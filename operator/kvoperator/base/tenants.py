@@ -1,48 +1,70 @@
 """Finds the grants and KVUsers of a cluster's tenants: the other namespaces in its `spec.grants`.
 
-If the API server refuses a read with 403, the namespace is treated as having no labels and no KVUsers. This
-is expected when the operator is limited to `watchNamespaces`: deleting a namespace also deletes the
-operator's Role there, so reads return 403 instead of 404.
+A failed read withdraws nothing, with one exception. If the operator is limited to `watchNamespaces`, deleting
+a namespace also deletes the operator's Role there. So a namespace whose KVUsers it may no longer list counts
+as deleted.
 """
 
 import logging
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Sequence
 from http import HTTPStatus
+from typing import NamedTuple
 
+from kvoperator.base.kind import Tools
 from kvoperator.clients.cache import Cache
-from kvoperator.clients.kube import NAMESPACES, USERS, KubeReader, Manifest
-from kvoperator.errors import KubeRefusedError
+from kvoperator.clients.kube import NAMESPACES, USERS, KubeReader, Manifest, ResourceType
+from kvoperator.errors import KubeError, KubeRefusedError
 from kvoperator.model.grants import Grant, find_grant
 from kvoperator.model.users import cluster_namespace
 
-__all__ = ["candidate_tenants", "grant_of", "grants_of", "users_of"]
+__all__ = ["Tenants", "candidate_tenants", "grant_of", "homes_of", "read_tenants", "users_of"]
 
 logger = logging.getLogger(__name__)
 
 
-@contextmanager
-def _unless_forbidden() -> Iterator[None]:
-    try:
-        yield
-    except KubeRefusedError as error:
-        if error.code != HTTPStatus.FORBIDDEN:
-            raise
-        logger.warning("a namespace that can't be read gets no access", extra={"error": str(error)})
+class Tenants(NamedTuple):
+    grants: dict[str, Grant]
+    unread: dict[str, str]
+    """The namespaces whose labels can't be read, with the error. They keep what they have."""
+
+    @property
+    def namespaces(self) -> list[str]:
+        return [*self.grants, *self.unread]
 
 
 async def grant_of(kube: KubeReader, grants: Sequence[Grant], namespace: str) -> Grant | None:
     grant_by_name = find_grant(grants, namespace, None)
-    if grant_by_name is None and any(grant.namespace is None for grant in grants):
-        with _unless_forbidden():
-            if live := await kube.get(NAMESPACES, "", namespace):
-                return find_grant(grants, namespace, live["metadata"].get("labels") or {})
+    needs_labels = grant_by_name is None and any(grant.namespace is None for grant in grants)
+    if needs_labels and (live := await kube.get(NAMESPACES, "", namespace)):
+        return find_grant(grants, namespace, live["metadata"].get("labels") or {})
     return grant_by_name
 
 
-async def grants_of(kube: KubeReader, grants: Sequence[Grant], namespaces: Iterable[str]) -> dict[str, Grant]:
-    """The grant of each of these namespaces that has one."""
-    return {name: grant for name in sorted(namespaces) if (grant := await grant_of(kube, grants, name))}
+async def read_tenants(
+    tools: Tools, kube: KubeReader, grants: Sequence[Grant], namespaces: Iterable[str]
+) -> Tenants:
+    """Find the grant of each of these namespaces that has one."""
+    tenants = Tenants({}, {})
+    outage = ""
+    for name in sorted(namespaces):
+        try:
+            if outage and not find_grant(grants, name, None):
+                tenants.unread[name] = outage  # each further request could take until its timeout
+            elif grant := await grant_of(kube, grants, name):
+                tenants.grants[name] = grant
+        except KubeRefusedError as error:
+            if not tools.cache.is_limited or await _users_in(tools.cache, tools.kube, name) is not None:
+                tenants.unread[name] = str(error)
+        except KubeError as error:
+            outage = tenants.unread[name] = str(error)
+    return tenants
+
+
+def homes_of(cache: Cache, resource: ResourceType, obj: Manifest) -> set[str]:
+    """The namespaces of the clusters that a changed KVUser, or the KVUsers of a changed namespace, name."""
+    if resource is NAMESPACES:
+        return set(map(cluster_namespace, cache.known_in(USERS, obj["metadata"]["name"])))
+    return {cluster_namespace(obj)} if resource is USERS else set()
 
 
 def candidate_tenants(cache: Cache, grants: Sequence[Grant], home: str) -> set[str]:
@@ -52,12 +74,23 @@ def candidate_tenants(cache: Cache, grants: Sequence[Grant], home: str) -> set[s
     return requesting.union(grant.namespace for grant in grants if grant.namespace) - {home}
 
 
-async def users_of(cache: Cache, kube: KubeReader, home: str, tenants: Iterable[str]) -> list[Manifest]:
-    """The KVUsers for clusters in namespace ``home``, from there and from ``tenants``."""
-    users = await kube.list(USERS, home)
-    for namespace in filter(cache.watches, tenants):
-        if kube is not cache or not cache.is_refused(USERS, namespace):
-            with _unless_forbidden():
-                users += await kube.list(USERS, namespace)
+async def _users_in(cache: Cache, kube: KubeReader, tenant: str) -> list[Manifest] | None:
+    """A tenant's KVUsers; None if the operator has no Role there."""
+    if not cache.watches(tenant) or (kube is cache and cache.is_refused(USERS, tenant)):
+        return None
+    try:
+        return await kube.list(USERS, tenant)
+    except KubeRefusedError as error:
+        if not cache.is_limited or error.code != HTTPStatus.FORBIDDEN:
+            raise
+        logger.warning("a namespace that can't be read gets no access", extra={"error": str(error)})
+        return None
+
+
+async def users_of(cache: Cache, kube: KubeReader, home: str, namespaces: Iterable[str]) -> list[Manifest]:
+    """The KVUsers in ``namespaces`` for clusters in the namespace ``home``."""
+    users = []
+    for name in namespaces:
+        users += await kube.list(USERS, home) if name == home else await _users_in(cache, kube, name) or []
     undeleted_users = (user for user in users if "deletionTimestamp" not in user["metadata"])
     return [user for user in undeleted_users if cluster_namespace(user) == home]

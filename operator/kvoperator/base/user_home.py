@@ -2,6 +2,7 @@
 
 from kvoperator.base.tenants import grant_of
 from kvoperator.clients.kube import CLUSTERS, KubeReader, Manifest
+from kvoperator.errors import KubeRefusedError
 from kvoperator.model.follow import is_following
 from kvoperator.model.grants import Grant, read_grants
 from kvoperator.model.reading import Reader, SpecError
@@ -36,9 +37,12 @@ async def cluster_with_account(kube: KubeReader, user: Manifest, spec_cluster: s
     stays in the former cluster until ``spec_cluster`` can have users.
     """
     former_cluster: str = (user.get("status") or {}).get("cluster", spec_cluster)
-    if former_cluster == spec_cluster or (await visible_cluster(kube, user, former_cluster))[0] is None:
-        return spec_cluster
-    cluster, _ = await visible_cluster(kube, user, spec_cluster)
+    try:
+        if former_cluster == spec_cluster or (await visible_cluster(kube, user, former_cluster))[0] is None:
+            return spec_cluster
+        cluster, _ = await visible_cluster(kube, user, spec_cluster)
+    except KubeRefusedError:
+        return former_cluster  # nothing moves while the grants are unknown
     if cluster is None or "deletionTimestamp" in cluster["metadata"]:
         return former_cluster
     status = parse_previous_status(spec_cluster, cluster.get("status") or {})

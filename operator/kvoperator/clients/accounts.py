@@ -18,7 +18,8 @@ from kvoperator.model.quotas import QuotaRule, StoredQuotas
 
 __all__ = ["AccountsApi", "accounts_of"]
 
-_FULLEST_PREFIXES: Final = 500
+_FULLEST_PREFIXES: Final = 5000
+"""The most that members list."""
 _FULL_RATIO: Final = 0.95
 """A quota counts as full from this ratio. Members refuse the write that would exceed a byte limit, so usage
 seldom reaches the limit exactly."""
@@ -153,8 +154,14 @@ class _Accounts:
         full = (
             usage.rule for usage in usages if usage.used_ratio >= _FULL_RATIO and not usage.rule.report_only
         )
+        # The fullest come first, and must win.
+        used = {
+            as_text(key): usage.used_ratio
+            for usage in reversed(usages)
+            for key in (usage.prefix, usage.rule.prefix)
+        }
         return StoredQuotas(
-            {rule.prefix: rule for rule in rules}, frozenset(as_text(rule.prefix) for rule in full)
+            {rule.prefix: rule for rule in rules}, frozenset(as_text(rule.prefix) for rule in full), used
         )
 
     async def set_quota(self, prefix: str, rule: QuotaRule | None) -> None:

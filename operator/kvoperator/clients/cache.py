@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from math import inf
 from typing import Final
 
-from kvoperator.clients.feeds import Feed, HandledFeed, Key, WatchedFeed, key_of
+from kvoperator.clients.feeds import Feed, HandledFeed, Key, OptionalFeed, WatchedFeed, key_of
 from kvoperator.clients.kube import (
     CLAIMS,
     CLUSTERS,
@@ -40,7 +40,7 @@ from kvoperator.errors import (
     KubeConflictError,
     KubeError,
 )
-from kvoperator.model.names import OPERATED_LABELS
+from kvoperator.model.names import FIELD_MANAGER, OPERATED_LABELS
 
 __all__ = ["Cache", "LiveReader"]
 
@@ -59,10 +59,12 @@ _WATCHED: Final[Mapping[ResourceType, Labels]] = {
 }
 
 _PAUSE_S: Final = 0.2
-_MAX_AGE_S: Final = {SECRETS: 300.0, EVENTS: 10.0, NAMESPACES: 5.0}
-"""Objects of these types are not watched, but read again after this time. Watching Secrets or Namespaces
-would need the right to list all of them. There are many Events, and they are needed only while something is
-wrong."""
+_MAX_AGE_S: Final = {SECRETS: 300.0, EVENTS: 10.0, NAMESPACES: 10.0}
+"""Objects of these types are read again after this time. Watching Secrets or Namespaces needs the right to
+list all of them, which the operator may lack. There are many Events, and they are needed only while something
+is wrong."""
+_RECENT_S: Final = 10.0
+_OWN_SECRETS: Final = {"app.kubernetes.io/managed-by": FIELD_MANAGER}
 
 _MAX_ABSENCE_S: Final = 10.0
 """How long a 404 is cached for types whose watch has a label selector, and so misses unlabelled objects."""
@@ -78,6 +80,7 @@ class Cache:
         *,
         watched: Mapping[ResourceType, Labels] | None = None,
         handled: Sequence[ResourceType] = (),
+        watches_secrets: bool = False,
         on_change: Callable[[ResourceType, Manifest], None] = lambda resource, obj: None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -102,12 +105,23 @@ class Cache:
             for namespace in namespaces or (None,)
         }
         self._all_feeds: dict[tuple[ResourceType, str | None], Feed] = {**self.feeds, **self.handled}
+        self.is_limited = bool(namespaces)
+        """Whether the operator has its rights from a Role in each namespace."""
+        self._optional: dict[tuple[ResourceType, str | None], OptionalFeed] = {
+            (SECRETS, namespace): OptionalFeed(kube, SECRETS, namespace, on_change, _OWN_SECRETS)
+            for namespace in namespaces or (None,)
+            if watches_secrets
+        }
+        if not self.is_limited:
+            self._optional[NAMESPACES, None] = OptionalFeed(kube, NAMESPACES, None, on_change)
+        self.feeds.update(self._optional)
         self.was_interrupted = asyncio.Event()
         """Set whenever a watch had to begin with a list, as after a restart of the API server."""
         self._kube = kube
         self._clock = clock
         self._responses: dict[tuple[ResourceType, str, str], tuple[float, list[Manifest]]] = {}
         """Answers to requests for objects that are not watched, and when they arrived."""
+        self._pruned_s = clock()
         self._absent_s: dict[tuple[ResourceType, str, str], float] = {}
         """When the API server last said that no object has this name, oldest first."""
 
@@ -122,6 +136,13 @@ class Cache:
         return [
             obj for (kind, _), feed in self._all_feeds.items() if kind is resource for obj in feed.known()
         ]
+
+    def known_in(self, resource: ResourceType, namespace: str) -> Sequence[Manifest]:
+        return self._feed(resource, namespace).known_in(namespace)
+
+    def watches_secrets(self, namespace: str) -> bool:
+        feed = self._optional_feed(SECRETS, namespace)
+        return feed is not None and feed.is_usable
 
     def watches(self, namespace: str) -> bool:
         return (CLUSTERS, None) in self._all_feeds or (CLUSTERS, namespace) in self._all_feeds
@@ -141,7 +162,7 @@ class Cache:
 
         A deleted namespace has no Role for the operator any more. The others must not wait for it.
         """
-        for feed in self._all_feeds.values():
+        for feed in (*self._all_feeds.values(), *self._optional.values()):
             await feed.was_answered.wait()
         # An API server that has just started refuses everything until it has read all Roles.
         while not any(self._is_filled(namespace) for _, namespace in self.feeds):
@@ -155,9 +176,53 @@ class Cache:
     def _feed(self, resource: ResourceType, namespace: str) -> Feed:
         return self._all_feeds.get((resource, None)) or self._all_feeds[resource, namespace]
 
+    def _optional_feed(self, resource: ResourceType, namespace: str) -> OptionalFeed | None:
+        return self._optional.get((resource, None)) or self._optional.get((resource, namespace))
+
+    async def _optional_copy(self, resource: ResourceType, namespace: str, name: str) -> Manifest | None:
+        feed = self._optional_feed(resource, namespace)
+        return await feed.get((namespace, name)) if feed is not None and feed.is_usable else None
+
+    # -- Secrets ---------------------------------------------------------------
+
+    async def current_secret(self, namespace: str, name: str) -> Manifest | None:
+        """From the watch on the operator's own Secrets, or else from the API server."""
+        copy = await self._optional_copy(SECRETS, namespace, name)
+        return copy or await self._kube.get(SECRETS, namespace, name)
+
+    async def recent_secret(self, namespace: str, name: str) -> Manifest | None:
+        """For a Secret that many passes need. The answer may be some seconds old, even if it is None."""
+        if copy := await self._optional_copy(SECRETS, namespace, name):
+            return copy
+        read_s, objects = self._responses.get((SECRETS, namespace, name), (-inf, []))
+        if self._clock() - read_s >= _RECENT_S:
+            objects = await self._read_again(SECRETS, namespace, name)
+        return next(iter(objects), None)
+
+    async def write_secret(self, secret: Manifest) -> Manifest:
+        """Create or replace a Secret. Raises KubeConflictError if it was written since it was read."""
+        namespace, name = key_of(secret)
+        try:
+            if "resourceVersion" in secret["metadata"]:
+                return await self._kube.replace(SECRETS, secret)
+            return await self._kube.create(SECRETS, namespace, secret)
+        finally:
+            self._responses.pop((SECRETS, namespace, name), None)
+            if feed := self._optional_feed(SECRETS, namespace):
+                feed.mark_stale((namespace, name))
+
+    async def try_secret(self, secret: Manifest) -> None:
+        """Raise the error that `write_secret` would get, and store nothing."""
+        if "resourceVersion" in secret["metadata"]:
+            await self._kube.replace(SECRETS, secret, is_dry_run=True)
+        else:
+            await self._kube.create(SECRETS, secret["metadata"]["namespace"], secret, is_dry_run=True)
+
     # -- KubeApi ---------------------------------------------------------------
 
     async def get(self, resource: ResourceType, namespace: str, name: str) -> Manifest | None:
+        if resource is NAMESPACES and (copy := await self._optional_copy(resource, namespace, name)):
+            return copy
         if resource in (SECRETS, NAMESPACES):
             return next(iter(await self._read_unwatched(resource, namespace, name)), None)
         feed = self._feed(resource, namespace)
@@ -187,18 +252,24 @@ class Cache:
             # An object that did not exist may exist now, so ask again.
             if now_s - read_s < _MAX_AGE_S[resource] and (objects or not name):
                 return objects
+        return await self._read_again(resource, namespace, name)
+
+    async def _read_again(self, resource: ResourceType, namespace: str, name: str) -> list[Manifest]:
+        now_s = self._clock()
         if name:
             obj = await self._kube.get(resource, namespace, name)
             objects = [] if obj is None else [obj]
         else:
             objects = await self._kube.list(resource, namespace)
         # Also forget old answers that nobody asks for again, such as the Secrets of deleted clusters.
-        self._responses = {
-            cached_key: answer
-            for cached_key, answer in self._responses.items()
-            if now_s - answer[0] < _MAX_AGE_S[cached_key[0]]
-        }
-        self._responses[key] = now_s, objects
+        if now_s - self._pruned_s >= _RECENT_S:
+            self._pruned_s = now_s
+            self._responses = {
+                key: answer
+                for key, answer in self._responses.items()
+                if now_s - answer[0] < _MAX_AGE_S[key[0]]
+            }
+        self._responses[resource, namespace, name] = now_s, objects
         return objects
 
     def forget_secrets(self, namespace: str) -> None:

@@ -18,6 +18,8 @@ from kvnode.backoff import Backoff
 
 from kvoperator.clients.kube import (
     CLAIMS,
+    NAMESPACES,
+    SECRETS,
     Labels,
     Manifest,
     ResourceType,
@@ -33,7 +35,7 @@ from kvoperator.errors import (
 )
 from kvoperator.model.names import OPERATED_LABELS
 
-__all__ = ["Feed", "HandledFeed", "Key", "WatchedFeed", "key_of"]
+__all__ = ["Feed", "HandledFeed", "Key", "OptionalFeed", "WatchedFeed", "key_of"]
 
 logger = logging.getLogger(__name__)
 
@@ -46,6 +48,8 @@ _REMEMBERED_DELETIONS: Final = 1000
 """How many deleted uids a feed remembers: far more than the operator deletes while a watch lags."""
 
 _IDENTITY: Final = ("namespace", "name", "uid", "resourceVersion")
+_MAX_SECRET_BYTES: Final = 64 << 10
+"""Larger Secrets aren't kept. Any team can put the operator's label on its own."""
 
 Key = tuple[str, str]
 """Namespace and name."""
@@ -58,7 +62,7 @@ class _Stale:
 
 
 class _Objects(dict[Key, Manifest]):
-    """Objects by key, with an index that finds the pods or claims of one StatefulSet."""
+    """Objects by key, with indexes that find those of a namespace, or the pods or claims of a StatefulSet."""
 
     def __init__(self, objects: Mapping[Key, Manifest]) -> None:
         super().__init__(objects)
@@ -67,7 +71,8 @@ class _Objects(dict[Key, Manifest]):
             self._add(key)
 
     def _add(self, key: Key) -> None:
-        self._by_stem.setdefault((key[0], stem_of(key[1])), {})[key] = None
+        for group in _groups_of(key):
+            self._by_stem.setdefault(group, {})[key] = None
 
     def __setitem__(self, key: Key, obj: Manifest) -> None:
         super().__setitem__(key, obj)
@@ -76,16 +81,18 @@ class _Objects(dict[Key, Manifest]):
     def remove(self, key: Key) -> None:
         if key in self:
             super().__delitem__(key)
-            siblings = self._by_stem[key[0], stem_of(key[1])]
-            del siblings[key]
-            if not siblings:
-                del self._by_stem[key[0], stem_of(key[1])]
+            for group in _groups_of(key):
+                del self._by_stem[group][key]
+                if not self._by_stem[group]:
+                    del self._by_stem[group]
 
     def keys_of(self, namespace: str, stem: str) -> Iterable[Key]:
         """The keys in a namespace. With a stem, only those with names like ``stem-0``."""
-        if stem:
-            return self._by_stem.get((namespace, stem), ())
-        return (key for key in self if key[0] == namespace)
+        return self._by_stem.get((namespace, stem), ())
+
+
+def _groups_of(key: Key) -> set[Key]:
+    return {(key[0], ""), (key[0], stem_of(key[1]))}
 
 
 class Feed:
@@ -139,6 +146,9 @@ class Feed:
 
     def known(self) -> tuple[Manifest, ...]:
         return tuple(self._objects.values())
+
+    def known_in(self, namespace: str) -> tuple[Manifest, ...]:
+        return tuple(self._objects[key] for key in self._objects.keys_of(namespace, ""))
 
     def report_all(self) -> None:
         for obj in self.known():
@@ -246,7 +256,7 @@ class WatchedFeed(Feed):
         while True:
             try:
                 await self.follow(on_list)
-                backoff.reset()
+                (backoff.grow if self.is_refused else backoff.reset)()
             except KubeError as error:
                 backoff.grow()
                 logger.warning("watch failed", extra={"type": self._resource.plural, "error": str(error)})
@@ -274,6 +284,23 @@ class WatchedFeed(Feed):
             self.is_complete = False
             if error.code != 410:
                 raise
+
+
+class OptionalFeed(WatchedFeed):
+    """A feed that only saves requests. The operator's roles need not allow it."""
+
+    @property
+    def is_usable(self) -> bool:
+        return self.was_listed.is_set() and not self.is_refused
+
+    async def follow(self, on_list: Callable[[], None] = lambda: None) -> None:
+        was_refused = self.is_refused
+        try:
+            await super().follow()
+        except KubeRefusedError as error:
+            self._list_error = str(error)
+            if not was_refused:
+                logger.info("may not watch this type; will poll it", extra={"type": self._resource.plural})
 
 
 class HandledFeed(Feed):
@@ -320,7 +347,7 @@ class HandledFeed(Feed):
 
 
 def key_of(obj: Manifest) -> Key:
-    return obj["metadata"]["namespace"], obj["metadata"]["name"]
+    return obj["metadata"].get("namespace", ""), obj["metadata"]["name"]
 
 
 def _uid(obj: Manifest | None) -> str:
@@ -334,7 +361,15 @@ def _version(obj: Manifest | None) -> int:
 
 def _trim(obj: Manifest) -> Manifest:
     """What the cache keeps of an object. ``managedFields`` would take half of its memory."""
-    if obj["kind"] == CLAIMS.kind and not has_labels(obj, OPERATED_LABELS):
+    kind, metadata = obj.get("kind"), obj["metadata"]
+    if kind == NAMESPACES.kind:
+        return {
+            "kind": kind,
+            "metadata": {key: metadata[key] for key in (*_IDENTITY, "labels") if key in metadata},
+        }
+    if kind == SECRETS.kind and len(text := repr(obj)) > _MAX_SECRET_BYTES:
+        return {"metadata": {key: metadata[key] for key in (*_IDENTITY, "labels")}, "hash": hash(text)}
+    if kind == CLAIMS.kind and not has_labels(obj, OPERATED_LABELS):
         # Other programs may have tens of thousands of claims. It is enough to know that they exist.
         return {"metadata": {key: obj["metadata"][key] for key in _IDENTITY}}
     return {

@@ -201,6 +201,16 @@ class KubeApi(KubeReader, Protocol):
 class WatchableApi(KubeApi, Protocol):
     """What a cache needs in addition. A namespace of None stands for all."""
 
+    async def create(
+        self, resource: ResourceType, namespace: str, manifest: Manifest, *, is_dry_run: bool = False
+    ) -> Manifest:
+        """In a dry run, the API server makes all its checks, but stores nothing."""
+        ...
+
+    async def replace(
+        self, resource: ResourceType, manifest: Manifest, *, is_dry_run: bool = False
+    ) -> Manifest: ...
+
     async def list_all(
         self, resource: ResourceType, namespace: str | None, labels: Labels, trim: Trim = dict
     ) -> Listing:
@@ -306,14 +316,17 @@ class KubeClient:
             content_type="application/apply-patch+yaml",
         )
 
-    async def create(self, resource: ResourceType, namespace: str, manifest: Manifest) -> Manifest:
-        params = {"fieldManager": FIELD_MANAGER}
-        return await self._call("POST", resource.path(namespace), manifest, params=params)
+    async def create(
+        self, resource: ResourceType, namespace: str, manifest: Manifest, *, is_dry_run: bool = False
+    ) -> Manifest:
+        return await self._call("POST", resource.path(namespace), manifest, params=_write_params(is_dry_run))
 
-    async def replace(self, resource: ResourceType, manifest: Manifest) -> Manifest:
+    async def replace(
+        self, resource: ResourceType, manifest: Manifest, *, is_dry_run: bool = False
+    ) -> Manifest:
         metadata = manifest["metadata"]
         path = resource.path(metadata["namespace"], metadata["name"])
-        return await self._call("PUT", path, manifest, params={"fieldManager": FIELD_MANAGER})
+        return await self._call("PUT", path, manifest, params=_write_params(is_dry_run))
 
     async def patch(
         self,
@@ -419,6 +432,10 @@ def _new_api_client(configuration: Configuration, connections: int) -> ApiClient
     client = ApiClient(configuration)
     client.user_agent = FIELD_MANAGER
     return client
+
+
+def _write_params(is_dry_run: bool) -> dict[str, str]:
+    return {"fieldManager": FIELD_MANAGER} | ({"dryRun": "All"} if is_dry_run else {})
 
 
 def _selector(labels: Labels) -> str:

@@ -3,6 +3,7 @@
 from typing import Final
 
 from kvoperator.base.kind import Kind
+from kvoperator.base.tenants import homes_of
 from kvoperator.clients.kube import CLUSTERS, NETWORK_POLICIES, USERS
 from kvoperator.cluster.lanes.table import all_lanes
 from kvoperator.cluster.reconcile import ClusterReconciler
@@ -18,5 +19,6 @@ KIND: Final = Kind(
     # A new NetworkPolicy may require deleting the cluster's own, which would override it. A change to a
     # KVUser may require deleting its account.
     shared=(NETWORK_POLICIES, USERS),
+    other_namespaces=homes_of,
     spread_s=0.5,
 )

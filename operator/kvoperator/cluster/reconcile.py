@@ -80,7 +80,7 @@ class ClusterReconciler:
             cluster = await tools.cache.get(CLUSTERS, namespace, name)
             if cluster is None:
                 tools.metrics.forget(namespace, name)
-                tools.known_roles.pop((namespace, name), None)
+                tools.known_auth.pop((namespace, name), None)
                 tools.known_quotas.pop((namespace, name), None)
                 if history := self._histories.pop((namespace, name), None):
                     history.proposals.cancel()

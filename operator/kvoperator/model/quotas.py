@@ -57,6 +57,12 @@ class QuotaRule:
         return self.owner.removeprefix(GRANT_OWNER) if self.owner.startswith(GRANT_OWNER) else ""
 
     @property
+    def namespace(self) -> str:
+        """The tenant whose grant or KVUser has this rule; empty for other rules."""
+        user = self.owner.removeprefix(_USER_OWNER) if self.owner.startswith(_USER_OWNER) else ""
+        return self.tenant or user.rpartition("/")[0]
+
+    @property
     def base(self) -> str:
         """The prefix without its wildcards."""
         return self.prefix.partition("*")[0]
@@ -99,6 +105,8 @@ class StoredQuotas:
     rules: Mapping[str, QuotaRule] = field(default_factory=dict)
     full: frozenset[str] = frozenset()
     """The prefixes of the rules whose quota is used up, or nearly."""
+    used: Mapping[str, float] = field(default_factory=dict)
+    """The used share of each prefix's quota. A rule with wildcards has that of its fullest match."""
 
 
 @dataclass(slots=True, kw_only=True)

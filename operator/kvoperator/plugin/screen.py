@@ -17,6 +17,8 @@ __all__ = ["WIDTH", "lines_of"]
 WIDTH: Final = 80
 _LABEL_WIDTH: Final = 11
 _COMMAND: Final = re.compile(r"(?<=: )((?:kubectl|etcdctl|kvctl) .*?)(?:\. |; |$)")
+_MAX_NAMED: Final = 5
+"""Longer lists of users, tenants and problems are cut, so that the status fits on a screen."""
 _SERVES: Final = {True: "serves", False: "doesn't serve", None: "may not serve"}
 _SURVIVES: Final = {
     Survives.ZONE: "the loss of any one node or zone",
@@ -61,10 +63,14 @@ def lines_of(facts: Json, now_s: float) -> Iterator[str]:
         *_closing_lines(facts),
     ):
         yield from _wrapped(text, first=label.ljust(_LABEL_WIDTH), indent=_LABEL_WIDTH)
-    for problem in facts["problems"]:
+    for problem in facts["problems"][:_MAX_NAMED]:
         yield ""
         yield from _with_commands(f"{problem['reason']}: {problem['message']}", first="! ")
         yield from _with_commands(problem["advice"], first="  ")
+    if rest := facts["problems"][_MAX_NAMED:]:
+        reasons = ", ".join(dict.fromkeys(problem["reason"] for problem in rest))
+        yield ""
+        yield from _wrapped(f"and {len(rest)} more ({reasons}); -o json lists all", first="! ")
 
 
 def _member_row(member: Json) -> Sequence[object]:
@@ -130,16 +136,27 @@ def _details(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
 
 def _users(facts: Json) -> Iterator[tuple[str, str]]:
     if users := facts.get("users"):
-        yield "Users", ", ".join(users)
-    for number, (namespace, tenant) in enumerate(facts.get("tenants", {}).items()):
-        text = ", ".join(tenant["users"]) or "no KVUser"
-        if more := tenant["userCount"] - len(tenant["users"]):
-            text += f" and {more} more"
+        yield "Users", _some(users, len(users))
+    tenants = facts.get("tenants", {})
+    troubled_first = sorted(
+        tenants, key=lambda name: tenants[name]["watched"] and not tenants[name].get("full")
+    )
+    for number, namespace in enumerate(troubled_first[:_MAX_NAMED]):
+        tenant = tenants[namespace]
+        text = _some(tenant["users"], tenant["userCount"]) or "no KVUser"
         if tenant.get("full"):
             text += "; a quota is used up"
         if not tenant["watched"]:
             text = "add this namespace to the operator's watchNamespaces"
         yield "" if number else "Tenants", f"{namespace} has {tenant['prefix']}: {text}"
+    if rest := troubled_first[_MAX_NAMED:]:
+        full = sum(bool(tenants[name].get("full")) for name in rest)
+        yield "", f"and {len(rest)} more, {full} with a used-up quota; -o json lists all"
+
+
+def _some(names: Sequence[str], count: int) -> str:
+    shown = names[:_MAX_NAMED]
+    return ", ".join(shown) + (f" and {count - len(shown)} more" if count > len(shown) else "")
 
 
 def _changes(facts: Json) -> Iterator[tuple[str, str]]:

@@ -8,9 +8,10 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
+from weakref import WeakValueDictionary
 
-from kvoperator.base.kind import Kind, Reconciler, Tools
-from kvoperator.clients.kube import Manifest, ResourceType
+from kvoperator.base.kind import Dependent, Kind, Tools
+from kvoperator.clients.kube import CLUSTERS, Manifest, ResourceType
 from kvoperator.errors import KubeError, LeadershipLostError
 
 __all__ = ["Key", "Runtime"]
@@ -86,10 +87,19 @@ class Runtime:
         self._metrics = tools.metrics
         self._on_lost = on_lost
         self._running_since: dict[object, float] = {}
+        self._cache = tools.cache
+        self._reconcilers = {kind.resource: kind.make_reconciler(tools) for kind in kinds}
+        self._dependents = {
+            resource: reconciler
+            for resource, reconciler in self._reconcilers.items()
+            if isinstance(reconciler, Dependent)
+        }
+        self._queues = WeakValueDictionary[object, asyncio.Semaphore]()
+        self._queue_slots = max(concurrency // 4, 1)
         self._loops = {
             # Each kind has its own slots, so that slow passes of one kind don't hold up the others.
             kind.resource: _Loops(
-                partial(self._run_pass_safely, kind.make_reconciler(tools), asyncio.Semaphore(concurrency)),
+                partial(self._run_pass_safely, kind.resource, asyncio.Semaphore(concurrency)),
                 spread_s=kind.spread_s,
             )
             for kind in kinds
@@ -105,7 +115,9 @@ class Runtime:
         labels = metadata.get("labels") or {}
         for kind in self._kinds:
             name = metadata["name"] if resource is kind.resource else labels.get(kind.label)
-            if name:
+            for namespace in kind.other_namespaces(self._cache, resource, obj):
+                self._loops[kind.resource].trigger_all(namespace)
+            if name and metadata.get("namespace"):
                 self.trigger(kind.resource, (metadata["namespace"], name))
             elif resource in kind.shared:
                 self._loops[kind.resource].trigger_all(metadata["namespace"])
@@ -124,23 +136,32 @@ class Runtime:
     def is_stuck(self) -> bool:
         return self.oldest_pass_s() > _STUCK_S
 
-    async def _run_pass(self, reconciler: Reconciler, slots: asyncio.Semaphore, key: Key) -> float | None:
+    async def _run_pass(self, resource: ResourceType, slots: asyncio.Semaphore, key: Key) -> float | None:
         queued_s = time.monotonic()
-        async with slots:
+        queue = None
+        if dependent := self._dependents.get(resource):
+            queue = self._queues.setdefault(
+                await dependent.queue_of(*key), asyncio.Semaphore(self._queue_slots)
+            )
+        async with queue or contextlib.nullcontext(), slots:
             self._running_since[slots, key] = started_s = time.monotonic()
             try:
-                delay_s = await reconciler.run_pass(*key)
+                delay_s = await self._reconcilers[resource].run_pass(*key)
             finally:
                 del self._running_since[slots, key]
+        if resource is CLUSTERS:
+            for other, dependent in self._dependents.items():
+                for outdated in await dependent.outdated(*key):
+                    self.trigger(other, outdated)
         # Back off under load: wait at least as long as this pass had to queue for a slot.
         return None if delay_s is None else max(delay_s, started_s - queued_s)
 
     async def _run_pass_safely(
-        self, reconciler: Reconciler, slots: asyncio.Semaphore, key: Key
+        self, resource: ResourceType, slots: asyncio.Semaphore, key: Key
     ) -> float | None:
         """Run a pass and handle its errors. An error must not end the loop: nothing would start it again."""
         try:
-            delay_s = await self._run_pass(reconciler, slots, key)
+            delay_s = await self._run_pass(resource, slots, key)
         except LeadershipLostError as error:
             self._on_lost(str(error))
             return _RETRY_BUG_S

@@ -62,6 +62,7 @@ async def run(settings: Settings) -> int:
         settings.namespaces,
         watched={type_: labels for kind in kinds for type_, labels in kind.watched.items()},
         handled=[kind.resource for kind in kinds],
+        watches_secrets=settings.watches_secrets,
         on_change=object_changed,
     )
     watches = Watches(cache, configuration, settings.identity, on_start=lambda: _stop_on_signals(stop))

@@ -28,6 +28,8 @@ class Settings:
     """Images for clusters that don't choose any. A new cluster's status records them."""
     namespaces: tuple[str, ...] = ()
     """Namespaces to watch. If empty, all of them, which needs cluster-wide rights."""
+    watches_secrets: bool = False
+    """Whether the operator may list Secrets, and so watches its own."""
     lease_namespace: str = "kvcluster-system"
     lease_name: str = "kvoperator"
     identity: str = ""
@@ -59,9 +61,13 @@ def settings_from(environ: Mapping[str, str] | None = None) -> Settings:
         if not value:
             raise SettingsError(f"{name} is not set; it must name an image")
     namespaces = [part.strip() for part in env.get("KVOPERATOR_WATCH_NAMESPACES", "").split(",")]
+    watches_secrets = _choice(
+        "KVOPERATOR_WATCH_SECRETS", env.get("KVOPERATOR_WATCH_SECRETS") or "false", ("true", "false")
+    )
     return Settings(
         default_images=Images(node=node, agent=agent),
         namespaces=tuple(sorted({part for part in namespaces if part})),
+        watches_secrets=watches_secrets == "true",
         lease_namespace=env.get("POD_NAMESPACE") or "kvcluster-system",
         lease_name=env.get("KVOPERATOR_LEASE_NAME") or "kvoperator",
         identity=env.get("POD_NAME") or f"{socket.gethostname()}-{os.getpid()}",

@@ -1,17 +1,20 @@
 """The cluster of a KVUser: how the operator reaches it, and what an application needs to reach it."""
 
+from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import Final
 
 from kvoperator.base.accounts import open_accounts
 from kvoperator.base.kind import Tools
 from kvoperator.base.user_home import cluster_with_account, visible_cluster
 from kvoperator.clients.accounts import AccountsApi
+from kvoperator.clients.feeds import key_of
 from kvoperator.clients.kube import Manifest
 from kvoperator.cluster.observe import read_effective_spec
 from kvoperator.manifests.tls import wanted_transport
 from kvoperator.model import auth, names, tls
-from kvoperator.model.conditions import Reason
+from kvoperator.model.conditions import ConditionType, Reason
 from kvoperator.model.follow import is_following
 from kvoperator.model.grants import Grant
 from kvoperator.model.reading import SpecError
@@ -21,7 +24,10 @@ from kvoperator.model.users import Identity, cluster_namespace
 from kvoperator.user.plan import Account, Accounts
 from kvoperator.user.status import BlockedError
 
-__all__ = ["UserCluster", "find_cluster", "read_accounts"]
+__all__ = ["Clusters", "UserCluster", "read_accounts"]
+
+_MAX_AGE_S: Final = 1.0
+"""A `UserCluster` also depends on pods and Secrets, so it is computed again after this time."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,10 +40,16 @@ class UserCluster:
     """The voters that are ready according to the status."""
     obstacle: str
     """Why its users can't be changed now; empty if they can."""
-    user_quotas: tuple[Manifest, ...] = ()
-    """`status.quotas.users`."""
+    is_closed: bool
+    """It has woken or was restored, and still looks for the accounts of deleted KVUsers."""
+    user_quotas: Mapping[str, Manifest]
+    """`status.quotas.users`, by uid."""
     grant: Grant | None = None
     """None for a KVUser in the cluster's own namespace."""
+
+    @property
+    def key(self) -> tuple[str, str]:
+        return self.namespace, self.name
 
     @property
     def service_url(self) -> str:
@@ -70,29 +82,50 @@ class UserCluster:
         return await open_accounts(tools, self.namespace, self.spec, urls, logs_in=logs_in)
 
 
-async def find_cluster(tools: Tools, user: Manifest, identity: Identity) -> UserCluster:
-    """The cluster that has the KVUser's account. Raises BlockedError if there is none."""
-    namespace = cluster_namespace(user)
-    name = identity.cluster
-    cluster = None
-    grant = None
-    if tools.cache.watches(namespace):
-        name = await cluster_with_account(tools.cache, user, name)
-        cluster, grant = await visible_cluster(tools.cache, user, name)
-    if identity.tenant and grant is None:
-        message = (
-            f"ask the owner of KVCluster {namespace}/{name} to grant namespace {identity.tenant} access, by "
-            "its name or a label (spec.grants). If that is done, check that the cluster exists, and that one "
-            "operator may read both namespaces"
-        )
-        raise BlockedError(Reason.NOT_GRANTED, message)
-    if cluster is None or "deletionTimestamp" in cluster["metadata"]:
-        raise BlockedError(Reason.CLUSTER_MISSING, f"namespace {namespace} has no KVCluster {name}")
-    try:
-        spec = await read_effective_spec(tools.cache, cluster, tools.default_images, tools.clock())
-    except SpecError as error:
-        problem = "its owner must correct its spec" if grant else error
-        raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {name}: {problem}") from error
+class Clusters:
+    """Finds the clusters of KVUsers, which share the work of reading them."""
+
+    def __init__(self, tools: Tools) -> None:
+        self._tools = tools
+        self._recent: dict[object, UserCluster] = {}
+        self._cleared_s = 0.0
+
+    async def find(self, user: Manifest, identity: Identity) -> UserCluster:
+        """The cluster that has the KVUser's account. Raises BlockedError if there is none."""
+        cache, namespace, name = self._tools.cache, cluster_namespace(user), identity.cluster
+        cluster = None
+        grant = None
+        if cache.watches(namespace):
+            name = await cluster_with_account(cache, user, name)
+            cluster, grant = await visible_cluster(cache, user, name)
+        if identity.tenant and grant is None:
+            message = (
+                f"ask the owner of KVCluster {namespace}/{name} to grant namespace {identity.tenant} access, "
+                "by its name or a label (spec.grants). If that is done, check that the cluster exists, and "
+                "that one operator may read both namespaces"
+            )
+            raise BlockedError(Reason.NOT_GRANTED, message)
+        if cluster is None or "deletionTimestamp" in cluster["metadata"]:
+            raise BlockedError(Reason.CLUSTER_MISSING, f"namespace {namespace} has no KVCluster {name}")
+        try:
+            return replace(await self.read(cluster), grant=grant)
+        except SpecError as error:
+            problem = "its owner must correct its spec" if grant else error
+            raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {name}: {problem}") from error
+
+    async def read(self, cluster: Manifest) -> UserCluster:
+        """Raises SpecError."""
+        if abs(self._tools.clock() - self._cleared_s) >= _MAX_AGE_S:
+            self._recent, self._cleared_s = {}, self._tools.clock()
+        version = cluster["metadata"]["uid"], cluster["metadata"]["resourceVersion"]
+        if version not in self._recent:
+            self._recent[version] = await _read_cluster(self._tools, cluster)
+        return self._recent[version]
+
+
+async def _read_cluster(tools: Tools, cluster: Manifest) -> UserCluster:
+    namespace, name = key_of(cluster)
+    spec = await read_effective_spec(tools.cache, cluster, tools.default_images, tools.clock())
     status = cluster.get("status") or {}
     previous_status = parse_previous_status(name, status)
     cluster_id = previous_status.cluster_id
@@ -112,8 +145,11 @@ async def find_cluster(tools: Tools, user: Manifest, identity: Identity) -> User
         cluster_id=cluster_id,
         ordinals=ordinals,
         obstacle=obstacle,
-        grant=grant,
-        user_quotas=tuple(previous_status.sections.get("quotas", {}).get("users", ())),
+        is_closed=previous_status.reason(ConditionType.USERS_MATCH)
+        in (Reason.PENDING, Reason.SERVICE_CLOSED),
+        user_quotas={
+            entry["uid"]: entry for entry in previous_status.sections.get("quotas", {}).get("users", ())
+        },
     )
 
 

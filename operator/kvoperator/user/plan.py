@@ -70,7 +70,8 @@ def plan_accounts(
     for name, account in users.items():
         is_kept = keeps_old_password and name == identity.user
         if is_takeover and account is not None and not account.has_password:
-            changes.append(auth.DeleteUser(name))
+            # This comes first, so that the old login ends even if the members refuse another change.
+            changes.insert(0, auth.DeleteUser(name))
             account = None
         roles = account.roles if account is not None else frozenset()
         if account is None:

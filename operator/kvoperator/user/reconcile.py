@@ -1,10 +1,9 @@
 """Reconciles one KVUser. After a KVUser is deleted, `cluster.lanes.users` removes its account."""
 
-import asyncio
+import random
+from collections.abc import Hashable
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final
-from weakref import WeakValueDictionary
 
 from kvoperator.base.kind import Tools
 from kvoperator.clients.kube import USERS, Manifest
@@ -12,34 +11,42 @@ from kvoperator.errors import KubeConflictError, KubeNotFoundError, KubeRefusedE
 from kvoperator.model.conditions import Reason
 from kvoperator.model.names import FINALIZER
 from kvoperator.model.reading import SpecError
-from kvoperator.model.users import cluster_namespace
-from kvoperator.user.cluster import find_cluster
+from kvoperator.model.tls import ManagedTls
+from kvoperator.model.users import cluster_namespace, identity_of
+from kvoperator.user.account import UserState, end_former_login
+from kvoperator.user.cluster import Clusters, UserCluster
 from kvoperator.user.spec import parse_user_spec, within_grant
 from kvoperator.user.status import BlockedError, write_status
 from kvoperator.user.sync import UserSync
+from kvoperator.user.wakeups import Wakeups
 
 __all__ = ["UserReconciler"]
 
 _POLL_S: Final = 10.0
-"""The operator has to poll: no watch reports changes to Secrets, or to the users in a cluster."""
+"""For a KVUser that waits for something, or has a Secret that no watch reports."""
+_REST_S: Final = 600.0
+"""For the others, which events and `Wakeups` wake. Only their certificates age."""
 _RETRY_S: Final = 2.0
 _RETRY_CONFLICT_S: Final = 0.2
-
-
-@dataclass(slots=True)
-class _UserState:
-    uid: str
-    checked: object = None
-    """`UserSync.checked` from the last pass."""
-    renewed_s: float = 0.0
-    """When the certificate was last checked for renewal while the cluster's users couldn't be changed."""
 
 
 class UserReconciler:
     def __init__(self, tools: Tools) -> None:
         self._tools = tools
-        self._states: dict[tuple[str, str], _UserState] = {}
-        self._locks: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
+        self._states: dict[tuple[str, str], UserState] = {}
+        self._clusters = Clusters(tools)
+        self.outdated = Wakeups(tools, self._clusters).outdated
+
+    async def queue_of(self, namespace: str, name: str) -> Hashable:
+        """Each cluster has queues for new KVUsers, for edits, which may withdraw access, and for the rest."""
+        if (user := await self._tools.cache.get(USERS, namespace, name)) is None:
+            return None
+        is_edited = (user.get("status") or {}).get("observedGeneration") != user["metadata"].get("generation")
+        return (
+            cluster_namespace(user),
+            user["spec"]["clusterRef"]["name"],
+            "new" if _is_new(user) else is_edited,
+        )
 
     async def run_pass(self, namespace: str, name: str) -> float | None:
         """Make one pass. Return the seconds until the next, or None if the KVUser is gone."""
@@ -50,35 +57,27 @@ class UserReconciler:
         state = self._states.get((namespace, name))
         uid = user["metadata"]["uid"]
         if state is None or state.uid != uid:
-            state = self._states[namespace, name] = _UserState(uid)
+            state = self._states[namespace, name] = UserState(uid)
         try:
             await self._remove_finalizer(user)
             return None if "deletionTimestamp" in user["metadata"] else await self._sync(user, state)
         except (KubeConflictError, KubeNotFoundError):
             return _RETRY_CONFLICT_S
 
-    async def _sync(self, user: Manifest, state: _UserState) -> float:
+    async def _sync(self, user: Manifest, state: UserState) -> float:
         tools = self._tools
-        namespace = cluster_namespace(user)
+        retry_s = _POLL_S
         try:
-            spec = parse_user_spec(user)
-            cluster = await find_cluster(tools, user, spec.identity)
-            if cluster.grant is not None:
-                spec = within_grant(user, spec, cluster.grant)
-            sync = UserSync(tools, user, spec, cluster, state.checked)
-            if cluster.obstacle:
-                if not cluster.spec.is_paused and abs(tools.clock() - state.renewed_s) >= _POLL_S:
-                    state.renewed_s = tools.clock()
-                    with suppress(BlockedError):  # the status shows the obstacle instead
-                        await sync.renew_certificate()
-                raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {cluster.name} {cluster.obstacle}")
-            # Serialize KVUsers with the same user name, so that only one of them finds the name unused.
-            async with self._locks.setdefault((namespace, cluster.name, spec.identity.user), asyncio.Lock()):
+            identity = identity_of(user)
+            cluster = await self._clusters.find(user, identity)
+            async with tools.known_auth[cluster.key].lock(identity):
                 try:
-                    await sync.run()
-                finally:
-                    state.checked = sync.checked
-            return _POLL_S
+                    return await self._sync_with(cluster, user, state)
+                except (SpecError, BlockedError, KubeRefusedError) as error:
+                    waits = isinstance(error, BlockedError) and error.reason is Reason.CLUSTER_NOT_READY
+                    if _is_new(user) and not (waits or cluster.obstacle):
+                        await end_former_login(tools, cluster, identity, state)
+                    raise
         except SpecError as error:
             reason, message = Reason.SPEC_INVALID, str(error)
         except BlockedError as error:
@@ -86,10 +85,36 @@ class UserReconciler:
         except KubeRefusedError as error:
             reason, message = Reason.REFUSED, str(error)
         except MemberError as error:
-            tools.cache.forget_secrets(namespace)
+            tools.cache.forget_secrets(cluster_namespace(user))
+            retry_s = _RETRY_S
             reason, message = Reason.CLUSTER_NOT_READY, f"the operator can't manage users: {error}"
         await write_status(tools, user, reason, message)
-        return _RETRY_S if reason in (Reason.CLUSTER_NOT_READY, Reason.QUOTA_PENDING) else _POLL_S
+        return retry_s
+
+    async def _sync_with(self, cluster: UserCluster, user: Manifest, state: UserState) -> float:
+        tools = self._tools
+        spec = parse_user_spec(user)
+        if cluster.grant is not None:
+            spec = within_grant(user, spec, cluster.grant)
+        sync = UserSync(tools, user, spec, cluster, state)
+        if cluster.obstacle:
+            if not cluster.spec.is_paused and abs(tools.clock() - state.renewed_s) >= _POLL_S:
+                state.renewed_s = tools.clock()
+                with suppress(BlockedError):  # the status shows the obstacle instead
+                    await sync.renew_certificate()
+            await write_status(
+                tools, user, Reason.CLUSTER_NOT_READY, f"KVCluster {cluster.name} {cluster.obstacle}"
+            )
+        elif cluster.is_closed and _is_new(user):
+            # The cluster would take a new account for a deleted KVUser's, and stay closed to remove it.
+            raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {cluster.name} is checking its users")
+        elif await sync.run() not in (Reason.ALL_GOOD, Reason.PREFIX_FULL):
+            return _POLL_S
+        has_sources = spec.password_source or spec.certificate_source
+        if has_sources or not tools.cache.watches_secrets(user["metadata"]["namespace"]):
+            return _POLL_S
+        lifetime_s = ((cluster.spec.tls and cluster.spec.tls.managed) or ManagedTls()).lifetime_s
+        return max(min(_REST_S, lifetime_s / 30) * random.uniform(0.5, 1), _POLL_S)
 
     async def _remove_finalizer(self, user: Manifest) -> None:
         """Remove the finalizer of version 0.2.0. Without an operator, it blocks deleting the namespace."""
@@ -104,3 +129,7 @@ class UserReconciler:
                 {"metadata": {"finalizers": finalizers}},
                 resource_version=metadata["resourceVersion"],
             )
+
+
+def _is_new(user: Manifest) -> bool:
+    return "clusterID" not in (user.get("status") or {})

@@ -41,9 +41,10 @@ async def write_status(
     ready = condition(ConditionType.READY, reason in _READY_REASONS, reason, message, generation=generation)
     conditions = merge_conditions(old, [ready], now_text=to_timestamp(tools.clock()))
     status = {"observedGeneration": generation, "conditions": [new.to_json() for new in conditions]}
-    hidden = ("cluster", "clusterID") if reason is Reason.NOT_GRANTED else ()
+    hidden = ("cluster", "clusterID", "quotaUsed") if reason is Reason.NOT_GRANTED else ()
     kept = {name: value for name, value in before.items() if name not in hidden}
-    if patch := merge_patch(before, {**kept, **status, **(fields or {})}):
+    after = {name: value for name, value in (kept | status | (fields or {})).items() if value is not None}
+    if patch := merge_patch(before, after):
         await tools.guard.confirm(is_harmless=True)
         user = await tools.cache.patch(
             USERS,

@@ -1,27 +1,32 @@
 """Makes the account in the cluster, and the application's Secret, match one KVUser.
 
-The account is updated first, so that the Secret works at once. During a password rotation, a second user with
+The account is updated first, so that the Secret works at once. A dry run before that shows whether the
+Secret can be written.
+
+During a password rotation, a second user with
 the same role (the stand-in) has the new password while the old password stays valid; see `user.plan`. An
 annotation on the Secret (the notes) records the state of the rotation.
 """
 
-import logging
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kvoperator.base.kind import Tools
-from kvoperator.base.passwords import new_password, write_secret
+from kvoperator.base.passwords import new_password
 from kvoperator.clients.accounts import AccountsApi
-from kvoperator.clients.kube import SECRETS, SERVICES, Manifest
-from kvoperator.model.auth import AuthChange, AuthStatus, GrantPermission, password_problem
+from kvoperator.clients.kube import Manifest
+from kvoperator.cluster.execute import is_refusal
+from kvoperator.errors import KubeError, KubeRefusedError
+from kvoperator.model.auth import AuthChange, AuthStatus, GrantPermission, SetPassword, password_problem
 from kvoperator.model.common_metadata import CommonMetadata
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import hex_id
 from kvoperator.model.status import from_timestamp, to_timestamp
+from kvoperator.user.account import UserState, apply_changes, auth_status
 from kvoperator.user.cluster import UserCluster, read_accounts
 from kvoperator.user.plan import Account, is_foreign, plan_accounts
 from kvoperator.user.pods import refresh_mounts
-from kvoperator.user.quotas import quota_problem
+from kvoperator.user.quotas import is_rule_set, quota_problem, shown_usage
 from kvoperator.user.secret import SecretNotes, digest_of, is_own, notes_of, user_secret, values_of
 from kvoperator.user.sources import SecretReader
 from kvoperator.user.spec import UserSpec
@@ -29,8 +34,6 @@ from kvoperator.user.status import BlockedError, write_status
 from kvoperator.user.tls import user_tls
 
 __all__ = ["UserSync"]
-
-logger = logging.getLogger(__name__)
 
 _WAITING_FOR_CLUSTER: Final = (Reason.CLUSTER_NOT_READY, Reason.AUTHENTICATION_OFF, Reason.QUOTA_PENDING)
 _SHOW_DRIFT_S: Final = 3600.0
@@ -45,25 +48,22 @@ class UserSync:
     user: Manifest
     spec: UserSpec
     cluster: UserCluster
-    checked: object
-    """The inputs at the last check that found nothing to change.
-
-    While they stay the same, the check and its costly logins are skipped.
-    """
+    state: UserState
     _sources: SecretReader = field(init=False)
 
     def __post_init__(self) -> None:
         self._sources = SecretReader(self.tools, self.cluster, self.user)
 
-    async def run(self) -> None:
-        """Raises BlockedError, MemberError and KubeError."""
+    async def run(self) -> Reason:
+        """Return the reason in the status. Raises BlockedError, MemberError and KubeError."""
         try:
-            await self._sync()
-        except BlockedError as error:
-            if error.reason in _WAITING_FOR_CLUSTER or not await self._sync_permissions():
+            return await self._sync()
+        except (BlockedError, KubeRefusedError) as error:
+            reason = error.reason if isinstance(error, BlockedError) else Reason.REFUSED
+            if reason in _WAITING_FOR_CLUSTER or not await self._sync_permissions():
                 raise
             message = f"{self.spec.identity.user} keeps its old login until the KVUser is mended or deleted"
-            raise BlockedError(error.reason, f"{message}: {error}") from error
+            raise BlockedError(reason, f"{message}: {error}") from error
 
     async def _sync_permissions(self) -> bool:
         """Update only the permissions. Return whether the KVUser has an account.
@@ -72,10 +72,13 @@ class UserSync:
         a permission that was removed from the spec from being revoked.
         """
         recorded_id = (self.user.get("status") or {}).get("clusterID")
-        if recorded_id is None or recorded_id != hex_id((status := await self._auth_status()).cluster_id):
+        if recorded_id is None or recorded_id != hex_id(
+            (await auth_status(self.tools, self.cluster)).cluster_id
+        ):
             return False
-        if self.checked != (status, self.spec):
+        if self.state.checked != (inputs := self._inputs()):
             async with await self.cluster.accounts(self.tools) as accounts:
+                await auth_status(self.tools, self.cluster, accounts)
                 existing = await read_accounts(accounts, self.spec.identity)
                 if existing.user is None:
                     return False
@@ -83,10 +86,10 @@ class UserSync:
                     self.spec, existing, None, keeps_old_password=False, is_takeover=False
                 )
                 await self._apply_changes(accounts, changes)
-            self.checked = status, self.spec
+            self.state.checked = inputs
         return True
 
-    async def _sync(self) -> None:
+    async def _sync(self) -> Reason:
         tools, spec, cluster = self.tools, self.spec, self.cluster
         if cluster.needs_secret(spec.secret_name):
             message = (
@@ -94,24 +97,35 @@ class UserSync:
                 "with another spec.secret.name"
             )
             raise BlockedError(Reason.SECRET_TAKEN, message)
-        live = await tools.kube.get(SECRETS, self.user["metadata"]["namespace"], spec.secret_name)
+        live = await tools.cache.current_secret(self.user["metadata"]["namespace"], spec.secret_name)
         if live is not None and not is_own(live, self.user):
             message = (
                 f"Secret {spec.secret_name} exists, and is not this KVUser's. Delete it, or create the "
                 "KVUser with another spec.secret.name"
             )
             raise BlockedError(Reason.SECRET_TAKEN, message)
-        status = await self._auth_status()
+        status = await auth_status(tools, cluster)
         old_values = values_of(live, spec)
         password = await self._password(old_values.get("password"))
         tls = await user_tls(self._sources, spec, old_values)
         notes = replace(notes_of(live), keys=spec.keys)
+        values = {
+            "endpoints": cluster.service_url.encode(),
+            "username": spec.identity.user.encode(),
+            **tls.values,
+        }
+        if password is not None:
+            values["password"] = password.encode()
+        digest = digest_of(self.user, password)
         is_grace_over = notes.pending and tools.clock() >= notes.pending_until_s
-        if is_grace_over or self.checked != self._fingerprint(status, password, notes):
+        if is_grace_over or self.state.checked != (self._inputs(), digest, notes):
+            if live is None or digest != (notes.pending or notes.applied):
+                await self._try_secret(self._secret(values, notes, live))
             # True if the existing Secret was written for the same login method (password or certificate) that
             # the spec asks for now.
             knows_login = live is not None and bool(notes.applied) == spec.has_password
             async with await cluster.accounts(tools) as accounts:
+                status = await auth_status(tools, cluster, accounts)
                 notes = await self._sync_accounts(
                     accounts,
                     status,
@@ -120,14 +134,13 @@ class UserSync:
                     has_certificate=tls.authenticates_user,
                     knows_login=knows_login,
                 )
-        name = spec.identity.stand_in if notes.pending else spec.identity.user
-        values = {"endpoints": cluster.service_url.encode(), "username": name.encode(), **tls.values}
-        if password is not None:
-            values["password"] = password.encode()
+        if notes.pending:
+            values["username"] = spec.identity.stand_in.encode()
         secret = await self._write_secret(values, notes, live)
+        self.state.new_password = ""
         if self._is_moving:
             await refresh_mounts(tools, secret)
-        await self._report(secret, status, notes, tls.problem)
+        return await self._report(secret, status, notes, tls.problem)
 
     @property
     def _is_moving(self) -> bool:
@@ -140,7 +153,9 @@ class UserSync:
         # this cluster, that name may belong to somebody else, so don't issue a certificate for it.
         if self._is_moving or "clusterID" not in (self.user.get("status") or {}):
             return
-        live = await self.tools.kube.get(SECRETS, self.user["metadata"]["namespace"], self.spec.secret_name)
+        live = await self.tools.cache.current_secret(
+            self.user["metadata"]["namespace"], self.spec.secret_name
+        )
         old_values = values_of(live, self.spec)
         if live is not None and is_own(live, self.user) and old_values.keys() >= {"endpoints", "username"}:
             tls = await user_tls(self._sources, self.spec, old_values)
@@ -148,33 +163,26 @@ class UserSync:
                 {**old_values, **tls.values}, replace(notes_of(live), keys=self.spec.keys), live
             )
 
+    def _secret(self, values: dict[str, bytes], notes: SecretNotes, live: Manifest | None) -> Manifest:
+        common = CommonMetadata() if self.cluster.grant else self.cluster.spec.common_metadata
+        return user_secret(self.user, self.spec, values, notes, live, common)
+
+    async def _try_secret(self, secret: Manifest) -> None:
+        try:
+            await self.tools.cache.try_secret(secret)
+        except KubeError as error:
+            if is_refusal(error):
+                raise BlockedError(Reason.REFUSED, str(error)) from error
+            raise
+
     async def _write_secret(
         self, values: dict[str, bytes], notes: SecretNotes, live: Manifest | None
     ) -> Manifest:
-        common = CommonMetadata() if self.cluster.grant else self.cluster.spec.common_metadata
-        secret = user_secret(self.user, self.spec, values, notes, live, common)
+        secret = self._secret(values, notes, live)
         if secret == live:
             return secret
         await self.tools.guard.confirm()
-        return await write_secret(self.tools, secret)
-
-    async def _auth_status(self) -> AuthStatus:
-        cluster, tools = self.cluster, self.tools
-        if await tools.cache.get(SERVICES, cluster.namespace, cluster.name) is None:
-            raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {cluster.name} has no Service yet")
-        async with await cluster.accounts(tools, logs_in=False) as accounts:
-            status = await accounts.status()
-        if status.cluster_id != cluster.cluster_id:
-            message = f"another cluster answers at the addresses of KVCluster {cluster.name}"
-            raise BlockedError(Reason.CLUSTER_NOT_READY, message)
-        # A KVUser from another namespace must be confined to its granted prefix. With authentication off, the
-        # members check no permissions, so its client certificate would give it access to all keys.
-        if cluster.grant is not None and not status.is_enabled:
-            message = (
-                f"ask the owner of KVCluster {cluster.namespace}/{cluster.name} to set its spec.auth.managed"
-            )
-            raise BlockedError(Reason.AUTHENTICATION_OFF, message)
-        return status
+        return await self.tools.cache.write_secret(secret)
 
     async def _password(self, present: bytes | None) -> str | None:
         spec = self.spec
@@ -184,13 +192,14 @@ class UserSync:
         if spec.password_source is not None:
             present = (await self._sources.read(name)).get(key, b"")
         if present is None:
-            return new_password()
+            self.state.new_password = self.state.new_password or new_password()
+            return self.state.new_password
         if problem := password_problem(present):
             raise BlockedError(Reason.PASSWORD_INVALID, f"key {key} of Secret {name} {problem}")
         return present.decode()
 
-    def _fingerprint(self, status: AuthStatus, password: str | None, notes: SecretNotes) -> object:
-        return status, self.spec, digest_of(self.user, password), notes
+    def _inputs(self) -> object:
+        return self.tools.known_auth[self.cluster.key].stamp(self.spec.identity), self.spec
 
     async def _sync_accounts(
         self,
@@ -203,7 +212,7 @@ class UserSync:
         knows_login: bool,
     ) -> SecretNotes:
         """Make the changes that the cluster needs. Return the new notes."""
-        identity = self.spec.identity
+        identity, inputs = self.spec.identity, self._inputs()
         digest = digest_of(self.user, password)
         now_s = self.tools.clock()
         existing = await read_accounts(accounts, identity)
@@ -255,30 +264,30 @@ class UserSync:
             notes = replace(notes, pending=digest, pending_until_s=until_s)
         else:
             notes = SecretNotes(keys=notes.keys, applied=digest)
-        self.checked = None if changes else self._fingerprint(status, password, notes)
+        self.state.has_account = True
+        # Check a new password in the next pass: a user that was made without one ignores it.
+        if not any(isinstance(change, SetPassword) for change in changes):
+            self.state.checked = inputs, digest, notes
         return notes
 
     async def _apply_changes(self, accounts: AccountsApi, changes: list[AuthChange]) -> None:
-        user = f"{self.cluster.namespace}/{self.spec.identity.user}"
         quota = self.cluster.grant.quota if self.cluster.grant else None
         adds_access = any(isinstance(change, GrantPermission) for change in changes)
-        if quota and adds_access and quota.prefix not in (await accounts.quotas()).rules:
+        if quota and adds_access and not is_rule_set(self.tools, self.cluster, quota.prefix):
             message = f'KVCluster {self.cluster.name} has not set the quota for "{quota.prefix}" yet'
             raise BlockedError(Reason.QUOTA_PENDING, message)
-        if changes:
-            await self.tools.guard.confirm()
-        for change in changes:
-            logger.info("acting", extra={"user": user, "action": repr(change)})
-            await accounts.change(change)
-            self.tools.metrics.actions.labels(type(change).__name__, "done").inc()
+        self.state.checked = None
+        await apply_changes(self.tools, self.cluster, accounts, self.spec.identity.user, changes)
 
     async def _report(
         self, secret: Manifest, status: AuthStatus, notes: SecretNotes, tls_problem: str
-    ) -> None:
+    ) -> Reason:
         spec = self.spec
         now_s = self.tools.clock()
         user = spec.identity.user
+        grant = self.cluster.grant
         fields = {
+            "quotaUsed": shown_usage(self.tools, self.user, self.cluster, grant.prefix if grant else None),
             "username": user,
             "secretName": spec.secret_name,
             "secretUID": secret["metadata"]["uid"],
@@ -287,7 +296,7 @@ class UserSync:
         }
         reset_at = (self.user.get("status") or {}).get("lastPasswordReset")
         reason, message = Reason.ALL_GOOD, f"Secret {spec.secret_name} has the credentials of {user}"
-        if grant := self.cluster.grant:
+        if grant:
             message += f' (within "{grant.prefix}")'
         if tls_problem:
             reason, message = Reason.CERTIFICATE_MISSING, tls_problem
@@ -323,3 +332,4 @@ class UserSync:
             )
             message += f", with a grant for {grant.namespace}" if grant else ""
         await write_status(self.tools, self.user, reason, message, fields)
+        return reason

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from kvoperator.base.certificates import KeyPair, certificate_info, is_issued_by, is_trusted_by, issue
-from kvoperator.clients.kube import SECRETS, has_labels
+from kvoperator.clients.kube import has_labels
 from kvoperator.manifests.credentials import content_of
 from kvoperator.model import names
 from kvoperator.model.conditions import Reason
@@ -42,7 +42,9 @@ async def user_tls(sources: SecretReader, spec: UserSpec, old_values: Mapping[st
         return [content[key] for key in keys]
 
     # Give the application the CAs with which the operator itself verifies the members.
-    operator_secret = content_of(await tools.kube.get(SECRETS, cluster.namespace, client_tls.operator_secret))
+    operator_secret = content_of(
+        await tools.cache.recent_secret(cluster.namespace, client_tls.operator_secret)
+    )
     (ca_certificate,) = required(client_tls.operator_secret, operator_secret, "ca.crt")
     values = {"authority": client_tls.authorities.encode() or ca_certificate}
     if spec.certificate_source is not None:
@@ -51,7 +53,7 @@ async def user_tls(sources: SecretReader, spec: UserSpec, old_values: Mapping[st
         return UserTls({**values, "certificate": certificate, "privateKey": key})
     if not client_tls.checks_certificate:
         return UserTls(values)
-    ca_secret = await tools.kube.get(SECRETS, cluster.namespace, client_ca_secret(cluster.name))
+    ca_secret = await tools.cache.recent_secret(cluster.namespace, client_ca_secret(cluster.name))
     content = content_of(ca_secret)
     authority = KeyPair(content.get("tls.crt", b""), content.get("tls.key", b""))
     issuer = certificate_info(authority)

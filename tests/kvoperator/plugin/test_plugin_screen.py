@@ -83,6 +83,17 @@ def test_the_owner_sees_who_uses_the_cluster() -> None:
     ) in screen(facts(users=["orders"], tenants=tenants))
 
 
+def test_a_thousand_tenants_fit_on_a_screen_with_the_full_ones_first() -> None:
+    tenant = {"prefix": "/a/", "watched": True, "userCount": 1, "users": ["web"]}
+    tenants = {f"team{number}": tenant | {"full": number > 990} for number in range(1000)}
+    shown = screen(facts(users=list(tenants), tenants=tenants))
+    assert shown.count("\n") <= screen(facts()).count("\n") + 7
+    assert "Tenants    team991 " in shown
+    assert "and 995 more, 4 with a used-up quota" in shown
+    blocked = [Problem("Refused", f"KVUser {name}")._asdict() for name in tenants]
+    assert "and 995 more (Refused)" in screen(facts(problems=blocked))
+
+
 def test_the_guide_shows_the_real_screen() -> None:
     (shown,) = (one.text for one in blocks("text") if one.document == "docs/guides/kubectl-kv.md")
     assert screen(facts()) == shown

@@ -146,6 +146,7 @@ FAULTS = {
     "KVClusterCorrupt": members("etcd_debugging_server_alarms", "1", 'alarm_type="CORRUPT"'),
     "KVClusterQuotaNearlyFull": members("etcd_mvcc_db_total_size_in_bytes", "850"),
     "KVClusterPrefixNearlyFull": members("kvnode_prefix_quota_used_ratio", "0.85", 'mode="enforce"'),
+    "KVClusterTenantNearlyFull": operator("tenant_quota_used_ratio", "0.85", f'{CLUSTER}, tenant="shop"'),
     "KVClusterDiskNearlyFull/demo-0": first("kvnode_disk_free_bytes", "150"),
     "KVClusterDiskSlow/demo-0": durations("etcd_disk_wal_fsync_duration_seconds", "1"),
     "KVClusterDiskStalled/demo-0": first("kvnode_disk_stalled", "1"),
@@ -318,6 +319,8 @@ def promtool_test(cases: Mapping[str, Case], severities: Mapping[str, str]) -> d
         }
         for alert, _, pod in (word.partition("/") for word in case.alerts.split()):
             where = 'namespace="system"' if alert.startswith("KVOperator") else cluster
+            if "Tenant" in alert:
+                where = f'namespace="shop", tenant="shop", kvcluster_{cluster}'
             labels = f'alertname="{alert}", alertstate="firing", severity="{severities[alert]}", pod="{pod}"'
             firing.append({"labels": "ALERTS{" + labels.replace(', pod=""', "") + f", {where}}}", "value": 1})
         query = f'ALERTS{{alertstate="firing", kvcluster=~"{name}|"}}'
@@ -355,7 +358,8 @@ def test_descriptions_name_only_labels_that_the_alert_has(rules: dict) -> None:
     for rule in (rule for group in rules["groups"] for rule in group["rules"]):
         kept = re.search(r" by \(([^)]*)\)", rule["expr"])
         named = re.findall(r"\$labels\.(\w+)", rule["annotations"]["description"])
-        assert set(named) <= set(kept[1].split(", ") if kept else ()), rule["alert"]
+        added = re.findall(r'"(\w+)", "\$1"', rule["expr"])
+        assert set(named) - set(added) <= set(kept[1].split(", ") if kept else ()), rule["alert"]
 
 
 async def test_a_condition_that_a_cluster_no_longer_has_is_no_longer_exported() -> None:

@@ -89,6 +89,13 @@ def test_permissions_have_no_wildcards_and_secrets_cannot_be_listed(settings):
     assert secret_verbs == {"get", "create", "update", "patch", "delete"}
 
 
+def test_one_value_lets_the_operator_watch_secrets():
+    documents = render("rbac.watchSecrets=true")
+    rules = [rule for role in of_kind(documents, "ClusterRole") for rule in role["rules"]]
+    assert [rule["verbs"][-2:] for rule in rules if "secrets" in rule["resources"]] == [["list", "watch"]]
+    assert "KVOPERATOR_WATCH_SECRETS" in str(of_kind(documents, "Deployment"))
+
+
 def test_the_permissions_in_a_namespace_are_the_same_in_both_modes():
     everywhere = of_kind(render(), "ClusterRole")[0]["rules"]
     roles = of_kind(render('watchNamespaces=["one"]'), "Role")

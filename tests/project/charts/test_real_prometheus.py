@@ -186,6 +186,7 @@ async def test_every_query_returns_data_and_real_faults_meet_the_alerts(tmp_path
     active, standby = world.reconciler.tools.metrics, Metrics()
     active.is_leader.set(1)  # the process does these two, not the passes
     active.passes.labels("done").inc()
+    active.show_tenants(NAMESPACE, NAME, {"shop": 0.5})
     pods = [pod["metadata"] for pod in (*world.kube.all(PODS, NAMESPACE), world.archiver.pod(world))]
     pods.append({"name": reader_name(NAME, 0), "namespace": NAMESPACE, "labels": reader_labels(NAME)})
     ports = [free_port(), free_port()]

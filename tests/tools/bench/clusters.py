@@ -14,7 +14,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -36,7 +36,7 @@ from kvoperator.model import names
 from kvtest.operator.apiserver import ApiServer, running_api_server
 from kvtest.ports import free_port
 
-__all__: list[str] = []
+__all__ = ["NAMESPACE", "Nodes", "Operator", "audited_server", "cluster", "following", "requests_in", "until"]
 
 ROOT: Final = Path(__file__).parents[3]
 NAMESPACE: Final = "default"
@@ -120,7 +120,7 @@ def cluster(name: str) -> Manifest:
 class Operator:
     """The operator as a child process."""
 
-    def __init__(self, server: ApiServer, log: Path) -> None:
+    def __init__(self, server: ApiServer, log: Path, *arguments: str) -> None:
         env = {
             **os.environ,
             "KUBECONFIG": str(server.kubeconfig()),
@@ -131,7 +131,7 @@ class Operator:
             "POD_NAME": "kvoperator-1",
         }
         with log.open("wb") as output:
-            command = [sys.executable, Path(__file__).with_name("operator_without_members.py")]
+            command = [sys.executable, Path(__file__).with_name("operator_without_members.py"), *arguments]
             self.process = subprocess.Popen(command, env=env, stdout=output, stderr=output)
 
     def mebibytes(self) -> float:
@@ -237,6 +237,20 @@ async def measure(server: ApiServer, audit: Path, directory: Path, options: argp
         await kube.close()
 
 
+@contextlib.contextmanager
+def audited_server() -> Iterator[tuple[ApiServer, Path]]:
+    """An API server with the CRDs, and its audit log, which is in a temporary folder."""
+    with tempfile.TemporaryDirectory() as name:
+        policy, audit = Path(name, "policy"), Path(name, "audit")
+        policy.write_text(json.dumps(POLICY))
+        flags = [f"--audit-policy-file={policy}", f"--audit-log-path={audit}"]
+        with running_api_server(flags=flags) as server:
+            for path in sorted((ROOT / "crds").glob("*.yaml")):
+                crd = yaml.safe_load(path.read_text())
+                server.request("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd)
+            yield server, audit
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--clusters", type=int, default=300)
@@ -244,16 +258,8 @@ def main() -> int:
     parser.add_argument("--all", action="store_true", help="also change all clusters at once")
     parser.add_argument("--patience", type=float, default=1800.0, help="time limit of each step in seconds")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as name:
-        directory = Path(name)
-        policy, audit = directory / "policy", directory / "audit"
-        policy.write_text(json.dumps(POLICY))
-        flags = [f"--audit-policy-file={policy}", f"--audit-log-path={audit}"]
-        with running_api_server(flags=flags) as server:
-            for path in sorted((ROOT / "crds").glob("*.yaml")):
-                crd = yaml.safe_load(path.read_text())
-                server.request("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd)
-            asyncio.run(measure(server, audit, directory, options))
+    with audited_server() as (server, audit):
+        asyncio.run(measure(server, audit, audit.parent, options))
     return 0
 
 

@@ -1,13 +1,18 @@
-"""`kvoperator run` for `clusters.py`, with simulated members that are always healthy."""
+"""`kvoperator run` for `clusters.py`, with simulated members that are always healthy.
 
+The arguments may name a real cluster, by its ID and endpoints, which then keeps the users and quotas.
+"""
+
+import sys
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
 from typing import Final
 
+from kvclient.tokens import Credentials
 from kvoperator.__main__ import leave_out_synchronous_client
 from kvoperator.__main__ import main as run
-from kvoperator.clients.member import MemberReport
+from kvoperator.clients.member import MemberClient, MemberReport
 from kvoperator.model import names
 from kvoperator.model.observed import ClusterId, MemberId, Membership, MemberStatus, MemberView
 from kvoperator.model.quotas import StoredQuotas
@@ -15,6 +20,7 @@ from kvoperator.model.quotas import StoredQuotas
 __all__: list[str] = []
 
 LEADER: Final = 1
+CLUSTER_ID, *ENDPOINTS = sys.argv[1:] or ["1"]
 
 
 class Members:
@@ -22,6 +28,7 @@ class Members:
 
     def __init__(self) -> None:
         self._clusters: dict[str, list[MemberView]] = {}
+        self._real = MemberClient()
 
     def _of(self, url: str) -> list[MemberView]:
         pod, service = url.split("/")[2].split(".")[:2]
@@ -40,18 +47,18 @@ class Members:
                 members[index] = replace(member, name=url.split("/")[2].split(".")[0])
                 statuses[ordinal] = MemberStatus(
                     member_id=member.id,
-                    cluster_id=ClusterId(1),
+                    cluster_id=ClusterId(int(CLUSTER_ID)),
                     leader_id=MemberId(LEADER),
                     term=1,
                     applied_index=1,
                     is_learner=member.is_learner,
                     is_linearizable=not member.is_learner,
                 )
-        membership = Membership(cluster_id=ClusterId(1), members=tuple(members))
+        membership = Membership(cluster_id=ClusterId(int(CLUSTER_ID)), members=tuple(members))
         return MemberReport(membership=membership, statuses=statuses)
 
-    def accounts(self, *_: object) -> "nullcontext[Members]":
-        return nullcontext(self)
+    def accounts(self, _: object, credentials: Credentials | None) -> object:
+        return self._real.accounts(ENDPOINTS, credentials) if ENDPOINTS else nullcontext(self)
 
     async def quotas(self) -> StoredQuotas:
         return StoredQuotas()

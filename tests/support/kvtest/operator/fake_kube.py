@@ -139,7 +139,9 @@ class FakeKube:
         self.after("apply", resource.plural, stored)
         return _copy(stored)
 
-    async def create(self, resource: ResourceType, namespace: str, manifest: Manifest) -> Manifest:
+    async def create(
+        self, resource: ResourceType, namespace: str, manifest: Manifest, *, is_dry_run: bool = False
+    ) -> Manifest:
         self.before("create", resource.plural, manifest)
         body = _copy(manifest)
         metadata = body["metadata"]
@@ -148,11 +150,15 @@ class FakeKube:
             metadata["name"] = f"{metadata.pop('generateName')}{self._next_uid()}"
         if self.find(resource, namespace, metadata["name"]) is not None:
             raise KubeConflictError("create: exists", code=409)
+        if is_dry_run:
+            return body
         stored = self.put(resource, body)
         self.after("create", resource.plural, stored)
         return _copy(stored)
 
-    async def replace(self, resource: ResourceType, manifest: Manifest) -> Manifest:
+    async def replace(
+        self, resource: ResourceType, manifest: Manifest, *, is_dry_run: bool = False
+    ) -> Manifest:
         metadata = manifest["metadata"]
         self.before("replace", resource.plural, manifest)
         live = self.find(resource, metadata["namespace"], metadata["name"])
@@ -160,6 +166,8 @@ class FakeKube:
             raise KubeNotFoundError("replace", code=404)
         if live["metadata"]["resourceVersion"] != metadata.get("resourceVersion"):
             raise KubeConflictError("replace: resourceVersion", code=409)
+        if is_dry_run:
+            return _copy(manifest)
         stored = self._store_changed(resource, live, _copy(manifest))
         self.after("replace", resource.plural, stored)
         return _copy(stored)

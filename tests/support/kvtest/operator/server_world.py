@@ -113,12 +113,20 @@ class ServerKube(FakeKube):
         request = self._client.apply(manifest, resource_version=resource_version)
         return self._dated(await self._ask("apply", resource_of(manifest), manifest, request))
 
-    async def create(self, resource: ResourceType, namespace: str, manifest: Manifest) -> Manifest:
-        request = self._client.create(resource, namespace, manifest)
+    async def create(
+        self, resource: ResourceType, namespace: str, manifest: Manifest, *, is_dry_run: bool = False
+    ) -> Manifest:
+        request = self._client.create(resource, namespace, manifest, is_dry_run=is_dry_run)
+        if is_dry_run:
+            return await request
         return self._dated(await self._ask("create", resource, manifest, request))
 
-    async def replace(self, resource: ResourceType, manifest: Manifest) -> Manifest:
-        request = self._client.replace(resource, manifest)
+    async def replace(
+        self, resource: ResourceType, manifest: Manifest, *, is_dry_run: bool = False
+    ) -> Manifest:
+        request = self._client.replace(resource, manifest, is_dry_run=is_dry_run)
+        if is_dry_run:
+            return await request
         return self._dated(await self._ask("replace", resource, manifest, request))
 
     async def patch(

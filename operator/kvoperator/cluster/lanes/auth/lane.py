@@ -8,7 +8,7 @@ from typing import Final
 from kvclient.tokens import Credentials
 
 from kvoperator.base.kind import Tools
-from kvoperator.base.passwords import new_password, write_secret
+from kvoperator.base.passwords import new_password
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import SECRETS, SNAPSHOTS
@@ -131,7 +131,7 @@ async def _has_root_certificate(context: Context, tools: Tools) -> bool:
 
 async def _act(action: plan.AuthAction, context: Context, tools: Tools) -> Sequence[Event]:
     if isinstance(action, plan.WriteSecret):
-        await write_secret(tools, action.secret or plan.root_secret(context, new_password(), None))
+        await tools.cache.write_secret(action.secret or plan.root_secret(context, new_password(), None))
         return []
     secrets, logins = action.secrets, action.logins
     wanted_password, applied_secret = secrets.wanted_password, secrets.applied
@@ -139,8 +139,8 @@ async def _act(action: plan.AuthAction, context: Context, tools: Tools) -> Seque
         if wanted_password != secrets.applied_password:
             # If the operator dies during the change, it must know both passwords.
             current_password = logins.password or secrets.applied_password
-            applied_secret = await write_secret(
-                tools, plan.login_secret(context, current_password, applied_secret, wanted_password)
+            applied_secret = await tools.cache.write_secret(
+                plan.login_secret(context, current_password, applied_secret, wanted_password)
             )
         async with await _accounts(context, tools, logins.password) as accounts:
             roles = await accounts.roles_of(ROOT)
@@ -152,7 +152,7 @@ async def _act(action: plan.AuthAction, context: Context, tools: Tools) -> Seque
                     await accounts.change(auth.GrantRole(ROOT, ROOT))
                 await accounts.change(auth.EnableAuth())
     if (updated_secret := plan.login_secret(context, wanted_password, applied_secret)) != applied_secret:
-        await write_secret(tools, updated_secret)
+        await tools.cache.write_secret(updated_secret)
     name = context.spec.root_secret
     if action.is_drift:
         message = f"root had another password than Secret {name}; the operator has reset it"

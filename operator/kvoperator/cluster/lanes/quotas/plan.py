@@ -4,11 +4,12 @@ Each rule names its owner, so the comparison also holds for data that was restor
 another namespace. Its grant in `spec.grants` gives it a prefix, and may set a quota for it.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kvoperator.cluster.lanes.quotas.precedence import EffectiveQuotas
+from kvoperator.cluster.lanes.quotas.precedence import MEMBERS_MAX_RULES, EffectiveQuotas
 from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
@@ -32,15 +33,22 @@ class ChangeQuotas:
 
 
 def plan_quotas(
-    context: Context, granted: Sequence[QuotaRule], users: Sequence[UserQuotas], check: QuotaCheck
+    context: Context,
+    granted: Sequence[QuotaRule],
+    users: Sequence[UserQuotas],
+    check: QuotaCheck,
+    unread: Container[str] = (),
 ) -> Proposal[ChangeQuotas]:
+    """``unread`` has the tenants whose grants are unknown. Their rules stay as they are."""
     stored = check.stored.rules
     cluster_rules = (*context.spec.quotas, *granted)
-    effective = EffectiveQuotas(stored, cluster_rules, users)
+    effective = EffectiveQuotas(stored, cluster_rules, users, unread)
     # Add specific rules before wildcards, and delete them after wildcards (`depth` counts the `*`). So a
-    # prefix with its own rule never falls under a wildcard, even briefly.
+    # prefix with its own rule never falls under a wildcard, even briefly. Grants go first, because access
+    # waits for them.
     rules_to_set = sorted(
-        set(effective.rules.values()) - set(stored.values()), key=lambda rule: (rule.depth, rule.prefix)
+        set(effective.rules.values()) - set(stored.values()),
+        key=lambda rule: (rule.depth, not rule.tenant, rule.prefix),
     )
     rules_to_delete = sorted(
         (rule for rule in stored.values() if rule.prefix not in effective.rules), key=lambda rule: -rule.depth
@@ -54,24 +62,32 @@ def plan_quotas(
     if not (cluster_rules or users or rules_to_delete):
         return _status_proposal(context, None)
 
-    def diagnose(owner: str, granted_prefix: str = "") -> _Diagnosis:
-        # The KVCluster also reports on the rules of grants and of deleted KVUsers.
-        pending_rules = [
-            rule for rule in rules_to_set if owner == (CLUSTER_OWNER if rule.tenant else rule.owner)
-        ]
-        pending_rules += (rule for rule in rules_to_set if rule.tenant and rule.prefix == granted_prefix)
-        pending_rules += (rule for rule in rules_to_delete if owner in (rule.owner, CLUSTER_OWNER))
-        return _diagnose(owner, granted_prefix, pending_rules, effective, check)
+    being_set, being_deleted = _by_party(rules_to_set), _by_party(rules_to_delete)
+    full = _by_party(
+        effective.rules[prefix] for prefix in sorted(check.stored.full) if prefix in effective.rules
+    )
 
+    def diagnose(user: UserQuotas) -> _Diagnosis:
+        pending = [*being_set[user.owner], *being_set[user.granted], *being_deleted[user.owner]]
+        return _diagnose(
+            user.owner, user.granted, pending, full[user.owner] + full[user.granted], effective, check
+        )
+
+    # The KVCluster also reports on the rules of grants and of deleted KVUsers.
+    pending = [rule for rule in rules_to_set if rule.tenant or rule.owner == CLUSTER_OWNER] + rules_to_delete
+    diagnoses = ((user, diagnose(user)) for user in users)
     proposal = _status_proposal(
-        context, diagnose(CLUSTER_OWNER), [(user, diagnose(user.owner, user.granted)) for user in users]
+        context,
+        _diagnose(CLUSTER_OWNER, "", pending, full[CLUSTER_OWNER], effective, check),
+        # A KVUser that has only its grant's quota needs no entry while all is well.
+        [(user, found) for user, found in diagnoses if user.rules or found[0] is not Reason.QUOTAS_SET],
     )
     if not (rules_to_set or rules_to_delete) or not check.may_change:
         return proposal
-    steps = (
-        *((rule.prefix, rule) for rule in rules_to_set),
-        *((rule.prefix, None) for rule in rules_to_delete),
-    )
+    # Members that have all the rules that they take would refuse a new one, so make room first.
+    excess = max(len(stored.keys() | effective.rules.keys()) - MEMBERS_MAX_RULES, 0)
+    deletions = [(rule.prefix, None) for rule in rules_to_delete]
+    steps = (*deletions[:excess], *((rule.prefix, rule) for rule in rules_to_set), *deletions[excess:])
     change = Change(
         action=ChangeQuotas(stored, steps[:_RULES_PER_PASS]),
         subject="quotas",
@@ -93,10 +109,19 @@ def plan_unchecked(context: Context, users: Sequence[UserQuotas], error: str) ->
     return Proposal(conditions=proposal.conditions)
 
 
+def _by_party(rules: Iterable[QuotaRule]) -> defaultdict[str, list[QuotaRule]]:
+    """Group rules by their owner, but those of grants by their prefix, which several tenants may share."""
+    groups = defaultdict(list)
+    for rule in rules:
+        groups[rule.prefix if rule.tenant else rule.owner or "by hand"].append(rule)
+    return groups
+
+
 def _diagnose(
     owner: str,
     granted_prefix: str,
     pending_rules: Sequence[QuotaRule],
+    full: Sequence[QuotaRule],
     effective: EffectiveQuotas,
     check: QuotaCheck,
 ) -> _Diagnosis:
@@ -106,10 +131,7 @@ def _diagnose(
         return Reason.PENDING, f"changing the quotas for {_names(pending_rules)}"
     if owner in effective.problems:
         return Reason.QUOTA_NOT_SET, effective.problems[owner]
-    rules = (effective.rules[prefix] for prefix in sorted(check.stored.full) if prefix in effective.rules)
-    if full := [
-        rule for rule in rules if rule.owner == owner or (rule.tenant and rule.prefix == granted_prefix)
-    ]:
+    if full:
         # Name the rule, not the full prefix that its wildcard matches. That prefix is stored data, which
         # somebody who reads the status may have no right to see.
         advice = "Delete keys, or ask the cluster's owner" if granted_prefix else "See kubectl kv quota usage"

@@ -6,16 +6,18 @@ A rule with wildcards, such as ``/apps/*/``, is the parent of the rule for a pre
 ``/apps/a/``. For that prefix, the members apply only the child's rule.
 """
 
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
 from kvoperator.model.quotas import CLUSTER_OWNER, QuotaRule, UserQuotas
 
-__all__ = ["EffectiveQuotas"]
+__all__ = ["MEMBERS_MAX_RULES", "EffectiveQuotas"]
 
+MEMBERS_MAX_RULES: Final = 4096
 _MAX_RULES: Final = 3000
-"""Members accept 4,096 rules. KVUsers must leave room for the administrator's rules."""
+"""KVUsers must leave room for the administrator's rules."""
 _LIMITS: Final = ("max_keys", "max_bytes", "max_bytes_per_second")
 
 
@@ -28,9 +30,15 @@ class EffectiveQuotas:
     """All ``rules`` that the cluster should have, by prefix, and the first of each owner's ``problems``."""
 
     def __init__(
-        self, stored: Mapping[str, QuotaRule], cluster_rules: Sequence[QuotaRule], users: Sequence[UserQuotas]
+        self,
+        stored: Mapping[str, QuotaRule],
+        cluster_rules: Sequence[QuotaRule],
+        users: Sequence[UserQuotas],
+        unread: Container[str] = (),
     ) -> None:
-        self.rules = {prefix: rule for prefix, rule in stored.items() if not rule.is_managed}
+        self.rules = {
+            prefix: rule for prefix, rule in stored.items() if not rule.is_managed or rule.namespace in unread
+        }
         self.problems: dict[str, str] = {}
         for rule in sorted(cluster_rules, key=lambda rule: rule.report_only):
             existing_rule = self.rules.get(rule.prefix)
@@ -39,13 +47,18 @@ class EffectiveQuotas:
                 existing_rule and existing_rule.tenant and replace(existing_rule, owner=rule.owner) == rule
             ):
                 self._add(rule)
+        # Beyond the members' limit, new rules wait, so that no tenant loses the one that it has.
+        for rule in [rule for rule in reversed(self.rules.values()) if rule.prefix not in stored]:
+            if len(self.rules) > MEMBERS_MAX_RULES:
+                del self.rules[rule.prefix]
+                self._add_problem(rule, f"is not set: the cluster has {MEMBERS_MAX_RULES} rules")
         self._inherit_limits()
         user_rules = [rule for user in users for rule in self._permitted(user, stored)]
         user_rules = [rule for rule in user_rules if not self._merge_into_grant(rule)]
         stored_owners = {(rule.prefix, rule.owner) for rule in stored.values()}
         # If two KVUsers ask for the same prefix, the one that already owns its rule keeps it.
         user_rules.sort(key=lambda rule: ((rule.prefix, rule.owner) not in stored_owners, rule.owner))
-        added = [rule for rule in user_rules if self._has_room(rule) and self._add(rule)]
+        added = self._share_room([rule for rule in user_rules if self._add(rule)])
         parents = [rule for rule in self.rules.values() if rule.depth and not rule.report_only]
         for rule in added:
             for parent in parents:
@@ -84,10 +97,17 @@ class EffectiveQuotas:
                 self._add_problem(rule, "is not set: it must be within a prefix that the user may write")
         return [rule for rule in rules if user.may_limit(rule)]
 
-    def _has_room(self, rule: QuotaRule) -> bool:
-        if len(self.rules) >= _MAX_RULES:
+    def _share_room(self, user_rules: Sequence[QuotaRule]) -> list[QuotaRule]:
+        """Drop the rules that don't fit, from the namespaces with the most. Return the others."""
+        counts, ranks = Counter[str](), {}
+        for rule in user_rules:
+            counts[rule.namespace] += 1
+            ranks[rule.prefix] = counts[rule.namespace]
+        kept = sorted(user_rules, key=lambda rule: ranks[rule.prefix])
+        while kept and len(self.rules) > _MAX_RULES:
+            rule = self.rules.pop(kept.pop().prefix)
             self._add_problem(rule, f"is not set: the cluster has {_MAX_RULES} rules")
-        return len(self.rules) < _MAX_RULES
+        return kept
 
     def _add(self, rule: QuotaRule) -> bool:
         existing_rule = self.rules.setdefault(rule.prefix, rule)

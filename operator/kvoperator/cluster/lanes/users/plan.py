@@ -40,9 +40,11 @@ __all__ = [
     "plan_unchecked",
     "plan_users",
     "plan_without_members",
+    "with_unread",
 ]
 
 _ALL_MATCH: Final = "each user that the operator has made has its KVUser"
+_MAX_NAMED: Final = 20
 _RETRY_S: Final = 2.0
 _OPEN_SERVICE_DELAY_S: Final = 0.1
 """Requeue this soon after the comparison, because the next pass opens the client Service."""
@@ -75,7 +77,7 @@ class ConfineRoles:
 
 Action = RemoveAccounts | ConfineRoles | AdmitUsers
 Roles = Mapping[str, auth.Permissions]
-"""All roles of a cluster. Only the tenants' roles have their permissions here."""
+"""All roles of a cluster. Only the tenants' roles are sure to have their permissions here."""
 
 
 def accounts_among(context: Context, roles: Iterable[str]) -> tuple[Identity, ...]:
@@ -128,7 +130,8 @@ def plan_users(
         return Proposal(conditions=_standby_conditions(context, orphans, kvusers) if accounts else ())
     if exceeding := accounts_exceeding_grants(context, roles, grants):
         return _confine(context, exceeding)
-    moved = {replace(kvuser, cluster=observed.name) for kvuser in kvusers}.intersection(orphans)
+    elsewhere = (kvuser for kvuser in kvusers if kvuser.cluster != observed.name)
+    moved = {replace(kvuser, cluster=observed.name) for kvuser in elsewhere}.intersection(orphans)
     grace_left_s = _move_grace_left_s(context)
     if removable := tuple(orphan for orphan in orphans if orphan not in moved or grace_left_s <= 0):
         return _remove(context, removable, has_moved=not moved.isdisjoint(removable))
@@ -200,6 +203,17 @@ def plan_unchecked(context: Context, error: str) -> Proposal[Action]:
     return Proposal(conditions=conditions, requeue_after_s=_RETRY_S)
 
 
+def with_unread(context: Context, proposal: Proposal[Action], unread: Mapping[str, str]) -> Proposal[Action]:
+    """Name the namespaces whose grants are unknown. Removals go on, but a closed cluster can't open."""
+    name, error = min(unread.items())
+    more = f" and {len(unread) - 1} more" if len(unread) > 1 else ""
+    message = f"the operator can't read namespace {name}{more}, whose users stay as they are: {error}"
+    return Proposal(
+        changes=tuple(change for change in proposal.changes if not isinstance(change.action, AdmitUsers)),
+        conditions=_conditions(context, Reason.USERS_NOT_CHECKED, message),
+    )
+
+
 def plan_removal(role: str, users: Mapping[str, frozenset[str] | None]) -> list[auth.AuthChange]:
     """The changes that delete an account.
 
@@ -253,7 +267,9 @@ def _propose_revocation(
 
 
 def _names(accounts: Iterable[Identity]) -> str:
-    return ", ".join(account.user for account in accounts)
+    users = [account.user for account in accounts]
+    more = f" and {len(users) - _MAX_NAMED} more" if len(users) > _MAX_NAMED else ""
+    return ", ".join(users[:_MAX_NAMED]) + more
 
 
 def _conditions(context: Context, reason: Reason, message: str) -> tuple[Condition]:

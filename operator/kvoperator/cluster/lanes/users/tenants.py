@@ -18,9 +18,12 @@ _MAX_NAMED_USERS: Final = 10
 def tenants_section(
     grants: Mapping[str, Grant], kvusers: Collection[Identity], watched: Collection[str]
 ) -> dict[str, Any] | None:
+    by_tenant: dict[str, list[str]] = {}
+    for kvuser in kvusers:
+        by_tenant.setdefault(kvuser.tenant, []).append(kvuser.user)
     section = {}
     for namespace, grant in grants.items():
-        users = sorted(kvuser.user for kvuser in kvusers if kvuser.tenant == namespace)
+        users = sorted(by_tenant.get(namespace, ()))
         section[namespace] = {
             "prefix": grant.prefix,
             "watched": namespace in watched,

@@ -1,0 +1,85 @@
+"""Reaches one KVUser's account in its cluster, and remembers between passes what was checked there."""
+
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from kvoperator.base.kind import Tools
+from kvoperator.clients.accounts import AccountsApi
+from kvoperator.clients.kube import SERVICES
+from kvoperator.cluster.lanes.users.plan import plan_removal
+from kvoperator.model.auth import AuthChange, AuthStatus
+from kvoperator.model.conditions import Reason
+from kvoperator.model.users import Identity
+from kvoperator.user.cluster import UserCluster
+from kvoperator.user.status import BlockedError
+
+__all__ = ["UserState", "apply_changes", "auth_status", "end_former_login"]
+
+logger = logging.getLogger(__name__)
+
+_STATUS_AGE_S: Final = 10.0
+"""The KVUsers of a cluster share its auth status for this long, unless they have something to change."""
+
+
+@dataclass(slots=True)
+class UserState:
+    uid: str
+    checked: object = None
+    """The inputs at the last check of the account. While they stay the same, it needs no costly login."""
+    has_account: bool = False
+    """A pass has made the account this KVUser's, even if it then failed to say so in the status."""
+    new_password: str = field(default="", repr=False)
+    """Kept until the Secret has it, so that a pass which fails halfway is continued and not begun again."""
+    renewed_s: float = 0.0
+    """When the certificate was last checked for renewal while the cluster's users couldn't be changed."""
+
+
+async def auth_status(tools: Tools, cluster: UserCluster, session: AccountsApi | None = None) -> AuthStatus:
+    """A recent status, or with a ``session`` the present one. Raises BlockedError if users must wait."""
+    if await tools.cache.get(SERVICES, cluster.namespace, cluster.name) is None:
+        raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {cluster.name} has no Service yet")
+    known, now_s = tools.known_auth[cluster.key], tools.clock()
+    if session is not None:
+        status = await known.read_status(session, now_s)
+    elif known.status and known.status.is_enabled and abs(now_s - known.read_s) < _STATUS_AGE_S:
+        status = known.status
+    else:
+        async with await cluster.accounts(tools, logs_in=False) as accounts:
+            status = await known.read_status(accounts, now_s)
+    if status.cluster_id != cluster.cluster_id:
+        message = f"another cluster answers at the addresses of KVCluster {cluster.name}"
+        raise BlockedError(Reason.CLUSTER_NOT_READY, message)
+    # A KVUser from another namespace must be confined to its granted prefix. With authentication off, the
+    # members check no permissions, so its client certificate would give it access to all keys.
+    if cluster.grant is not None and not status.is_enabled:
+        message = (
+            f"ask the owner of KVCluster {cluster.namespace}/{cluster.name} to set its spec.auth.managed"
+        )
+        raise BlockedError(Reason.AUTHENTICATION_OFF, message)
+    return status
+
+
+async def apply_changes(
+    tools: Tools, cluster: UserCluster, accounts: AccountsApi, user: str, changes: Sequence[AuthChange]
+) -> None:
+    if changes:
+        await tools.guard.confirm()
+    for change in changes:
+        logger.info("acting", extra={"user": f"{cluster.namespace}/{user}", "action": repr(change)})
+        await tools.known_auth[cluster.key].change(accounts, change)
+        tools.metrics.actions.labels(type(change).__name__, "done").inc()
+
+
+async def end_former_login(tools: Tools, cluster: UserCluster, identity: Identity, state: UserState) -> None:
+    """For a new KVUser that is blocked: remove the account that a deleted one of its name has left."""
+    stamp = tools.known_auth[cluster.key].stamp(identity)
+    if state.has_account or state.checked is stamp:
+        return
+    async with await cluster.accounts(tools) as accounts:
+        if await accounts.permissions_of(identity.role) is not None:
+            await auth_status(tools, cluster, accounts)
+            users = {name: await accounts.roles_of(name) for name in (identity.user, identity.stand_in)}
+            await apply_changes(tools, cluster, accounts, identity.user, plan_removal(identity.role, users))
+    state.checked = stamp

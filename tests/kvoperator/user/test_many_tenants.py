@@ -1,0 +1,267 @@
+"""What one tenant's rest, arrival or mistake costs the operator and the other tenants."""
+
+import asyncio
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+from kvoperator.base.known_auth import KnownAuth
+from kvoperator.clients.cache import Cache
+from kvoperator.clients.kube import CLUSTERS, NAMESPACES, SECRETS, USERS
+from kvoperator.cluster.lanes.quotas import plan, precedence
+from kvoperator.errors import KubeRefusedError, MemberError
+from kvoperator.model import auth
+from kvoperator.model.quotas import StoredQuotas
+from kvoperator.model.users import identity_of_role
+from kvoperator.runtime.kinds import all_kinds
+from kvoperator.runtime.loops import Runtime
+from kvtest.operator.accounts import _Session, pods_that_admit_users
+from kvtest.operator.mistakes import settled, turns
+from kvtest.operator.world import NAME, NAMESPACE
+from kvtest.waiting import until
+
+GRANT = {"namespaceSelector": {"matchLabels": {"kv": "yes"}}, "quota": {"maxKeys": 20}}
+
+
+class Teams:
+    """Runs a KVUser's pass only when the runtime would, and counts passes, reads and calls to members."""
+
+    def __init__(self, world, monkeypatch):
+        self.world, self.kube, self.patch = world, world.kube, monkeypatch.setattr
+        self.counts, self.due_s, self.refused = Counter(), {}, set()
+        for name in ("accepts", "permissions_of", "change", "set_quota"):
+            self.patch(_Session, name, self._counted(name, getattr(_Session, name)))
+        for verb in ("get", "list", "list_all", "create"):
+            self.patch(self.kube, verb, self._guarded(verb, getattr(self.kube, verb)))
+        self.use_cache(watches_secrets=True)
+
+    def _counted(self, name, method):
+        return lambda *arguments: self.counts.update([name]) or method(*arguments)
+
+    def _guarded(self, verb, method):
+        async def call(resource, namespace, *arguments, **options):
+            if verb != "list_all" and namespace != NAMESPACE:
+                self.counts[f"{verb} {resource.plural}"] += 1
+            if (verb, resource, namespace) in self.refused:
+                raise KubeRefusedError(f"{resource.plural} is forbidden", code=403)
+            return await method(resource, namespace, *arguments, **options)
+
+        return call
+
+    def use_cache(self, *namespaces, **options):
+        def changed(resource, obj):
+            if resource in (USERS, SECRETS) and obj["metadata"]["name"] == "web":
+                self.due_s[obj["metadata"]["namespace"], "web"] = 0
+
+        cache = Cache(self.kube, namespaces, on_change=changed, clock=self.world.clock, **options)
+        self.world.cache = self.world.reconciler.tools.cache = cache
+
+    def add(self, team, **spec):
+        metadata = {"name": team, "namespace": "", "labels": {"kv": "yes"}}
+        self.kube.put(NAMESPACES, {"kind": "Namespace", "metadata": metadata})
+        head = {"apiVersion": USERS.api_version, "kind": USERS.kind}
+        spec["clusterRef"] = {"name": NAME, "namespace": NAMESPACE}
+        self.kube.put(USERS, head | {"metadata": {"name": "web", "namespace": team}, "spec": spec})
+
+    def delete(self, team, *kinds):
+        for kind in kinds or (USERS, SECRETS):
+            self.kube.remove(kind, self.kube.find(kind, team, "web"))
+
+    def withdraw(self, team):
+        self.kube.update(
+            NAMESPACES, self.kube.find(NAMESPACES, "", team), lambda one: one["metadata"].pop("labels")
+        )
+
+    def status(self, team):
+        return self.kube.find(USERS, team, "web")["status"]
+
+    def reason(self, team):
+        return self.status(team)["conditions"][0]["reason"]
+
+    async def run(self, polls=3):
+        world, self.counts = self.world, Counter()
+        for _ in range(polls):
+            await turns(world, 1, seconds=10)
+            self.due_s |= dict.fromkeys(await world.users.outdated(NAMESPACE, NAME), 0)
+            for key in [key for key, due_s in self.due_s.items() if due_s <= world.now_s]:
+                self.counts[f"pass {key[0]}"] += 1
+                self.due_s[key] = world.now_s + (await world.users.run_pass(*key) or 1e9)
+        return self.counts
+
+
+@pytest.fixture
+async def teams(monkeypatch):
+    teams = Teams(await settled(1, auth={"managed": True}, tls={"managed": True}), monkeypatch)
+    teams.world.change_spec({"grants": [GRANT]})
+    for team in "abc":
+        teams.add(team)
+    await teams.run()
+    assert set(map(teams.reason, "abc")) == {"AllGood"}
+    return teams
+
+
+async def test_tenants_at_rest_cost_nothing_or_one_read_for_each_poll(teams):
+    assert await teams.run(6) == {}
+    teams.use_cache()
+    assert await teams.run(4) == {"get secrets": 12, "pass a": 4, "pass b": 4, "pass c": 4}
+
+
+async def test_an_arrival_and_a_withdrawal_concern_no_other_tenant(teams):
+    teams.add("new")
+    teams.withdraw("a")
+    counts = await teams.run()
+    assert (teams.reason("new"), teams.reason("a")) == ("AllGood", "NotGranted")
+    assert [counts[name] for name in ("accepts", "pass b", "change", "permissions_of")] == [0, 0, 4 + 2, 3]
+
+
+async def test_resting_tenants_follow_their_cluster_and_undo_changes_by_hand(teams):
+    world = teams.world
+    teams.add("new")
+    world.accounts.change(auth.SetPassword("a/web", "by hand"))
+    await teams.run(1)
+    assert teams.reason("a") == "PasswordDriftCorrected"
+    world.change_spec({"grants": [GRANT | {"prefix": "/t/{namespace}/"}]})
+    await teams.run()
+    assert list(world.accounts.permissions["kvuser:b/web"]) == [(b"/t/b/", b"/t/b0")]
+    before = teams.kube.find(SECRETS, "b", "web")["data"]["ca.crt"]
+    teams.kube.remove(SECRETS, teams.kube.find(SECRETS, NAMESPACE, "demo-client-ca"))
+    world.cache.forget_secrets(NAMESPACE)
+    await teams.run(6)
+    assert teams.kube.find(SECRETS, "b", "web")["data"]["ca.crt"] != before
+    teams.kube.remove(CLUSTERS, teams.kube.find(CLUSTERS, NAMESPACE, NAME))
+    await teams.run(1)
+    assert teams.reason("b") == "NotGranted"
+
+
+async def test_a_change_by_hand_cant_hide_behind_one_in_flight(teams):
+    teams.world.accounts.is_enabled = False
+    known, session, account = KnownAuth(), _Session(teams.world, None), identity_of_role("", "kvuser:a")
+    await known.read_status(session, 0)
+    stamp, change = known.stamp(account), session.change
+
+    async def overtaken(own):
+        await change(auth.AddRole("by hand"))
+        await known.read_status(session, 0)
+        await change(own)
+
+    session.change = overtaken
+    await known.change(session, auth.AddRole("own"))
+    await known.read_status(session, 0)
+    assert known.stamp(account) != stamp
+
+
+@pytest.mark.parametrize("watched", [(), (NAMESPACE, *"abc")])
+async def test_unreadable_namespaces_lose_nothing_and_hold_up_no_deletion(teams, watched):
+    teams.refused = {("get", NAMESPACES, ""), ("list_all", NAMESPACES, None)}
+    teams.use_cache(*watched)
+    counts = await teams.run()
+    assert (counts["change"], counts["set_quota"], teams.reason("a")) == (0, 0, "Refused")
+    assert "can't read namespace a and 2 more" in teams.world.condition("UsersMatch")["message"]
+    teams.delete("c")
+    assert (await teams.run(1))["change"] == 2
+
+    teams.refused = {("list_all", NAMESPACES, None)}  # the roles of 0.6.0
+    teams.withdraw("b")
+    await teams.run(2)
+    assert (teams.reason("a"), teams.world.accounts.roles.keys()) == ("AllGood", {"root", "a/web"})
+
+
+async def test_a_refused_secret_changes_nothing_and_keeps_no_cluster_closed(teams):
+    teams.refused = {("create", SECRETS, "full"), ("create", SECRETS, "a")}
+    teams.add("full")
+    teams.delete("a", SECRETS)
+    counts = await teams.run(5)
+    assert (counts["change"], counts["accepts"], teams.reason("full"), teams.reason("a")) == (
+        0,
+        0,
+        "Refused",
+        "Refused",
+    )
+    for is_hibernated in (True, False):
+        teams.world.change_spec({"hibernated": is_hibernated})
+        await teams.run(8)
+    assert (pods_that_admit_users(teams.world), teams.reason("b")) == ({"demo-0": True}, "AllGood")
+    teams.refused.clear()
+    await teams.run(1)
+    assert teams.reason("full") == teams.reason("a") == "AllGood"
+
+
+async def test_a_user_that_full_members_refuse_is_not_made_again_and_again(teams):
+    accounts, change = teams.world.accounts, teams.world.accounts.change
+
+    def refusing(one):
+        if isinstance(one, auth.GrantRole):
+            raise MemberError("not enough memory")
+        change(one)
+
+    teams.patch(accounts, "change", refusing)
+    teams.add("new")
+    revision = accounts.revision
+    assert ((await teams.run(5))["pass a"], accounts.revision) == (0, revision + 3)
+
+
+@pytest.mark.parametrize("mistake", [{"passwordSecretRef": {"name": "missing"}}, {"login": "Typo"}])
+async def test_a_blocked_successor_doesnt_keep_a_deleted_login(teams, mistake):
+    teams.delete("a")
+    teams.add("a", **mistake)
+    assert (await teams.run(5))["change"] == 2
+    assert "a/web" not in teams.world.accounts.roles
+
+
+async def test_at_the_limits_of_rules_only_the_greedy_and_the_late_wait(teams):
+    teams.patch(precedence, "_MAX_RULES", 8)
+    for team, count in (("greedy", 9), ("modest", 1)):
+        teams.add(team, quotas=[{"prefix": f"/{team}/{number}/", "maxKeys": 1} for number in range(count)])
+        await teams.run()
+    assert (teams.reason("greedy"), teams.reason("modest")) == ("QuotaNotSet", "AllGood")
+    teams.patch(precedence, "_MAX_RULES", 5)
+    for module in (plan, precedence):
+        teams.patch(module, "MEMBERS_MAX_RULES", 5)
+    teams.add("0-late")
+    await teams.run()
+    assert (teams.reason("0-late"), len(teams.world.accounts.quotas)) == ("QuotaPending", 5)
+    teams.withdraw("a")
+    await teams.run()
+    assert teams.reason("0-late") == "AllGood"
+
+
+async def test_both_sides_see_the_usage_and_small_changes_cause_no_pass(teams):
+    async def quotas(_):
+        return StoredQuotas(dict(teams.world.accounts.quotas), used={"/a/": ratio})
+
+    teams.patch(_Session, "quotas", quotas)
+    sample = teams.world.reconciler.tools.metrics.registry.get_sample_value
+    labels = {"namespace": NAMESPACE, "name": NAME, "tenant": "a"}
+    for ratio, shown, passes in ((0.44, "40%", 1), (0.46, "40%", 0), (0.87, "90%", 1)):
+        assert ((await teams.run())["pass a"], teams.status("a")["quotaUsed"]) == (passes, shown)
+        assert sample("kvoperator_tenant_quota_used_ratio", labels) == ratio
+
+
+async def test_an_edit_overtakes_arrivals_and_the_runtime_wakes_whom_it_concerns(teams):
+    world, started = teams.world, []
+
+    async def run_pass(namespace, _):
+        started.append(namespace)
+        if namespace.startswith("new"):
+            await asyncio.Event().wait()
+        return 1e9
+
+    for number in range(30):
+        teams.add(f"new{number}")
+    await world.fill_cache()
+    reconcilers = {CLUSTERS: world.reconciler, USERS: world.users}
+    world.reconciler.run_pass = world.users.run_pass = run_pass
+    kinds = [
+        replace(kind, spread_s=0, make_reconciler=lambda _, kind=kind: reconcilers[kind.resource])
+        for kind in all_kinds()
+        if kind.resource in reconcilers
+    ]
+    runtime = Runtime(kinds, world.reconciler.tools, concurrency=16, on_lost=print)
+    runtime.trigger(CLUSTERS, (NAMESPACE, NAME))
+    await until(lambda: len(started) == 1 + 4)
+    runtime.object_changed(NAMESPACES, teams.kube.find(NAMESPACES, "", "a"))
+    await until(lambda: started.count(NAMESPACE) == 2)
+    runtime.object_changed(USERS, teams.kube.find(USERS, "a", "web"))
+    await until(lambda: "a" in started and started.count(NAMESPACE) == 3)
+    await runtime.stop()
+    assert len(started) == 3 + 4 + 1
