@@ -16,7 +16,15 @@ from kvoperator.clients.kube import (
 from kvoperator.model.names import ANNOTATION_QUOTA, ANNOTATION_REPLACE_MEMBER
 from kvtest.operator import advice
 from kvtest.operator.cloud import severity
-from kvtest.operator.mistakes import annotate, identities, pod_uids, storage_classes, the_cluster, turns
+from kvtest.operator.mistakes import (
+    annotate,
+    grow_claim,
+    identities,
+    pod_uids,
+    storage_classes,
+    the_cluster,
+    turns,
+)
 from kvtest.operator.site import THREE_ZONES, Site, production_spec
 from kvtest.operator.world import NAME, NAMESPACE
 
@@ -467,3 +475,14 @@ async def test_the_data_cannot_outgrow_the_smaller_volume_of_a_spare():
     edit(world, size="3Gi")
     await run(world, lambda: len(world.voters()) == 2, copies=1)
     assert smallest_quota(world) == 2**30
+
+
+async def test_growth_from_outside_gives_a_replacement_no_untried_size():
+    world = await cluster()
+    edit(world, storageClassName="fast")
+    await run(world, lambda: len(world.voters()) == 2)
+    grow_claim(world, world.kube.find(CLAIMS, NAMESPACE, "data-demo-0"), "50Gi")
+    await turns(world, 1)
+    world.max_bytes = 30 * 2**30
+    await run(world, lambda: len(world.voters()) == 3, is_calm=False)
+    assert world.kube.find(CLAIMS, NAMESPACE, "data-demo-2")["status"]["capacity"]["storage"] == "20Gi"

@@ -29,6 +29,7 @@ from kvoperator.cluster.plan.modes.storage.volume_change import Sizes, volume_ch
 from kvoperator.model.observed import Observed, ObservedClaim, ObservedWorkload
 from kvoperator.model.quantity import parse_quantity, quantity_text
 from kvoperator.model.spec import ClusterSpec, EffectiveSpec
+from kvoperator.model.status import OperationType
 from kvoperator.model.storage import (
     Method,
     StorageEdit,
@@ -53,6 +54,8 @@ def storage_goal(
     record = storage_record(spec, observed)
     edit = record.edit or StorageEdit()
     new_bytes, lacks_room = _new_size(spec, observed, view, edit)
+    if kept_bytes := _size_of_replacement(spec, observed, edit):
+        new_bytes, lacks_room = kept_bytes, lacks_room and kept_bytes > spec.storage_bytes
     quota_bytes = volume_quota(spec, observed, edit, new_bytes)
     has_template = _has_template(observed.workload, record, new_bytes)
     goal = StorageGoal(
@@ -175,6 +178,17 @@ def _new_size(
     else:
         new_bytes = max(largest_bytes, settled_size(edit, claims))
     return new_bytes, new_bytes > spec.storage_bytes
+
+
+def _size_of_replacement(spec: ClusterSpec, observed: Observed, edit: StorageEdit) -> int | None:
+    """A replacement keeps the size that was tried before it began, unless the spec or the data need more."""
+    workload, operation = observed.workload, observed.status.operation
+    is_replacing = operation is not None and operation.type is OperationType.REPLACE
+    if not (is_replacing and workload and observed.statuses) or edit.workload_uid in ("", workload.uid):
+        return None
+    size_bytes = _bytes(workload.claim_size or "0")
+    data_bytes = max(status.data_bytes for status in observed.statuses.values())
+    return size_bytes if size_bytes >= max(spec.storage_bytes, data_bytes * VOLUME_PARTS) else None
 
 
 def _largest_request(spec: ClusterSpec, observed: Observed, claims: Sequence[ObservedClaim]) -> int:
