@@ -147,7 +147,8 @@ class _EditedSite(Site):
         name, (storage_class, request) = claim["metadata"]["name"], _kind_of(claim)
         wanted_bytes = parse_quantity(self.history[-1]["size"])
         differs = {
-            "class": storage_class != self.history[-1]["storageClassName"],
+            # The operator can't know which class is the default until a new volume shows it.
+            "class": storage_class is None or storage_class != self.history[-1]["storageClassName"],
             "smaller": request > wanted_bytes,
             "larger": _capacity(claim) < wanted_bytes and not self._may_grow(name),
         }
