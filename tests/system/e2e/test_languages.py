@@ -91,7 +91,7 @@ def test_no_language_loses_its_watch_or_lock(cluster, team, environment, tmp_pat
 
     def locks():
         return re.findall(
-            r'"CreateRevision" : \d+', team.kvctl("get", f"/{TEAM}/locks/", "--prefix", "-w=fields")
+            r'"CreateRevision" : \d+', team.kvctl("get", f"/{TEAM}/locks/", "--prefix", "-w", "fields")
         )
 
     def check(step):
