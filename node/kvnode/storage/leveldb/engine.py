@@ -380,6 +380,9 @@ class LevelDbEngine(LevelDbView):
         had_garbage = yield from self._free_garbage()
         return had_values or had_garbage
 
+    def has_old_readers(self) -> bool:
+        return self._values.has_pin_before(self._last_deletion)
+
     def _free_garbage(self) -> Steps[bool]:
         """Rewrite the parts of the database that have many deleted records."""
         deleted_at = self._last_deletion
@@ -513,19 +516,15 @@ class LevelDbEngine(LevelDbView):
         """Return the size of the values, the tables in use, and the logs that aren't tables yet.
 
         A table that LevelDB is still writing doesn't count, because a merge can double a small database for
-        some seconds.  This lists the directory, so don't call it for every request.
+        some seconds.  Nor does the manifest, which only a restart shortens.  This lists the directory, so
+        don't call it for every request.
         """
         total = self._values.used_bytes
         with suppress(StorageClosedError), self._guard:
             total += self._db.approximate_size(b"", _AFTER_ALL_KEYS)
-        with os.scandir(self.path) as files:
-            for file in files:
-                if not file.name.endswith(".log") and not file.name.startswith("MANIFEST-"):
-                    continue
-                try:
-                    total += file.stat(follow_symlinks=False).st_size
-                except FileNotFoundError:  # LevelDB deletes obsolete files at any time
-                    continue
+        for file in logs_of(Path(self.path)):
+            with suppress(FileNotFoundError):  # LevelDB deletes obsolete files at any time
+                total += file.stat().st_size
         return total
 
     def is_behind(self) -> bool:

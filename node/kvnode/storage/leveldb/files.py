@@ -1,6 +1,6 @@
-"""Reads LevelDB's write-ahead logs and its manifest.
+"""Finds LevelDB's write-ahead logs and its manifest, and reads their records.
 
-Format: https://github.com/google/leveldb/blob/main/doc/log_format.md and impl.md (manifest).
+Format: https://github.com/google/leveldb/blob/main/doc/log_format.md
 """
 
 import os
@@ -15,7 +15,7 @@ import google_crc32c
 
 from kvnode.storage.errors import StorageCorruptError
 
-__all__ = ["Ending", "Manifest", "RecordFile", "logs_of", "manifest_of"]
+__all__ = ["Ending", "RecordFile", "file_with", "logs_of", "manifest_of"]
 
 _BLOCK_BYTES: Final = 32768
 _SECTOR_BYTES: Final = 512
@@ -23,8 +23,6 @@ _HEADER: Final = struct.Struct("<IHB")  # masked CRC-32C of type and payload, pa
 _FULL, _FIRST, _MIDDLE, _LAST = range(1, 5)
 _LOG_NAME: Final = re.compile(r"[0-9]+\.log")
 _CRC_MASK_DELTA: Final = 0xA282EAD8
-#: A key in a table ends with its sequence number.
-_SEQUENCE_BYTES: Final = 7
 
 
 def logs_of(path: Path) -> list[Path]:
@@ -66,62 +64,50 @@ class RecordFile:
         self.ending = Ending.WHOLE
 
     def __iter__(self) -> Iterator[bytes]:
-        data = self.path.read_bytes()
-        at = 0
         parts: list[bytes] = []
-        while at + _HEADER.size <= len(data):
-            block_left = _BLOCK_BYTES - at % _BLOCK_BYTES
-            if block_left < _HEADER.size:
-                at += block_left  # too short for a header, so filled with zeros
-                continue
-            checksum, length, kind = _HEADER.unpack_from(data, at)
+        offset = 0
+        with self.path.open("rb") as file:
+            while self.ending is Ending.WHOLE and (block := file.read(_BLOCK_BYTES)):
+                yield from self._records_in(block, offset, parts)
+                offset += len(block)
+        if self.ending is Ending.WHOLE and self.end < offset:
+            self.ending = Ending.SHORT
+
+    def _records_in(self, block: bytes, offset: int, parts: list[bytes]) -> Iterator[bytes]:
+        """Yield the records that end in a block.  ``parts`` carries an unfinished one to the next block."""
+        at = 0
+        while at + _HEADER.size <= len(block):  # a shorter rest is filled with zeros
+            checksum, length, kind = _HEADER.unpack_from(block, at)
             end = at + _HEADER.size + length
-            checksummed = data[at + _HEADER.size - 1 : end]
-            fits = end - at <= block_left and kind in ((_MIDDLE, _LAST) if parts else (_FULL, _FIRST))
-            if fits and end > len(data):
+            checksummed = block[at + _HEADER.size - 1 : end]
+            fits = end <= _BLOCK_BYTES and kind in ((_MIDDLE, _LAST) if parts else (_FULL, _FIRST))
+            if fits and end > len(block):
                 self.ending = Ending.GARBLED if _ends_earlier(checksummed, checksum) else Ending.SHORT
                 return
             if not fits or _masked(google_crc32c.value(checksummed)) != checksum:
-                has_zeros = _has_zeros(data, at, end if fits else at + _HEADER.size)
+                has_zeros = _has_zeros(block, at, end if fits else at + _HEADER.size)
                 self.ending = Ending.ZEROS if has_zeros else Ending.GARBLED
                 return
             parts.append(checksummed[1:])
             at = end
             if kind in (_FULL, _LAST):
                 yield b"".join(parts)
-                parts = []
-                self.end = end
-        if self.end < len(data):
-            self.ending = Ending.SHORT
+                parts.clear()
+                self.end = offset + end
 
     def damage(self) -> StorageCorruptError:
         return StorageCorruptError(str(self.path), f"the record at byte {self.end} fails its checksum")
 
 
-class Manifest(RecordFile):
-    """What the valid records of a manifest say.
-
-    Raises:
-        StorageCorruptError: One of them has an unknown form.
-    """
-
-    def __init__(self, path: Path) -> None:
-        super().__init__(path)
-        #: The first log that is not in a table yet.
-        self.log_number = 0
-        self.tables: set[int] = set()
-        #: The tables have all operations up to this sequence number, and maybe later ones.
-        self.table_sequence = 0
-        for record in self:
-            for tag, numbers in _fields_of_edit(record, path):
-                if tag == _TAG_LOG_NUMBER:
-                    self.log_number = numbers[0]
-                elif tag == _TAG_NEW_FILE:
-                    _level, table, _size, *sequences = numbers
-                    self.tables.add(table)
-                    self.table_sequence = max(self.table_sequence, *sequences)
-                elif tag == _TAG_DELETED_FILE:
-                    self.tables.discard(numbers[1])
+def file_with(record: bytes) -> bytes:
+    """Return a file in log format that has only this record."""
+    room = _BLOCK_BYTES - _HEADER.size
+    parts = [record[at : at + room] for at in range(0, len(record), room)]
+    kinds = [_FULL] if len(parts) == 1 else [_FIRST, *[_MIDDLE] * (len(parts) - 2), _LAST]
+    return b"".join(
+        _HEADER.pack(_masked(google_crc32c.value(bytes([kind]) + part)), len(part), kind) + part
+        for kind, part in zip(kinds, parts, strict=True)
+    )
 
 
 def _masked(crc: int) -> int:
@@ -142,55 +128,3 @@ def _has_zeros(data: bytes, start: int, stop: int) -> bool:
     """Whether a sector that overlaps this range has only zeros from ``start`` on."""
     sectors = range(start - start % _SECTOR_BYTES, stop, _SECTOR_BYTES)
     return any(not data[max(at, start) : at + _SECTOR_BYTES].strip(b"\0") for at in sectors)
-
-
-_TAG_COMPARATOR: Final = 1
-_TAG_LOG_NUMBER: Final = 2
-_TAG_NEXT_FILE: Final = 3
-_TAG_LAST_SEQUENCE: Final = 4
-_TAG_COMPACT_POINTER: Final = 5
-_TAG_DELETED_FILE: Final = 6
-_TAG_NEW_FILE: Final = 7
-_TAG_PREVIOUS_LOG_NUMBER: Final = 9
-#: The fields after each tag: n is a number, s is a length and that many bytes, k is an s that holds a key.
-_FIELDS: Final = {
-    _TAG_COMPARATOR: "s",
-    _TAG_LOG_NUMBER: "n",
-    _TAG_NEXT_FILE: "n",
-    _TAG_LAST_SEQUENCE: "n",
-    _TAG_COMPACT_POINTER: "ns",
-    _TAG_DELETED_FILE: "nn",
-    _TAG_NEW_FILE: "nnnkk",
-    _TAG_PREVIOUS_LOG_NUMBER: "n",
-}
-
-
-def _fields_of_edit(record: bytes, file: Path) -> Iterator[tuple[int, list[int]]]:
-    """Yield each tag of a manifest record with the numbers after it; for a key, its sequence number."""
-    at = 0
-    try:
-        while at < len(record):
-            tag, at = _varint(record, at)
-            numbers: list[int] = []
-            for field in _FIELDS[tag]:
-                number, at = _varint(record, at)
-                if field == "n":
-                    numbers.append(number)
-                    continue
-                at += number
-                if field == "k":
-                    numbers.append(int.from_bytes(record[at - _SEQUENCE_BYTES : at], "little"))
-            yield tag, numbers
-    except (IndexError, KeyError) as error:
-        raise StorageCorruptError(str(file), "a record can't be read") from error
-
-
-def _varint(data: bytes, at: int) -> tuple[int, int]:
-    number = shift = 0
-    while True:
-        byte = data[at]
-        at += 1
-        number |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            return number, at
-        shift += 7

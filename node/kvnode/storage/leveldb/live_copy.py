@@ -23,7 +23,8 @@ from pathlib import Path
 from typing import Final
 
 from kvnode.storage.errors import StorageCorruptError, StorageError
-from kvnode.storage.leveldb.files import Manifest, logs_of
+from kvnode.storage.leveldb.files import logs_of
+from kvnode.storage.leveldb.manifest import Manifest
 from kvnode.storage.leveldb.recovery import recover
 from kvnode.storage.leveldb.sync import MARKER_FILE
 from kvnode.storage.values.files import VALUES

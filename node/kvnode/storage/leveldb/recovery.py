@@ -18,21 +18,24 @@ Nothing is changed before all checks here have passed, and a recovery can be int
 import logging
 import os
 import struct
+from io import FileIO
 from pathlib import Path
 from typing import Final
 
-import google_crc32c
-
-from kvnode.storage.durable import replacing
+from kvnode.storage.durable import replacing, write_file
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.index_file import delete_index
-from kvnode.storage.leveldb.files import Ending, Manifest, RecordFile, logs_of, manifest_of
-from kvnode.storage.leveldb.sync import SyncedPart, read_marker
+from kvnode.storage.leveldb.files import Ending, RecordFile, logs_of, manifest_of
+from kvnode.storage.leveldb.manifest import Manifest
+from kvnode.storage.leveldb.sync import SyncedPart, read_marker, read_part, write_marker
 
 __all__ = ["recover"]
 
 #: A batch begins with the sequence number of its first operation, and the number of operations.
 _BATCH: Final = struct.Struct("<QI")
+#: A longer manifest is folded into one edit.  LevelDB would keep every table that it ever had in memory while
+#: it reads the file, which takes about three times the file's size.
+FOLD_BYTES: Final = 1 << 20
 
 log = logging.getLogger(__name__)
 
@@ -55,20 +58,31 @@ def recover(path: Path) -> None:
             _check_synced(path / name, part)
     _check_needed_files(manifest, logs)
     ends = _ends_of_logs(logs, manifest.table_sequence, marker)
-    if _has_torn_end(manifest, marker):
-        ends[file] = max(manifest.end, marker[file.name].size_bytes if marker else 0)
+    if _has_torn_end(manifest.records, marker):
+        ends[file] = max(manifest.records.end, marker[file.name].size_bytes if marker else 0)
     for torn, end in reversed(ends.items()):
         if end < torn.stat().st_size:
             _truncate(torn, end, is_unsynced=marker is not None)
+    if manifest.records.end > FOLD_BYTES:
+        _fold(manifest, marker)
+
+
+def _fold(manifest: Manifest, marker: dict[str, SyncedPart] | None) -> None:
+    file = manifest.records.path
+    log.info("shortening %s, which has grown to %d MiB", file, manifest.records.end >> 20)
+    if marker is not None:
+        # A power failure may leave either manifest, so the marker must fit both.
+        write_marker(file.parent, marker | {file.name: SyncedPart()}, has_new_files=False)
+    write_file(file, manifest.folded())
 
 
 def _check_synced(file: Path, part: SyncedPart) -> None:
     try:
-        with file.open("rb") as opened:
-            data = opened.read(part.size_bytes)
+        with FileIO(file) as opened:
+            found = read_part(opened, SyncedPart(), part.size_bytes)
     except FileNotFoundError as error:
         raise StorageCorruptError(str(file), "is missing") from error
-    if (len(data), google_crc32c.value(data)) != part:
+    if found != part:
         raise StorageCorruptError(str(file), f"its {part.size_bytes} synced bytes fail their checksum")
 
 
@@ -77,13 +91,13 @@ def _check_needed_files(manifest: Manifest, logs: list[Path]) -> None:
 
     This also detects lost records of the manifest, because LevelDB deletes files only after syncing it.
     """
-    path = manifest.path.parent
+    path = manifest.records.path.parent
     if manifest.log_number and manifest.log_number not in [int(log_file.stem) for log_file in logs]:
         raise StorageCorruptError(str(path), f"the log file {manifest.log_number:06d}.log is missing")
-    if manifest.ending is not Ending.WHOLE:
+    if manifest.records.ending is not Ending.WHOLE:
         tables = {f"{number:06d}.ldb" for number in manifest.tables}
         if not manifest.log_number or not tables <= set(os.listdir(path)):
-            raise manifest.damage()
+            raise manifest.records.damage()
 
 
 def _ends_of_logs(

@@ -24,7 +24,7 @@ import google_crc32c
 from kvnode.storage.leveldb.files import logs_of, manifest_of
 from kvnode.system import sync_data, sync_directory
 
-__all__ = ["MARKER_FILE", "LogSyncer", "SyncedPart", "read_marker"]
+__all__ = ["MARKER_FILE", "LogSyncer", "SyncedPart", "read_marker", "read_part", "write_marker"]
 
 MARKER_FILE: Final = "synced"
 _MARKER_BYTES: Final = 512
@@ -53,6 +53,14 @@ def read_marker(manifest: Path) -> dict[str, SyncedPart] | None:
     return parts if manifest.name in parts else None
 
 
+def write_marker(path: Path, parts: dict[str, SyncedPart], *, has_new_files: bool) -> None:
+    with FileIO(os.open(path / MARKER_FILE, os.O_WRONLY | os.O_CREAT, 0o644), "w") as marker:
+        if has_new_files:
+            sync_directory(path)
+        marker.write(_with_crc(json.dumps(parts).encode().ljust(_MARKER_BYTES - _CRC_DIGITS)))
+        sync_data(marker.fileno())
+
+
 class LogSyncer:
     """Syncs the logs of an open database, from any thread."""
 
@@ -70,25 +78,25 @@ class LogSyncer:
             for file in (*logs_of(self._path)[-_USED_LOGS:], self._manifest):
                 with suppress(FileNotFoundError):  # became a table meanwhile, which LevelDB has synced
                     parts[file.name] = _sync_rest(file, self._parts.get(file.name, SyncedPart()))
-            if parts == self._parts:
-                return
-            with FileIO(os.open(self._path / MARKER_FILE, os.O_WRONLY | os.O_CREAT, 0o644), "w") as marker:
-                if parts.keys() != self._parts.keys():
-                    sync_directory(self._path)
-                marker.write(_with_crc(json.dumps(parts).encode().ljust(_MARKER_BYTES - _CRC_DIGITS)))
-                sync_data(marker.fileno())
-            self._parts = parts
+            if parts != self._parts:
+                write_marker(self._path, parts, has_new_files=parts.keys() != self._parts.keys())
+                self._parts = parts
 
 
 def _sync_rest(file: Path, synced: SyncedPart) -> SyncedPart:
-    at, crc = synced
     with FileIO(file) as opened:
         end = os.fstat(opened.fileno()).st_size
-        if end > at:
+        if end > synced.size_bytes:
             sync_data(opened.fileno())
-        while at < end and (data := os.pread(opened.fileno(), min(end - at, _READ_BYTES), at)):
-            at = at + len(data)
-            crc = google_crc32c.extend(crc, data)
+        return read_part(opened, synced, end)
+
+
+def read_part(file: FileIO, known: SyncedPart, end: int) -> SyncedPart:
+    """Extend a known prefix of a file up to ``end``, or to the file's end if that comes first."""
+    at, crc = known
+    while at < end and (data := os.pread(file.fileno(), min(end - at, _READ_BYTES), at)):
+        at = at + len(data)
+        crc = google_crc32c.extend(crc, data)
     return SyncedPart(at, crc)
 
 

@@ -15,6 +15,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import asynccontextmanager, suppress
@@ -26,7 +27,11 @@ from kvclient.keys import everything, prefix
 from kvclient.txn import op_delete, op_put
 from kvnode.storage.directory.identity import read_identity
 from kvnode.storage.directory.member_folder import DATABASE, has_content
+from kvnode.storage.leveldb.files import manifest_of
+from kvnode.storage.leveldb.recovery import FOLD_BYTES
+from kvnode.storage.leveldb.sync import read_marker
 from kvtest import forks
+from kvtest.aging.manifests import age_manifest
 from kvtest.chaos.disks import KINDS, TOOLS, Disk, cut_power
 from kvtest.chaos.network import missing_tools, start_inside
 from kvtest.processes import ClusterProcesses, MemberProcess
@@ -91,6 +96,9 @@ class Hunt:
                 await moment(victims)
                 if self._chance.random() < 0.3:
                     await self._recovery(victims)
+                await self._check()
+            for victim in () if self._is_former else self._members:
+                await self._long_manifest(victim)
                 await self._check()
             await self._saved_files()
         finally:
@@ -173,6 +181,20 @@ class Hunt:
         self._start()
         await self._soon_after(lambda: report.stat().st_mtime_ns != before, victims[0].process, 0.06)
         self._cut("a recovery", victims)
+
+    async def _long_manifest(self, victim: MemberProcess) -> None:
+        victim.kill()
+        [state] = victim.data_dir.glob("state-*")
+        manifest = age_manifest(state, FOLD_BYTES)
+        marker = read_marker(manifest)
+        victim.start()
+        # The rewrite begins with the marker, and takes only a few syncs.
+        while read_marker(manifest) == marker and victim.is_running:
+            time.sleep(0.0001)
+        time.sleep(self._chance.uniform(0, 0.003))
+        victim.pause()
+        is_over = manifest_of(state) != manifest
+        self._cut(f"{'the end of ' * is_over}a rewrite of the MANIFEST", [victim])
 
     async def _saved_files(self) -> None:
         """Each command has its own disk, so that no sync of another one helps it."""
