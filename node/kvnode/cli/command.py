@@ -24,6 +24,7 @@ from kvnode.config.node import NodeConfig
 from kvnode.config.settings import RpcTransport
 from kvnode.config.urls import Url
 from kvnode.logs import lines as logs
+from kvnode.logs.streams import queued_output
 from kvnode.net.tls.detection import listeners
 from kvnode.rpc.listen import ListenError, listen_on, raise_descriptor_limit
 from kvnode.server.errors import ExitCode
@@ -67,18 +68,19 @@ def run(arguments: Sequence[str] | None = None) -> int:
     interactive = is_interactive(line.sources) or (
         volumes is not None and not (has_settings or line.config_file)
     )
-    if interactive:
-        log_only_warnings()
-    else:
-        try:
-            logs.configure(config.log_level, config.log_format, config.log_outputs, config.log_rotation)
-        except OSError as error:
-            message = f"cannot write the log file {error.filename}: {error.strerror} (--log-outputs)"
-            return _fail(message + permission_advice(error), ExitCode.CONFIG, environment)
-    log_start(config, line)
-    if volumes is not None and not volumes.is_persistent(config.data_dir):
-        logger.warning("%s is not on a volume, so the data will go with the container", config.data_dir)
-    return _run_member(config, environment, interactive=interactive)
+    with queued_output():
+        if interactive:
+            log_only_warnings()
+        else:
+            try:
+                logs.configure(config.log_level, config.log_format, config.log_outputs, config.log_rotation)
+            except OSError as error:
+                message = f"cannot write the log file {error.filename}: {error.strerror} (--log-outputs)"
+                return _fail(message + permission_advice(error), ExitCode.CONFIG, environment)
+        log_start(config, line)
+        if volumes is not None and not volumes.is_persistent(config.data_dir):
+            logger.warning("%s is not on a volume, so the data will go with the container", config.data_dir)
+        return _run_member(config, environment, interactive=interactive)
 
 
 def _run_member(config: NodeConfig, environment: Mapping[str, str], *, interactive: bool) -> int:

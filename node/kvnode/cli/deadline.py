@@ -1,9 +1,9 @@
 """Ends the process at once if a graceful stop takes too long."""
 
 import logging
-import os
 import threading
 
+from kvnode.logs.streams import exit_at_once
 from kvnode.server.errors import ExitCode
 
 __all__ = ["EXIT_WITHIN_S", "ExitDeadline"]
@@ -37,4 +37,4 @@ class ExitDeadline:
 
 def _exit(waited_s: float) -> None:
     logger.warning("stopping at once, because the shutdown takes too long", extra={"waited_s": waited_s})
-    os._exit(ExitCode.OK)
+    exit_at_once(ExitCode.OK)

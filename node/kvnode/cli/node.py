@@ -28,6 +28,7 @@ from kvnode.config.settings import RpcTransport
 from kvnode.config.urls import Url
 from kvnode.etcd_scripts.hooks import EtcdScripts
 from kvnode.logs.audit import AuditLog
+from kvnode.logs.streams import exit_at_once
 from kvnode.net.tls.detection import listeners
 from kvnode.rpc.access import AccessRules
 from kvnode.rpc.exchange import Exchange
@@ -354,7 +355,7 @@ def _stop_on_signals(stop: asyncio.Event, exit_within: Callable[[float], None]) 
     def received(number: signal.Signals) -> None:
         if stop.is_set():
             logger.warning("second signal: stopping at once", extra={"signal": number.name})
-            os._exit(ExitCode.OTHER)
+            exit_at_once(ExitCode.OTHER)
         logger.info("received signal; shutting down", extra={"signal": number.name})
         exit_within(EXIT_WITHIN_S)
         stop.set()

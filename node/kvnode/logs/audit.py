@@ -16,6 +16,7 @@ import queue
 import threading
 import time
 from collections.abc import Container, Sequence
+from contextlib import nullcontext
 from datetime import UTC, datetime
 from functools import cache
 from typing import Any, Final, NamedTuple
@@ -27,6 +28,7 @@ from google.protobuf.message import DecodeError, Message
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import AuditWhenFull
 from kvnode.descriptors import POOL, is_repeated
+from kvnode.logs.streams import LINE_LOCKS
 from kvnode.pb import rpc_pb2
 from kvnode.server.errors import ExitCode, StartError
 from kvnode.server.memory.limit import memory_limit_bytes
@@ -182,7 +184,8 @@ class AuditLog:
                     break
                 item = self._records.get()
             if batch:
-                self._write(batch)
+                with LINE_LOCKS.get(self._descriptor) or nullcontext():
+                    self._write(batch)
             if item == "reopen":
                 self._reopen()
 

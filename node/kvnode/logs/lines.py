@@ -66,8 +66,8 @@ def configure(
 def _handler(output: str | TextIO, rotation: LogRotation | None) -> logging.Handler:
     if not isinstance(output, str):
         return logging.StreamHandler(output)
-    if output in ("stderr", "stdout"):
-        return logging.StreamHandler(sys.stdout if output == "stdout" else sys.stderr)
+    if (name := output.removeprefix("/dev/")) in ("stderr", "stdout"):
+        return logging.StreamHandler(sys.stdout if name == "stdout" else sys.stderr)
     if rotation is None:
         return logging.FileHandler(output, encoding="utf-8")
     # Imported here, because few members rotate log files.

@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterable
 
 from kvnode.api.server import Services
 from kvnode.config.settings import MetricsDetail
-from kvnode.rpc.metrics.audit import audit_metrics
 from kvnode.rpc.metrics.calls import call_metrics
 from kvnode.rpc.metrics.disk import disk_metrics
 from kvnode.rpc.metrics.follow import follow_metrics
 from kvnode.rpc.metrics.load import load_metrics
+from kvnode.rpc.metrics.logs import log_metrics
 from kvnode.rpc.metrics.memory import memory_metrics
 from kvnode.rpc.metrics.network import network_metrics
 from kvnode.rpc.metrics.process import process_metrics
@@ -42,7 +42,7 @@ class Metrics:
             lambda: memory_metrics(member.memory),
             lambda: load_metrics(services.gate),
             lambda: network_metrics(member, rpc),
-            lambda: audit_metrics(services.audit),
+            lambda: log_metrics(services.audit),
             lambda: call_metrics(rpc, is_extensive=is_extensive),
             process_metrics,
         )

@@ -1,15 +1,20 @@
-"""Metrics of the audit log."""
+"""Metrics of the log and the audit log."""
 
 from collections.abc import Iterator
 
 from kvnode.logs.audit import AuditLog
+from kvnode.logs.streams import dropped_lines
 from kvnode.rpc.metrics.text import Family, counter, gauge
 
-__all__ = ["audit_metrics"]
+__all__ = ["log_metrics"]
 
 
-def audit_metrics(audit: AuditLog | None) -> Iterator[Family]:
-    """Yield the metrics; none without an audit log."""
+def log_metrics(audit: AuditLog | None) -> Iterator[Family]:
+    yield counter(
+        "kvnode_log_lines_dropped_total",
+        "Log lines dropped because the reader of stderr or stdout did not keep up.",
+        dropped_lines(),
+    )
     if audit is None:
         return
     yield counter("kvnode_audit_records_total", "Audit records written.", audit.written_count)
