@@ -20,7 +20,7 @@ from kvnode.transport.frames import (
     FrameType,
 )
 
-__all__ = ["PeerConnection", "dial"]
+__all__ = ["PeerConnection", "dial", "quiet_future"]
 
 #: When this many bytes are buffered for a slow peer, further messages to it are dropped.  Raft retransmits
 #: lost messages, whereas an unbounded buffer could exhaust this member's memory.
@@ -172,6 +172,13 @@ class PeerConnection:
             self._transport.abort()
 
 
+def quiet_future() -> "asyncio.Future[Any]":
+    """Return a future that may fail after its owner has given up, without a report from asyncio."""
+    future = asyncio.get_running_loop().create_future()
+    future.add_done_callback(lambda done: done.cancelled() or done.exception())
+    return future
+
+
 async def dial(
     url: str,
     make: Callable[[], PeerConnection],
@@ -195,7 +202,7 @@ async def dial(
         if context is None:
             context = ssl.create_default_context()
             context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 would refuse many private CAs.
-        established = loop.create_future()
+        established = quiet_future()
         host = "localhost" if is_unix else parts.hostname or "localhost"
         protocol = TlsStream(connection, context, host, established)
     try:
@@ -211,9 +218,8 @@ async def dial(
                     transport.abort()
                     raise
     finally:
-        if established is not None and not established.cancel() and not established.cancelled():
-            # Read the error, because asyncio would report it if nobody had.
-            established.exception()
+        if established is not None:
+            established.cancel()
     return connection
 
 

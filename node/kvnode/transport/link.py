@@ -22,7 +22,7 @@ from kvnode.server.polling import wait_for_event
 from kvnode.server.stats import PeerStats
 from kvnode.status import KvError, StatusCode
 from kvnode.transport import hangs
-from kvnode.transport.connection import PeerConnection, dial
+from kvnode.transport.connection import PeerConnection, dial, quiet_future
 from kvnode.transport.frames import (
     FRAME_HEAD_BYTES,
     PING,
@@ -88,7 +88,7 @@ async def connect_to_peer(
         RefusedError: The peer refused the connection.
         OSError, TimeoutError: It can't be reached.
     """
-    answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    answered: asyncio.Future[None] = quiet_future()
 
     def first_frames(connection: PeerConnection, kind: FrameType, body: bytes) -> None:
         if answered.done():

@@ -29,7 +29,7 @@ from kvnode.server.stats import PeerStats
 from kvnode.status import StatusCode
 from kvnode.transport.binding import bind_peer_urls
 from kvnode.transport.codec import encode_message, message_parts
-from kvnode.transport.connection import PeerConnection
+from kvnode.transport.connection import PeerConnection, quiet_future
 from kvnode.transport.frames import RESPONSE_HEAD, FrameType, frame, frame_parts, request_frame
 from kvnode.transport.handshake import Hello, Purpose, RefusedError, RefusedReason
 from kvnode.transport.link import PeerLink, PeerUnreachableError, connect_to_peer
@@ -104,7 +104,7 @@ class Peers:
         if link is not None:
             if link.urls == tuple(urls):
                 return
-            self.remove_peer(member_id)
+            self._close_link(member_id)
         stats = self._handler.stats.add_peer(member_id)
         self._links[member_id] = PeerLink(
             member_id,
@@ -118,6 +118,12 @@ class Peers:
         )
 
     def remove_peer(self, member_id: int) -> None:
+        self._close_link(member_id)
+        self._handler.stats.peers.pop(member_id, None)
+        self._linked_callers.pop(member_id, None)
+        self._too_old_since_s.pop(member_id, None)
+
+    def _close_link(self, member_id: int) -> None:
         link = self._links.pop(member_id, None)
         if link is not None:
             task = asyncio.get_running_loop().create_task(
@@ -222,10 +228,7 @@ class Peers:
         self.set_peer(member_id, urls)
         self._linked_callers[member_id] = None
         if len(self._linked_callers) > MAX_CALLERS:
-            oldest = next(iter(self._linked_callers))
-            del self._linked_callers[oldest]
-            self.remove_peer(oldest)
-            del self._handler.stats.peers[oldest]
+            self.remove_peer(next(iter(self._linked_callers)))
         return self._links[member_id]
 
     async def call(self, member_id: int, method: str, payload: bytes, timeout_s: float) -> bytes:
@@ -312,9 +315,7 @@ class _Answer:
 
     def __init__(self, kind: FrameType) -> None:
         self._kind = kind
-        self.body: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        # Read the error, because the peer may close before anybody awaits it, and asyncio would report that.
-        self.body.add_done_callback(lambda body: body.cancelled() or body.exception())
+        self.body: asyncio.Future[bytes] = quiet_future()
 
     def on_frame(self, _: PeerConnection, kind: FrameType, body: bytes) -> None:
         if kind is self._kind and not self.body.done():

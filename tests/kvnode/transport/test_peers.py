@@ -1,6 +1,7 @@
 """Two members exchange messages, calls and snapshots over real sockets."""
 
 import asyncio
+import gc
 import json
 import socket
 import threading
@@ -166,6 +167,32 @@ async def test_a_call_is_answered_even_if_the_peer_is_removed_meanwhile(pair: Pa
     assert not first_peers.connected(2)
     second.may_answer.set()
     assert await call == b"slow x"
+
+
+async def test_a_removed_member_leaves_no_metrics_but_a_moved_one_keeps_them(pair: Pair) -> None:
+    first, peers, _, _, _ = pair
+    counters = first.stats.peers[2]
+    peers.set_peer(2, ["unix://nowhere:0"])
+    assert first.stats.peers[2] is counters
+    peers.remove_peer(2)
+    assert not first.stats.peers
+
+
+async def test_an_abandoned_handshake_logs_nothing(caplog: pytest.LogCaptureFixture) -> None:
+    accepted = []
+    async with await asyncio.start_server(lambda _, writer: accepted.append(writer), "127.0.0.1") as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        for turns in range(12):
+            asking = asyncio.create_task(ask_cluster(url, None, DEADLINE_S))
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            asking.cancel()
+            await asyncio.wait([asking])
+        for writer in accepted:
+            writer.close()
+    gc.collect()
+    assert accepted
+    assert "never retrieved" not in caplog.text
 
 
 async def test_a_call_to_an_unknown_member_fails(pair: Pair) -> None:
