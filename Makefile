@@ -109,6 +109,7 @@ compiled: $(VENV)/.installed ## compile the busiest modules of the member, which
 lint: $(VENV)/.installed ## check format, style, types and layers
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+	$(BIN)/ruff check node/kvnode --select F841,RUF059 --ignore-noqa --config 'lint.dummy-variable-rgx="^_$$"' # see node/README.md
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 

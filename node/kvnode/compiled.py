@@ -1,4 +1,4 @@
-"""Uses a checkout's compiled modules instead of their Python sources.
+"""Chooses between the compiled modules and their Python sources.
 
 A wheel has its compiled modules where Python looks for them.  In a checkout they would shadow every later
 edit.  So ``setup.py compile`` puts them into ``build/compiled``, with the hashes of their sources and of
@@ -9,14 +9,14 @@ everything that those import.  They are used only while these files are unchange
 import os
 import sys
 from collections.abc import Sequence
-from importlib.machinery import ExtensionFileLoader, ModuleSpec
+from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder
 from importlib.util import find_spec, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
 
 __all__ = ["PURE_VARIABLE", "is_compiled", "use_compiled"]
 
-#: If this environment variable is not empty, a checkout uses only its Python sources.
+#: If this environment variable is not empty, only the Python sources are used, in a wheel too.
 PURE_VARIABLE = "KVNODE_PURE"
 
 _PACKAGE = Path(__file__).parent
@@ -41,10 +41,27 @@ class _Finder:
         return spec_from_file_location(fullname, file, loader=ExtensionFileLoader(fullname, str(file)))
 
 
+class _SourceFinder:
+    """Finds this package's sources, although Python prefers a compiled module that lies beside one."""
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None, /
+    ) -> ModuleSpec | None:
+        spec = PathFinder.find_spec(fullname, path, target) if fullname.startswith("kvnode.") else None
+        if spec is None or not isinstance(spec.loader, ExtensionFileLoader):
+            return None
+        return spec_from_file_location(fullname, _source_of(fullname))
+
+
+def _source_of(name: str) -> str:
+    return f"{_PACKAGE.parent}/{name.replace('.', '/')}.py"
+
+
 def use_compiled() -> None:
     """Use the checkout's compiled modules if they are up to date; call this before importing any of them."""
     directory = _PACKAGE.parents[1] / "build" / "compiled" / (sys.implementation.cache_tag or "")
     if os.environ.get(PURE_VARIABLE):
+        sys.meta_path.insert(0, _SourceFinder())
         return
     try:
         text = (directory / "sources.json").read_bytes()
@@ -67,7 +84,7 @@ def _is_unchanged(name: str, digest: str, stamp: list[int] | None) -> bool:
     Raises:
         OSError: The file no longer exists.
     """
-    path = f"{_PACKAGE.parent}/{name.replace('.', '/')}.py"
+    path = _source_of(name)
     status = os.stat(path)
     if stamp == [status.st_mtime_ns, status.st_size]:
         return True  # Python trusts its bytecode by the same check; hashing would add 4 ms to each start

@@ -123,6 +123,13 @@ def test_kvnode_pure_disables_compiled_modules(checkout: Path) -> None:
     assert import_in(checkout, KVNODE_PURE="1").stdout.strip().endswith("counting.py")
 
 
+def test_kvnode_pure_works_in_a_wheel(checkout: Path) -> None:
+    shutil.rmtree(checkout / "build")
+    (checkout / "node/kvnode/base/counting.so").write_bytes(NO_LIBRARY)
+    assert "counting.so" in import_in(checkout).stderr
+    assert import_in(checkout, KVNODE_PURE="1").stdout.strip().endswith("counting.py")
+
+
 def test_no_compiled_module_awaits_while_it_handles_an_exception() -> None:
     """Compiled coroutines share the exception that is being handled, so one may raise another's, or crash."""
     package = Path(kvnode.__file__).parent

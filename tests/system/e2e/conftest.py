@@ -199,6 +199,7 @@ def demo(release: Release, environment: Environment, timeline: Timeline) -> Clus
         cluster.wait_settled(3, 180)
     if not os.environ.get("KVNODE_PURE"):  # the build only warns if the compiler fails
         assert "Compiled: yes" in WORKLOAD.execute("demo-0", "kvnode", "--version").splitlines()
+        assert "Compiled: no" in WORKLOAD.execute("demo-0", "env", "KVNODE_PURE=1", "kvnode", "--version")
     return cluster
 
 
