@@ -273,9 +273,7 @@ class Member:
         for name, check in self._corruption.jobs():
             start(name, check)
         self._compaction.start()
-        # Copying a data directory may fill the holes in its files.  They then count against the quota until
-        # this job has punched them again.
-        start("freeing space", state.free_space)
+        start("freeing space", state.keep_freeing_space)
         threshold_bytes = self.config.bootstrap_defrag_threshold_megabytes * 2**20
         if 0 < threshold_bytes <= state.db_size_bytes - state.db_size_in_use_bytes:
             # In the background, because it does not delay requests.

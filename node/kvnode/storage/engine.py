@@ -210,6 +210,9 @@ class Engine(RevisionsView, Protocol):
         do so whatever it costs.  Files that were begun after ``last_revision``, if given, are left alone.
         """
 
+    def has_old_readers(self) -> bool:
+        """Return whether a scan or snapshot began before the last deletion, and so may keep its space."""
+
     def compact_range(self, start: bytes | None = None, stop: bytes | None = None) -> None:
         """Rewrite a key range without its deleted and overwritten records.  Takes long, but blocks nobody.
 

@@ -16,6 +16,7 @@ from kvnode.base.beat import align_to_tick
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import Steps
 from kvnode.config.node import NodeConfig
+from kvnode.mvcc.errors import UnloadedError
 from kvnode.mvcc.hashing import RevisionHash, hash_state
 from kvnode.mvcc.watch import WatchHub
 from kvnode.server.auth.changes import AuthChanges
@@ -25,7 +26,7 @@ from kvnode.server.core.storage_thread import StorageThread
 from kvnode.server.errors import DiskFullError
 from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.server.stats import MemberStats
-from kvnode.storage.errors import StorageFullError
+from kvnode.storage.errors import StorageClosedError, StorageFullError
 
 __all__ = ["State"]
 
@@ -34,6 +35,8 @@ METADATA_BYTES: Final = 1024
 
 #: Pause between two passes of ``free_space``.  Each pass syncs, and a running compaction keeps creating work.
 FREE_PAUSE_S = 0.1
+#: How often to try again while readers keep the space of deleted records.
+READER_POLL_S = 1.0
 
 #: How long a measured size of the state database is reused.
 SIZE_CACHE_TTL_S: Final = 1.0
@@ -82,6 +85,8 @@ class State:
         #: The futures of ``until``, with their conditions.
         self._waiters: dict[asyncio.Future[None], Callable[[], bool]] = {}
         self.defragment_count = 0
+        #: Set this when there may be space to free.
+        self.space_released = asyncio.Event()
         #: For work on the state's database that may take long.
         self.thread = StorageThread(self._loop, "kvnode-state")
 
@@ -259,6 +264,15 @@ class State:
             self._stats.defragment_s.observe(self._loop.time() - begun_s)
             self._size_measured_s = -SIZE_CACHE_TTL_S
 
+    async def keep_freeing_space(self) -> None:
+        """Free space whenever some is released, and once at the start: a copied directory has no holes."""
+        while True:
+            self.space_released.clear()
+            await self.free_space()
+            await self.space_released.wait()
+            if self.applier.engine.has_old_readers():
+                await asyncio.sleep(READER_POLL_S)
+
     async def free_space(self, *, values_only: bool = False) -> None:
         """Give the space of deleted records back to the disk; requests are served meanwhile.
 
@@ -269,6 +283,8 @@ class State:
         while True:  # more may be deleted meanwhile
             # The database doesn't refer to an open batch's large values yet, so they would look like garbage.
             await self.written()
+            if self.applier.engine.has_old_readers():
+                self.space_released.set()  # for the space that they keep
             steps = self._free_space_steps(values_only, last_revision)
             first = list(islice(steps, 1))
             if not first:
@@ -288,7 +304,7 @@ class State:
     async def hash_state(self) -> int:
         """Return a hash of everything in this member's state."""
         begun_s = time.perf_counter()
-        value = await this_scheduler().run(hash_state(self.applier.store), Priority.CLIENT)
+        value = await _hashed(hash_state(self.applier.store))
         self._stats.hash_s.observe(time.perf_counter() - begun_s)
         return value
 
@@ -296,9 +312,16 @@ class State:
         """Return (hash, compact revision, hashed revision).  Revision 0 means the current one."""
         begun_s = time.perf_counter()
         hashing = RevisionHash(self.applier.store, revision)
-        value = await this_scheduler().run(hashing.steps(), Priority.CLIENT)
+        value = await _hashed(hashing.steps())
         self._stats.hash_revision_s.observe(time.perf_counter() - begun_s)
         return value, hashing.compact_revision, hashing.revision
+
+
+async def _hashed(steps: Steps[int]) -> int:
+    try:
+        return await this_scheduler().run(steps, Priority.CLIENT)
+    except StorageClosedError:  # a snapshot has replaced the state
+        raise UnloadedError from None
 
 
 def _do_nothing() -> None:

@@ -100,7 +100,7 @@ class Compaction:
                 await asyncio.sleep(max(self._slice_records * record_pause_s, took_s) + busy_s)
         # A newer compaction may have made the saved index unusable, and a restart would then be slow.
         await self._saved_index.save_if_outdated()
-        self._jobs.start("freeing space", self._state.free_space)
+        self._state.space_released.set()
         stats.compaction_ms.observe((time.time() - stats.compaction_begun_s) * 1000)
 
     def _delete_slice(self) -> tuple[int, float]:

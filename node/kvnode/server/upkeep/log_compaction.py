@@ -96,8 +96,7 @@ class LogCompaction:
                 await asyncio.sleep(SLICE_PAUSE_S)
             self._log.compact(keep_from)
             log.info("compacted the log up to index %d", keep_from)
-        # Freeing space can take long.  It runs separately, so that it doesn't delay the next compaction.
-        self._jobs.start("freeing space", self._state.free_space)
+        self._state.space_released.set()
 
     def _keep_from(self, index: Index) -> Index:
         """Choose where the log should begin, at ``index`` or before.  Forget the earlier samples."""

@@ -285,6 +285,9 @@ class MemoryEngine(_View):
         yield from ()
         return False
 
+    def has_old_readers(self) -> bool:
+        return False
+
     def compact_range(self, start: bytes | None = None, stop: bytes | None = None) -> None:
         self._check_open()
 
