@@ -29,6 +29,10 @@ hunt-chaos: compiled $(VENV)/.tools ## inject faults into real members; MINUTES=
 hunt-power-cuts: compiled ## cut the power of members on ext4 and XFS; CUTS=100, SEED=1, FORMER=checkout to hunt in; needs root
 	$(BIN)/python -m kvtest.chaos.power_cuts --cuts $(or $(CUTS),100) $(if $(SEED),--seed $(SEED)) $(if $(FORMER),--former $(FORMER))
 
+hunt-aging: compiled ## run three members and a backup under churn, and look for what grows; MINUTES=120, RATE=0.3; needs Go
+	@tests/tools/need $@ go
+	$(BIN)/python -m kvtest.aging $(if $(filter file,$(origin MINUTES)),,--minutes $(MINUTES)) --rate $(or $(RATE),1)
+
 hunt-moves: compiled ## move from etcd under the load of `make chaos`, and let a standby take over; MINUTES=10 each, ONLY=smooth, kills or standby; needs Go
 	@tests/tools/need $@ go
 	tests/tools/kube/kube build etcd

@@ -27,6 +27,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from kvtest.programs import build_go_client
 from servers import SERVERS, Cluster, MemberEndedError, command_of, running_cluster
 from vs_etcd import say
 
@@ -51,12 +52,7 @@ class Usage(NamedTuple):
 
 
 def build(directory: Path) -> Path:
-    """Compile the clients in the module of etcd 3.7, which has all their dependencies."""
-    program = directory / "api-servers"
-    command = ["go", "build", "-o", str(program), str(_HERE / "api_servers/main.go")]
-    settings = {"CGO_ENABLED": "0", "GOTOOLCHAIN": "auto"}
-    subprocess.run(command, cwd=_HERE.parent / "kube/etcd37", env=os.environ | settings, check=True)
-    return program
+    return build_go_client(directory / "api-servers", _HERE / "api_servers/main.go")
 
 
 def device_writes(directory: Path) -> tuple[float, float]:
