@@ -29,6 +29,8 @@ class PeerStats:
 
     def __init__(self) -> None:
         self.is_connected = False
+        #: The URL and the reason of the last failure to connect; empty while it is connected.
+        self.dial_failure = ""
         #: How often the connection to it was lost.
         self.disconnects = 0
         self.sent_bytes = 0

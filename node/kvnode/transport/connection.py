@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
-from kvnode.net.lookup import addresses_of
+from kvnode.net.lookup import last_known_addresses_of
 from kvnode.net.tls.stream import TlsStream
 from kvnode.transport.frames import (
     FRAME_LIMIT_BYTES,
@@ -227,7 +227,7 @@ async def _connect(protocol: Any, host: str, port: int | None, local_host: str) 
     """Return the transport to the first of a host's addresses that accepts."""
     connect: Any = partial(asyncio.get_running_loop().create_connection, lambda: protocol)
     local = (local_host, 0) if local_host else None
-    addresses = await addresses_of(host)
+    addresses = await last_known_addresses_of(host)
     for address in addresses[:-1]:
         with contextlib.suppress(OSError):
             return (await connect(address, port or 0, local_addr=local))[0]

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Sequence
 
 from kvnode.base.beat import align_to_tick
-from kvnode.net.tls.failures import log_dial_failure
+from kvnode.net.tls.failures import explain, log_dial_failure, warn
 from kvnode.server.jobs import supervised
 from kvnode.server.polling import wait_for_event
 from kvnode.server.stats import PeerStats
@@ -42,6 +42,8 @@ __all__ = ["CallError", "PeerLink", "PeerUnreachableError", "connect_to_peer"]
 RECONNECT_FIRST_S = 0.02
 RECONNECT_MAX_S = 0.5
 CONNECT_TIMEOUT_S = 2.0
+#: Failures to connect are logged only after this long, because members start and restart one by one.
+QUIET_S = 5.0
 
 #: How often the round trip to a peer is measured (about etcd's interval).
 PING_INTERVAL_S = 5.0
@@ -238,6 +240,7 @@ class PeerLink:
         pause_s = RECONNECT_FIRST_S
         attempt = 0
         was_connected = False
+        lost_s = time.monotonic()
         while True:
             urls = self.urls + self.claimed_urls
             url = self.url = urls[attempt % len(urls)]
@@ -247,11 +250,12 @@ class PeerLink:
                 self.connect_now.clear()
                 connection = await self._connect(self._hello(self.member_id))
             except RefusedError as error:
+                self._stats.dial_failure = f"{url}: it refuses: {error.detail}"
                 if error.reason is not RefusedReason.CERTIFICATE:  # already logged, at a bounded rate
                     self._on_refused(self.member_id, error)
                 pause_s = RECONNECT_MAX_S
             except (OSError, TimeoutError) as error:
-                log.debug("peer %x at %s is not reachable: %s", self.member_id, url, error)
+                self._report_failure(error, time.monotonic() - lost_s)
                 if was_connected and not isinstance(error, TimeoutError | ssl.SSLError):
                     # It closed the connection, and its machine refuses a new one at once: its process has
                     # ended.  Silence alone could also mean a broken network.
@@ -265,17 +269,26 @@ class PeerLink:
                 pause_s = RECONNECT_FIRST_S
                 log.info("connected to peer %x at %s", self.member_id, url)
                 self._stats.is_connected = True
+                self._stats.dial_failure = ""
                 if not connection.is_closed:
                     await self._ping_until_lost()
                 self._close_control()
                 self._connection, self.connected_since_s = None, None
                 self._stats.is_connected = False
                 self._stats.disconnects += 1
+                lost_s = time.monotonic()
                 log.warning("lost the connection to peer %x at %s", self.member_id, url)
             # Always pause a little, or two members that refuse each other would connect in a tight loop.
             await asyncio.sleep(RECONNECT_FIRST_S)
             await wait_for_event(self.connect_now, pause_s - RECONNECT_FIRST_S)
             pause_s = min(2 * pause_s, RECONNECT_MAX_S)
+
+    def _report_failure(self, error: Exception, down_s: float) -> None:
+        reason = explain(error) or f"no answer within {CONNECT_TIMEOUT_S:g} s"
+        self._stats.dial_failure = f"{self.url}: {reason}"
+        if down_s >= QUIET_S:
+            fields: dict[str, object] = {"remote-peer-id": f"{self.member_id:x}", "remote-addr": self.url}
+            warn("cannot connect to peer", reason, self.url, fields)
 
     async def _connect(self, hello: Hello) -> PeerConnection:
         connection = await connect_to_peer(

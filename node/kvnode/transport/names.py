@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from kvnode.net.lookup import addresses_of, shared_lookup
+from kvnode.net.lookup import last_known_addresses_of, last_known_lookup
 from kvnode.net.tls.names import address_of, addresses, dns_names, is_for
 
 __all__ = ["certificate_names_address"]
@@ -34,7 +34,10 @@ async def certificate_names_address(
         return True
     if not names:
         return False
-    for found in await shared_lookup(_reverse_lookup, str(caller)):
+    caller_names: list[str] = []
+    with contextlib.suppress(OSError):
+        caller_names = await last_known_lookup(_reverse_lookup, str(caller))
+    for found in caller_names:
         for pattern in (name.rstrip(".") for name in names):
             if pattern == found or (pattern.startswith("*.") and found.endswith(pattern[1:])):
                 return True
@@ -43,7 +46,7 @@ async def certificate_names_address(
         if name.startswith("*."):
             continue
         with contextlib.suppress(OSError, ValueError):
-            if caller in map(address_of, await addresses_of(name)):
+            if caller in map(address_of, await last_known_addresses_of(name)):
                 return True
     return False
 
