@@ -41,6 +41,7 @@ class ReasonCode(StrEnum):
     no tag.
     """
 
+    CANNOT_SERVE = "CannotServe"
     COPIED_DATA = "CopiedData"
     LEVEL_DELAY = "LevelDelay"
     MEMORY_FULL = "MemoryFull"

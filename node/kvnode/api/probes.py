@@ -13,7 +13,7 @@ from kvnode.api.gate import Gate
 from kvnode.pb.rpc_pb2 import AlarmType, RangeRequest
 from kvnode.read.range_read import execute_range
 from kvnode.server.errors import NoLeaderError
-from kvnode.status import KvError
+from kvnode.status import KvError, ReasonCode
 
 __all__ = ["CheckResult", "HealthAnswer", "Probes"]
 
@@ -69,6 +69,8 @@ class Probes:
             # requests to a member before it is gone.
             "published": self._published,
             "not_stopping": self._not_stopping,
+            # Unlike ``linearizable_read``, this never fails on all members at once.
+            "not_aside": self._not_aside,
         }
         # A reader (a member that never votes) is judged by its reads of the last few seconds, so that a
         # single slow read doesn't fail the probe.
@@ -88,7 +90,7 @@ class Probes:
     @property
     def single_ready_checks(self) -> Mapping[str, Check]:
         """The checks of ``/readyz/NAME``.  A probe that was written for etcd must work on a reader too."""
-        return {**self._voter_checks, **self.ready_checks}
+        return {**self._voter_checks, **self.ready_checks, "can_serve": self._can_serve}
 
     @property
     def cluster_version(self) -> str:
@@ -99,6 +101,11 @@ class Probes:
     def has_joined(self) -> bool:
         """Whether clients may be served; until then the store may be empty or outdated."""
         return self._member.is_published
+
+    @property
+    def why_aside(self) -> str:
+        """This member's problem, if it refuses clients because of it."""
+        return self._member.self_check.problem if self._member.departure.refuses_clients else ""
 
     async def run(
         self, kind: str, checks: Mapping[str, Check], *, excluded: Collection[str] = ()
@@ -164,6 +171,8 @@ class Probes:
         """Read, but fail as soon as there is no leader, so that the probe is answered at once."""
         member = self._member
         await self._disk_io()
+        if member.consensus.node.leader_id and self.why_aside:
+            raise _FailedCheckError(self.why_aside)
         leader_lost = asyncio.Event()
 
         def check_leader() -> None:
@@ -208,6 +217,16 @@ class Probes:
     async def _caught_up(self) -> None:
         if problem := self._member.readers.problem:
             raise _FailedCheckError(problem)
+
+    async def _can_serve(self) -> None:
+        check = self._member.self_check
+        if not check.can_serve:
+            tag = ReasonCode.CANNOT_SERVE.tag(catching_up=check.is_catching_up, aside=bool(self.why_aside))
+            raise _FailedCheckError(f"{check.problem} {tag}")
+
+    async def _not_aside(self) -> None:
+        if self.why_aside:
+            raise _FailedCheckError(self.why_aside)
 
     async def _not_stopping(self) -> None:
         if self._gate.is_stopping:

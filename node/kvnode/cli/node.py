@@ -155,8 +155,8 @@ class RpcServer(Protocol):
         """Begin to accept calls."""
         ...
 
-    async def drain_clients(self, grace_s: float, list_grace_s: float, closed_s: float) -> None:
-        """Let running calls finish, and accept no connection for ``closed_s`` seconds."""
+    async def drain_clients(self, grace_s: float, list_grace_s: float, is_closed: Callable[[], bool]) -> None:
+        """Let running calls finish, and accept no connection while ``is_closed()``."""
         ...
 
     async def stop(self, grace_s: float, list_grace_s: float = 0.0) -> None:
@@ -219,9 +219,7 @@ async def _serve(
     render_metrics = _metrics_renderer(member, grpc.stats, services)
     gateway = _gateway(member, grpc.stats, services) if member.config.enable_grpc_gateway else None
     http.member_started(services.probes, render_metrics, gateway)
-    member.reconfiguration.departure.drain_clients = partial(
-        _disconnect_clients, member, services, grpc, http
-    )
+    member.departure.drain_clients = partial(_disconnect_clients, member, services, grpc, http)
     serving = asyncio.ensure_future(_serve_when_ready(member, grpc, services))
     reporting = None if report_start is None else asyncio.ensure_future(report_start(member, serving))
     failure = asyncio.ensure_future(member.failed())
@@ -255,12 +253,14 @@ async def _serve(
 async def _disconnect_clients(
     member: Member, services: Services, grpc: RpcServer, http: HttpServer, within_s: float
 ) -> None:
-    """Disconnect clients before this member is removed.  If it stays, serve them again after a timeout."""
-    services.end_long_calls()
-    await asyncio.gather(
-        grpc.drain_clients(within_s / 2, within_s, member.config.request_timeout_s),
+    # GOAWAY comes first, or a client would open its next stream on the same connection.
+    draining = asyncio.gather(
+        grpc.drain_clients(within_s / 2, within_s, lambda: member.departure.refuses_clients),
         http.drain_clients(within_s / 2, within_s),
     )
+    services.end_long_calls()
+    await draining
+    services.end_long_calls()  # those that were on their way
 
 
 def _gateway(

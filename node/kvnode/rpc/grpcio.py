@@ -85,12 +85,8 @@ class GrpcServer:
         self._server.add_generic_rpc_handlers((_Router(handlers, services),))
         await self._server.start()
 
-    async def drain_clients(self, grace_s: float, list_grace_s: float, closed_s: float) -> None:
-        """Do nothing.
-
-        Clients are drained before this member is removed.  If the removal fails, the member must serve them
-        again, but grpc.aio can't resume after a drain.
-        """
+    async def drain_clients(self, grace_s: float, list_grace_s: float, is_closed: Callable[[], bool]) -> None:
+        """Do nothing.  The member may have to serve again, and grpc.aio can't resume after a drain."""
 
     async def stop(self, grace_s: float, list_grace_s: float = 0.0) -> None:
         """Take no new calls, let running ones finish, then close all connections.

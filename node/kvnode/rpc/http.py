@@ -214,6 +214,10 @@ class HttpServer:
             _redirect(exchange, quote(clean) + question + query)
         elif self._probes is None or not (self._probes.has_joined or path == _STATUS_PATH):
             exchange.respond(503, write_status(StatusCode.UNAVAILABLE, _STARTING).encode(), _JSON)
+        elif path != _STATUS_PATH and (problem := self._probes.why_aside):
+            # Behind a load balancer, only a new connection reaches another member.
+            answer = write_status(StatusCode.UNAVAILABLE, problem).encode()
+            exchange.respond(503, answer, _JSON, [("Connection", "close")])
         elif self._serve_api is not None:
             await self._serve_api(exchange, path)
         else:

@@ -27,6 +27,8 @@ from kvnode.server.cluster.leveling import LevelRaiser
 from kvnode.server.cluster.opening import BeforeOpen, open_data_dir, open_databases, read_state
 from kvnode.server.cluster.readers import Readers
 from kvnode.server.cluster.reconfiguration import Reconfiguration
+from kvnode.server.cluster.self_check import SelfCheck
+from kvnode.server.cluster.step_aside import StepAside
 from kvnode.server.cluster.token_sharing import TokenSharing
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.consensus import Consensus
@@ -131,6 +133,11 @@ class Member:
             config, consensus, state, transport, calls, self.leadership, self.leveling, stats
         )
         self.readers = Readers(consensus, state)
+        self.departure = self.reconfiguration.departure
+        self.self_check = SelfCheck(config, consensus, state, transport, calls, self.readers, stats)
+        self.step_aside = StepAside(
+            consensus, transport, calls, jobs, self.self_check, self.departure, lambda: self.is_published
+        )
         self.disk = Disk(config, data.paths, consensus, state, jobs, stats)
         self.quota_compaction = QuotaCompaction(config, consensus, state, self.disk, stats, memory.state)
         self.quotas = Quotas(consensus, state, self.clock.now_ms)
@@ -254,6 +261,8 @@ class Member:
         start("answering reads during long commands", self._early_reads.run)
         start("the first election", self.leadership.elect_first)
         start("publishing this member's name", self._joining.publish)
+        start("checking that this member can serve", self.self_check.run)
+        start("telling other members who can serve", self.step_aside.run)
         start("raising the feature level", self.leveling.raise_after_delay)
         start("comparing clocks", self.clock.keep_synchronized)
         start("sharing tokens", self.token_sharing.keep_sharing)
@@ -310,6 +319,7 @@ class Member:
     def _tick(self, elapsed_s: float) -> None:
         self.disk.tick(elapsed_s)
         self._stamper.tick()
+        self.self_check.tick()
 
     def _applied(self, index: int, size_bytes: int) -> None:
         self._log_compaction.applied(index, size_bytes)
@@ -333,8 +343,6 @@ class Member:
         self._joining.membership_changed()
         self.disk.alarms_changed()
         self.memory.has_changed.set()
-        if self.state.is_reader:
-            self._jobs.start("measuring this reader's lag", self.readers.measure_lag)
         if applier.has_corrupt_data and not self.consensus.failure.is_reported:
             # In the next turn, so that this one can finish its work, such as the answer to the alarm request.
             self._loop.call_soon(

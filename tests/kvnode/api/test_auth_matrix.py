@@ -23,6 +23,7 @@ from kvnode.pb import history_pb2 as history
 from kvnode.pb import lock_pb2 as lock
 from kvnode.pb import quota_pb2 as quota
 from kvnode.pb import rpc_pb2 as pb
+from kvnode.pb import serving_pb2 as serving
 from kvnode.pb.health_pb2 import HealthCheckRequest
 from kvnode.pb.load_pb2 import TopRequest
 from kvnode.rpc.gateway.routes import METHOD_OF_PATH
@@ -156,6 +157,8 @@ CASES = [
     Case(LEASE + "LeaseLeases", pb.LeaseLeasesRequest(), ROOT),
     Case(CLUSTER + "MemberAdd", pb.MemberAddRequest(peerURLs=["http://127.0.0.1:1"]), ROOT),
     Case("/kvcluster.Readers/Add", pb.MemberAddRequest(peerURLs=["http://127.0.0.1:2"]), ROOT),
+    Case("/kvcluster.Serving/Problems", serving.ProblemsRequest(), ANY_USER),
+    Case("/kvcluster.Serving/StepAside", serving.StepAsideRequest(), ROOT),
     Case(CLUSTER + "MemberRemove", pb.MemberRemoveRequest(ID=1), ROOT),
     Case(CLUSTER + "MemberUpdate", pb.MemberUpdateRequest(ID=1, peerURLs=["http://127.0.0.1:1"]), ROOT),
     Case(CLUSTER + "MemberPromote", pb.MemberPromoteRequest(ID=1), ROOT),

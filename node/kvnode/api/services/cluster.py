@@ -13,6 +13,7 @@ from kvnode.api.port import Call
 from kvnode.apply.cluster_commands import member_message
 from kvnode.apply.errors import MemberNotFoundError
 from kvnode.config.urls import parse_url
+from kvnode.pb import serving_pb2
 from kvnode.pb.readers_pb2 import ReaderAddRequest
 from kvnode.pb.rpc_pb2 import (
     Member,
@@ -38,7 +39,7 @@ MAX_URLS: Final = 128
 
 
 class ClusterService:
-    """etcdserverpb.Cluster and kvcluster.Readers.  Their headers carry no revision."""
+    """etcdserverpb.Cluster, kvcluster.Readers and kvcluster.Serving.  Their headers carry no revision."""
 
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
@@ -54,7 +55,26 @@ class ClusterService:
             unary(f"{_PATH}MemberList", self.list, Policy(Access.ANY_USER, Token.LOCAL, audit="")),
             unary(f"{_PATH}MemberPromote", self.promote, change(audit="ID")),
             unary("/kvcluster.Readers/Add", self.add_reader, change(audit="peerURLs")),
+            unary(
+                "/kvcluster.Serving/Problems", self.problems, Policy(Access.ANY_USER, Token.LOCAL, audit="")
+            ),
+            unary(
+                "/kvcluster.Serving/StepAside", self.step_aside, Policy(Access.ROOT, Token.LOCAL, audit="")
+            ),
         )
+
+    async def problems(
+        self, request: serving_pb2.ProblemsRequest, call: Call
+    ) -> serving_pb2.ProblemsResponse:
+        found = self._member.step_aside.problems()
+        problems = [serving_pb2.Problem(member_id=member_id, text=text) for member_id, text in found.items()]
+        return serving_pb2.ProblemsResponse(problems=problems)
+
+    async def step_aside(
+        self, request: serving_pb2.StepAsideRequest, call: Call
+    ) -> serving_pb2.StepAsideResponse:
+        self._member.step_aside.others_serve()
+        return serving_pb2.StepAsideResponse()
 
     async def add(self, request: MemberAddRequest, call: Call) -> MemberAddResponse:
         """Add a member, as a voter or as a learner; it gets an ID now and is started afterwards."""

@@ -41,7 +41,7 @@ class HealthService:
     async def watch(self, call: StreamCall) -> None:
         """Send the status and its changes.
 
-        A voter's status changes only at shutdown, which ends the stream.
+        A voter's status changes only when it stops or sends its clients away, which ends the stream.
         """
         async for payload in call:
             request = parse(HealthCheckRequest, payload)
@@ -55,6 +55,7 @@ class HealthService:
 
     def _status(self) -> HealthCheckResponse.ServingStatus.ValueType:
         member = self._gate.member
-        if self._gate.is_stopping or (member.state.is_reader and member.readers.problem):
+        is_leaving = self._gate.is_stopping or member.departure.refuses_clients
+        if is_leaving or (member.state.is_reader and member.readers.problem):
             return HealthCheckResponse.NOT_SERVING
         return HealthCheckResponse.SERVING

@@ -174,7 +174,7 @@ class MaintenanceService:
         )
         if member.consensus.node.leader_id == 0:
             response.errors.append(NoLeaderError().message)
-        elif member.state.is_reader and (problem := member.readers.problem):
+        elif problem := member.self_check.problem or (member.state.is_reader and member.readers.problem):
             response.errors.append(problem)
         for alarm in self._alarms(AlarmType.NONE):
             # The message as Go prints it, including the space at the end, because tools split this text.

@@ -473,7 +473,10 @@ class UnaryStream(Call):
             return
         self.is_over = True
         if self._is_started:
-            self._record_end(StatusCode.CANCELLED)
+            # A client's timer starts before its request arrives, so its reset comes just before our deadline.
+            left_s = self.deadline_s
+            has_timed_out = left_s is not None and left_s <= (self.head.timeout_s or 0.0) / 10
+            self._record_end(StatusCode.DEADLINE_EXCEEDED if has_timed_out else StatusCode.CANCELLED)
             # Drop the callback: it may refer to a task, whose traceback would form a cycle with this call.
             on_cancel, self._on_cancel = self._on_cancel, None
             if on_cancel is not None:

@@ -116,8 +116,8 @@ class Http2Server(ConnectionHost):
         #: Whether calls are served.
         self.is_started = False
         self._is_stopping = False
-        #: Until this time, new HTTP/2 connections are closed at once.
-        self.closed_until_s = 0.0
+        #: While this returns true, new HTTP/2 connections are closed at once.
+        self.is_closed: Callable[[], bool] = bool
         self._upkeep_timer: asyncio.TimerHandle | None = None
 
     async def listen(self, url: Url, *, allows_plain: bool = False) -> int:
@@ -174,9 +174,9 @@ class Http2Server(ConnectionHost):
             connection.decide()
         self._upkeep_regularly()
 
-    async def drain_clients(self, grace_s: float, list_grace_s: float, closed_s: float) -> None:
-        """Let running calls finish, and accept no HTTP/2 connection for ``closed_s`` seconds."""
-        self.closed_until_s = self.now_s() + closed_s
+    async def drain_clients(self, grace_s: float, list_grace_s: float, is_closed: Callable[[], bool]) -> None:
+        """Let running calls finish, and accept no HTTP/2 connection while ``is_closed()``."""
+        self.is_closed = is_closed
         await drain_connections(self._connections, grace_s, list_grace_s)
 
     async def stop(self, grace_s: float, list_grace_s: float = 0.0) -> None:
@@ -340,7 +340,7 @@ class _UndecidedConnection(asyncio.Protocol):
                 # The client speaks neither protocol, so it would not understand an answer.
                 transport.close()
                 return
-        if is_http2 and self._server.now_s() < self._server.closed_until_s:
+        if is_http2 and self._server.is_closed():
             transport.close()  # before the server's SETTINGS, so the client knows that nothing was served
             return
         if is_http2 and not self._server.is_started:

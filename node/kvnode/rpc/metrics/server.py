@@ -25,6 +25,16 @@ def server_metrics(member: Member, probes: Probes) -> Iterator[Family]:
 def _raft(member: Member) -> Iterator[Family]:
     stats = member.stats
     yield gauge("etcd_server_has_leader", "Whether a leader is known.", member.consensus.node.leader_id != 0)
+    yield gauge(
+        "kvnode_can_serve",
+        "Whether this member's linearizable reads end within a few seconds.",
+        member.self_check.can_serve,
+    )
+    yield gauge(
+        "kvnode_refuses_clients",
+        "Whether this member sends clients to the others.",
+        member.departure.refuses_clients,
+    )
     yield gauge("etcd_server_is_leader", "Whether this member leads.", member.consensus.node.is_leader)
     yield gauge("etcd_server_is_learner", "Whether this member is a learner.", member.state.is_learner)
     yield counter("etcd_server_leader_changes_seen_total", "Changes of leader.", stats.leader_changes)

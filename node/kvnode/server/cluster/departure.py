@@ -1,13 +1,15 @@
-"""Drains the client connections of a member that is about to be removed.
+"""Sends the clients of a member away: before its removal, or for ``step_aside``.
 
 Once removed, a member no longer learns the outcome of the writes that it has forwarded to the leader.  Its
 clients would get an error after which they can't safely retry a write.
 """
 
+import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from kvnode.config.node import NodeConfig
 from kvnode.raft.types import MemberId
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.consensus import Consensus
@@ -25,14 +27,35 @@ _METHOD: Final = "member_depart"
 
 
 class Departure:
-    """Sends and handles the leader's notice that a member is about to be removed."""
+    """Knows whether clients are refused.  Sends and handles the leader's notice before a removal."""
 
-    def __init__(self, consensus: Consensus, transport: PeerTransport, calls: Calls) -> None:
+    def __init__(
+        self, config: NodeConfig, consensus: Consensus, transport: PeerTransport, calls: Calls
+    ) -> None:
+        self._removal_timeout_s = config.request_timeout_s
+        self._now_s = asyncio.get_running_loop().time
+        self._refused_until_s = 0.0
         self._consensus = consensus
         self._transport = transport
         #: Set by the code that serves the clients.  Drains their connections, with a timeout in seconds.
         self.drain_clients: Callable[[float], Awaitable[None]] | None = None
         calls.serve(_METHOD, self._handle_notice, needs_leader=False)
+
+    @property
+    def refuses_clients(self) -> bool:
+        """Whether new gRPC connections and JSON calls are refused."""
+        return self._now_s() < self._refused_until_s
+
+    def refuse_clients(self, for_s: float) -> None:
+        self._refused_until_s = self._now_s() + for_s
+
+    def admit_clients(self) -> None:
+        self._refused_until_s = 0.0
+
+    async def drain(self) -> None:
+        """End the streams of clients, and close each connection after its running calls."""
+        if self.drain_clients is not None:
+            await self.drain_clients(DRAIN_TIMEOUT_S)
 
     async def announce(self, member_id: MemberId) -> None:
         """Wait until the member has drained its clients.  Give up if it is down or its version is too old."""
@@ -45,7 +68,7 @@ class Departure:
                 log.info("member %x has not sent its clients away before its removal: %s", member_id, error)
 
     async def _handle_notice(self, _payload: bytes) -> bytes:
-        if self.drain_clients is not None:
-            log.info("this member is about to be removed: sending its clients away")
-            await self.drain_clients(DRAIN_TIMEOUT_S)
+        log.info("this member is about to be removed: sending its clients away")
+        self.refuse_clients(self._removal_timeout_s)  # the removal may fail
+        await self.drain()
         return b""

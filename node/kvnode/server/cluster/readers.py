@@ -2,7 +2,7 @@
 
 A *reader* is a read replica: a learner that serves clients and is never promoted.
 
-Each reader makes a linearizable read periodically.  When the read completes, the reader has applied
+``self_check`` makes a linearizable read periodically.  When the read completes, the reader has applied
 everything that was committed when the read began.  So the lag is at most the time since the start of the last
 completed read.  This one measurement detects a slow disk, a slow network and a lost leader.
 """
@@ -12,12 +12,9 @@ import logging
 
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.state import State
-from kvnode.status import KvError
 
-__all__ = ["Readers"]
+__all__ = ["MAX_LAG_S", "QUICK_S", "Readers"]
 
-#: Pause between two of a reader's own reads.  Each costs the leader one round of heartbeats at most.
-CHECK_S = 0.5
 #: A reader that lags by this much is no longer ready.  No linearizable read completes during an election, so
 #: with a limit shorter than an election, all readers would go out of service at once.
 MAX_LAG_S = 5.0
@@ -55,20 +52,14 @@ class Readers:
             return "this reader has no leader"
         return f"this reader is catching up; it lags by up to {self.lag_s:.1f} s"
 
-    async def measure_lag(self) -> None:
-        """Keep ``lag_s`` and ``problem`` up to date, for as long as this member is a reader."""
-        while self._state.is_reader:
-            begun_s = self._now_s()
-            try:
-                await self._consensus.confirm_linearizable()
-            except KvError:
-                self._record_read(is_quick=False)
-            else:
-                self._record_read(is_quick=self._now_s() - begun_s <= QUICK_S)
+    def record_read(self, begun_s: float, *, is_answered: bool) -> None:
+        """Keep ``lag_s`` and ``problem`` up to date, if this member is a reader."""
+        if self._state.is_reader:
+            self._judge(is_quick=is_answered and self._now_s() - begun_s <= QUICK_S)
+            if is_answered:
                 self._confirmed_s = begun_s
-            await asyncio.sleep(CHECK_S)
 
-    def _record_read(self, *, is_quick: bool) -> None:
+    def _judge(self, *, is_quick: bool) -> None:
         if not self._quick_reads_needed:
             if self.lag_s >= MAX_LAG_S:
                 log.warning("this reader has fallen %.1f s behind, and is not ready for clients", self.lag_s)

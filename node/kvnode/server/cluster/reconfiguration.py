@@ -89,7 +89,7 @@ class Reconfiguration:
         self._stats = stats
         self._own_id = consensus.node.member_id
         self._loop = asyncio.get_running_loop()
-        self.departure = Departure(consensus, transport, calls)
+        self.departure = Departure(config, consensus, transport, calls)
         calls.serve("member_add", partial(self._answer, self._add))
         calls.serve("member_remove", partial(self._answer, self._remove))
         calls.serve("member_promote", partial(self._answer, self._promote))

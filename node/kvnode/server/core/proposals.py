@@ -97,6 +97,12 @@ class Proposals:
         """Whether ``take`` would return something."""
         return bool(self._queue)
 
+    def longest_wait_s(self, now_s: float) -> float:
+        """Return how long the oldest write has waited."""
+        for write in self._waiting.values():
+            return now_s - write.deadline_s + self._timeout_s
+        return 0.0
+
     def is_local(self, request_id: int) -> bool:
         """Return whether this process issued the ID."""
         return self._session <= request_id <= self._last_id

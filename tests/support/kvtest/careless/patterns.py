@@ -114,6 +114,7 @@ CALLS: dict[str, tuple[str, Callable[[Pattern, int], dict]]] = {
     "ask for its role": ("Auth.RoleGet", lambda p, n: {"role": "careless"}),
     "ask for the status": ("Maintenance.Status", lambda p, n: {}),
     "ask for alarms": ("Maintenance.Alarm", lambda p, n: {}),
+    "list problems": ("Serving.Problems", lambda p, n: {}),
     "list members": ("Cluster.MemberList", lambda p, n: {"linearizable": True}),
     "ask for times": ("History.Stamps", lambda p, n: {}),
     "ask for usage": ("Quotas.Usage", lambda p, n: {}),

@@ -11,7 +11,7 @@ from typing import Any
 
 import grpc
 from google.protobuf.message_factory import GetMessageClass
-from kvnode.pb import election_pb2, history_pb2, load_pb2, lock_pb2, quota_pb2, rpc_pb2
+from kvnode.pb import election_pb2, history_pb2, load_pb2, lock_pb2, quota_pb2, rpc_pb2, serving_pb2
 from kvnode.status import ReasonCode
 from kvtest.careless.patterns import CALLS, WAITING, Pattern
 from kvtest.processes import MemberProcess
@@ -20,7 +20,7 @@ __all__ = ["Careless", "Quiet", "User", "cpu_s"]
 
 _METHODS = {
     f"{service.name}.{method.name}": method
-    for module in (election_pb2, history_pb2, load_pb2, lock_pb2, quota_pb2, rpc_pb2)
+    for module in (election_pb2, history_pb2, load_pb2, lock_pb2, quota_pb2, rpc_pb2, serving_pb2)
     for service in module.DESCRIPTOR.services_by_name.values()
     for method in service.methods
 }

@@ -93,6 +93,9 @@ class LocalMember:
             promote=self._promote_member,
         )
         self.readers: Any = SimpleNamespace(problem="", lag_s=0.0, missing_entries=dict)
+        self.self_check: Any = SimpleNamespace(can_serve=True, problem="")
+        self.departure: Any = SimpleNamespace(refuses_clients=False)
+        self.step_aside: Any = SimpleNamespace(problems=dict, others_serve=lambda: None)
         self.leadership: Any = SimpleNamespace(move_to=self._move_leader)
         self.snapshots: Any = SimpleNamespace(stream=self._snapshot_stream)
         self.clock: Any = SimpleNamespace(now_ms=lambda: int(time.time() * 1000))

@@ -20,6 +20,7 @@ class _Flow:
 
     hello: Hello
     is_answer: bool
+    writer: asyncio.StreamWriter
     hangs: bool = False
 
 
@@ -31,6 +32,7 @@ class PeerRelay:
         self._target = urlsplit(target_url)
         #: In each direction.
         self.delay_s = 0.0
+        self.refused: set[int] = set()
         self._flows: set[_Flow] = set()
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -57,6 +59,13 @@ class PeerRelay:
             if flow.hello.from_id == from_id and flow.hello.purpose in purposes:
                 flow.hangs = flow.is_answer or not only_answers
 
+    def refuse(self, from_ids: set[int]) -> None:
+        """Close the connections of these members, and their new ones."""
+        self.refused |= from_ids
+        for flow in self._flows:
+            if flow.hello.from_id in from_ids:
+                flow.writer.close()
+
     def _accepted(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.create_task(self._relay(reader, writer))
         self._tasks.add(task)
@@ -68,15 +77,17 @@ class PeerRelay:
             body = await reader.readexactly(int.from_bytes(head[:4], "big") - 1)
             answers, target = await asyncio.open_connection(self._target.hostname, self._target.port)
             with contextlib.closing(target):
-                target.write(head + body)
                 hello = Hello.decode(body)
+                if hello.from_id in self.refused:
+                    return
+                target.write(head + body)
                 await asyncio.gather(
-                    self._copy(_Flow(hello, False), reader, target),
-                    self._copy(_Flow(hello, True), answers, writer),
+                    self._copy(_Flow(hello, False, target), reader),
+                    self._copy(_Flow(hello, True, writer), answers),
                 )
 
-    async def _copy(self, flow: _Flow, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        loop = asyncio.get_running_loop()
+    async def _copy(self, flow: _Flow, reader: asyncio.StreamReader) -> None:
+        loop, writer = asyncio.get_running_loop(), flow.writer
         waiting: list[bytes] = []
 
         def pass_on() -> None:
