@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from google.protobuf.message import Message
-from kvnode.pb import history_pb2, load_pb2, readers_pb2, rpc_pb2
+from kvnode.pb import history_pb2, load_pb2, readers_pb2, rpc_pb2, serving_pb2
 
 Req = TypeVar("Req", bound=Message)
 Resp = TypeVar("Resp", bound=Message)
@@ -58,6 +58,18 @@ MEMBER_LIST = _method(
     "Cluster", "MemberList", rpc_pb2.MemberListRequest, rpc_pb2.MemberListResponse, is_read=True
 )
 MEMBER_ADD = _method("Cluster", "MemberAdd", rpc_pb2.MemberAddRequest, rpc_pb2.MemberAddResponse)
+PROBLEMS: Method[serving_pb2.ProblemsRequest, serving_pb2.ProblemsResponse] = Method(
+    "/kvcluster.Serving/Problems",
+    serving_pb2.ProblemsRequest.SerializeToString,
+    serving_pb2.ProblemsResponse.FromString,
+    is_read=True,
+)
+STEP_ASIDE: Method[serving_pb2.StepAsideRequest, serving_pb2.StepAsideResponse] = Method(
+    "/kvcluster.Serving/StepAside",
+    serving_pb2.StepAsideRequest.SerializeToString,
+    serving_pb2.StepAsideResponse.FromString,
+    is_read=False,
+)
 READER_ADD: Method[readers_pb2.ReaderAddRequest, rpc_pb2.MemberAddResponse] = Method(
     "/kvcluster.Readers/Add",
     readers_pb2.ReaderAddRequest.SerializeToString,

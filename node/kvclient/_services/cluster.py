@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from kvnode.pb import readers_pb2, rpc_pb2
+from kvnode.pb import readers_pb2, rpc_pb2, serving_pb2
 from kvnode.status import StatusCode
 
 from kvclient import methods
@@ -36,6 +36,21 @@ class ClusterCalls:
         request = rpc_pb2.MemberListRequest(linearizable=is_linearizable)
         return await self._connections.unary(
             methods.MEMBER_LIST, request, timeout_s=timeout_s, endpoint=endpoint
+        )
+
+    async def problems(
+        self, *, endpoint: str | None = None, timeout_s: float | None = None
+    ) -> dict[int, str]:
+        """Return why members can't serve or be reached, by their IDs, as far as one member knows."""
+        answer = await self._connections.unary(
+            methods.PROBLEMS, serving_pb2.ProblemsRequest(), timeout_s=timeout_s, endpoint=endpoint
+        )
+        return {problem.member_id: problem.text for problem in answer.problems}
+
+    async def step_aside(self, endpoint: str, *, timeout_s: float | None = None) -> None:
+        """Tell a member that others serve.  If it can't, it sends its clients away for five seconds."""
+        await self._connections.unary(
+            methods.STEP_ASIDE, serving_pb2.StepAsideRequest(), timeout_s=timeout_s, endpoint=endpoint
         )
 
     async def add_member(

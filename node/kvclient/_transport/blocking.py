@@ -18,8 +18,8 @@ from kvnode.status import StatusCode
 
 from kvclient._base.real_time import may_be_faked, monotonic
 from kvclient._transport.channel import Connection
-from kvclient._transport.connection import Connections, blames_endpoint
-from kvclient._transport.grpc_errors import error_from_rpc
+from kvclient._transport.connection import Connections
+from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc
 from kvclient._transport.namespace import absolute, relative
 from kvclient.errors import ClientClosedError
 from kvclient.methods import Method, Req, Resp

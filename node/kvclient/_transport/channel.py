@@ -2,8 +2,8 @@
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from math import inf
@@ -14,7 +14,7 @@ from grpc import aio
 from kvnode.pb import rpc_pb2
 
 from kvclient._base.real_time import may_be_faked
-from kvclient._base.tasks import result_of
+from kvclient._base.tasks import in_background, result_of
 from kvclient._transport.endpoints import Endpoint, Tunnel
 from kvclient._transport.forking import FORKS, check_real_threads, prepare_for_uwsgi
 from kvclient._transport.forking.gate import DropStream, Gate
@@ -88,6 +88,7 @@ class Connection:
         self.open_blocking: Callable[[], grpc.Channel] | None = None
         #: Counts the attempts to connect.  After each one, another process may be behind the endpoint.
         self.dials = 0
+        self._examination: asyncio.Task[None] | None = None
 
     @property
     def is_ready(self) -> bool:
@@ -165,8 +166,49 @@ class Connection:
             else:
                 gate.leave()
 
+    def examine(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """If connected, start ``work``, unless earlier work still runs.  Safe to call from any thread."""
+
+        def start() -> None:
+            if self.is_ready and (self._examination is None or self._examination.done()):
+                self._examination = in_background(work())
+
+        if self._loop is not None and not FORKS.is_broken:
+            with suppress(RuntimeError):  # The loop has ended.
+                self._loop.call_soon_threadsafe(start)
+
+    async def passes(self, check: Callable[[aio.Channel], Awaitable[bool]]) -> bool:
+        async with self.use() as channel:
+            return await check(channel)
+
+    async def replace_if(self, check: Callable[[aio.Channel], Awaitable[bool]]) -> bool:
+        """Connect anew, and if that channel passes, move new calls and all streams to it."""
+        is_replaced = await self.passes(partial(self._try_new_channel, check))
+        for drop in list(self._streams) if is_replaced else ():
+            await self._gate.until_interruptible()
+            if drop in self._streams:
+                await drop()
+        return is_replaced
+
+    async def _try_new_channel(
+        self, check: Callable[[aio.Channel], Awaitable[bool]], old: aio.Channel
+    ) -> bool:
+        tls_stamp = _tls_files_stamp(self._tls)
+        channel = await self._open_channel()
+        self._users[channel] = 1
+        try:
+            if await check(channel) and self._channel is old:
+                self._channel, self.tls_stamp = channel, tls_stamp
+                self._stubs.clear()
+                self.dials += 1
+            return self._channel is channel
+        finally:
+            await self._release(channel)
+
     async def close(self) -> None:
         self.is_closed = True
+        if self._examination is not None and not self._examination.get_loop().is_closed():
+            self._examination.cancel()
         await self.disconnect()
         # When an old grpcio closes a channel, it lets the reads of its streams wait forever.
         while self._streams and not FORKS.is_broken:
@@ -219,16 +261,19 @@ class Connection:
             prepare_for_uwsgi()
             hide_spurious_wakeups()
             self.tls_stamp = _tls_files_stamp(self._tls)
-            channel = await self._new_channel()
-            FORKS.has_connected = True
-            if self.is_closed:
-                await channel.close()
-                raise ClientClosedError
-            self._channel = channel
-            FORKS.channels.add(channel)
-            if not self._gate.is_guarded:
-                FORKS.unguarded.add(channel)
+            channel = self._channel = await self._open_channel()
             return channel
+
+    async def _open_channel(self) -> aio.Channel:
+        channel = await self._new_channel()
+        FORKS.has_connected = True
+        if self.is_closed:
+            await channel.close()
+            raise ClientClosedError
+        FORKS.channels.add(channel)
+        if not self._gate.is_guarded:
+            FORKS.unguarded.add(channel)
+        return channel
 
     def _should_replace(self, channel: aio.Channel) -> bool:
         state = channel.get_state()
@@ -343,10 +388,15 @@ class Connection:
 
 
 async def call_once(
-    channel: aio.Channel, method: Method[Req, Resp], request: Req, timeout_s: float, token: str = ""
+    channel: aio.Channel,
+    method: Method[Req, Resp],
+    request: Req,
+    timeout_s: float,
+    token: str = "",
+    *more: tuple[str, str],
 ) -> Resp:
     """Send one request.  Raises AioRpcError."""
-    return await _invoke(_stub(channel, method), request, timeout_s, token)
+    return await _invoke(_stub(channel, method), request, timeout_s, token, *more)
 
 
 def _stub(channel: aio.Channel, method: Method[Req, Resp]) -> "aio.UnaryUnaryMultiCallable[Req, Resp]":
@@ -354,14 +404,20 @@ def _stub(channel: aio.Channel, method: Method[Req, Resp]) -> "aio.UnaryUnaryMul
 
 
 async def _invoke(
-    stub: "aio.UnaryUnaryMultiCallable[Req, Resp]", request: Req, timeout_s: float, token: str
+    stub: "aio.UnaryUnaryMultiCallable[Req, Resp]",
+    request: Req,
+    timeout_s: float,
+    token: str,
+    *more: tuple[str, str],
 ) -> Resp:
     limit_s = None if timeout_s == inf else max(timeout_s, 0.001)
     # grpc computes its deadline with `time.time`, but compares it with the real clock.  So use our own timer
     # if a test may fake the time.
     own_limit_s, grpc_limit_s = (limit_s, None) if may_be_faked() else (None, limit_s)
     call = stub(
-        request, timeout=grpc_limit_s, metadata=aio.Metadata(*token_metadata(token)) if token else None
+        request,
+        timeout=grpc_limit_s,
+        metadata=aio.Metadata(*token_metadata(token), *more) if token or more else None,
     )
     try:
         if own_limit_s is None:

@@ -28,9 +28,10 @@ from kvclient._transport.channel import Connection, ConnectionOptions, is_cancel
 from kvclient._transport.endpoints import Endpoint, parse_endpoint
 from kvclient._transport.environment import FollowedSecret
 from kvclient._transport.forking.gate import DropStream, Gate
-from kvclient._transport.grpc_errors import error_from_rpc, may_be_starting
+from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc, may_be_starting, was_sent_away
 from kvclient._transport.hedge import Hedge, HedgeTimer
 from kvclient._transport.namespace import absolute, relative
+from kvclient._transport.redial import DIALS, leave_if_sick
 from kvclient._transport.refusals import DENIED, Denials, certificate_user, login_advice
 from kvclient._transport.relocation import LOOK_S, StreamMover, is_fenced
 from kvclient.errors import ConnectionFailedError, KvClientError, was_refused, without_frames
@@ -224,6 +225,7 @@ class Connections:
         is_read = method.is_read if is_read is None else is_read
         backoff = Backoff(_FIRST_BACKOFF_S, _MAX_BACKOFF_S)
         server_errors: list[KvClientError] = []
+        spare_dials = DIALS if endpoint is None and len(self._connections) == 1 else 0
         while True:
             order = self._order() if endpoint is None else [self.named(endpoint)]
             failures: list[KvClientError] = []
@@ -259,6 +261,9 @@ class Connections:
                     continue
                 if order[0].has_newer_files(tls_stamp) and loop.time() < deadline_s:
                     continue  # the connection may have ended just as the call began
+                if spare_dials and any(map(was_sent_away, failures)) and loop.time() < deadline_s:
+                    spare_dials -= 1
+                    continue
                 if not may_be_starting(failures) or loop.time() + backoff.pause_s >= start_deadline_s:
                     raise _merge_failures(failures)
                 deadline_s += backoff.pause_s
@@ -279,6 +284,7 @@ class Connections:
             ConnectionFailedError: No endpoint can be connected.
         """
         start_deadline_s = self._start_deadline_s() if endpoint is None else 0.0
+        spare_dials = DIALS if endpoint is None and len(self._connections) == 1 else 0
         while True:
             failures: list[KvClientError] = []
             order = self._order() if endpoint is None else [self.named(endpoint)]
@@ -293,6 +299,9 @@ class Connections:
                 except ConnectionFailedError as error:
                     failures.append(without_frames(error))
             if endpoint is None and self._reload_endpoints(order):
+                continue
+            if spare_dials and any(map(was_sent_away, failures)):
+                spare_dials -= 1
                 continue
             if not may_be_starting(failures) or asyncio.get_running_loop().time() >= start_deadline_s:
                 raise _merge_failures(failures)
@@ -315,9 +324,12 @@ class Connections:
             self._current = endpoints.index(endpoint)
 
     def avoid(self, endpoint: str) -> None:
-        """Start the next call with another endpoint, because ``endpoint`` has failed."""
-        if self.current.endpoint.text == endpoint:
+        """Start the next call with another endpoint, because ``endpoint`` has failed.  See also `redial`."""
+        connection = self.current
+        if connection.endpoint.text == endpoint:
             self._current = (self._current + 1) % len(self._connections)
+            if len(self._connections) == 1:
+                connection.examine(partial(leave_if_sick, connection, self.tokens.known or ""))
 
     # -- private ---------------------------------------------------------------
 
@@ -475,10 +487,6 @@ class Connections:
             if blames_endpoint(error):
                 self.avoid(text)
             raise error from None
-
-
-def blames_endpoint(error: KvClientError) -> bool:
-    return error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED) or was_refused(error.text)
 
 
 def _targets(endpoints: Sequence[Endpoint]) -> set[str]:

@@ -11,13 +11,23 @@ from kvclient._transport.endpoints import Endpoint
 from kvclient.errors import ConnectionFailedError, KvClientError, error_from_status, was_refused
 from kvclient.tls import TlsConfig
 
-__all__ = ["connect_reason", "error_from_rpc", "is_dial_timeout", "may_be_starting", "tls_advice"]
+__all__ = [
+    "blames_endpoint",
+    "connect_reason",
+    "error_from_rpc",
+    "is_dial_timeout",
+    "may_be_starting",
+    "tls_advice",
+    "was_sent_away",
+]
 
 # grpc's reason if nobody listens at an endpoint.
 _REFUSED: Final = "Connection refused"
 
 # grpc's reasons if its own timer has ended an attempt to connect, in TCP, TLS or HTTP/2.
 _TIMED_OUT: Final = re.compile(r"timed out|Timeout occurred|Deadline Exceeded|\(Endpoint closing\)")
+
+_CLOSED: Final = re.compile(r"Socket closed|reset by peer|Broken pipe|End of TCP stream")
 
 # After these codes it is unknown whether a request that was sent has been applied.
 _UNKNOWN_OUTCOME_CODES: Final = frozenset(
@@ -49,6 +59,17 @@ def may_be_starting(failures: Sequence[KvClientError]) -> bool:
         isinstance(failure, ConnectionFailedError)
         and all(reason == _REFUSED for _, reason in failure.failures)
         for failure in failures
+    )
+
+
+def blames_endpoint(error: KvClientError) -> bool:
+    return error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED) or was_refused(error.text)
+
+
+def was_sent_away(failure: KvClientError) -> bool:
+    """Whether a server closed the new connection, as a member does while others serve in its place."""
+    return isinstance(failure, ConnectionFailedError) and any(
+        _CLOSED.search(reason) for _, reason in failure.failures
     )
 
 

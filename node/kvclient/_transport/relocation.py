@@ -16,7 +16,6 @@ __all__ = ["LOOK_S", "StreamMover", "is_fenced"]
 
 #: How often a client that is in use reads its Secret.
 LOOK_S: Final = 1.0
-_RETRY_S: Final = 0.01
 
 
 def is_fenced(error: KvClientError) -> bool:
@@ -46,9 +45,7 @@ class StreamMover:
         self._next = asyncio.create_task(self._move()) if self._is_obsolete() else self._schedule_poll()
 
     async def _move(self) -> None:
-        # Wait until no stream is in the middle of a request (see `Gate.uninterrupted`).
-        while self._gate.exchanges:
-            await asyncio.sleep(_RETRY_S)
+        await self._gate.until_interruptible()
         # Dropping the stream calls `cancel`, which cancels ``_next``.  Point ``_next`` at a timer first, so
         # that this task doesn't cancel itself.
         self._next = self._schedule_poll()

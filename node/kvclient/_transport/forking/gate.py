@@ -9,6 +9,8 @@ __all__ = ["DropStream", "Gate"]
 #: Ends a stream, which its owner then opens again.
 DropStream = Callable[[], Awaitable[None]]
 
+_POLL_S = 0.01
+
 
 class Gate:
     """Counts the users of a client's channels, so that a fork can wait for them.
@@ -58,6 +60,11 @@ class Gate:
         finally:
             self.exchanges -= 1
             self.leave()
+
+    async def until_interruptible(self) -> None:
+        """Wait until no stream is in the middle of a request, so that any may be dropped."""
+        while self.exchanges:
+            await asyncio.sleep(_POLL_S)
 
     async def close(self) -> None:
         """Hold up new calls, let the running ones finish, and end all streams."""
