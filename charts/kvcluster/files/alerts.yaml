@@ -24,6 +24,20 @@ groups:
         annotations:
           summary: A cluster has no leader.
           description: "No member of {{ $labels.namespace }}/{{ $labels.kvcluster }} knows a leader, so writes fail."
+      # By member, because its clients wait for their timeouts, and so make only a small share of all calls.
+      - alert: KVClusterClientsFailing
+        expr: |-
+          sum by (namespace, kvcluster, pod) (rate(grpc_server_handled_total{job="kvnode", grpc_type="unary", grpc_service=~"etcdserverpb.(KV|Lease)", grpc_code=~"Unavailable|DeadlineExceeded"}[2m]))
+          /
+          sum by (namespace, kvcluster, pod) (rate(grpc_server_handled_total{job="kvnode", grpc_type="unary", grpc_service=~"etcdserverpb.(KV|Lease)"}[2m]))
+          > 0.25
+          or
+          max by (namespace, kvcluster, pod) (etcd_debugging_mvcc_watch_stream_total{job="kvnode"} > 0 and kvnode_can_serve{job="kvnode"} == 0)
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: The clients of a member fail or time out.
+          description: "Requests to {{ $labels.namespace }}/{{ $labels.pod }} fail or time out, or its watches get no changes."
       - alert: KVClusterDegraded
         expr: max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="Degraded", status="True"}[2m])) == 1
         for: 15m

@@ -14,21 +14,23 @@ _TIMEOUT_S: Final = 2.0
 
 
 async def spare_leader(client: Client, timeout_s: float = _TIMEOUT_S) -> None:
-    """Have the client's next calls go to a voting follower, if one answers."""
+    """Have the client's next calls go to a voting follower that serves, or else to the leader."""
 
-    async def is_follower(endpoint: str) -> bool:
+    async def merit(endpoint: str) -> int:
         with suppress(KvClientError):
             status = await client.maintenance.status(endpoint, timeout_s=timeout_s)
-            return status.leader not in (0, status.header.member_id) and not status.isLearner
-        return False
+            if status.leader and not status.isLearner:
+                # It may hear the leader and still get no entries.  A linearizable read tells.
+                await client.cluster.list_members(endpoint=endpoint, timeout_s=timeout_s)
+                return 1 if status.leader == status.header.member_id else 2
+        return 0
 
     if len(endpoints := client.endpoints) == 1:
         return
-    answers = await asyncio.gather(*map(is_follower, endpoints))
-    if any(answers):
-        # `avoid_endpoint` advances the client to the next endpoint, but only if it is given the current one.
-        # Go through the list twice: the first pass may wrap the client around to the first endpoint, which
-        # may not be a follower either.
-        for endpoint, is_voting_follower in 2 * list(zip(endpoints, answers, strict=True)):
-            if not is_voting_follower:
-                client.avoid_endpoint(endpoint)
+    merits = await asyncio.gather(*map(merit, endpoints))
+    # `avoid_endpoint` advances the client to the next endpoint, but only if it is given the current one.
+    # Go through the list twice: the first pass may wrap the client around to the first endpoint, which
+    # may not be the best either.
+    for endpoint, own_merit in 2 * list(zip(endpoints, merits, strict=True)):
+        if own_merit < max(merits):
+            client.avoid_endpoint(endpoint)

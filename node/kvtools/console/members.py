@@ -12,6 +12,7 @@ from kvclient.errors import KvClientError, PermissionDeniedError
 from kvnode.pb import rpc_pb2
 
 from kvtools.console.messages import Json, hex_id
+from kvtools.problems import problems_by_member
 
 __all__ = ["Members", "health"]
 
@@ -56,10 +57,21 @@ class Members:
         # A deposed leader may not know it yet.  So trust the answer with the highest term.
         newest = max(statuses, key=lambda status: (status.raftTerm, status.leader != 0), default=None)
         commit_index = max((status.raftIndex for status in statuses), default=0)
-        return [
+        rows = [
             self._row(member, answers, newest.leader if newest else 0, commit_index)
             for member in sorted(self._members, key=lambda member: (member.name, member.ID))
         ]
+        if any(row.get("note") for row in rows):
+            await self._add_problems(
+                rows, [url for url in answers if not isinstance(answers[url], KvClientError)]
+            )
+        return rows
+
+    async def _add_problems(self, rows: list[Json], endpoints: list[str]) -> None:
+        problems = await problems_by_member(self._client, endpoints, _TIMEOUT_S)
+        for row in rows:
+            if texts := problems.get(int(row["id"], 16)):
+                row |= {"note": "; ".join(texts), "has_problem": True}
 
     async def _list(self) -> None:
         # If the request fails, keep the previous member list.  The user still learns of the outage, because
@@ -155,6 +167,6 @@ def health(rows: Sequence[Json], failure: str, *, is_slow: bool = False) -> Json
         }
     if 2 * answering_voters <= len(voters):
         count += " The last read worked, so the others may be unreachable only from here."
-    if answering < len(rows) or not has_leader:
+    if answering < len(rows) or not has_leader or any(row.get("has_problem") for row in rows):
         return {"level": "warning", "title": "Degraded", "text": count}
     return {"level": "good", "title": "Healthy", "text": count}

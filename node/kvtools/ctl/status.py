@@ -1,5 +1,6 @@
 """status: the whole cluster at a glance."""
 
+import asyncio
 from dataclasses import replace
 
 import click
@@ -17,6 +18,7 @@ from kvtools.load.survey import fullest_quotas
 from kvtools.load.view import quota_line
 from kvtools.output.printer import ClusterState, MemberState
 from kvtools.output.stdout import flush
+from kvtools.problems import problems_by_member
 
 __all__ = ["status"]
 
@@ -41,11 +43,7 @@ def status() -> None:
             _state(member, answers.get(member.clientURLs[0] if member.clientURLs else ""))
             for member in sorted(listed, key=lambda member: (not member.name, member.name))
         ]
-        failure = ""
-        try:
-            await check_quorum(client)
-        except KvClientError as error:
-            failure = error.text
+        failure, members = await asyncio.gather(_failure_of(client), _with_problems(client, members))
         lineage, remark = (None, "") if failure else await _history(client)
         state = ClusterState(_summary(members, failure), members, lineage)
         session().printer(for_people="table").cluster(state)
@@ -60,6 +58,31 @@ def status() -> None:
             raise CommandFailedError(failure)
 
     session().run(ask)
+
+
+async def _failure_of(client: Client) -> str:
+    try:
+        await check_quorum(client)
+    except KvClientError as error:
+        return error.text
+    return ""
+
+
+async def _with_problems(client: Client, members: list[MemberState]) -> list[MemberState]:
+    """Add what members say of each other.  Also read through each voter, because etcd says nothing."""
+    answering = [member for member in members if member.version]
+    voters = [member.endpoint for member in answering if not (member.is_learner or member.errors)]
+    problems, reads = await asyncio.gather(
+        problems_by_member(client, [member.endpoint for member in answering] or client.endpoints),
+        ask_each(voters, lambda endpoint: client.cluster.list_members(endpoint=endpoint)),
+    )
+    for member in answering:
+        if isinstance(read := dict(reads).get(member.endpoint), KvClientError):
+            problems.setdefault(member.id, [f"a read through this member failed: {read.text}"])
+    return [
+        replace(member, errors=list(dict.fromkeys([*member.errors, *problems.get(member.id, ())])))
+        for member in members
+    ]
 
 
 async def _history(client: Client) -> tuple[Lineage | None, str]:

@@ -137,6 +137,10 @@ FAULTS = {
     "KVClusterNotChecked": operator("cluster_checked_seconds", "-421"),
     "KVClusterUpgradeStuck": condition("Upgraded", "False", "1"),
     "KVClusterLeaderChanges": members("etcd_server_leader_changes_seen_total", "0+6x70"),
+    "KVClusterClientsFailing/demo-0": {
+        **first("kvnode_can_serve", "0"),
+        **members("etcd_debugging_mvcc_watch_stream_total", "2"),
+    },
     "KVClusterRequestsFailing": handled("etcdserverpb.KV", "Unavailable", "0+60x70"),
     "KVClusterRequestsSlow": durations("grpc_server_handling_seconds", "2.5", 'grpc_method="Put"'),
     "KVClusterPeersSlow/demo-0": durations("etcd_network_peer_round_trip_time_seconds", "0.8"),
@@ -170,6 +174,19 @@ CASES = {
         first("kvnode_disk_free_bytes", "50"), "KVClusterOutOfSpace KVClusterDiskNearlyFull/demo-0"
     ),
     "no member is discovered": Case(NO_MEMBERS, "KVClusterMetricsMissing"),
+    "the few calls of one member time out": Case(
+        members(
+            "grpc_server_handled_total",
+            "0+12x70",
+            'grpc_service="etcdserverpb.KV", grpc_type="unary", grpc_code="DeadlineExceeded"',
+            PODS[2:],
+        ),
+        "KVClusterClientsFailing/demo-2",
+        minute=5,
+    ),
+    "a member has sent its clients away": Case(
+        {**first("kvnode_can_serve", "0"), **first("etcd_debugging_mvcc_watch_stream_total", "0")}
+    ),
     "one member is cut off": Case(
         {**first("etcd_server_has_leader", "0"), **first("kvnode_follow_lag_seconds", "0+60x70")}
     ),
