@@ -7,7 +7,7 @@ format, so a snapshot that it reports as taken can be restored.
 import asyncio
 import queue
 from collections.abc import AsyncGenerator, Iterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from itertools import chain
 from typing import Final
@@ -75,6 +75,7 @@ async def take_snapshot(
                 Client([endpoint], tls=tls, credentials=credentials, timeout_s=_TIMEOUT_S) as client,
                 aclosing(client.maintenance.snapshot()) as chunks,
             ):
+                await _reach_current_member(client)
                 async for chunk in chunks:
                     reader.feed(chunk.data)
                     yield chunk
@@ -91,6 +92,17 @@ async def take_snapshot(
     return SnapshotResult(
         bytes=size, sha256=sha256, revision=headers[0].revision, cluster_id=headers[0].cluster_id
     )
+
+
+async def _reach_current_member(client: Client) -> None:
+    """A member that is cut off has old data. After a failed read, the client looks for another one.
+
+    Without a quorum, any member's data is worth saving.
+    """
+    for _ in range(3):
+        with suppress(KvClientError):
+            await client.cluster.list_members(timeout_s=3)
+            return
 
 
 async def _write(

@@ -50,6 +50,8 @@ class Tools:
     metrics: Metrics = field(default_factory=Metrics)
     clock: Callable[[], float] = time.time
     ask_archiver: AskArchiver = ask_archiver
+    wake_cluster: Callable[[tuple[str, str]], None] | None = None
+    """Starts a pass over the KVCluster with this namespace and name."""
     lane_wait_s: float | None = None
     """How long a pass waits for the plans of its lanes; None for no limit."""
     known_auth: defaultdict[tuple[str, str], KnownAuth] = field(

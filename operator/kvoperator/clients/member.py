@@ -10,7 +10,7 @@ import logging
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
@@ -33,11 +33,12 @@ from kvnode.pb import rpc_pb2
 from kvnode.status import ReasonCode, StatusCode
 
 from kvoperator.clients.accounts import AccountsApi, accounts_of
+from kvoperator.clients.ailments import ailment_of, disconnected_from, until_read_fails
 from kvoperator.clients.following import FollowingApi, following_of
 from kvoperator.clients.member_logins import MemberLogins
 from kvoperator.clients.tls import client_config, client_context
 from kvoperator.errors import MemberError, MemberNotReadyError, MemberRefusedError, MemberTooOldError
-from kvoperator.model.observed import ClusterId, MemberId, Membership, MemberStatus, MemberView
+from kvoperator.model.observed import Ailment, ClusterId, MemberId, Membership, MemberStatus, MemberView
 
 __all__ = ["MemberApi", "MemberClient", "MemberReport"]
 
@@ -69,6 +70,8 @@ class MemberReport:
     lacks_secret: bool = False
     unresolved: frozenset[int] = frozenset()
     """The members that didn't answer and whose DNS names don't resolve, as in a pod's first seconds."""
+    ailments: Mapping[int, Ailment] = field(default_factory=dict)
+    lost_by_leader: frozenset[MemberId] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -133,6 +136,14 @@ class MemberApi(Protocol):
     """The members of one KVCluster. ``endpoints`` are the client URLs of running pods, by ordinal."""
 
     async def observe(self, endpoints: Mapping[int, str]) -> MemberReport: ...
+
+    async def until_one_fails(self, endpoints: Sequence[str]) -> None:
+        """Return once a linearizable read fails on one of these members."""
+        ...
+
+    async def step_aside(self, endpoint: str) -> None:
+        """Tell a member that others serve. A failure is only logged, because a restart follows anyway."""
+        ...
 
     async def feature_level(self, endpoint: str) -> int | None:
         """The cluster's feature level; None without an answer."""
@@ -214,7 +225,7 @@ class MemberClient:
             ordinal for ordinal, answer in zip(endpoints, answers, strict=True) if answer == _Answer()
         ]
         resolved = await asyncio.gather(*(_resolves(endpoints[ordinal]) for ordinal in unresponsive))
-        return MemberReport(
+        report = MemberReport(
             unresolved=frozenset(
                 ordinal
                 for ordinal, has_address in zip(unresponsive, resolved, strict=True)
@@ -228,6 +239,35 @@ class MemberClient:
             },
             problem=next((answer.problem for answer in answers if answer.problem), ""),
         )
+        return await self._with_ailments(report, endpoints) if report.membership else report
+
+    async def _with_ailments(self, report: MemberReport, endpoints: Mapping[int, str]) -> MemberReport:
+        statuses = report.statuses
+        well = {n for n, status in statuses.items() if status.is_linearizable or status.is_learner}
+        if not (others := sorted(endpoints.keys() - well)):
+            return report
+        leader = next((n for n in well if statuses[n].leader_id == statuses[n].member_id), None)
+        async with self._http() as session:
+            found = await asyncio.gather(*(ailment_of(session, endpoints[n]) for n in others))
+            ailments = {n: ailment for n, ailment in zip(others, found, strict=True) if ailment}
+            if leader is not None and set(others).difference(ailments, statuses):
+                report = replace(report, lost_by_leader=await disconnected_from(session, endpoints[leader]))
+        return replace(report, ailments=ailments)
+
+    async def until_one_fails(self, endpoints: Sequence[str]) -> None:
+        async with self._http() as session:
+            await until_read_fails(session, endpoints)
+
+    async def step_aside(self, endpoint: str) -> None:
+        # The member can't grant a login, so try the certificate alone before the last token.
+        has_both = self._tls is not None and self._credentials is not None
+        for caller in (MemberClient(self._tls_directory), self) if has_both else (self,):
+            try:
+                async with caller._client([endpoint], _READ_TIMEOUT_S) as client:
+                    await client.cluster.step_aside(endpoint)
+                return
+            except KvClientError as error:
+                logger.info("member did not step aside", extra={"endpoint": endpoint, "error": str(error)})
 
     async def _ask(self, client: Client, endpoint: str) -> _Answer:
         """Ask a member over gRPC, or over HTTP while it starts.

@@ -37,6 +37,7 @@ from kvoperator.model.actions import (
     RemoveMember,
     ResizeClaim,
     ScaleWorkload,
+    StepAside,
     UpdateMember,
 )
 from kvoperator.model.names import client_url
@@ -47,10 +48,15 @@ __all__ = ["act", "act_on_cluster", "cluster_accounts", "healthy_endpoints"]
 
 async def act_on_cluster(action: Action, context: Context, tools: Tools) -> Sequence[Event]:
     """`act` on the cluster for which the action was planned."""
-    # Connect to the members only for membership changes. Connecting needs their Secrets, and all other
+    # Connect to the members only for their own actions. Connecting needs their Secrets, and all other
     # actions must work even if those are missing.
     if isinstance(action, MembershipChange):
         return [await _change_membership(action, context, tools)]
+    if isinstance(action, StepAside):
+        name, namespace = context.observed.name, context.observed.namespace
+        members = await tools.connect(namespace, context.spec)
+        await members.step_aside(client_url(name, namespace, action.ordinal, has_tls=context.spec.has_tls))
+        return []
     if isinstance(action, CreateSnapshot):
         action = replace(action, metadata=context.spec.common_metadata.added_to({}))
     events = await act(action, context.observed, tools.cache)

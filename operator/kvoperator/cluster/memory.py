@@ -4,6 +4,7 @@ Most of it only improves messages and delays. But a refused resize decides that 
 restarted operator first asks for the resize again.
 """
 
+import asyncio
 from collections import defaultdict
 from dataclasses import dataclass, field, replace
 from math import inf
@@ -35,6 +36,7 @@ class PassHistory:
     uid: str
     warnings: WarningReader
     proposals: Proposals = field(default_factory=Proposals)
+    lookout: asyncio.Task[None] | None = None
     no_plan_since_s: dict[str, float] = field(default_factory=dict)
     """For each lane that fails or is late: since when it has made no plan."""
     attempts: defaultdict[str, Attempts] = field(default_factory=lambda: defaultdict(Attempts))

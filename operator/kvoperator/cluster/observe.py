@@ -173,6 +173,8 @@ async def observe(
         observed,
         membership=report.membership,
         statuses=report.statuses,
+        ailments=report.ailments,
+        lost_by_leader=report.lost_by_leader,
         member_problem=report.problem,
         lacks_secret=report.lacks_secret,
         unresolved=report.unresolved,

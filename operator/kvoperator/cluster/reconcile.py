@@ -27,6 +27,7 @@ from kvoperator.cluster.execute import (
 from kvoperator.cluster.inspection.read import inspect_certificates
 from kvoperator.cluster.lanes.issuer.withdrawal import end_renewals
 from kvoperator.cluster.lanes.table import Lane, all_lanes
+from kvoperator.cluster.lookout import start_lookout
 from kvoperator.cluster.memory import PassHistory
 from kvoperator.cluster.metadata import is_deleted, update_metadata
 from kvoperator.cluster.observe import observe, observe_objects
@@ -117,6 +118,9 @@ class _Pass:
         except KubeRefusedError as error:
             await self._executor(SERIAL).warn_once("ReadRefused", str(error))
             raise
+        if self._history.lookout is not None:
+            self._history.lookout.cancel()
+        self._history.lookout = start_lookout(context, self._tools)
         spec = context.spec
         if observed.member_problem or not observed.statuses:
             self._tools.cache.forget_secrets(self._namespace)

@@ -30,6 +30,7 @@ __all__ = [
     "RemoveMember",
     "ResizeClaim",
     "ScaleWorkload",
+    "StepAside",
     "UpdateMember",
     "describe",
     "needs_recheck",
@@ -155,6 +156,14 @@ class MoveLeader:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class StepAside:
+    """Tell a member that can't serve that others do, so that it sends its clients away."""
+
+    pod_name: str
+    ordinal: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ConsumeAnnotation:
     """Remove a user's one-time request from the KVCluster."""
 
@@ -188,7 +197,7 @@ replaced.
 """
 
 MembershipChange = AddLearner | PromoteMember | RemoveMember | UpdateMember | MoveLeader
-"""Actions that are sent to the members. All other actions go to the API server."""
+"""Actions that are sent to the healthy members."""
 
 KubeAction = (
     ApplyChild
@@ -204,7 +213,7 @@ KubeAction = (
     | CreateSnapshot
 )
 
-Action = KubeAction | MembershipChange
+Action = KubeAction | MembershipChange | StepAside
 
 
 def needs_recheck(action: Action) -> bool:
@@ -224,7 +233,7 @@ def needs_recheck(action: Action) -> bool:
             return action.replicas < action.before
         case PatchPod() | PatchClaim() | ResizeClaim() | ConsumeAnnotation():
             return False  # the API server refuses them if the object was replaced
-        case AddLearner() | UpdateMember() | MoveLeader() | CreateJob() | CreateSnapshot():
+        case AddLearner() | UpdateMember() | MoveLeader() | StepAside() | CreateJob() | CreateSnapshot():
             return False  # they take no vote and no data away
         case _:
             assert_never(action)
@@ -261,6 +270,8 @@ def describe(action: Action) -> str:
             return f"set peer URL of {action.pod_name} ({action.member_id:x}) to {action.peer_url}"
         case MoveLeader():
             return f"move leadership from {action.from_name} to {action.target_name}: {action.why}"
+        case StepAside():
+            return f"send the clients of {action.pod_name} away"
         case CreateJob():
             return f"create a Job: {action.why}"
         case CreateSnapshot():

@@ -15,6 +15,7 @@ from kvoperator.model.conditions import ConditionType, Reason
 from kvoperator.model.inspection import Inspection
 from kvoperator.model.network import NamespacePolicy
 from kvoperator.model.restore import Progress, RestoreRun
+from kvoperator.model.serving import SERVING
 from kvoperator.model.standbys import Takeover
 from kvoperator.model.status import Images, PreviousStatus
 from kvoperator.model.storage import ObservedTrial
@@ -23,6 +24,7 @@ from kvoperator.model.upgrade import UpgradeFacts
 
 __all__ = [
     "LABEL_ZONE",
+    "Ailment",
     "ChildKind",
     "ClusterId",
     "ContainerExit",
@@ -157,6 +159,11 @@ class ObservedPod:
     cause: Reason | None = None
     message: str = ""
     """Why the pod doesn't serve, as text for people. Planners use ``cause`` instead."""
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether the operator has taken the pod out of the client Service and the disruption budget."""
+        return self.serving not in (None, SERVING)
 
     @property
     def has_failed(self) -> bool:
@@ -315,6 +322,16 @@ class MemberStatus:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Ailment:
+    """Why a running member can't serve."""
+
+    why: str
+    is_catching_up: bool = False
+    can_step_aside: bool = False
+    """It still takes clients, and would send them away if it knew that others serve."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotSource:
     """The KVSnapshot from which a new cluster is restored."""
 
@@ -379,6 +396,10 @@ class Observed:
     membership: Membership | None = None
     statuses: Mapping[int, MemberStatus] = field(default_factory=dict)
     """The statuses, by ordinal of the pod that answered."""
+    ailments: Mapping[int, Ailment] = field(default_factory=dict)
+    """What members that can't serve say of themselves, by ordinal."""
+    lost_by_leader: frozenset[MemberId] = frozenset()
+    """The members to which the leader has no connection. It is asked only if a member is silent."""
     member_problem: str = ""
     """Why the members could not be asked or did not answer, such as a missing Secret."""
     lacks_secret: bool = False

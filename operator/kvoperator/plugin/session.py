@@ -10,6 +10,7 @@ from kvtools.ctl.session import CommandFailedError, Session
 
 from kvoperator.manifests.tls import transport_in
 from kvoperator.model import names
+from kvoperator.model.serving import SERVING
 from kvoperator.model.transport import PortTls
 from kvoperator.model.users import tenant_of
 from kvoperator.plugin.cluster import TEAM_ADVICE, Cluster, find_cluster, is_pod_ready
@@ -112,8 +113,8 @@ class ClusterSession(Session):
         failures = forwards.start(running)
         if all(failures.values()):
             raise CommandFailedError(f"can't reach {running[0]}: {failures[running[0]]}")
-        # Put reachable, ready members first: clients use the first endpoint until it fails.
-        selected.sort(key=lambda name: bool(failures.get(name, True)) or not is_pod_ready(pods[name]))
+        # Put reachable members that serve first: clients use the first endpoint until it fails.
+        selected.sort(key=lambda name: bool(failures.get(name, True)) or not _takes_clients(pods[name]))
         self.endpoints = tuple(
             names.client_url(
                 cluster.name,
@@ -177,3 +178,7 @@ def plugin_session() -> ClusterSession:
     if session is None:
         raise RuntimeError("no command of the plugin runs")
     return session
+
+
+def _takes_clients(pod: Json) -> bool:
+    return is_pod_ready(pod) and at(pod, "metadata", "labels", names.LABEL_SERVING) in (None, SERVING)

@@ -13,7 +13,7 @@ from kvoperator.base.metrics import Metrics
 from kvoperator.clients.cache import Cache
 from kvoperator.clients.connect import MemberConnector
 from kvoperator.clients.events import EventRecorder
-from kvoperator.clients.kube import KubeClient, Manifest, ResourceType
+from kvoperator.clients.kube import CLUSTERS, KubeClient, Manifest, ResourceType
 from kvoperator.clients.login import log_in
 from kvoperator.runtime import http
 from kvoperator.runtime.kinds import all_kinds
@@ -87,6 +87,7 @@ async def run(settings: Settings) -> int:
         lane_wait_s=_LANE_WAIT_S,
     )
     runtime = Runtime(kinds, tools, concurrency=settings.concurrency, on_lost=_exit_now)
+    tools.wake_cluster = lambda key: None if stop.is_set() else runtime.trigger(CLUSTERS, key)
     is_serving = False
     async with contextlib.AsyncExitStack() as stack:
         stack.callback(connect.close)

@@ -3,6 +3,7 @@
 The arguments may name a real cluster, by its ID and endpoints, which then keeps the users and quotas.
 """
 
+import asyncio
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
@@ -59,6 +60,9 @@ class Members:
 
     def accounts(self, _: object, credentials: Credentials | None) -> object:
         return self._real.accounts(ENDPOINTS, credentials) if ENDPOINTS else nullcontext(self)
+
+    async def until_one_fails(self, _endpoints: Sequence[str]) -> None:
+        await asyncio.Event().wait()
 
     async def quotas(self) -> StoredQuotas:
         return StoredQuotas()

@@ -18,6 +18,7 @@ from kvoperator.model.actions import (
     PatchClaim,
     PatchPod,
     ResizeClaim,
+    StepAside,
     describe,
     needs_recheck,
 )
@@ -31,6 +32,8 @@ PATCH_RETRY_S: Final = 30.0
 """Seconds until an object gets the same labels or annotations again, if something has removed them."""
 _CORRECTION_COOLDOWN_S: Final = 10.0
 """Seconds until an object is corrected again. Another program may change it back each time."""
+_STEP_ASIDE_RETRY_S: Final = 10.0
+"""The label keeps new clients away, so this is only for those that know the pod's address."""
 
 _A_co = TypeVar("_A_co", covariant=True)
 _Action = TypeVar("_Action", bound=Action)
@@ -113,6 +116,8 @@ def change_of(action: _Action, observed: Observed, message: str = "") -> Change[
     )
     if isinstance(action, ResizeClaim):
         return replace(change, subject=f"size of {action.name}")
+    if isinstance(action, StepAside):
+        return replace(change, subject=f"clients of {action.pod_name}", repeat_after_s=_STEP_ASIDE_RETRY_S)
     if not isinstance(action, BriefAction):
         return change
     change = replace(change, is_brief=True, is_optional=_is_optional(action, observed))

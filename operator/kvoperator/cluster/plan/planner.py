@@ -29,7 +29,7 @@ from kvoperator.cluster.plan.modes.storage.goal import storage_goal
 from kvoperator.cluster.plan.modes.storage.new_volumes import member_goal
 from kvoperator.cluster.plan.modes.table import MODES, SETTLED, Rule
 from kvoperator.cluster.plan.report.status import report
-from kvoperator.cluster.plan.steps import evidence
+from kvoperator.cluster.plan.steps import evidence, sickness
 from kvoperator.cluster.plan.wanted_workload import wanted_workload
 from kvoperator.manifests.workload import spec_hash
 from kvoperator.model import names
@@ -166,7 +166,10 @@ def _requeue_after_s(context: Context, decision: Decision) -> float:
         pod.is_running and not pod.is_ready and context.now_s - pod.created_s < START_S
         for pod in context.observed.pods
     )
-    return min(decision.requeue_after_s, REQUEUE_STARTING_S) if is_starting else decision.requeue_after_s
+    if is_starting:
+        return min(decision.requeue_after_s, REQUEUE_STARTING_S)
+    may_harm_clients = any(pod.is_ready for pod in sickness.suspects(context))
+    return min(decision.requeue_after_s, REQUEUE_WAITING_S if may_harm_clients else inf)
 
 
 def context_of(

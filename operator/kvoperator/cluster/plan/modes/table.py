@@ -16,7 +16,15 @@ from kvoperator.cluster.plan.modes import (
     restore_request,
     restoring,
 )
-from kvoperator.cluster.plan.modes.serving import learners, membership, peer_urls, repair, rollout, upgrade
+from kvoperator.cluster.plan.modes.serving import (
+    learners,
+    membership,
+    peer_urls,
+    repair,
+    rollout,
+    sick_members,
+    upgrade,
+)
 from kvoperator.cluster.plan.modes.storage import new_volumes, resize
 from kvoperator.cluster.plan.steps import drain, marks, pods
 from kvoperator.cluster.plan.steps.workload import apply_workload
@@ -135,6 +143,8 @@ MODES: Final = {
             founding.wait_for_cluster_id,
             marks.label_pods,
             drain.end_stuck_drains,
+            # Clients are waiting, so this comes before the rules that may wait. It finds its own quorum.
+            sick_members.treat_sick_members,
             membership.start_pods_ahead,
             marks.mark_claims,
             recover_request.take_recover_request,

@@ -7,15 +7,18 @@ from typing import NamedTuple
 
 from kvoperator.cluster.plan.decision import START_S, Context, Decision
 from kvoperator.cluster.plan.facts.access import is_service_closed
+from kvoperator.cluster.plan.facts.faults import holds_deleted_volume
 from kvoperator.cluster.plan.facts.mode import Mode, pod_to_keep
 from kvoperator.cluster.plan.facts.network import network_hint, network_remedies
 from kvoperator.cluster.plan.facts.quorum import quorum_of
+from kvoperator.cluster.plan.facts.view import Health
 from kvoperator.cluster.plan.modes.founding import is_founder_unresponsive
 from kvoperator.cluster.plan.modes.hibernated import HIBERNATION_REASONS
 from kvoperator.cluster.plan.modes.recover_request import explain_lost_quorum
 from kvoperator.cluster.plan.modes.serving.repair import faults
-from kvoperator.cluster.plan.remedies import by_request
+from kvoperator.cluster.plan.remedies import by_deleting, by_request
 from kvoperator.cluster.plan.report.restore import restore_diagnosis
+from kvoperator.cluster.plan.steps.sickness import ailment_of
 from kvoperator.model.advice import Diagnosis, Remedy, advise
 from kvoperator.model.causes import is_transient
 from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
@@ -268,7 +271,11 @@ def _failed_voters(context: Context) -> Diagnosis | None:
             continue
         pod, why = observed.pod(ordinal), observed.obstacle(ordinal)
         why = why or ("its DNS name doesn't resolve" if ordinal in observed.unresolved else "")
-        problems.append(f"{context.pod_name(ordinal)} is {view.health(member)}" + (why and f": {why}"))
+        ailment = ailment_of(context, ordinal)
+        health, why = (Health.UNHEALTHY, ailment.why) if ailment else (view.health(member), why)
+        problems.append(f"{context.pod_name(ordinal)} is {health}" + (why and f": {why}"))
+        if ailment and not ailment.is_catching_up and pod and not holds_deleted_volume(observed, view, pod):
+            remedies.append(by_deleting(observed, "To give it a new pod and network now", f"pod {pod.name}"))
         # Kubernetes says that no other node can mount the volume.
         if (pod is not None and pod.is_node_lost) or re.search("[vV]olume('s)? node affinity", why):
             purpose = "If its node is gone for good, replace the member"

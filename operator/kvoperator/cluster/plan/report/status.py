@@ -17,6 +17,7 @@ from kvoperator.cluster.plan.report.health import ConditionState, health_of
 from kvoperator.cluster.plan.report.ready import ready_condition
 from kvoperator.cluster.plan.report.restore import restore_section, why_empty
 from kvoperator.cluster.plan.report.units import unit_conditions
+from kvoperator.cluster.plan.steps.sickness import ailment_of
 from kvoperator.model import names
 from kvoperator.model.advice import Advice, Diagnosis
 from kvoperator.model.conditions import (
@@ -201,14 +202,17 @@ def _members(context: Context) -> tuple[MemberSummary, ...]:
         pod = observed.pod(ordinal)
         health = view.health(member) if member is not None else Health.UNKNOWN
         role = None if member is None else ("Learner" if member.is_learner else "Voter")
+        message = pod.message if pod is not None and health is not Health.HEALTHY else ""
+        if ailment := ailment_of(context, ordinal):
+            health, message = Health.UNHEALTHY, ailment.why
         summaries.append(
             MemberSummary(
                 name=context.pod_name(ordinal),
                 id=hex_id(member_id) if member_id is not None else None,
                 role=role,
                 health=health.value,
-                is_ready=pod is not None and pod.is_ready and not pod.is_terminating,
-                message=pod.message if pod is not None and health is not Health.HEALTHY else "",
+                is_ready=pod is not None and pod.is_ready and not (pod.is_terminating or ailment),
+                message=message,
             )
         )
     return tuple(summaries)

@@ -1,4 +1,4 @@
-"""Drains a voter: takes its pod out of the client Service before the member is removed.
+"""Drains a voter: takes its pod out of the client Service before its removal, or while it is sick.
 
 A member exits as soon as it is removed from the Raft membership, while the Service would still route clients
 to it. So the operator first changes the pod's serving label, which the Service selects on, and waits
@@ -11,6 +11,7 @@ from math import ceil, inf
 from typing import Final
 
 from kvoperator.cluster.plan.decision import Context, Decision, act, wait
+from kvoperator.cluster.plan.steps.sickness import suspects
 from kvoperator.model.actions import PatchPod
 from kvoperator.model.conditions import Reason
 from kvoperator.model.names import LABEL_SERVING
@@ -19,7 +20,7 @@ from kvoperator.model.old_releases import has_serving_labels
 from kvoperator.model.serving import DRAIN_S, SERVING
 from kvoperator.model.status import Operation
 
-__all__ = ["drain", "end_drains", "end_stuck_drains"]
+__all__ = ["drain", "drained_for_s", "end_drains", "end_stuck_drains", "take_out"]
 
 _MAX_DRAIN_S: Final = 30
 """The timeout of a drain.
@@ -40,11 +41,10 @@ def drain(context: Context, ordinal: int, *, reason: Reason, operation: Operatio
     if pod.serving != SERVING:
         return (
             wait(message, reason=reason, operation=operation)
-            if _drained_for_s(context, pod) < DRAIN_S
+            if drained_for_s(context, pod) < DRAIN_S
             else None
         )
-    # Any value but SERVING takes the pod out of the Service. A timestamp also records since when.
-    action = _label(pod, str(ceil(context.now_s)))
+    action = take_out(context, pod)
     step_started_s = operation.deadline_s - context.spec.progress_deadline_s
     is_late = context.now_s - step_started_s >= _MAX_DRAIN_S
     if is_late or not has_serving_labels(context.observed) or context.is_backing_off(action):
@@ -52,15 +52,23 @@ def drain(context: Context, ordinal: int, *, reason: Reason, operation: Operatio
     return act(action, message, reason=reason, operation=operation)
 
 
+def take_out(context: Context, pod: ObservedPod) -> PatchPod:
+    """Any value but SERVING takes the pod out of the Service. A timestamp also records since when."""
+    return _label(pod, str(ceil(context.now_s)))
+
+
 def end_drains(context: Context, after_s: float = 0) -> Decision | None:
     """Put a pod back into the Service if it was drained at least ``after_s`` ago and is still a member.
 
-    The planner tries the rules that remove members first, so that this rule doesn't undo their drains.
+    The planner tries the rules that remove members first, so that this rule doesn't undo their drains. A
+    sick member returns once it is healthy, or once the others have no quorum either.
     """
     for pod in context.observed.pods:
-        is_drained = pod.serving not in (None, SERVING) and pod.is_ready and not pod.is_terminating
+        is_drained = (
+            pod.is_drained and pod.is_ready and not pod.is_terminating and pod not in suspects(context)
+        )
         is_removed = context.view.membership is not None and pod.ordinal not in context.view.by_ordinal
-        if is_drained and not is_removed and _drained_for_s(context, pod) >= after_s:
+        if is_drained and not is_removed and drained_for_s(context, pod) >= after_s:
             action = _label(pod, SERVING)
             if not context.is_backing_off(action):
                 return act(action, f"putting {pod.name} back into the client Service")
@@ -72,10 +80,11 @@ def end_stuck_drains(context: Context) -> Decision | None:
 
     If other voters have failed, clients need this pod.
     """
-    return end_drains(context, _MAX_DRAIN_S)
+    has_endpoint = any(pod.is_ready and not pod.is_drained for pod in context.observed.pods)
+    return end_drains(context, _MAX_DRAIN_S if has_endpoint else 0)
 
 
-def _drained_for_s(context: Context, pod: ObservedPod) -> float:
+def drained_for_s(context: Context, pod: ObservedPod) -> float:
     """Seconds since the pod left the Service. Never negative, in case the clock was set back."""
     return abs(context.now_s - int(pod.serving)) if pod.serving and pod.serving.isdecimal() else inf
 

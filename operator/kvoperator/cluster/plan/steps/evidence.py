@@ -33,6 +33,7 @@ from kvoperator.model.actions import (
     RemoveMember,
     ResizeClaim,
     ScaleWorkload,
+    StepAside,
     UpdateMember,
 )
 from kvoperator.model.advice import Remedy
@@ -83,7 +84,7 @@ def _problem(context: Context, action: Action) -> Decision | None:
         case UpdateMember():
             is_own = action.peer_url in action.before
             return None if is_own else _url_problem(context, action.peer_url, action.pod_name)
-        case PromoteMember() | MoveLeader():
+        case PromoteMember() | MoveLeader() | StepAside():
             return None  # they remove no member
         case _:
             assert_never(action)

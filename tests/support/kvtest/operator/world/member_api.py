@@ -54,7 +54,7 @@ class FakeMembers:
                 continue
             disk = world.disks.get(process.claim_uid)
             member = cluster.members.get(process.member_id)
-            if disk is None or member is None:
+            if disk is None or member is None or ordinal in world.ailments:
                 continue
             is_reachable = True
             statuses[ordinal] = MemberStatus(
@@ -88,7 +88,15 @@ class FakeMembers:
                     for one in cluster.readers.values()
                 ),
             )
-        return MemberReport(membership=membership, statuses=statuses)
+        return MemberReport(
+            membership=membership,
+            statuses=statuses,
+            ailments={ordinal: ailment for ordinal, ailment in world.ailments.items() if ailment},
+            lost_by_leader=frozenset(world.lost_by_leader),
+        )
+
+    async def step_aside(self, endpoint: str) -> None:
+        self._world.say(f"operator: step aside {endpoint}")
 
     async def feature_level(self, endpoint: str) -> int | None:
         return None if self._world.cluster is None else self._world.cluster.feature_level

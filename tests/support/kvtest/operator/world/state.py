@@ -7,6 +7,7 @@ from typing import Any
 
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, Manifest
 from kvoperator.model import names
+from kvoperator.model.observed import Ailment
 from kvtest.operator.fake_kube import FakeKube
 
 NAMESPACE = "apps"
@@ -76,6 +77,9 @@ class WorldState:
         """The pods, by uid, whose members run on copied data and so connect to the original."""
         self.restoring: set[str] = set()
         """The pods, by uid, in which a backup tool's init container is still filling the volume."""
+        self.ailments: dict[int, Ailment | None] = {}
+        """By ordinal, what members tell the operator in place of their status. None stands for silence."""
+        self.lost_by_leader: set[int] = set()
         self.backoff_until: dict[str, float] = {}
         self.log: list[str] = []
         self.fault_rate = 0.0

@@ -1,0 +1,75 @@
+"""Asks members over HTTP whether they can serve.
+
+These pages need neither a login nor a quorum, and a member that sends its clients away still answers them.
+"""
+
+import asyncio
+import re
+from collections.abc import Sequence
+from http import HTTPStatus
+from typing import Final
+
+import aiohttp
+from kvnode.status import ReasonCode
+
+from kvoperator.model.observed import Ailment, MemberId
+
+__all__ = ["ailment_of", "disconnected_from", "until_read_fails"]
+
+_POLL_S: Final = 3.0
+_READ_PATH: Final = "/readyz/linearizable_read"
+_NO_ANSWER: Final = 0
+
+
+async def until_read_fails(session: aiohttp.ClientSession, endpoints: Sequence[str]) -> None:
+    while True:
+        await asyncio.sleep(_POLL_S)
+        answers = await asyncio.gather(*(_get(session, endpoint + _READ_PATH) for endpoint in endpoints))
+        if any(code in (_NO_ANSWER, HTTPStatus.SERVICE_UNAVAILABLE) for code, _ in answers):
+            return
+
+
+async def ailment_of(session: aiohttp.ClientSession, endpoint: str) -> Ailment | None:
+    """The member's own verdict. None if it can serve, is still loading its data, or doesn't answer."""
+    code, text = await _get(session, f"{endpoint}/readyz/can_serve")
+    if code == HTTPStatus.NOT_FOUND:
+        return await _ailment_of_old_member(session, endpoint)
+    if (facts := ReasonCode.CANNOT_SERVE.numbers_in(text)) is None:
+        return None
+    return Ailment(
+        why=text.partition(" failed: ")[2].partition(" [reason=")[0],
+        is_catching_up=bool(facts["catching_up"]),
+        can_step_aside=not facts["aside"],
+    )
+
+
+async def disconnected_from(session: aiohttp.ClientSession, endpoint: str) -> frozenset[MemberId]:
+    """The members to which this one has no connection."""
+    return _disconnected((await _get(session, f"{endpoint}/metrics"))[1])
+
+
+async def _ailment_of_old_member(session: aiohttp.ClientSession, endpoint: str) -> Ailment | None:
+    """Up to 0.6.0, a member has no verdict. If it is connected to a leader, it may be catching up."""
+    (code, _), (_, metrics) = await asyncio.gather(
+        _get(session, endpoint + _READ_PATH), _get(session, f"{endpoint}/metrics")
+    )
+    if code == HTTPStatus.OK or not metrics:
+        return None
+    has_leader = "\netcd_server_has_leader 0" not in metrics
+    has_peers = re.search(r"^etcd_network_active_peers\{.*\} 1", metrics, re.MULTILINE) is not None
+    causes = ["its linearizable reads fail" if has_leader else "it hears from no leader"]
+    causes += [f"it can't reach member {member_id:x}" for member_id in sorted(_disconnected(metrics))]
+    return Ailment(why="; ".join(causes), is_catching_up=has_leader and has_peers)
+
+
+def _disconnected(metrics: str) -> frozenset[MemberId]:
+    found = re.findall(r'^etcd_network_active_peers\{.*Remote="(\w+)"\} 0', metrics, re.MULTILINE)
+    return frozenset(MemberId(int(member_id, 16)) for member_id in found)
+
+
+async def _get(session: aiohttp.ClientSession, url: str) -> tuple[int, str]:
+    try:
+        async with session.get(url) as response:
+            return response.status, await response.text()
+    except (aiohttp.ClientError, OSError):
+        return _NO_ANSWER, ""
