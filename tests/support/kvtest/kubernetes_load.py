@@ -2,19 +2,18 @@
 
 import json
 import shutil
-import socket
-import socketserver
 import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Self
 from urllib.parse import urlsplit
 
+from kvtest.one_address import OneAddress
 from kvtest.operator.apiserver import ApiServer
 from kvtest.operator.kube_client import Connection, JsonObject, ResourceWatch
 from kvtest.waiting import wait_until
@@ -35,37 +34,19 @@ def version_of(resource: JsonObject) -> int:
     return int(resource["metadata"]["resourceVersion"])
 
 
-class Balancer(socketserver.ThreadingTCPServer):
+class Balancer(OneAddress):
     """The one address of all API servers. ``api`` is for its clients."""
 
-    daemon_threads = True
-
     def __init__(self, first: ApiServer, directory: Path) -> None:
-        super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
+        super().__init__()
         self.current = first
         # A server's own folder is deleted when it stops.
         ca_file = shutil.copytree(first.ca_file.parent, directory / "pki") / first.ca_file.name
         url = f"https://127.0.0.1:{self.server_address[1]}"
         self.api = replace(first, url=url, ca_file=ca_file, directory=directory)
-        threading.Thread(target=self.serve_forever, daemon=True).start()
 
-    def server_close(self) -> None:
-        self.shutdown()
-        super().server_close()
-
-    def finish_request(self, request, client_address) -> None:
-        address = ("127.0.0.1", urlsplit(self.current.url).port)
-        with suppress(OSError), socket.create_connection(address) as server:
-            threading.Thread(target=_copy, args=(request, server), daemon=True).start()
-            _copy(server, request)
-
-
-def _copy(source: socket.socket, target: socket.socket) -> None:
-    with suppress(OSError):
-        while data := source.recv(65536):
-            target.sendall(data)
-    with suppress(OSError):
-        target.shutdown(socket.SHUT_RDWR)
+    def next_port(self) -> int:
+        return urlsplit(self.current.url).port
 
 
 @dataclass(frozen=True, slots=True)

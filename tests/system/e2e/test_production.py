@@ -1,38 +1,47 @@
 """The manifest for production, with its guide's commands. Only the bucket is another."""
 
+import json
+import time
 from collections.abc import Iterator
-from pathlib import Path
+from importlib.resources import files
 
 import pytest
 from kvtest.e2e.cluster import Cluster
-from kvtest.e2e.kubernetes import Kubernetes, eventually
+from kvtest.e2e.kubernetes import CommandFailedError, Kubernetes, eventually
 from kvtest.e2e.pods import restricted_pod
 from kvtest.e2e.production import install_production
 
 STEP_S = 300
+MOUNT = "/etc/kvcluster/client"
 
 
-@pytest.fixture
-def prod(workload: Kubernetes) -> Iterator[Cluster]:
-    yield Cluster(kubernetes=workload, name="prod")
-    gone = ("delete", "--ignore-not-found", "--wait=false")
-    workload.kubectl(*gone, "pod/orders", "kvuser/orders", "kvcluster/prod")
-    workload.kubectl(*gone, "pvc", "-l", "kvcluster.dev/cluster=prod")
+@pytest.fixture(scope="module")
+def prod(workload: Kubernetes, bucket, timeline, tmp_path_factory) -> Iterator[Cluster]:
+    try:
+        with timeline.step("production.yaml: Ready and backed up"):
+            install_production(workload, bucket, tmp_path_factory.mktemp("production"))
+        yield Cluster(kubernetes=workload, name="prod")
+    finally:
+        gone = ("delete", "--ignore-not-found", "--wait=false")
+        workload.kubectl(*gone, "pods", "-l", "app=orders")
+        workload.kubectl(*gone, "kvuser/orders", "kvcluster/prod")
+        workload.kubectl(*gone, "pvc", "-l", "kvcluster.dev/cluster=prod")
 
 
-def test_the_manifest_serves_its_application_and_is_backed_up(
-    prod: Cluster, workload: Kubernetes, bucket, environment, timeline, tmp_path: Path
-):
-    with timeline.step("production.yaml: Ready and backed up"):
-        install_production(workload, bucket, tmp_path)
-
-    command = ["kvctl", f"--dial-timeout={STEP_S}s", "put", "/orders/1", "paid"]
-    pod = restricted_pod("orders", image=environment.node_image, command=command, node=None)
+def start_application(workload: Kubernetes, name: str, image: str, command: list[str]) -> None:
+    pod = restricted_pod(name, image=image, command=command, node=None)
     pod["metadata"]["labels"] = {"app": "orders"}
-    pod["spec"]["containers"][0]["volumeMounts"] = [{"name": "kv", "mountPath": "/etc/kvcluster/client"}]
+    pod["spec"]["containers"][0]["volumeMounts"] = [{"name": "kv", "mountPath": MOUNT}]
     pod["spec"]["volumes"] = [{"name": "kv", "secret": {"secretName": "orders"}}]
     pod["spec"]["restartPolicy"] = "OnFailure"
     workload.apply(pod)
+
+
+def test_the_manifest_serves_its_application_and_is_backed_up(
+    prod: Cluster, workload: Kubernetes, environment
+):
+    command = ["kvctl", f"--dial-timeout={STEP_S}s", "put", "/orders/1", "paid"]
+    start_application(workload, "orders", environment.node_image, command)
     eventually("it writes", lambda: workload.get("pod", "orders")["status"]["phase"] == "Succeeded", STEP_S)
     eventually(
         "the columns are as the checklist says",
@@ -41,3 +50,64 @@ def test_the_manifest_serves_its_application_and_is_backed_up(
     )
     assert prod.condition("Redundant")["status"] == "True"
     assert prod.schemes("client") == {"https"}
+
+
+@pytest.mark.parametrize(
+    "drains", [False, pytest.param(True, marks=[pytest.mark.nightly, pytest.mark.alone])]
+)
+def test_a_member_without_its_peers_harms_no_client_and_is_healed(
+    prod: Cluster, workload: Kubernetes, environment, faults, timeline, drains: bool
+):
+    python = files("kvtest.e2e").joinpath("steady_clients_program.py").read_text()
+    start_application(workload, "python", environment.node_image, ["python", "-c", python, "6"])
+    start_application(
+        workload, "go", environment.tools_image, ["steady-clients", "6", f"https://{prod.endpoint}", MOUNT]
+    )
+
+    def working_clients():
+        """Wait until each client has written, and has seen that in its watch."""
+        since_s = time.time() + 1
+
+        def totals():
+            lines = {pod: workload.kubectl("logs", pod, "--tail=1") for pod in ("go", "python")}
+            found = {pod: json.loads(line) if line.startswith("{") else {} for pod, line in lines.items()}
+            return all(one.get("watched_s", 0) > since_s for one in found.values()) and found
+
+        return eventually("all clients work", totals, STEP_S)
+
+    def members():
+        return {member["name"]: member for member in prod.resource()["status"]["members"]}
+
+    working_clients()
+    pods, sick_id = prod.pods(), members()["prod-0"]["id"]
+    cut_s = time.time()
+    faults.cut_pod(pods["prod-0"]["metadata"]["uid"], 2380)
+    with timeline.step("a member is cut off: the status names it, and all clients work again"):
+        eventually(
+            "the cause", lambda: "prod-0 can't serve" in members()["prod-0"].get("message", ""), STEP_S
+        )
+        eventually("the budget", lambda: not workload.get("pdb", "prod")["status"]["disruptionsAllowed"], 60)
+        working_clients()
+    if drains:
+        node = pods["prod-1"]["spec"]["nodeName"]
+        drain = (
+            "drain",
+            node,
+            "--delete-emptydir-data",
+            "--pod-selector=app!=orders,kvcluster.dev/cluster=prod",
+        )
+        try:
+            with pytest.raises(CommandFailedError, match="disruption budget"):
+                workload.kubectl(*drain, "--timeout=2s")
+            workload.kubectl(*drain, timeout_s=STEP_S)
+            working_clients()
+        finally:
+            workload.kubectl("uncordon", node)
+    with timeline.step("... and it has a new pod"):
+        prod.wait_settled(3, STEP_S)
+    assert members()["prod-0"]["id"] == sick_id
+    for language, totals in working_clients().items():
+        print(
+            f"{language}: the last failed call began {max(totals['failed_s'] - cut_s, 0):.0f} s after the cut"
+        )
+        assert not totals["lost_leases"]

@@ -172,6 +172,8 @@ class Load:
         self._watch_tasks: list[asyncio.Task[None]] = []
         self._numbers = 0
         self._clients_made = 0
+        #: One address for all members.  If there is one, half of the clients that may switch know no other.
+        self.service = ""
 
     def start(self, *, registers: int = 6, groups: int = 3, sharers: int = 4, leases: int = 8) -> None:
         """Start all clients. Each slot is shared by ``sharers`` clients."""
@@ -180,7 +182,10 @@ class Load:
             for number in range(count):
                 slot = Slot(kind, number)
                 for _ in range(sharers):
-                    self._begin(client(self._recorder(connections), slot))
+                    recorder = self._recorder(connections)
+                    if recorder.client.endpoints not in ([endpoint] for endpoint in self._endpoints):
+                        self._history.free_clients.add(recorder.number)
+                    self._begin(client(recorder, slot))
         for number in range(leases):
             self._begin(self._lease(self._chance.choice(connections), number))
         for _ in range(LOCKERS):
@@ -250,6 +255,8 @@ class Load:
         self._clients_made += 1
         first = self._clients_made // 2 % len(self._endpoints)
         endpoints = [*self._endpoints[first:], *self._endpoints[:first]]
+        if self.service and not is_pinned and self._clients_made // 2 % 2:
+            endpoints = [self.service]
         client = Client(endpoints[:1] if is_pinned else endpoints, timeout_s=_CALL_TIMEOUT_S)
         self._clients.append(client)
         return client

@@ -190,6 +190,8 @@ class History:
         self.leases: list[LeaseLife] = []
         self.holds: list[Hold] = []
         self.faults: list[Fault] = []
+        #: The clients that may choose their member.
+        self.free_clients: set[int] = set()
 
     def save(self, directory: Path) -> None:
         """Write each part to a file, as lines of JSON."""

@@ -28,8 +28,10 @@ __all__ = ["FAULTS", "READER_FAULTS", "UPKEEP", "Nemesis"]
 DAMAGED: Final = 13
 LOST: Final = 10
 REMOVED: Final = 12
-#: A quorum must take a write within this time, whatever the other members do.
-_WRITE_TIMEOUT_S: Final = 25.0
+#: With a quorum, every client must work again within this time, whatever the other members do.
+_RECOVERY_S: Final = 40.0
+#: Calls may still succeed while the commands that cause a fault are running.
+_FAULT_SET_UP_NS: Final = 500_000_000
 #: Timeout for each of two waits: for the members to compact their logs, and for a snapshot to start.
 #: The first takes up to 4,000 writes, and a busy machine makes only a few dozen in a second.
 _SNAPSHOT_TIMEOUT_S: Final = 600.0
@@ -123,17 +125,30 @@ class Nemesis:
         await asyncio.sleep(self._chance.uniform(low_s, high_s))
 
     async def _healing(self) -> None:
-        """Record that the healing begins now. If the fault leaves a quorum, wait for a write first."""
+        """Record that the healing begins now. If the fault leaves a quorum, wait for the clients first."""
         fault = self._fault
-        if not fault.takes_quorum and not await polling.wait_until(self._has_written, _WRITE_TIMEOUT_S):
-            self.problems.append(f"no write for {_WRITE_TIMEOUT_S:g} s after {fault.kind} ({fault.detail})")
+        deadline_s = time.monotonic() + _RECOVERY_S
+        while not fault.takes_quorum and (stuck := self._stuck_clients()):
+            if time.monotonic() > deadline_s:
+                self.problems.append(f"{_RECOVERY_S:g} s after {fault.kind} ({fault.detail}): {stuck}")
+                break
+            await asyncio.sleep(0.2)
         fault.healed_ns = now_ns()
 
-    def _has_written(self) -> bool:
-        """Whether any write sent since the fault began has succeeded."""
-        since_ns = self._fault.began_ns
-        calls = itertools.takewhile(lambda call: call.called_ns > since_ns, reversed(self._history.calls))
-        return any(call.has_changed for call in calls)
+    def _stuck_clients(self) -> list[str]:
+        """Who has had no success with a call, or no event of a write, that was sent since the fault began."""
+        history = self._history
+        since_ns = self._fault.began_ns + _FAULT_SET_UP_NS
+        calls = list(itertools.takewhile(lambda call: call.called_ns > since_ns, reversed(history.calls)))
+        revisions = [call.revision for call in calls if call.has_changed]
+        if not revisions:
+            return ["no write has succeeded"]
+        served = {call.client for call in calls if call.outcome == "ok"}
+        return [f"client {number} is not served" for number in history.free_clients - served] + [
+            f"the watch of {watch.name} is stuck"
+            for watch in history.watches
+            if watch.known_revision < min(revisions)
+        ]
 
     def _all(self) -> list[Host]:
         return list(self._cluster.hosts.values())

@@ -102,13 +102,29 @@ class Network:
         """Prefix for a command that should run on a host."""
         return ["nsenter", f"--net=/run/netns/{name}"]
 
-    def drop(self, receiver: str, senders: Sequence[str], *, probability: float = 1.0) -> None:
-        """Drop packets from ``senders`` to ``receiver``: all of them, or a random part."""
+    def drop(
+        self, receiver: str, senders: Sequence[str], *, probability: float = 1.0, only: str = ""
+    ) -> None:
+        """Drop packets from ``senders`` to ``receiver``: all, a random part, or ``only`` some."""
         chance = ("-m", "statistic", "--mode", "random", "--probability", f"{probability}")
         for sender in senders:
             self._iptables(
-                receiver, "-A", "INPUT", "-s", self._hosts[sender], *(chance if probability < 1 else ())
+                receiver,
+                "-A",
+                "INPUT",
+                "-s",
+                self._hosts[sender],
+                *(chance if probability < 1 else ()),
+                *only.split(),
             )
+
+    def add_service(self, port: int) -> str:
+        """Return an address whose connections go to a random one of the present hosts, as kube-proxy's do."""
+        service = f"{_PREFIX}253"
+        for left, address in zip(range(len(self._hosts), 0, -1), self._hosts.values(), strict=True):
+            match = f"-d {service} -p tcp -m statistic --mode random --probability {1 / left}"
+            _run(*f"iptables -w -t nat -A OUTPUT {match} -j DNAT --to-destination {address}".split())
+        return f"http://{service}:{port}"
 
     def drop_hub(self, receiver: str) -> None:
         """Drop all packets from the clients to ``receiver``."""

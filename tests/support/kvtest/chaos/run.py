@@ -102,6 +102,7 @@ async def run(settings: Settings) -> Outcome:
     recipes = Recipes()
     try:
         await cluster.start()
+        load.service = cluster.network.add_service(2379)
         load.start()
         load.add(noisy.run)
         load.add(examples.run)

@@ -25,6 +25,10 @@ class Faults:
         """Limit how fast a pod can send, for example to ``4mbit``."""
         self._run("pod-throttle", uid, rate)
 
+    def cut_pod(self, uid: str, port: int) -> None:
+        """Drop a pod's packets from and to a port, as a broken network plugin does."""
+        self._run("pod-cut", uid, str(port))
+
     def stop_node(self, name: str) -> None:
         """Stop a node as if its power failed. It sends no further packets."""
         self._run("node-stop", name)

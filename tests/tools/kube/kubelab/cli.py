@@ -22,6 +22,7 @@
     kube pod-kill UID        kill the processes of a pod's containers (SIGKILL); its kubelet restarts them
     kube pod-throttle UID RATE
                              limit how fast a pod can send, for example to 4mbit
+    kube pod-cut UID PORT    drop a pod's packets from and to this port, for as long as the pod exists
     kube etcd-stop I         kill one member of the store under the API server
     kube etcd-start I        start it again
     kube etcd-urls           print the client URLs of the store's members
@@ -209,6 +210,11 @@ def _parser() -> argparse.ArgumentParser:
     command.add_argument("uid")
     command.add_argument("rate")
     command.set_defaults(run=lambda given: nodes.throttle_pod(given.uid, given.rate))
+
+    command = commands.add_parser("pod-cut")
+    command.add_argument("uid")
+    command.add_argument("port", type=int)
+    command.set_defaults(run=lambda given: nodes.cut_pod(given.uid, given.port))
 
     command = commands.add_parser("etcd-stop")
     command.add_argument("index", type=int)

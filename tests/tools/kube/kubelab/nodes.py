@@ -127,6 +127,16 @@ def throttle_pod(uid: str, rate: str) -> None:
     run("nsenter", "--net", f"--target={_processes_of(uid)[0]}", *limit.split())
 
 
+def cut_pod(uid: str, port: int) -> None:
+    for rule in ("INPUT -p tcp --dport", "INPUT -p tcp --sport", "OUTPUT -p tcp --dport"):
+        run(
+            "nsenter",
+            "--net",
+            f"--target={_processes_of(uid)[0]}",
+            *f"iptables -w -A {rule} {port} -j DROP".split(),
+        )
+
+
 def _processes_of(uid: str) -> list[int]:
     found = []
     for node in cgroups.tree().glob("node-*"):

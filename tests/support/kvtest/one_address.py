@@ -1,0 +1,43 @@
+"""Several servers behind one address, as behind a Service."""
+
+import itertools
+import socket
+import socketserver
+import threading
+from contextlib import suppress
+
+from kvtools.local.member import Member
+
+__all__ = ["OneAddress"]
+
+
+class OneAddress(socketserver.ThreadingTCPServer):
+    """Gives each new connection to the next of these members."""
+
+    daemon_threads = True
+
+    def __init__(self, *members: Member) -> None:
+        super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
+        self._turns = itertools.cycle(members)
+        self.url = f"http://127.0.0.1:{self.server_address[1]}"
+        threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
+
+    def next_port(self) -> int:
+        return next(self._turns).port
+
+    def server_close(self) -> None:
+        self.shutdown()
+        super().server_close()
+
+    def finish_request(self, request, client_address) -> None:
+        with suppress(OSError), socket.create_connection(("127.0.0.1", self.next_port())) as server:
+            threading.Thread(target=_copy, args=(request, server), daemon=True).start()
+            _copy(server, request)
+
+
+def _copy(source: socket.socket, target: socket.socket) -> None:
+    with suppress(OSError):
+        while data := source.recv(65536):
+            target.sendall(data)
+    with suppress(OSError):
+        target.shutdown(socket.SHUT_RDWR)

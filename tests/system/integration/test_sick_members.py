@@ -1,0 +1,202 @@
+"""Real members that run but can't serve: what their clients, tools and the operator's client get."""
+
+import asyncio
+import itertools
+import json
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+
+import grpc
+import pytest
+from kvclient import KvClientError, prefix
+from kvclient._transport.channel import ConnectionOptions
+from kvclient.aio import Client
+from kvclient.methods import PUT
+from kvnode.pb import rpc_pb2 as pb
+from kvoperator.clients.member import MemberClient
+from kvtest.commands import run_kvctl
+from kvtest.members.peer_relay import PeerRelay
+from kvtest.one_address import OneAddress
+from kvtest.ports import free_ports
+from kvtest.processes import ClusterProcesses
+from kvtest.programs import program
+from kvtest.released.checkouts import released_kvnode
+from kvtest.waiting import DEADLINE_S, until
+from kvtools.changes.prefer_follower import spare_leader
+from kvtools.console.members import Members, health
+
+pytestmark = pytest.mark.impatient
+
+
+class Trio:
+    def __init__(self, cluster, relays):
+        self.members, self._relays = cluster.members, relays
+        self.sick, self.other = cluster.followers()
+        self.leader = next(each for each in cluster if each not in (self.sick, self.other))
+        self.ids = {member: member.status().header.member_id for member in cluster}
+        self.urls = [member.client_url for member in (self.sick, self.other, self.leader)]
+
+    def mute(self, member):
+        """It can't connect to its peers. They can still connect to it."""
+        for relay in self._relays.values():
+            relay.refuse({self.ids[member]})
+
+    def isolate(self, member):
+        self.mute(member)
+        self._relays[member].refuse(set(self.ids.values()))
+
+    def heal(self):
+        for relay in self._relays.values():
+            relay.refused.clear()
+
+
+@asynccontextmanager
+async def relayed(directory, command=None):
+    cluster, relays = ClusterProcesses(directory, 3, command=command), {}
+    async with AsyncExitStack() as stack:
+        stack.callback(cluster.stop)
+        for member, port in zip(cluster, free_ports(3), strict=True):
+            inner = member.flags["listen-peer-urls"] = f"http://127.0.0.1:{port}"
+            relays[member] = await stack.enter_async_context(PeerRelay(member.peer_url, inner))
+        await asyncio.to_thread(cluster.start)
+        yield await asyncio.to_thread(Trio, cluster, relays)
+
+
+@pytest.fixture
+async def trio(tmp_path):
+    async with relayed(tmp_path) as made:
+        yield made
+
+
+async def has_metric(member, line):
+    return f"\n{line}" in (await asyncio.to_thread(member.http_get, "/metrics"))[1]
+
+
+async def test_clients_leave_a_member_that_cannot_serve_and_everything_says_why(trio):
+    sick = trio.sick
+    target = "ipv4:" + ",".join(url.removeprefix("http://") for url in trio.urls)
+    async with (
+        grpc.aio.insecure_channel(target, [("grpc.lb_policy_name", "round_robin")]) as channel,
+        Client(trio.urls, timeout_s=DEADLINE_S) as client,
+        client.watch("k", require_leader=False) as watch,
+    ):
+        put, numbers = channel.unary_unary(PUT.path, PUT.serialize, PUT.deserialize), itertools.count()
+
+        async def writer_id(timeout_s=DEADLINE_S):
+            request = pb.PutRequest(key=b"once/%d" % next(numbers))
+            return (await put(request, timeout=timeout_s, wait_for_ready=True)).header.member_id
+
+        async def sick_member_writes():
+            return await writer_id() == trio.ids[sick]
+
+        await until(sick_member_writes, ignoring=grpc.RpcError)
+        trio.mute(sick)
+        while not await has_metric(sick, "kvnode_refuses_clients 1"):
+            with suppress(grpc.RpcError):
+                await writer_id(0.5)
+
+        async def six_writes():
+            return [await writer_id(5) for _ in range(6)]
+
+        assert trio.ids[sick] not in await until(six_writes, ignoring=grpc.RpcError)
+        await until(lambda: client.put("k", "seen"), ignoring=KvClientError)
+        assert (await anext(watch)).events[0].kv.value == b"seen"
+
+        cause = f"{sick.name} can't reach {trio.other.name} at {trio.other.peer_url}: "
+        await until(lambda: cause in sick.http_get("/readyz?exclude=linearizable_read")[1])
+        await until(lambda: cause in sick._request(sick.port, "/v3/kv/put", b"{}", DEADLINE_S)[1])
+        assert sick.post("/v3/maintenance/status", {})["errors"]
+        await until(lambda: cause in sick.log_text and "cannot connect to peer" in sick.log_text)
+
+        async def tools_say_why():
+            table = (await asyncio.to_thread(run_kvctl, trio.urls, "status")).text
+            rows = await Members(client).ask()
+            assert "is healthy" not in table
+            assert health(rows, "")["level"] != "good"
+            return f"{sick.name} can't serve" in table and cause in json.dumps(rows)
+
+        await until(tools_say_why)
+        trio.heal()
+        await until(sick_member_writes, ignoring=grpc.RpcError)
+        assert {pair.version for pair in (await client.range(prefix("once/"))).kvs} == {1}
+
+
+@pytest.mark.costly
+async def test_a_client_with_one_address_and_the_operator_deal_with_an_isolated_member(trio):
+    operator, sick = MemberClient(), trio.sick
+    with OneAddress(trio.sick, trio.sick, trio.other) as service:
+        async with Client(service.url) as client, client.watch("k", require_leader=False) as watch:
+            trio.isolate(sick)
+            await until(lambda: client.put("k", "v", timeout_s=2), ignoring=KvClientError)
+            assert (await anext(watch)).events
+    assert "Deadline" in next(
+        line
+        for line in sick.http_get("/metrics")[1].splitlines()
+        if line.startswith("grpc_server_handled_total") and '"Put"' in line and float(line.split()[-1])
+    )
+    await operator.until_one_fails(trio.urls)
+
+    async def ailments():
+        return (await operator.observe(dict(enumerate(trio.urls)))).ailments.get(0)
+
+    ailment = await until(ailments)
+    assert (ailment.can_step_aside, ailment.is_catching_up) == (True, False)
+    assert ailment.why.startswith(
+        f"{sick.name} can't serve: it hears from no leader; {sick.name} can't reach"
+    )
+    async with Client(trio.urls, timeout_s=DEADLINE_S) as archiver:
+        await spare_leader(archiver, DEADLINE_S)
+        assert (await archiver.range("k", is_serializable=True)).count
+
+    async def has_stepped_aside():
+        await operator.step_aside(sick.client_url)
+        return "sending clients away" in sick.log_text
+
+    await until(has_stepped_aside)
+
+
+@pytest.mark.costly
+async def test_without_a_quorum_clients_stay_and_get_all_that_needs_none(trio):
+    with OneAddress(*trio.members) as service:
+        async with Client(service.url, timeout_s=DEADLINE_S) as client:
+            first = (await client.put("k", "v")).header.member_id
+            for member in trio.members:
+                trio.isolate(member)
+            with pytest.raises(KvClientError):
+                await client.put("k", "lost", timeout_s=1)
+            for member in trio.members:
+                await until(lambda member=member: has_metric(member, "kvnode_can_serve 0"))
+                assert member.passes("/readyz?exclude=linearizable_read")
+                assert (await client.maintenance.status(member.client_url)).errors
+            answer = await client.range("k", is_serializable=True)
+            assert (answer.header.member_id, answer.kvs[0].value) == (first, b"v")
+            assert [chunk async for chunk in client.maintenance.snapshot()]
+
+
+@pytest.mark.costly
+@pytest.mark.parametrize(
+    "server",
+    ["ours", pytest.param("etcd", marks=pytest.mark.skipif(not program("etcd"), reason="needs etcd"))],
+)
+async def test_a_client_with_one_address_leaves_a_frozen_member_before_any_keepalive(tmp_path, server):
+    with ClusterProcesses(tmp_path, 3, command=[program("etcd")] if server == "etcd" else None) as cluster:
+        frozen, other = cluster.followers()
+        options = ConnectionOptions(keepalive_s=10 * DEADLINE_S, keepalive_timeout_s=10 * DEADLINE_S)
+        with OneAddress(frozen, frozen, other) as service:
+            async with Client(service.url, connecting=options) as client, client.watch("k") as watch:
+                frozen.pause()
+                await until(lambda: client.put("k", "v", timeout_s=1), ignoring=KvClientError)
+                assert (await asyncio.wait_for(anext(watch), DEADLINE_S)).events
+
+
+@pytest.mark.outside
+async def test_the_operator_recognizes_an_isolated_member_of_an_earlier_release(tmp_path):
+    async with relayed(tmp_path, released_kvnode("4b48c0ff", tmp_path)) as trio:
+        trio.isolate(trio.sick)
+
+        async def is_cut_off():
+            found = (await MemberClient().observe(dict(enumerate(trio.urls)))).ailments.get(0)
+            return (
+                found and not found.is_catching_up and f"reach member {trio.ids[trio.other]:x}" in found.why
+            )
+
+        await until(is_cut_off)
