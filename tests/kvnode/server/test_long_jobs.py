@@ -37,7 +37,11 @@ from kvtest.members.served_member import serve
 from kvtest.members.silence import Silence
 from kvtest.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.skipif(not hasattr(os, "RWF_NOWAIT"), reason="this Python never prefetches")
+pytestmark = [
+    pytest.mark.skipif(not hasattr(os, "RWF_NOWAIT"), reason="this Python never prefetches"),
+    # A compiled scan that is abandoned leaves it to Python to close its file.
+    pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning"),
+]
 
 VALUE_BYTES = 1000
 PAIRS = {key: key * (VALUE_BYTES // 4) for key in (b"k%03d" % number for number in range(200))}
