@@ -127,6 +127,7 @@ nav:
       - docs/reference/certificates.md
       - docs/reference/permissions.md
       - docs/reference/load-and-quotas.md
+      - docs/reference/sick-members.md
       - docs/reference/backup-archive.md
       - docs/reference/history.md
       - docs/reference/key-files.md

@@ -19,7 +19,8 @@ class OneAddress(socketserver.ThreadingTCPServer):
     def __init__(self, *members: Member) -> None:
         super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
         self._turns = itertools.cycle(members)
-        self.url = f"http://127.0.0.1:{self.server_address[1]}"
+        self.port = self.server_address[1]
+        self.url = f"http://127.0.0.1:{self.port}"
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
     def next_port(self) -> int:
@@ -37,6 +38,7 @@ class OneAddress(socketserver.ThreadingTCPServer):
 
 def _copy(source: socket.socket, target: socket.socket) -> None:
     with suppress(OSError):
+        target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         while data := source.recv(65536):
             target.sendall(data)
     with suppress(OSError):

@@ -1,19 +1,15 @@
 """A cluster as a team sees it, without Kubernetes: one address, TLS, a user with a prefix, and its Secret."""
 
 import asyncio
-import itertools
-import select
 import shutil
-import socket
-import socketserver
-import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from kvclient import TlsConfig, prefix
 from kvclient.aio import Client
 from kvtest.certificates import TestAuthority
+from kvtest.one_address import OneAddress
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S
 
@@ -74,34 +70,12 @@ class Team:
 @contextmanager
 def shared_cluster(folder: Path, size: int = 1, flags: dict[str, str] | None = None) -> Iterator[Team]:
     team = Team(folder, size, flags or {})
-    with team.cluster, _service(team.cluster) as port:
+    with team.cluster, OneAddress(*team.cluster) as service:
         asyncio.run(team.add_users())
         team.fill(
-            endpoints=f"https://localhost:{port}", username=USER, password=PASSWORD, KVCLUSTER_PREFIX=PREFIX
+            endpoints=f"https://localhost:{service.port}",
+            username=USER,
+            password=PASSWORD,
+            KVCLUSTER_PREFIX=PREFIX,
         )
         yield team
-
-
-@contextmanager
-def _service(cluster: ClusterProcesses) -> Iterator[int]:
-    """Yield a port that passes each new connection to the next member."""
-    ports = itertools.cycle([int(url.rpartition(":")[2]) for url in cluster.endpoints])
-
-    def relay(client: socket.socket, *_: object) -> None:
-        with suppress(OSError), socket.create_connection(("127.0.0.1", next(ports))) as member:
-            other = {client: member, member: client}
-            for side in other:
-                side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while True:
-                for side in select.select(list(other), [], [])[0]:
-                    if not (data := side.recv(65536)):
-                        return
-                    other[side].sendall(data)
-
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), relay) as server:
-        server.daemon_threads = True
-        threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
-        try:
-            yield server.server_address[1]
-        finally:
-            server.shutdown()
