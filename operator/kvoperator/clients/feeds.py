@@ -293,6 +293,14 @@ class OptionalFeed(WatchedFeed):
     def is_usable(self) -> bool:
         return self.was_listed.is_set() and not self.is_refused
 
+    async def relist(self) -> None:
+        """Every failure counts as a refusal: a busy API server may turn lists away, but serve other reads."""
+        try:
+            await super().relist()
+        except KubeError as error:
+            self.was_answered.set()
+            raise KubeRefusedError(str(error), code=error.code) from error
+
     async def follow(self, on_list: Callable[[], None] = lambda: None) -> None:
         was_refused = self.is_refused
         try:
@@ -300,7 +308,8 @@ class OptionalFeed(WatchedFeed):
         except KubeRefusedError as error:
             self._list_error = str(error)
             if not was_refused:
-                logger.info("may not watch this type; will poll it", extra={"type": self._resource.plural})
+                details = {"type": self._resource.plural, "error": str(error)}
+                logger.info("can't watch this type; will poll it", extra=details)
 
 
 class HandledFeed(Feed):

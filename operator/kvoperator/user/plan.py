@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from kvoperator.model import auth
 from kvoperator.user.spec import UserSpec
 
-__all__ = ["Account", "Accounts", "is_foreign", "plan_accounts"]
+__all__ = ["Account", "Accounts", "covers", "is_foreign", "plan_accounts"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +42,20 @@ def is_foreign(existing: Accounts, *, was_created: bool) -> bool:
     return (
         existing.permissions is None and not was_created and (existing.user or existing.stand_in) is not None
     )
+
+
+def covers(present: auth.Permissions, wanted: auth.Permissions) -> bool:
+    """Whether each wanted permission is part of a present one."""
+    return all(
+        any(held in (access, "readwrite") and _contains(outer, keys) for outer, held in present.items())
+        for keys, access in wanted.items()
+    )
+
+
+def _contains(outer: tuple[bytes, bytes], inner: tuple[bytes, bytes]) -> bool:
+    # An empty end stands for one key, and a NUL for no upper bound.
+    outer_end, inner_end = (end or start + b"\0" for start, end in (outer, inner))
+    return outer[0] <= inner[0] and (outer_end == b"\0" or b"\0" < inner_end <= outer_end)
 
 
 def plan_accounts(

@@ -108,7 +108,7 @@ class UserReconciler:
         elif cluster.is_closed and _is_new(user):
             # The cluster would take a new account for a deleted KVUser's, and stay closed to remove it.
             raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {cluster.name} is checking its users")
-        elif await sync.run() not in (Reason.ALL_GOOD, Reason.PREFIX_FULL):
+        elif not await sync.run():
             return _POLL_S
         has_sources = spec.password_source or spec.certificate_source
         if has_sources or not tools.cache.watches_secrets(user["metadata"]["namespace"]):

@@ -17,14 +17,14 @@ from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import Manifest
 from kvoperator.cluster.execute import is_refusal
 from kvoperator.errors import KubeError, KubeRefusedError
-from kvoperator.model.auth import AuthChange, AuthStatus, GrantPermission, SetPassword, password_problem
+from kvoperator.model.auth import AuthChange, AuthStatus, SetPassword, password_problem
 from kvoperator.model.common_metadata import CommonMetadata
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import hex_id
 from kvoperator.model.status import from_timestamp, to_timestamp
 from kvoperator.user.account import UserState, apply_changes, auth_status
 from kvoperator.user.cluster import UserCluster, read_accounts
-from kvoperator.user.plan import Account, is_foreign, plan_accounts
+from kvoperator.user.plan import Account, Accounts, covers, is_foreign, plan_accounts
 from kvoperator.user.pods import refresh_mounts
 from kvoperator.user.quotas import is_rule_set, quota_problem, shown_usage
 from kvoperator.user.secret import SecretNotes, digest_of, is_own, notes_of, user_secret, values_of
@@ -54,8 +54,8 @@ class UserSync:
     def __post_init__(self) -> None:
         self._sources = SecretReader(self.tools, self.cluster, self.user)
 
-    async def run(self) -> Reason:
-        """Return the reason in the status. Raises BlockedError, MemberError and KubeError."""
+    async def run(self) -> bool:
+        """Return True if nothing is left to wait for. Raises BlockedError, MemberError and KubeError."""
         try:
             return await self._sync()
         except (BlockedError, KubeRefusedError) as error:
@@ -85,11 +85,11 @@ class UserSync:
                 changes = plan_accounts(
                     self.spec, existing, None, keeps_old_password=False, is_takeover=False
                 )
-                await self._apply_changes(accounts, changes)
+                await self._apply_changes(accounts, existing, changes)
             self.state.checked = inputs
         return True
 
-    async def _sync(self) -> Reason:
+    async def _sync(self) -> bool:
         tools, spec, cluster = self.tools, self.spec, self.cluster
         if cluster.needs_secret(spec.secret_name):
             message = (
@@ -140,7 +140,10 @@ class UserSync:
         self.state.new_password = ""
         if self._is_moving:
             await refresh_mounts(tools, secret)
-        return await self._report(secret, status, notes, tls.problem)
+        reason = await self._report(secret, status, notes, tls.problem)
+        # In the status, a full prefix hides a rotation or a move.
+        is_changing = notes.pending or spec.identity.cluster != cluster.name
+        return reason in (Reason.ALL_GOOD, Reason.PREFIX_FULL) and not is_changing
 
     @property
     def _is_moving(self) -> bool:
@@ -259,7 +262,7 @@ class UserSync:
             keeps_old_password=keeps_old_password,
             is_takeover=not was_created and not knows_login,
         )
-        await self._apply_changes(accounts, changes)
+        await self._apply_changes(accounts, existing, changes)
         if keeps_old_password:
             notes = replace(notes, pending=digest, pending_until_s=until_s)
         else:
@@ -270,9 +273,11 @@ class UserSync:
             self.state.checked = inputs, digest, notes
         return notes
 
-    async def _apply_changes(self, accounts: AccountsApi, changes: list[AuthChange]) -> None:
+    async def _apply_changes(
+        self, accounts: AccountsApi, existing: Accounts, changes: list[AuthChange]
+    ) -> None:
         quota = self.cluster.grant.quota if self.cluster.grant else None
-        adds_access = any(isinstance(change, GrantPermission) for change in changes)
+        adds_access = not covers(existing.permissions or {}, self.spec.permissions)
         if quota and adds_access and not is_rule_set(self.tools, self.cluster, quota.prefix):
             message = f'KVCluster {self.cluster.name} has not set the quota for "{quota.prefix}" yet'
             raise BlockedError(Reason.QUOTA_PENDING, message)

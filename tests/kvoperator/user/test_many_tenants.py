@@ -1,6 +1,7 @@
 """What one tenant's rest, arrival or mistake costs the operator and the other tenants."""
 
 import asyncio
+from base64 import b64encode
 from collections import Counter
 from dataclasses import replace
 
@@ -9,7 +10,7 @@ from kvoperator.base.known_auth import KnownAuth
 from kvoperator.clients.cache import Cache
 from kvoperator.clients.kube import CLUSTERS, NAMESPACES, SECRETS, USERS
 from kvoperator.cluster.lanes.quotas import plan, precedence
-from kvoperator.errors import KubeRefusedError, MemberError
+from kvoperator.errors import KubeRefusedError, KubeUnavailableError, MemberError
 from kvoperator.model import auth
 from kvoperator.model.quotas import StoredQuotas
 from kvoperator.model.users import identity_of_role
@@ -71,6 +72,10 @@ class Teams:
         self.kube.update(
             NAMESPACES, self.kube.find(NAMESPACES, "", team), lambda one: one["metadata"].pop("labels")
         )
+
+    def change_password(self, team):
+        secret = self.kube.find(SECRETS, team, "web")
+        self.kube.update(SECRETS, secret, lambda one: one["data"].update(password=b64encode(b"new").decode()))
 
     def status(self, team):
         return self.kube.find(USERS, team, "web")["status"]
@@ -164,6 +169,61 @@ async def test_unreadable_namespaces_lose_nothing_and_hold_up_no_deletion(teams,
     teams.withdraw("b")
     await teams.run(2)
     assert (teams.reason("a"), teams.world.accounts.roles.keys()) == ("AllGood", {"root", "a/web"})
+
+
+@pytest.mark.parametrize("error", [KubeRefusedError("no", code=403), KubeUnavailableError("busy", code=429)])
+async def test_a_watch_that_cant_begin_again_hides_no_withdrawal_or_new_password(teams, error):
+    list_all = teams.kube.list_all
+
+    async def failing(resource, *arguments):
+        if resource in (NAMESPACES, SECRETS):
+            raise error
+        return await list_all(resource, *arguments)
+
+    teams.patch(teams.kube, "list_all", failing)
+    for resource in (NAMESPACES, SECRETS):
+        teams.world.cache.feeds[resource, None].is_complete = False
+    teams.withdraw("a")
+    teams.change_password("b")
+    await teams.run()
+    assert ("a/web" in teams.world.accounts.roles, teams.world.accounts.passwords["b/web"]) == (False, "new")
+    teams.patch(teams.kube, "list_all", list_all)
+    await teams.run()
+    assert (await teams.run())["pass b"] == 0
+
+
+async def test_an_old_password_ends_on_time_at_a_full_quota(teams):
+    async def quotas(_):
+        return StoredQuotas(dict(teams.world.accounts.quotas), frozenset({"/full/"}))
+
+    teams.patch(_Session, "quotas", quotas)
+    teams.add("full", anonymousCertificate=True, passwordGracePeriodSeconds=40)
+    await teams.run(5)
+    teams.change_password("full")
+    for is_changed in (False, True):
+        await teams.run()
+        assert teams.reason("full") == "PrefixFull"
+        assert (teams.world.accounts.passwords["full/web"] == "new") == is_changed
+
+
+async def test_a_tenant_can_give_up_access_while_its_quota_is_pending(teams):
+    async def refuse(*_):
+        raise MemberError("not enough memory")
+
+    async def ask_for(prefix, access):
+        permissions = [{"prefix": prefix, "access": access}]
+        user = teams.kube.find(USERS, "a", "web")
+        teams.kube.update(USERS, user, lambda one: one["spec"].update(permissions=permissions))
+        await teams.run(1)
+        return teams.world.accounts.permissions["kvuser:a/web"]
+
+    teams.patch(_Session, "set_quota", refuse)
+    del teams.world.accounts.quotas["/a/"]
+    await teams.run(4)
+    assert await ask_for("/a/x/", "ReadWrite") == {(b"/a/x/", b"/a/x0"): "readwrite"}
+    assert await ask_for("/a/x/", "Read") == {(b"/a/x/", b"/a/x0"): "read"}
+    assert await ask_for("/a/x/", "ReadWrite") == {(b"/a/x/", b"/a/x0"): "read"}
+    assert teams.reason("a") == "QuotaPending"
 
 
 async def test_a_refused_secret_changes_nothing_and_keeps_no_cluster_closed(teams):
