@@ -98,6 +98,23 @@ def test_a_member_takes_clients_again_if_the_others_fail_too(world, leader, sick
 
 
 @story
+def test_followers_that_the_quorum_needs_keep_their_clients(world, leader, *followers):
+    for follower in followers:
+        world.disks[follower].stalled_until_s = world.now_s + 20
+    assert not world.aside_during(18)
+    assert [each.member_id for each in world.up() if each.member.self_check.can_serve] == [leader]
+
+
+@story
+def test_a_slow_member_takes_clients_again_once_the_quorum_needs_it(world, leader, slow, other):
+    world.disks[slow].slow_s = 8
+    assert world.aside_during(20) == {slow}
+    world.cut((other, leader), (other, slow))
+    world.aside_during(EVIDENCE_S + 1)
+    assert not world.aside_during(20)
+
+
+@story
 def test_only_a_member_that_cannot_serve_follows_the_operator(world, leader, sick, other):
     world.cut((leader, sick), (other, sick))
     assert not world.aside_during(10)

@@ -25,12 +25,15 @@ groups:
           summary: A cluster has no leader.
           description: "No member of {{ $labels.namespace }}/{{ $labels.kvcluster }} knows a leader, so writes fail."
       # By member, because its clients wait for their timeouts, and so make only a small share of all calls.
+      # While all members can serve, the cause is elsewhere, such as a short deadline. Members up to 0.6.0 lack that metric.
       - alert: KVClusterClientsFailing
         expr: |-
           sum by (namespace, kvcluster, pod) (rate(grpc_server_handled_total{job="kvnode", grpc_type="unary", grpc_service=~"etcdserverpb.(KV|Lease)", grpc_code=~"Unavailable|DeadlineExceeded"}[2m]))
           /
           sum by (namespace, kvcluster, pod) (rate(grpc_server_handled_total{job="kvnode", grpc_type="unary", grpc_service=~"etcdserverpb.(KV|Lease)"}[2m]))
           > 0.25
+          unless on (namespace, kvcluster)
+          min by (namespace, kvcluster) (min_over_time(kvnode_can_serve{job="kvnode"}[2m])) == 1
           or
           max by (namespace, kvcluster, pod) (etcd_debugging_mvcc_watch_stream_total{job="kvnode"} > 0 and kvnode_can_serve{job="kvnode"} == 0)
         for: 3m

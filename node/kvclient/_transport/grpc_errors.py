@@ -95,13 +95,14 @@ def tls_advice(details: str, endpoint: Endpoint, tls: TlsConfig | None) -> str:
     """Return what to try if the two sides seem to disagree about TLS or a certificate."""
     if endpoint.is_secure and ("Handshake read failed" in details or "WRONG_VERSION" in details):
         return "; if this endpoint doesn't use TLS, write http:// instead of https://"
-    if not endpoint.is_secure and "Socket closed" in details:
-        return "; if this endpoint uses TLS, write https:// before it"
-    if endpoint.is_secure and ("Unwrap failed" in details or "Socket closed" in details):
+    aside = "; or the member is sick, and its /readyz says why" if "Socket closed" in details else ""
+    if not endpoint.is_secure and aside:
+        return f"; if this endpoint uses TLS, write https:// before it{aside}"
+    if endpoint.is_secure and ("Unwrap failed" in details or aside):
         # In TLS 1.3 the refusal comes after the handshake, and grpc doesn't pass its reason on.
         if tls is None or tls.cert_file is None:
-            return "; the server may require a client certificate"
-        return "; the server may have refused the client certificate, and its log says why"
+            return f"; the server may require a client certificate{aside}"
+        return f"; the server may have refused the client certificate, and its log says why{aside}"
     if "Hostname Verification" in details or "Peer name" in details:
         return "; the server's certificate is not valid for this host"
     if "certificate signature failure" in details:

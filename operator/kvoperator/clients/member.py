@@ -267,7 +267,7 @@ class MemberClient:
                     await client.cluster.step_aside(endpoint)
                 return
             except KvClientError as error:
-                logger.info("member did not step aside", extra={"endpoint": endpoint, "error": str(error)})
+                logger.warning("member did not step aside", extra={"endpoint": endpoint, "error": str(error)})
 
     async def _ask(self, client: Client, endpoint: str) -> _Answer:
         """Ask a member over gRPC, or over HTTP while it starts.

@@ -97,3 +97,14 @@ async def test_it_returns_to_the_service_if_the_others_fail_too():
     await turns(world, 4, seconds=10)
     assert serving(world) == ALL
     assert not times_of(world, "delete")
+
+
+async def test_a_short_pause_in_catching_up_causes_no_restart():
+    world = await settled()
+    world.ailments[2] = Ailment(why="slow", is_catching_up=True)
+    await turns(world, 40, seconds=4)
+    world.ailments[2] = CUT_OFF
+    await turns(world, 2, seconds=2)
+    assert not times_of(world, "delete")
+    await turns(world, 6, seconds=5)
+    assert times_of(world, "delete")

@@ -184,6 +184,10 @@ CASES = {
         "KVClusterClientsFailing/demo-2",
         minute=5,
     ),
+    "a client of healthy members has too short a deadline": Case(
+        {**handled("etcdserverpb.KV", "DeadlineExceeded", "0+6000x70"), **members("kvnode_can_serve", "1")},
+        minute=5,
+    ),
     "a member has sent its clients away": Case(
         {**first("kvnode_can_serve", "0"), **first("etcd_debugging_mvcc_watch_stream_total", "0")}
     ),

@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 import json
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import suppress
 
 import grpc
 import pytest
@@ -14,9 +14,8 @@ from kvclient.methods import PUT
 from kvnode.pb import rpc_pb2 as pb
 from kvoperator.clients.member import MemberClient
 from kvtest.commands import run_kvctl
-from kvtest.members.peer_relay import PeerRelay
+from kvtest.members.relayed import relayed
 from kvtest.one_address import OneAddress
-from kvtest.ports import free_ports
 from kvtest.processes import ClusterProcesses
 from kvtest.programs import program
 from kvtest.released.checkouts import released_kvnode
@@ -25,40 +24,6 @@ from kvtools.changes.prefer_follower import spare_leader
 from kvtools.console.members import Members, health
 
 pytestmark = pytest.mark.impatient
-
-
-class Trio:
-    def __init__(self, cluster, relays):
-        self.members, self._relays = cluster.members, relays
-        self.sick, self.other = cluster.followers()
-        self.leader = next(each for each in cluster if each not in (self.sick, self.other))
-        self.ids = {member: member.status().header.member_id for member in cluster}
-        self.urls = [member.client_url for member in (self.sick, self.other, self.leader)]
-
-    def mute(self, member):
-        """It can't connect to its peers. They can still connect to it."""
-        for relay in self._relays.values():
-            relay.refuse({self.ids[member]})
-
-    def isolate(self, member):
-        self.mute(member)
-        self._relays[member].refuse(set(self.ids.values()))
-
-    def heal(self):
-        for relay in self._relays.values():
-            relay.refused.clear()
-
-
-@asynccontextmanager
-async def relayed(directory, command=None):
-    cluster, relays = ClusterProcesses(directory, 3, command=command), {}
-    async with AsyncExitStack() as stack:
-        stack.callback(cluster.stop)
-        for member, port in zip(cluster, free_ports(3), strict=True):
-            inner = member.flags["listen-peer-urls"] = f"http://127.0.0.1:{port}"
-            relays[member] = await stack.enter_async_context(PeerRelay(member.peer_url, inner))
-        await asyncio.to_thread(cluster.start)
-        yield await asyncio.to_thread(Trio, cluster, relays)
 
 
 @pytest.fixture

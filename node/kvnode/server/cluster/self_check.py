@@ -104,7 +104,7 @@ class SelfCheck:
             self._awaits_large_ping = False
 
     def _passed(self) -> None:
-        if not self.can_serve and self.waited_s <= QUICK_S:
+        if not self.can_serve and self.waited_s <= self._limit_s / 2:
             log.warning("this member can serve again")
             self.can_serve = True
             self.on_recovered()
@@ -123,9 +123,12 @@ class SelfCheck:
             self.waited_s += self._tick_s
         self._command_age_s = self._command_age_s + self._tick_s if is_in_long_command else 0.0
         is_slow = max(self.waited_s, self._command_age_s) > QUICK_S or not self.can_serve
-        self.quick_for_s = 0.0 if is_slow else self.quick_for_s + self._tick_s
+        self.quick_for_s = 0.0 if is_slow or not self._is_needed() else self.quick_for_s + self._tick_s
         self._progress_age_s += self._tick_s
-        if is_slow and not self._awaits_large_ping and (has_applied or is_in_long_command):
+        has_progressed = not self._awaits_large_ping and (has_applied or is_in_long_command)
+        if is_slow and (
+            has_progressed or any(peer.snapshots_receiving for peer in self._stats.peers.values())
+        ):
             self._progress_age_s = 0.0
         if self.can_serve and self.waited_s >= self._limit_s:
             self.can_serve = False
@@ -134,8 +137,7 @@ class SelfCheck:
     @property
     def is_catching_up(self) -> bool:
         """Whether this member makes progress, which a restart would only delay."""
-        is_receiving = any(peer.snapshots_receiving for peer in self._stats.peers.values())
-        return is_receiving or self._progress_age_s < _PROGRESS_S
+        return self._progress_age_s < _PROGRESS_S
 
     @property
     def problem(self) -> str:

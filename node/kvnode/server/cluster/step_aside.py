@@ -1,4 +1,4 @@
-"""Sends the clients of a member away while it can't serve, but only on evidence that another member does.
+"""Sends the clients of a member away while it can't serve, but only on evidence that a quorum does.
 
 Without such evidence, all members may be in the same state.  Clients then need their connections, for
 serializable reads, snapshots and their tokens.  The evidence expires, so a member opens again by itself.
@@ -11,6 +11,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from enum import IntEnum
 from math import inf
 from typing import Final, NamedTuple
 
@@ -39,7 +40,16 @@ _MAX_REPORT_BYTES: Final = 2000
 log = logging.getLogger(__name__)
 
 
+class _Standing(IntEnum):
+    SLOW = 0
+    #: Its own checks are quick.  So are those of a leader whose followers can't write.
+    QUICK = 1
+    #: It is also connected to a quorum of which none is slow.  Only this is evidence.
+    STEADY = 2
+
+
 class _Reported(NamedTuple):
+    is_slow: bool
     problem: str
     at_s: float
     #: Since when its reports have said that it serves steadily.
@@ -47,7 +57,7 @@ class _Reported(NamedTuple):
 
 
 class StepAside:
-    """Exchanges reports: a member's ID in eight bytes, one byte if it serves steadily, and its problem."""
+    """Exchanges reports: a member's ID in eight bytes, its ``_Standing`` in one, and its problem."""
 
     def __init__(
         self,
@@ -80,6 +90,8 @@ class StepAside:
         """Take that as evidence.  A member that can serve ignores it."""
         if self._check.can_serve or not self._has_clients():
             return
+        if self._node.member_id not in self._node.conf_state.voters and self._check.is_catching_up:
+            return  # the clients of a reader have chosen late data
         if not self._departure.refuses_clients:
             log.warning("sending clients away, because other members serve, and %s", self._check.problem)
             self._jobs.start("sending clients away", self._departure.drain)
@@ -116,17 +128,24 @@ class StepAside:
         return self._report()
 
     def _report(self) -> bytes:
-        is_steady = self._check.quick_for_s >= _STEADY_S and not self._departure.refuses_clients
-        return self._node.member_id.to_bytes(8) + bytes([is_steady]) + self._check.problem.encode()
+        return self._node.member_id.to_bytes(8) + bytes([self._standing()]) + self._check.problem.encode()
+
+    def _standing(self) -> _Standing:
+        if self._check.quick_for_s < _STEADY_S or self._departure.refuses_clients:
+            return _Standing.SLOW
+        voters = self._node.conf_state.voters
+        reached = {each for each in voters if each == self._node.member_id or self._transport.connected(each)}
+        slow = {other for other, report in self._recent().items() if report.is_slow}
+        return _Standing.STEADY if 2 * len(reached - slow) > len(voters) else _Standing.QUICK
 
     def _take(self, report: bytes) -> None:
-        sender = int.from_bytes(report[:8])
+        sender, standing = int.from_bytes(report[:8]), int.from_bytes(report[8:9])
         if any(sender in members for members in self._node.conf_state):
             problem = report[9:_MAX_REPORT_BYTES].decode(errors="replace")
             now_s, recent = self._now_s(), self._recent()
             since_s = min(recent[sender].steady_since_s, now_s) if sender in recent else now_s
-            if report[8:9] != b"\1":
+            if standing != _Standing.STEADY:
                 since_s = inf
-            self._reported = recent | {sender: _Reported(problem, now_s, since_s)}
+            self._reported = recent | {sender: _Reported(standing == _Standing.SLOW, problem, now_s, since_s)}
             if now_s - since_s >= _CONTACT_S:
                 self.others_serve()

@@ -34,7 +34,10 @@ def treat_sick_members(context: Context) -> Decision | None:
 def _treatments(context: Context, pod: ObservedPod, ailment: Ailment) -> list[Action]:
     actions: list[Action] = []
     if pod.is_drained:
-        if not ailment.is_catching_up and _may_restart(context, pod) and _is_restart_due(context, pod):
+        if ailment.is_catching_up:
+            if drained_for_s(context, pod) >= _RESTART_AFTER_S / 2:
+                actions.append(take_out(context, pod))  # renews the time from which the restart counts
+        elif _may_restart(context, pod) and _is_restart_due(context, pod):
             why = "it can't serve, while the other members do"
             actions.append(DeletePod(name=pod.name, uid=pod.uid, why=why))
     elif pod.is_ready or not ailment.is_catching_up:
