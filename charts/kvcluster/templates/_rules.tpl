@@ -45,6 +45,10 @@ Services, because Kubernetes deletes them together with their owner. It deletes 
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
   verbs: [get, list, watch, patch, delete]
+# Before volumes are replaced, all new ones must fit.
+- apiGroups: [""]
+  resources: [resourcequotas]
+  verbs: [list]
 # Certificates and passwords. The operator reads Secrets by name, and writes only those that it has created.
 - apiGroups: [""]
   resources: [secrets]

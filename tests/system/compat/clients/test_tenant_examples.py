@@ -81,17 +81,18 @@ def test_tenants_keep_watch_and_lock_through_a_renewal_and_a_rollout(start, tmp_
         assert (len(locks), kv.get_prefix("locks/")) == (3, locks)
 
 
-async def test_they_keep_watch_and_lock_when_their_member_falls_sick(start, tmp_path):
+async def test_they_keep_watch_and_lock_when_their_member_falls_sick(start, commands, tmp_path):
     async with relayed(tmp_path) as trio:
         with OneAddress(trio.sick) as service, Client(trio.leader.client_url, timeout_s=DEADLINE_S) as kv:
             wait_for = await asyncio.to_thread(start, {"KVCTL_ENDPOINTS": service.url})
             locks = await asyncio.to_thread(kv.get_prefix, "locks/")
             service.next_port = lambda: trio.other.port  # the operator takes the pod out of the Service
             trio.mute(trio.sick)
-            cut_s = time.monotonic()
+            cut_s = time.time()
             await asyncio.to_thread(wait_until, lambda: "sending clients away" in trio.sick.log_text, "aside")
             await asyncio.to_thread(kv.put, "settings/a", "1")
             await asyncio.to_thread(wait_for, "\nsettings/a = 1\n")
-            print(f"all watches work {time.monotonic() - cut_s:.0f} s after the cut")
+            for name in commands:
+                print(f"{name}'s watch works {(tmp_path / name).stat().st_mtime - cut_s:.0f} s after the cut")
             await asyncio.sleep(LOCK_TTL_S + 5)  # A lock that is no longer renewed lasts this long.
             assert await asyncio.to_thread(kv.get_prefix, "locks/") == locks
