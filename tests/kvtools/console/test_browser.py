@@ -9,12 +9,13 @@ from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
 
 import pytest
-from kvclient import Client
+from kvclient import Client, KvClientError
 from kvclient.txn import op_put
 from kvtest.commands import Finished, call_kvctl
 from kvtest.console import CHROMIUM, NO_CHROMIUM, Console, chromium, new_page, running_console
 from kvtest.kubernetes_samples import recorded
 from kvtest.processes import ClusterProcesses
+from kvtest.teams import PREFIX, shared_cluster
 from kvtest.waiting import DEADLINE_S, wait_until
 from playwright.sync_api import Browser, Locator, Page, expect
 
@@ -583,3 +584,21 @@ def test_a_page_needs_the_token_and_the_console_s_own_origin(browser: Browser, c
         assert page.evaluate(opens, api)
         page.goto("about:blank")
         assert not page.evaluate(opens, api)
+
+
+def test_a_team_sees_its_quota_and_gets_its_prefix_for_a_new_key(
+    browser: Browser, tmp_path, monkeypatch
+) -> None:
+    with shared_cluster(tmp_path) as team, Client(team.cluster.endpoints, tls=team.root_tls) as root:
+        wait_until(lambda: root.quotas.set(PREFIX, max_keys=2) is None, ignoring=KvClientError)
+        root.put(f"{PREFIX}a", "1")
+        monkeypatch.setenv("KVCLUSTER_CREDENTIALS", str(team.secret))
+        with (
+            running_console([(team.secret / "endpoints").read_text()], "--write") as console,
+            new_page(browser) as page,
+        ):
+            page.goto(console.address)
+            page.get_by_text("Quota of /billing/: 50% used, 1 of 2 keys").wait_for()
+            page.get_by_role("link", name="Keys", exact=True).click()
+            page.get_by_role("button", name="New key").click()
+            expect(page.get_by_label("Key", exact=True)).to_have_value(PREFIX)

@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -71,7 +72,8 @@ class Team:
 def shared_cluster(folder: Path, size: int = 1, flags: dict[str, str] | None = None) -> Iterator[Team]:
     team = Team(folder, size, flags or {})
     with team.cluster, OneAddress(*team.cluster) as service:
-        asyncio.run(team.add_users())
+        with ThreadPoolExecutor(1) as thread:  # The caller's thread may have an event loop already.
+            thread.submit(asyncio.run, team.add_users()).result()
         team.fill(
             endpoints=f"https://localhost:{service.port}",
             username=USER,

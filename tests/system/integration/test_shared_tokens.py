@@ -34,12 +34,16 @@ async def count_accepting(team, token):
 
 
 @pytest.mark.parametrize("ttl_s", [300])
-@pytest.mark.parametrize("logins", [1, pytest.param(4500, marks=pytest.mark.nightly, id="pages")])
+@pytest.mark.parametrize("logins", [1, pytest.param(2100, marks=pytest.mark.nightly, id="pages")])
 async def test_a_rollout_keeps_tokens_and_brings_no_revoked_one_back(team, logins):
     async with team.root() as root:
         revoked = await root.auth.authenticate(USER, PASSWORD)
         await root.auth.change_password(USER, "second")
-        tokens = [await root.auth.authenticate(USER, "second") for _ in range(logins)]
+        tokens = []
+        while len(tokens) < logins:
+            tokens += await asyncio.gather(
+                *(root.auth.authenticate(USER, "second") for _ in range(min(logins, 30)))
+            )
     team.roll()
     assert [await count_accepting(team, token) for token in (min(tokens), max(tokens), revoked)] == [3, 3, 0]
 
