@@ -82,7 +82,7 @@ def test_a_mistake_names_field_value_and_bound(spec: dict[str, Any], field: str,
 
 def test_everything_has_a_default() -> None:
     spec = parse_cluster_spec({})
-    assert (spec.replicas, spec.storage_size, spec.has_tls, spec.restore) == (3, "10Gi", False, None)
+    assert (spec.replicas, spec.storage_size, spec.tls, spec.restore) == (3, "10Gi", None, None)
 
 
 def test_the_operators_certificate_is_the_clients_unless_named() -> None:

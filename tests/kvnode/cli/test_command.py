@@ -68,7 +68,7 @@ class Caller:
     def find_spec(self, name, path, target=None):
         if name == "kvnode.cli.node":
             socket.create_connection(("127.0.0.1", {port})).close()
-            print("connected", flush=True)
+            print("connected", file=sys.__stdout__, flush=True)
             os._exit(0)
 
 sys.meta_path.insert(0, Caller())

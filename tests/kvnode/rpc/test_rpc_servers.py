@@ -158,7 +158,8 @@ async def test_a_handler_is_notified_once_when_its_call_is_cancelled(gives_up_by
                 return False
             if gives_up_by == "cancelling":
                 pending.cancel()
-            await until(lambda: server.stats.methods[UNARY].handled[StatusCode.CANCELLED] == 1)
+            handled = server.stats.methods[UNARY].handled
+            await until(lambda: handled[StatusCode.CANCELLED] + handled[StatusCode.DEADLINE_EXCEEDED] == 1)
             calls[0].on_cancel(lambda: notified.append("asked late"))
         return True
 

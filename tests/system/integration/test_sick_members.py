@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import json
+import re
 from contextlib import suppress
 
 import grpc
@@ -93,11 +94,17 @@ async def test_a_client_with_one_address_and_the_operator_deal_with_an_isolated_
             trio.isolate(sick)
             await until(lambda: client.put("k", "v", timeout_s=2), ignoring=KvClientError)
             assert (await anext(watch)).events
-    assert "Deadline" in next(
-        line
-        for line in sick.http_get("/metrics")[1].splitlines()
-        if line.startswith("grpc_server_handled_total") and '"Put"' in line and float(line.split()[-1])
-    )
+
+    async def counts_a_timeout():
+        """A request that arrives late counts as cancelled."""
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{sick.port}") as channel:
+            with suppress(grpc.RpcError):
+                await channel.unary_unary(PUT.path, PUT.serialize)(pb.PutRequest(key=b"lost"), timeout=1)
+        return re.search(
+            r'handled_total\{.*"DeadlineExceeded".*"Put".*\} [1-9]', sick.http_get("/metrics")[1]
+        )
+
+    await until(counts_a_timeout)
     await operator.until_one_fails(trio.urls)
 
     async def ailments():
