@@ -323,7 +323,9 @@ def test_the_roles_view_edit_and_admin(api_server: ApiServer) -> None:
         for resource, verb in itertools.product(rule["resources"], rule["verbs"])
         if not may(api_server, "edit", verb, resource, rule["apiGroups"][0])
     }
-    assert more - {"events"} == {"certificates", "certificaterequests", "nodes"}, "see docs/security.md"
+    assert more - {"events"} == {"certificates", "certificaterequests", "nodes", "persistentvolumes"}, (
+        "see docs/security.md"
+    )
 
 
 def test_the_expressions_for_flux(api_server: ApiServer) -> None:

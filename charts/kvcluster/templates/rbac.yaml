@@ -44,9 +44,9 @@ rules:
   - apiGroups: [""]
     resources: [namespaces]
     verbs: [list, watch]
-  # For the zones of the members' nodes.
+  # For the zones of the members' nodes, and of a volume that is tried before a change of storage.
   - apiGroups: [""]
-    resources: [nodes]
+    resources: [nodes, persistentvolumes]
     verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

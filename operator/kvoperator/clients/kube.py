@@ -44,6 +44,7 @@ __all__ = [
     "SNAPSHOTS",
     "STATEFUL_SETS",
     "USERS",
+    "VOLUMES",
     "KubeApi",
     "KubeClient",
     "KubeReader",
@@ -111,6 +112,7 @@ USERS: Final = ResourceType(API_VERSION, "kvusers", "KVUser")
 STATEFUL_SETS: Final = ResourceType("apps/v1", "statefulsets", "StatefulSet")
 PODS: Final = ResourceType("v1", "pods", "Pod")
 CLAIMS: Final = ResourceType("v1", "persistentvolumeclaims", "PersistentVolumeClaim")
+VOLUMES: Final = ResourceType("v1", "persistentvolumes", "PersistentVolume")
 SERVICES: Final = ResourceType("v1", "services", "Service")
 SERVICE_ACCOUNTS: Final = ResourceType("v1", "serviceaccounts", "ServiceAccount")
 LIMIT_RANGES: Final = ResourceType("v1", "limitranges", "LimitRange")

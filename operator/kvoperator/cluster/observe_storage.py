@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import replace
 
-from kvoperator.clients.kube import CLAIMS, JOBS, PODS, RESOURCE_QUOTAS, KubeReader, Manifest
+from kvoperator.clients.kube import CLAIMS, JOBS, PODS, RESOURCE_QUOTAS, VOLUMES, KubeReader, Manifest
 from kvoperator.clients.pod_state import PodState
 from kvoperator.clients.warning_events import latest_warnings
 from kvoperator.errors import KubeError, KubeRefusedError
@@ -47,15 +47,15 @@ async def with_storage_room(kube: KubeReader, observed: Observed) -> Observed:
     return replace(observed, storage_room={key: limit - used[key[1]] for key, limit in limits.items()})
 
 
-async def with_trial(kube: KubeReader, observed: Observed) -> Observed:
+async def with_trial(cache: KubeReader, kube: KubeReader, observed: Observed) -> Observed:
     namespace = observed.namespace
     labels = trial_labels(observed.name)
-    jobs = await kube.list(JOBS, namespace, labels=labels)
+    jobs = await cache.list(JOBS, namespace, labels=labels)
     if not jobs:
         return observed
     job, metadata = jobs[0], jobs[0]["metadata"]
     pods = [
-        pod for pod in await kube.list(PODS, namespace, labels=labels) if is_owned_by(pod, metadata["uid"])
+        pod for pod in await cache.list(PODS, namespace, labels=labels) if is_owned_by(pod, metadata["uid"])
     ]
     pod = max(pods, key=lambda pod: pod["metadata"]["creationTimestamp"], default=None)
     volumes = {volume["name"]: volume for volume in job["spec"]["template"]["spec"]["volumes"]}
@@ -63,7 +63,7 @@ async def with_trial(kube: KubeReader, observed: Observed) -> Observed:
     # A sidecar may keep the Job from succeeding.
     last_exit = PodState(pod, TRIAL).main.last_exit
     has_passed = bool((job.get("status") or {}).get("succeeded") or (last_exit and last_exit.code == 0))
-    cause, obstacle = (None, "") if has_passed else await _why_not_passed(kube, namespace, job, pod)
+    cause, obstacle = (None, "") if has_passed else await _why_not_passed(cache, namespace, job, pod)
     trial = ObservedTrial(
         name=metadata["name"],
         uid=metadata["uid"],
@@ -72,7 +72,7 @@ async def with_trial(kube: KubeReader, observed: Observed) -> Observed:
         storage_class=claim.get("storageClassName"),
         size_bytes=int(parse_quantity(claim["resources"]["requests"]["storage"])),
         has_passed=has_passed,
-        is_bound_early=has_passed and _is_bound_early(await _claim_of(kube, namespace, pod)),
+        may_choose_zone=has_passed and await _may_choose_zone(kube, await _claim_of(cache, namespace, pod)),
         cause=cause,
         obstacle=obstacle,
     )
@@ -83,13 +83,26 @@ async def _claim_of(kube: KubeReader, namespace: str, pod: Manifest | None) -> M
     return pod and await kube.get(CLAIMS, namespace, f"{pod['metadata']['name']}-{TRIAL}")
 
 
-def _is_bound_early(claim: Manifest | None) -> bool:
-    """With `WaitForFirstConsumer`, the scheduler names a node on the claim before a provisioner is asked."""
+async def _may_choose_zone(kube: KubeReader, claim: Manifest | None) -> bool:
     if claim is None:
         return True
+    # With `WaitForFirstConsumer`, the scheduler names a node on the claim before a provisioner is asked.
     annotations = claim["metadata"].get("annotations") or {}
     is_provisioned = "volume.kubernetes.io/storage-provisioner" in annotations
-    return is_provisioned and "volume.kubernetes.io/selected-node" not in annotations
+    if not is_provisioned or "volume.kubernetes.io/selected-node" in annotations:
+        return False
+    volume = None
+    if name := claim["spec"].get("volumeName"):
+        with contextlib.suppress(KubeRefusedError):  # only a ClusterRole can give this right
+            volume = await kube.get(VOLUMES, "", name)
+    return volume is None or _restricts_nodes(volume)
+
+
+def _restricts_nodes(volume: Manifest) -> bool:
+    """The scheduler also obeys the labels that older drivers set instead of an affinity."""
+    labels = volume["metadata"].get("labels") or {}
+    has_place = any(key.endswith(("kubernetes.io/zone", "kubernetes.io/region")) for key in labels)
+    return has_place or bool(volume["spec"].get("nodeAffinity"))
 
 
 async def _why_not_passed(

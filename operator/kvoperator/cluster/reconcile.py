@@ -179,7 +179,7 @@ class _Pass:
             takeovers=takeovers_among(tools.cache.everywhere(CLUSTERS), cluster),
         )
         observed = await tools.zones.add_to(observed, tools.kube, now_s)
-        observed = await with_trial(tools.cache, observed)
+        observed = await with_trial(tools.cache, tools.kube, observed)
         observed = await with_storage_room(tools.kube, observed)
         observed = await self._history.warnings.add_to(observed, spec)
         observed = self._history.with_refused_resizes(observed, spec, now_s)

@@ -121,8 +121,8 @@ class ObservedTrial:
     storage_class: str | None
     size_bytes: int
     has_passed: bool
-    is_bound_early: bool
-    """Its volume was made without regard to the pod's node, or is gone, so that nobody can tell."""
+    may_choose_zone: bool
+    """The class isn't known to make volumes for the pod's node, or volumes that every node can use."""
     cause: Reason | None = None
     obstacle: str = ""
     """Why it hasn't passed, according to Kubernetes."""

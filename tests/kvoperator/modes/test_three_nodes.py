@@ -11,6 +11,7 @@ from kvoperator.clients.kube import (
     PODS,
     RESOURCE_QUOTAS,
     STATEFUL_SETS,
+    VOLUMES,
     has_labels,
 )
 from kvoperator.model.names import ANNOTATION_QUOTA, ANNOTATION_REPLACE_MEMBER
@@ -430,17 +431,26 @@ async def test_a_resource_quota_for_the_new_class_counts_too():
     assert identities(world) == before
 
 
-async def test_a_class_that_chooses_the_zone_itself_stops_no_member():
+@pytest.mark.parametrize("storage_class", ["zonal", "old-zonal"])
+async def test_a_class_that_chooses_the_zone_itself_stops_no_member(storage_class):
     world = await cluster()
-    edit(world, storageClassName="zonal")
+    edit(world, storageClassName=storage_class)
     assert "WaitForFirstConsumer" in await stops_with(world, "ResizeFailed")
     edit(world, storageClassName="fast")
     await run(world, is_calm=False)
     assert classes(world) == ["fast"] * 3
 
 
-async def test_the_advice_moves_members_to_a_class_that_works_in_all_zones():
+async def test_a_class_that_works_in_all_zones_may_bind_early():
     world = await cluster()
+    edit(world, storageClassName="network")
+    await run(world)
+    assert classes(world) == ["network"] * 3
+
+
+async def test_the_advice_moves_members_if_the_volume_is_unreadable():
+    world = await cluster()
+    world.forbidden["get", VOLUMES.plural] = 403
     edit(world, storageClassName="network")
     for _ in range(3):
         (remedy,) = await advice.await_advice(world, "ResizeFailed")
@@ -452,7 +462,7 @@ async def test_the_advice_moves_members_to_a_class_that_works_in_all_zones():
 
 async def test_early_binding_in_one_zone_and_unreadable_quotas_stop_nothing():
     world = await cluster(dict.fromkeys(THREE_ZONES, "a"))
-    world.forbidden["list", RESOURCE_QUOTAS.plural] = 403
+    world.forbidden["list", RESOURCE_QUOTAS.plural] = world.forbidden["get", VOLUMES.plural] = 403
     edit(world, storageClassName="network")
     await run(world)
     assert classes(world) == ["network"] * 3

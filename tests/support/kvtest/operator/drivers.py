@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from kvoperator.clients.kube import CLAIMS, JOBS, PODS, Manifest
+from kvoperator.clients.kube import CLAIMS, JOBS, PODS, VOLUMES, Manifest
 
 if TYPE_CHECKING:
     from kvtest.operator.world import World
@@ -28,6 +28,8 @@ class Driver:
     """It makes a volume without waiting for the scheduler."""
     node: str = ""
     """The only node that can use its volumes."""
+    has_zone_label: bool = False
+    """Its volumes say that with a label instead of an affinity."""
 
 
 DRIVERS: Final = {
@@ -36,6 +38,7 @@ DRIVERS: Final = {
     "throttled": Driver(growth_s=60),
     "no-resizer": Driver(growth_s=None),
     "zonal": Driver(binds_early=True, node="node-1"),
+    "old-zonal": Driver(binds_early=True, node="node-1", has_zone_label=True),
     "network": Driver(binds_early=True),
 }
 """By the name of the storage class. All other classes are tidy."""
@@ -59,10 +62,27 @@ def run_trial_job(world: "World", namespace: str) -> None:
         kube.put(PODS, {**new, **template, "kind": PODS.kind, "metadata": metadata})
         wanted = template["spec"]["volumes"][0]["ephemeral"]["volumeClaimTemplate"]
         annotations = {"volume.kubernetes.io/storage-provisioner": "simulated"}
-        if not DRIVERS.get(wanted["spec"].get("storageClassName"), Driver()).binds_early:
+        driver = DRIVERS.get(wanted["spec"].get("storageClassName"), Driver())
+        if driver.binds_early:
+            volume_name = f"pvc-{job['metadata']['uid']}"
+            kube.put(VOLUMES, _volume(volume_name, driver))
+            wanted = {"spec": {**wanted["spec"], "volumeName": volume_name}}
+        else:
             annotations["volume.kubernetes.io/selected-node"] = "node-1"
         metadata = {"name": f"{name}-trial", "namespace": namespace, "annotations": annotations}
         kube.put(CLAIMS, {**new, **wanted, "kind": CLAIMS.kind, "metadata": metadata})
+
+
+def _volume(name: str, driver: Driver) -> Manifest:
+    volume: Manifest = {"metadata": {"name": name, "namespace": ""}, "spec": {}}
+    if driver.has_zone_label:
+        volume["metadata"]["labels"] = {"failure-domain.beta.kubernetes.io/zone": "a"}
+    elif driver.node:
+        on_node = {"key": "kubernetes.io/hostname", "operator": "In", "values": [driver.node]}
+        volume["spec"]["nodeAffinity"] = {
+            "required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}
+        }
+    return volume
 
 
 def _pod_status(claim: Manifest) -> Manifest:

@@ -124,7 +124,7 @@ def _with_trial_result(edit: StorageEdit, spec: ClusterSpec, observed: Observed)
     if trial is None or not trial.has_passed or trial.storage_class != spec.storage_class:
         return edit
     # The trial's pod can follow its volume into any zone, but a member may find no room there.
-    may_miss_zone = trial.is_bound_early and len({pod.zone for pod in observed.pods} - {""}) > 1
+    may_miss_zone = trial.may_choose_zone and len({pod.zone for pod in observed.pods} - {""}) > 1
     return edit if may_miss_zone else replace(edit, tried_bytes=trial.size_bytes)
 
 

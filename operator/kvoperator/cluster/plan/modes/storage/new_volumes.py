@@ -157,7 +157,7 @@ def run_trial(context: Context) -> Decision | None:
         return act(
             CreateJob(manifest=desired_job, why=message), message, reason=Reason.RESIZING, operation=None
         )
-    if trial.has_passed and trial.is_bound_early:
+    if trial.has_passed and trial.may_choose_zone:
         problem = (
             "the storage class may put a new volume into a zone that has no node for its member. Choose a "
             "class with volumeBindingMode: WaitForFirstConsumer, or take back the edit of spec.storage"
