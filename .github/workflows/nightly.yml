@@ -17,6 +17,8 @@ permissions:
 
 jobs:
   list:
+    # A week of nights would use up a month's free minutes of a private repository.
+    if: github.event_name != 'schedule' || vars.RUN_NIGHTLY == 'true'
     runs-on: ubuntu-24.04
     outputs:
       parts: ${{ steps.list.outputs.parts }}
@@ -45,7 +47,7 @@ jobs:
     container:
       image: golang:1.26-bookworm
       options: --privileged --init --cgroupns=host
-      volumes: [/var/tmp, /var/lib/containers]
+      volumes: [/tmp, /var/tmp, /var/lib/containers] # tests in /tmp need RWF_NOWAIT, which an overlay refuses
     steps:
       - uses: actions/checkout@v5
         with:
@@ -55,5 +57,5 @@ jobs:
           git config --system --add safe.directory "$PWD"
           apt-get update -qq
           apt-get install -y -qq python3-venv python3-dev
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: .ci/run packages nightly

@@ -4,12 +4,13 @@ name: Release
 on:
   push:
     tags: ["v*"]
+  workflow_dispatch: # builds and tests everything, but publishes nothing
 
 permissions:
   contents: read
 
 env:
-  TAG: ${{ github.ref_name }} # `make release` refuses a tag that is not the version
+  TAG: ${{ github.event_name == 'push' && github.ref_name || '' }} # `make release` refuses a tag that is not the version
   REGISTRY: ${{ vars.REGISTRY }}
   DOWNLOAD_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
 
@@ -41,13 +42,13 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --system --add safe.directory "$PWD"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: make release PARTS='wheels plugin'
       - name: Run three members from each wheel
         run: |
           make .venv/.installed
           KVTEST_DIST=dist .venv/bin/pytest tests/project/distribution/test_compiled_wheels.py
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: part-programs-${{ matrix.runner }}
           path: |
@@ -69,7 +70,7 @@ jobs:
           persist-credentials: false
       - run: command -v buildah || { sudo apt-get update -qq && sudo apt-get install -y -qq buildah; }
       - run: make release PARTS=images ARCHITECTURES=${{ matrix.architecture }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: part-images-${{ matrix.architecture }}
           path: dist/*.oci.tar
@@ -86,37 +87,42 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - uses: sigstore/cosign-installer@v3
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v7
         with:
           pattern: part-*
           merge-multiple: true
           path: dist
       - run: make release-programs release PARTS='packages charts krew sboms'
       - name: Refuse a tag that has been released
+        if: github.event_name == 'push'
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
           released=$(gh release list --exclude-drafts --limit 1000 --json tagName --jq '.[].tagName')
           if grep -Fx "$TAG" <<< "$released"; then exit 1; fi
       - name: Log in to the registry
+        if: github.event_name == 'push'
         env:
           USER_NAME: ${{ secrets.REGISTRY_USER || github.actor }}
           # The workflow's own token must not go to another registry than GitHub's.
           PASSWORD: ${{ secrets.REGISTRY_PASSWORD || (vars.REGISTRY_IS_GITHUB == 'true' && github.token) || '' }}
         run: printenv PASSWORD | docker login --username "$USER_NAME" --password-stdin "${REGISTRY%%/*}"
       - name: Push and sign images and charts
+        if: github.event_name == 'push'
         run: |
           make --silent publish OVERWRITE=1 > "$RUNNER_TEMP/pushed" # an earlier attempt may have failed to sign
           xargs -n 1 cosign sign --yes --recursive < "$RUNNER_TEMP/pushed"
       - name: Sign the checksums
+        if: github.event_name == 'push'
         run: cosign sign-blob --yes --bundle dist/SHA256SUMS.bundle dist/SHA256SUMS
       - name: Publish the files
+        if: github.event_name == 'push'
         env:
           GH_TOKEN: ${{ github.token }}
         run: gh release create "$TAG" --verify-tag --notes "CHANGELOG.md lists the changes." dist/*
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: pypi
           path: |
@@ -126,7 +132,7 @@ jobs:
   # PyPI lets one workflow and environment create only one new project, so each has its own environment.
   pypi:
     needs: publish
-    if: vars.PUBLISH_TO_PYPI == 'true'
+    if: github.event_name == 'push' && vars.PUBLISH_TO_PYPI == 'true'
     runs-on: ubuntu-24.04
     strategy:
       fail-fast: false
@@ -138,7 +144,7 @@ jobs:
     permissions:
       id-token: write
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v7
         with:
           name: pypi
           path: both

@@ -79,7 +79,7 @@ jobs:
     container:
       image: golang:1.26-bookworm
       options: --privileged --init --cgroupns=host
-      volumes: [/var/tmp, /var/lib/containers]
+      volumes: [/tmp, /var/tmp, /var/lib/containers] # tests in /tmp need RWF_NOWAIT, which an overlay refuses
     steps:
       - uses: actions/checkout@v5
         with:
@@ -89,5 +89,5 @@ jobs:
           git config --system --add safe.directory "$PWD"
           apt-get update -qq
           apt-get install -y -qq python3-venv python3-dev
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: .ci/run

@@ -4,6 +4,7 @@ import re
 from collections.abc import Callable
 
 import pytest
+import yaml
 from kvtest.documents import ROOT
 from release.__main__ import PARTS
 from release.tools import run
@@ -19,3 +20,15 @@ def test_actionlint_accepts_the_workflows(need: Callable[[str], str]) -> None:
 def test_the_release_workflow_builds_every_part_once() -> None:
     lists = re.findall(r"PARTS=('[^']*'|\w+)", (WORKFLOWS / "release.yml").read_text())
     assert sorted(part for each in lists for part in each.strip("'").split()) == sorted(PARTS)
+
+
+def test_a_manual_run_of_the_release_workflow_publishes_nothing() -> None:
+    jobs = yaml.safe_load((WORKFLOWS / "release.yml").read_text())["jobs"].values()
+    conditions = [
+        step.get("if", job.get("if", ""))
+        for job in jobs
+        for step in job.get("steps", ())
+        if re.search(r"publish|cosign sign|release create", step.get("run", step.get("uses")))
+    ]
+    assert len(conditions) == 4
+    assert all(each.startswith("github.event_name == 'push'") for each in conditions)
