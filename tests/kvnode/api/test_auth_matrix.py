@@ -443,7 +443,7 @@ async def _delete_user(member: SecuredMember) -> None:
 async def _expire(member: SecuredMember) -> None:
     tokens = member.member.tokens
     assert isinstance(tokens, SimpleTokens)
-    later_s = tokens._now_s() + tokens._ttl_s
+    later_s = tokens._now_s() + tokens.ttl_s
     tokens._now_s = lambda: later_s  # type: ignore[method-assign]
 
 
@@ -481,7 +481,7 @@ async def test_a_new_password_ends_a_signed_token_for_every_method(signed: Secur
 
 async def test_a_lagging_member_catches_up_before_root_administers(simple: SecuredMember) -> None:
     local, linearizable = simple.member, simple.member.linearizable
-    of_one_member = ("/Defragment", "/Hash", "/HashKV", "/Snapshot", "/MoveLeader", "/Relay")
+    of_one_member = ("/Defragment", "/Hash", "/HashKV", "/Snapshot", "/MoveLeader", "/Relay", "/StepAside")
     of_data = (KV, LEASE, LOCK, ELECTION, "/etcdserverpb.Watch/")
     cases = {case.path: case for case in CASES if case.access == ROOT}
 
