@@ -124,25 +124,27 @@ class Nemesis:
     async def _hold(self, low_s: float = 2.0, high_s: float = 6.0) -> None:
         await asyncio.sleep(self._chance.uniform(low_s, high_s))
 
-    async def _healing(self) -> None:
+    async def _healing(self, *, awaits_all: bool = True) -> None:
         """Record that the healing begins now. If the fault leaves a quorum, wait for the clients first."""
         fault = self._fault
         deadline_s = time.monotonic() + _RECOVERY_S
-        while not fault.takes_quorum and (stuck := self._stuck_clients()):
+        while not fault.takes_quorum and (stuck := self._stuck_clients(awaits_all)):
             if time.monotonic() > deadline_s:
                 self.problems.append(f"{_RECOVERY_S:g} s after {fault.kind} ({fault.detail}): {stuck}")
                 break
             await asyncio.sleep(0.2)
         fault.healed_ns = now_ns()
 
-    def _stuck_clients(self) -> list[str]:
+    def _stuck_clients(self, awaits_all: bool) -> list[str]:
         """Who has had no success with a call, or no event of a write, that was sent since the fault began."""
         history = self._history
-        since_ns = self._fault.began_ns + _FAULT_SET_UP_NS
+        since_ns = self._fault.began_ns + (_FAULT_SET_UP_NS if awaits_all else 0)
         calls = list(itertools.takewhile(lambda call: call.called_ns > since_ns, reversed(history.calls)))
         revisions = [call.revision for call in calls if call.has_changed]
         if not revisions:
             return ["no write has succeeded"]
+        if not awaits_all:
+            return []
         served = {call.client for call in calls if call.outcome == "ok"}
         return [f"client {number} is not served" for number in history.free_clients - served] + [
             f"the watch of {watch.name} is stuck"
@@ -311,7 +313,7 @@ class Nemesis:
         self._now(f"{host.name}, {self._cluster.network.delay}")
         self._cluster.network.slow(host.name)
         await self._hold(4.0, 8.0)
-        await self._healing()
+        await self._healing(awaits_all=False)  # a leader keeps its role on a link too thin for the load
         self._cluster.network.heal()
 
     async def kill_under_loss(self) -> None:
