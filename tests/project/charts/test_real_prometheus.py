@@ -39,7 +39,7 @@ ONLY_DURING_FAULTS = {"ALERTS", "etcd_debugging_server_alarms", "kvnode_prefix_q
 
 
 def filled(query: str) -> str:
-    return re.sub(r"\$\w+", lambda found: VARIABLES[found[0]], query)
+    return re.sub(r"\$(?!\d)\w+", lambda found: VARIABLES[found[0]], query)
 
 
 def until_none_is_left(find: Callable[[], list[str]]) -> None:

@@ -269,18 +269,26 @@ def _failed_voters(context: Context) -> Diagnosis | None:
     for ordinal, member in view.by_ordinal.items():
         if member.is_learner or member.id in view.healthy_ids or _is_starting(context, ordinal):
             continue
-        pod, why = observed.pod(ordinal), observed.obstacle(ordinal)
+        why = observed.obstacle(ordinal)
         why = why or ("its DNS name doesn't resolve" if ordinal in observed.unresolved else "")
         ailment = ailment_of(context, ordinal)
         health, why = (Health.UNHEALTHY, ailment.why) if ailment else (view.health(member), why)
         problems.append(f"{context.pod_name(ordinal)} is {health}" + (why and f": {why}"))
-        if ailment and not ailment.is_catching_up and pod and not holds_deleted_volume(observed, view, pod):
-            remedies.append(by_deleting(observed, "To give it a new pod and network now", f"pod {pod.name}"))
-        # Kubernetes says that no other node can mount the volume.
-        if (pod is not None and pod.is_node_lost) or re.search("[vV]olume('s)? node affinity", why):
-            purpose = "If its node is gone for good, replace the member"
-            remedies.append(by_request(observed, purpose, ANNOTATION_REPLACE_MEMBER, ordinal))
+        remedies += _voter_remedies(context, ordinal, why)
     return advise(Reason.MEMBERS_UNHEALTHY, "; ".join(problems), *remedies) if problems else None
+
+
+def _voter_remedies(context: Context, ordinal: int, why: str) -> list[Remedy]:
+    observed, view = context.observed, context.view
+    pod, ailment = observed.pod(ordinal), ailment_of(context, ordinal)
+    remedies = []
+    if ailment and not ailment.is_catching_up and pod and not holds_deleted_volume(observed, view, pod):
+        remedies.append(by_deleting(observed, "To give it a new pod and network now", f"pod {pod.name}"))
+    # Kubernetes says that no other node can mount the volume.
+    if (pod is not None and pod.is_node_lost) or re.search("[vV]olume('s)? node affinity", why):
+        purpose = "If its node is gone for good, replace the member"
+        remedies.append(by_request(observed, purpose, ANNOTATION_REPLACE_MEMBER, ordinal))
+    return remedies
 
 
 def _was_waking(context: Context) -> bool:
