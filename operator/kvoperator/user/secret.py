@@ -74,6 +74,13 @@ def is_own(secret: Manifest, user: Manifest) -> bool:
     return bool(is_known or (metadata.get("labels") or {}).get(LABEL_USER) == user["metadata"]["name"])
 
 
+def _first_prefix(spec: UserSpec) -> bytes | None:
+    """The first, so that a further permission doesn't move a program's keys."""
+    prefixes = [b"" if key == end == b"\0" else key for key, end in spec.permissions if end]
+    # With a NUL in a variable, no container would start.
+    return prefixes[0] if prefixes and b"\0" not in prefixes[0] else None
+
+
 def user_secret(
     user: Manifest,
     spec: UserSpec,
@@ -95,11 +102,8 @@ def user_secret(
     writable = [key for (key, end), access in spec.permissions.items() if end and access == "readwrite"]
     if spec.identity.tenant and (prefix := min(writable, default=b"").strip(b"\0")):
         content[RECEIPTS_ENTRY] = prefix
-    # The first prefix, so that a further permission doesn't move a program's keys. With a NUL in a variable,
-    # no container would start.
-    prefixes = [b"" if key == end == b"\0" else key for key, end in spec.permissions if end]
-    if prefixes and b"\0" not in prefixes[0]:
-        content.setdefault(PREFIX_ENTRY, prefixes[0])
+    if (first := _first_prefix(spec)) is not None:
+        content.setdefault(PREFIX_ENTRY, first)
     user_metadata = user["metadata"]
     metadata = {
         "name": spec.secret_name,

@@ -141,8 +141,11 @@ class UserSync:
         if self._is_moving:
             await refresh_mounts(tools, secret)
         reason = await self._report(secret, status, notes, tls.problem)
+        return self._may_rest(reason, notes)
+
+    def _may_rest(self, reason: Reason, notes: SecretNotes) -> bool:
         # In the status, a full prefix hides a rotation or a move.
-        is_changing = notes.pending or spec.identity.cluster != cluster.name
+        is_changing = notes.pending or self.spec.identity.cluster != self.cluster.name
         return reason in (Reason.ALL_GOOD, Reason.PREFIX_FULL) and not is_changing
 
     @property
