@@ -1,4 +1,4 @@
-"""Several servers behind one address, as behind a Service."""
+"""One address for several servers, like a Service."""
 
 import itertools
 import socket

@@ -27,7 +27,7 @@ __all__ = ["CHECK_S", "SelfCheck"]
 CHECK_S: Final = 0.5
 #: Checks may fail for ``MAX_LAG_S``, or for this many election timeouts if that is longer.
 _ELECTIONS: Final = 3
-#: A member that is behind counts as catching up for this long after it has made progress.
+#: A lagging member counts as catching up for this long after its last progress.
 _PROGRESS_S: Final = 15.0
 _METHOD: Final = "large_ping"
 #: More than a jumbo frame.
