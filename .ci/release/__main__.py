@@ -71,6 +71,7 @@ def main(arguments: list[str] | None = None, dist: Path = ROOT / "dist") -> None
                 work=Path(work),
                 registry=os.environ.get("REGISTRY", "").rstrip("/"),
                 download_url=os.environ.get("DOWNLOAD_URL", ""),
+                project_url=os.environ.get("PROJECT_URL", "").rstrip("/"),
                 architectures=words("ARCHITECTURES") or tuple(ARCHITECTURES.values()),
                 pythons=words("PYTHONS") or PYTHONS,
             )

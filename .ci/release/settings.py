@@ -26,6 +26,7 @@ class Release:
     work: Path
     registry: str = ""
     download_url: str = ""
+    project_url: str = ""
     architectures: tuple[str, ...] = tuple(ARCHITECTURES.values())
     pythons: tuple[str, ...] = PYTHONS
     version: str = __version__
@@ -33,8 +34,9 @@ class Release:
     def __post_init__(self) -> None:
         if self.registry and not _REGISTRY.fullmatch(self.registry):
             raise ReleaseError(f"REGISTRY must be HOST[:PORT][/PATH] in lower case, not {self.registry}")
-        if self.download_url and not re.fullmatch(r"https?://[^/\s]\S*", self.download_url):
-            raise ReleaseError(f"DOWNLOAD_URL must start with https:// or http://, not {self.download_url}")
+        for name, url in (("DOWNLOAD_URL", self.download_url), ("PROJECT_URL", self.project_url)):
+            if url and not re.fullmatch(r"https?://[^/\s]\S*", url):
+                raise ReleaseError(f"{name} must start with https:// or http://, not {url}")
         for architecture in set(self.architectures) - set(ARCHITECTURES.values()):
             raise ReleaseError(f"ARCHITECTURES may name amd64 and arm64, not {architecture}")
 

@@ -1,6 +1,7 @@
 """Source distributions and wheels, in forms that PyPI accepts."""
 
 import functools
+import json
 import os
 import shutil
 import sys
@@ -22,11 +23,27 @@ def copy_sources(target: Path) -> Path:
     return target
 
 
+def add_urls(release: Release, project: Path) -> None:
+    """Give a package the links that PyPI shows. The sources don't know their repository's address."""
+    if not release.project_url:
+        return
+    files = f"{release.project_url}/blob/v{release.version}"
+    urls = {
+        "Source": release.project_url,
+        "Documentation": f"{files}/README.md#documentation",
+        "Changelog": f"{files}/CHANGELOG.md",
+    }
+    with (project / "pyproject.toml").open("a") as file:
+        file.write("\n[project.urls]\n")
+        file.writelines(f"{label} = {json.dumps(url)}\n" for label, url in urls.items())
+
+
 @functools.cache
 def portable_packages(release: Release) -> Path:
     """A folder with the sdists and uncompiled wheels of kvcluster and kvcluster-client."""
     copy, built = copy_sources(emptied(release.work / "sources")), emptied(release.work / "packages")
     for project in (copy, copy / "node"):
+        add_urls(release, project)
         # uv builds the wheel from the sdist, which proves that the sdist is complete.
         run(
             python_tools() / "uv",

@@ -13,7 +13,17 @@ from release.__main__ import PARTS, main
 from release.settings import own_architecture
 from release.tools import find
 
-SETTINGS = ("PARTS", "TAG", "REGISTRY", "DOWNLOAD_URL", "ARCHITECTURES", "PYTHONS", "UNCOMPILED", "OVERWRITE")
+SETTINGS = (
+    "PARTS",
+    "TAG",
+    "REGISTRY",
+    "DOWNLOAD_URL",
+    "PROJECT_URL",
+    "ARCHITECTURES",
+    "PYTHONS",
+    "UNCOMPILED",
+    "OVERWRITE",
+)
 
 
 @pytest.fixture(autouse=True)
