@@ -53,8 +53,9 @@ jobs:
         with:
           persist-credentials: false
           fetch-depth: 0 # tests run earlier releases
+      # The runner's user owns the checkout. Tests also clone it, and for that git doesn't accept the folder's own name here.
       - run: |
-          git config --system --add safe.directory "$PWD"
+          git config --system --add safe.directory '*'
           apt-get update -qq
           apt-get install -y -qq python3-venv python3-dev
       - uses: mamba-org/setup-micromamba@v3

@@ -12,6 +12,7 @@ permissions:
 env:
   TAG: ${{ github.event_name == 'push' && github.ref_name || '' }} # `make release` refuses a tag that is not the version
   REGISTRY: ${{ vars.REGISTRY }}
+  PROJECT_URL: ${{ github.server_url }}/${{ github.repository }}
   DOWNLOAD_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
 
 jobs:
@@ -36,7 +37,7 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     container: python:3.11-bookworm # with a newer glibc's headers, the wheels may need its symbols
-    timeout-minutes: 60
+    timeout-minutes: 120 # it compiles for four Pythons
     steps:
       - uses: actions/checkout@v5
         with:
@@ -150,3 +151,20 @@ jobs:
           path: both
       - run: mkdir dist && mv both/${{ matrix.package }}-* dist
       - uses: pypa/gh-action-pypi-publish@release/v1
+
+  # A registry may keep new packages private. Nothing waits for this job, so it can be run again alone.
+  pull:
+    needs: publish
+    if: github.event_name == 'push'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - name: Pull the images and charts without a login; if this fails, make them public
+        run: |
+          export DOCKER_CONFIG="$RUNNER_TEMP/no-login"
+          for image in kvcluster-node kvcluster-operator kvcluster-etcd; do
+            docker pull "${REGISTRY%/}/$image:${TAG#v}"
+          done
+          for chart in kvcluster kvstore; do
+            helm pull "oci://${REGISTRY%/}/charts/$chart" --version "${TAG#v}"
+          done

@@ -74,7 +74,7 @@ jobs:
   all:
     name: .ci/run
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180 # a runner has no caches, so it builds Kubernetes too
     # .ci/run needs root on Debian. The lab makes network namespaces, and its overlays can't lie on the container's own.
     container:
       image: golang:1.26-bookworm
@@ -85,8 +85,9 @@ jobs:
         with:
           persist-credentials: false
           fetch-depth: 0 # tests run earlier releases
+      # The runner's user owns the checkout. Tests also clone it, and for that git doesn't accept the folder's own name here.
       - run: |
-          git config --system --add safe.directory "$PWD"
+          git config --system --add safe.directory '*'
           apt-get update -qq
           apt-get install -y -qq python3-venv python3-dev
       - uses: mamba-org/setup-micromamba@v3

@@ -7,6 +7,8 @@ import pytest
 import yaml
 from kvtest.documents import ROOT
 from release.__main__ import PARTS
+from release.charts import chart_names
+from release.settings import IMAGES
 from release.tools import run
 
 WORKFLOWS = ROOT / ".github/workflows"
@@ -32,3 +34,11 @@ def test_a_manual_run_of_the_release_workflow_publishes_nothing() -> None:
     ]
     assert len(conditions) == 4
     assert all(each.startswith("github.event_name == 'push'") for each in conditions)
+
+
+def test_the_release_workflow_pulls_all_that_it_has_pushed() -> None:
+    job = yaml.safe_load((WORKFLOWS / "release.yml").read_text())["jobs"]["pull"]
+    assert job["if"] == "github.event_name == 'push'"
+    (step,) = job["steps"]
+    lists = re.findall(r"for \w+ in (.*); do", step["run"])
+    assert [each.split() for each in lists] == [list(IMAGES.values()), chart_names()]
