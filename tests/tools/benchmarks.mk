@@ -3,9 +3,10 @@ TLS ?= also
 ROUNDS ?= 5
 MEMBERS ?= 3
 
-bench-kubernetes: bench-tools ## measure both under the traffic of API servers; ROUNDS=3, PODS=20000, POD_BYTES=10000, FORMER=checkout to measure too
+bench-kubernetes: bench-tools ## measure both under the traffic of API servers; ROUNDS=3, PODS=20000, POD_BYTES=10000, MIX=1.38 or 1.37, FORMER=checkout to measure too
 	$(BIN)/python tests/tools/bench/control_plane.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS)) \
-	  $(if $(PODS),--pods $(PODS)) $(if $(POD_BYTES),--pod-bytes $(POD_BYTES)) $(if $(FORMER),--checkout $(FORMER))
+	  $(if $(PODS),--pods $(PODS)) $(if $(POD_BYTES),--pod-bytes $(POD_BYTES)) $(if $(MIX),--mix $(MIX)) \
+	  $(if $(FORMER),--checkout $(FORMER))
 
 bench-surroundings: bench-tools ## measure both with a cold cache, a filled quota, returning clients and distance; ONLY='cold storm', ROUNDS=3; needs root
 	$(BIN)/python tests/tools/bench/surroundings.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS)) $(ONLY)

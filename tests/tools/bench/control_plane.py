@@ -1,6 +1,7 @@
 """Measures kvcluster and etcd 3.7 under the traffic of Kubernetes' API servers.
 
-    python tests/tools/bench/control_plane.py [--rounds N] [--pods N] [--pod-bytes N] [--checkout DIR ...]
+    python tests/tools/bench/control_plane.py [--rounds N] [--pods N] [--pod-bytes N] [--mix VERSION]
+        [--checkout DIR ...]
 
 api_servers/main.go sends the traffic, and describes its mix and the phases. In each round, each server gets a
 new cluster of three members with mutual TLS. It prints the medians of all rounds, and writes them to
@@ -102,7 +103,7 @@ class Run:
 @contextmanager
 def running_clients(program: Path, cluster: Cluster, given: argparse.Namespace) -> Iterator[Run]:
     sizes = [f"--nodes={given.nodes}", f"--pods={given.pods}", f"--pod-bytes={given.pod_bytes}"]
-    command = [str(program), *cluster.client_flags, *sizes]
+    command = [str(program), *cluster.client_flags, *sizes, f"--mix={given.mix}"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as clients:
         try:
             yield Run(cluster, clients)
@@ -123,6 +124,7 @@ def figures_of(cluster: Cluster, run: Run, given: argparse.Namespace) -> dict[st
     held = {
         f"at the rate of {given.nodes:,} nodes: requests/s": report["requests"] / report["seconds"],
         "the same: p99 of a write, ms": report["write_p99_ms"],
+        "the same: p99 of a get, ms": report["get_p99_ms"],
         "the same: leader's main thread, % busy": 100 * used.main_thread_cpu_s / report["seconds"],
         "the same: written to disk, times the payload": used.disk_bytes / report["payload_bytes"],
         "the same: IOPS of a member": used.disk_requests / report["seconds"],
@@ -158,7 +160,7 @@ def run_round(command: str, program: Path, given: argparse.Namespace) -> tuple[d
     return figures, ", ".join(f"{count} {what}" for what, count in counts.items() if count)
 
 
-def markdown(rounds: dict[str, list[dict[str, float]]]) -> str:
+def markdown(rounds: dict[str, list[dict[str, float]]], mix: str) -> str:
     """Return the table of the medians, with kvcluster's ratio to each other server."""
     medians = {
         server: {row: statistics.median(each[row] for each in figures) for row in figures[0]}
@@ -171,7 +173,7 @@ def markdown(rounds: dict[str, list[dict[str, float]]]) -> str:
         medians[server]["cores that etcd needs to match the main thread"] = cores
     ours = medians.pop(OURS)
     heads = [OURS, *(head for server in medians for head in (server, "ratio"))]
-    lines = [f"| | {' | '.join(heads)} |", "|---" * (len(heads) + 1) + "|"]
+    lines = [f"| traffic of Kubernetes {mix} | {' | '.join(heads)} |", "|---" * (len(heads) + 1) + "|"]
     for row, own in ours.items():
         cells = [_shown(own)]
         for figures in medians.values():
@@ -189,6 +191,7 @@ def add_load_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--nodes", type=int, default=5000)
     parser.add_argument("--pods", type=int, default=20_000)
     parser.add_argument("--pod-bytes", type=int, default=10_000)
+    parser.add_argument("--mix", choices=("1.38", "1.37"), default="1.38", help="the version of Kubernetes")
     for phase, seconds in (("rest", 15), ("held", 45), ("highest", 20)):
         parser.add_argument(f"--{phase}-s", type=int, default=seconds, help="length of this phase")
     parser.add_argument("--directory", type=Path, default=Path("/var/tmp"), help="on the disk to measure")
@@ -223,7 +226,7 @@ def main() -> int:
                 rounds[server].append(figures)
                 if problem:
                     problems.append((server, f"\nRound {number} of {server} had {problem}.\n"))
-    text = markdown(rounds) + "".join(line for _, line in problems)
+    text = markdown(rounds, given.mix) + "".join(line for _, line in problems)
     print(text)
     given.out.mkdir(parents=True, exist_ok=True)
     (given.out / "control_plane.md").write_text(text)

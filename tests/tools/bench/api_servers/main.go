@@ -1,4 +1,4 @@
-// Sends what three API servers of Kubernetes send to their store. ../control_plane.py builds and drives it.
+// Sends what three API servers of Kubernetes 1.38 send to their store. ../control_plane.py builds and drives it.
 //
 // For each second, with 5,000 nodes:
 //
@@ -7,11 +7,16 @@
 //	350 Pod writes of 10 kB          50 pods (assumed) are created, updated 5 times and deleted;
 //	                                 etcd-io/etcd#22332 gives 10 to 20 kB for real pods, and 4 kB for those of tests
 //	250 Events of 700 bytes          5 per pod, 1,000 on a lease (kubernetes/kubernetes#98257)
-//	170 gets, 8 consistent lists     NVIDIA/NVSentinel#1705; such a list reads the revision and asks for progress
+//	170 gets, 8 consistent lists     NVIDIA/NVSentinel#1705; the gets are of pods, and the lists of nodes
 //	  3 counts, 1 paged list         a count per kind, API server and minute; the list is of one namespace (assumed)
 //
-// Every write is a transaction that compares the revision. Each API server uses its own member, and watches 3 busy and
-// 60 quiet kinds with prev_kv. Time runs faster for compactions (15 s) and for the leases of Events (30 s).
+// Each API server uses its own member, and watches 3 busy and 60 quiet kinds without previous values. Gets and consistent
+// lists read only the revision, and wait until their watch has reached it; see `cache`. Every write is a transaction that
+// compares the revision. It reads nothing, because updates and deletions start from the API server's cache.
+// Time runs faster for compactions (15 s) and for the leases of Events (30 s).
+//
+// With -mix=1.37, watches ask for previous values, gets read the value, and transactions read it if the comparison fails.
+// A consistent list then reads the revision and asks for progress once, without waiting.
 //
 // A recording of Kubernetes 1.34 with 20 nodes of kwok 0.7 and 60 pods confirms the rate of Leases, a pod's seven writes
 // (of 7 kB, without a kubelet's status), the form of all writes, and about 60 watches. It can't confirm the updates of Nodes,
@@ -61,6 +66,16 @@ var (
 	nodeCount = flag.Int("nodes", 5000, "number of nodes")
 	podCount  = flag.Int("pods", 20000, "number of pods")
 	podBytes  = flag.Int("pod-bytes", 10000, "average size of a pod")
+	version   = flag.String("mix", "1.38", "the version of Kubernetes: 1.38 or 1.37")
+)
+
+// usesCache tells whether the features ConsistentGetFromCache and WatchFromStorageWithoutPrevKV are on.
+func usesCache() bool { return *version != "1.37" }
+
+// Both are those of k8s.io/apiserver v0.38.0, in pkg/storage/cacher.
+const (
+	progressInterval = 100 * time.Millisecond
+	longestWait      = 3 * time.Second
 )
 
 type report struct {
@@ -70,8 +85,9 @@ type report struct {
 	Seconds      float64 `json:"seconds"`
 	PayloadBytes int64   `json:"payload_bytes"` // keys and values written
 	WriteP99     float64 `json:"write_p99_ms"`
+	GetP99       float64 `json:"get_p99_ms"`
 	WatchP99     float64 `json:"watch_p99_ms"` // from a write to its watchers
-	Failed       int64   `json:"failed"`       // requests, and events that were out of order or lacked the previous value
+	Failed       int64   `json:"failed"`       // requests, and events that were out of order or differed from what the watch asked for
 	Missing      int64   `json:"missing"`      // events that have not reached a watcher
 }
 
@@ -93,7 +109,101 @@ type kind struct {
 	size    int
 	objects chan *object
 	clients [3]*etcd.Client
-	watches [3]context.Context
+	caches  [3]*cache
+}
+
+// cache follows how far one API server's watch of one kind has come. It holds no objects.
+type cache struct {
+	client *etcd.Client
+	prefix string
+	stream context.Context
+	wake   chan bool // tells askForProgress about a new waiter
+
+	sync.Mutex
+	revision int64
+	waiters  map[chan bool]int64 // the revision that each waits for
+}
+
+func (c *cache) advance(revision int64) {
+	c.Lock()
+	defer c.Unlock()
+	c.revision = revision
+	for waiter, wanted := range c.waiters {
+		if wanted <= revision {
+			close(waiter)
+			delete(c.waiters, waiter)
+		}
+	}
+}
+
+func (c *cache) hasWaiters() bool { c.Lock(); defer c.Unlock(); return len(c.waiters) > 0 }
+
+// askForProgress asks only while a request waits, and at most once in each interval.
+func (c *cache) askForProgress() {
+	for range c.wake {
+		for c.hasWaiters() {
+			note(c.client.RequestProgress(c.stream))
+			time.Sleep(progressInterval)
+		}
+	}
+}
+
+// waitFor returns whether the watch reached the revision in time.
+func (c *cache) waitFor(revision int64) bool {
+	c.Lock()
+	if c.revision >= revision {
+		c.Unlock()
+		return true
+	}
+	waiter := make(chan bool)
+	c.waiters[waiter] = revision
+	c.Unlock()
+	select {
+	case c.wake <- true:
+	default:
+	}
+	select {
+	case <-waiter:
+		return true
+	case <-time.After(longestWait):
+		c.Lock()
+		defer c.Unlock()
+		delete(c.waiters, waiter)
+		return false
+	}
+}
+
+// storeRevision reads a key that doesn't exist, so the answer has only a header.
+func (c *cache) storeRevision(ctx context.Context) (int64, error) {
+	r, err := c.client.Get(ctx, c.prefix, etcd.WithLimit(1))
+	if err != nil {
+		return 0, err
+	}
+	return r.Header.Revision, nil
+}
+
+// get reads the value from the store only if the watch is too slow.
+func (c *cache) get(ctx context.Context, key string) error {
+	if usesCache() {
+		if revision, err := c.storeRevision(ctx); err != nil || c.waitFor(revision) {
+			return err
+		}
+	}
+	_, err := c.client.Get(ctx, key)
+	return err
+}
+
+// consistentList gives up if the watch is too slow. A real API server would then list the store.
+func (c *cache) consistentList(ctx context.Context) error {
+	revision, err := c.storeRevision(ctx)
+	if err != nil {
+		return err
+	}
+	if !usesCache() {
+		return c.client.RequestProgress(c.stream)
+	}
+	c.waitFor(revision)
+	return nil
 }
 
 type samples struct {
@@ -118,7 +228,7 @@ func (s *samples) takeP99() float64 {
 var (
 	began                                   = time.Now()
 	leases, nodes, pods, events, quiet      *kind
-	writeTimes, watchTimes                  samples
+	writeTimes, getTimes, watchTimes        samples
 	payload, expected, seen, failed, newest atomic.Int64
 	filler                                  []byte
 	eventLease                              struct {
@@ -153,7 +263,7 @@ func (k *kind) any() *etcd.Client { return k.clients[rand.N(3)] }
 
 func (k *kind) swap(ctx context.Context, o *object, op etcd.Op) error {
 	txn := k.any().Txn(ctx).If(etcd.Compare(etcd.ModRevision(o.key), "=", o.revision)).Then(op)
-	if o.revision != 0 {
+	if o.revision != 0 && !usesCache() {
 		txn = txn.Else(etcd.OpGet(o.key))
 	}
 	r, err := txn.Commit()
@@ -167,7 +277,7 @@ func (k *kind) swap(ctx context.Context, o *object, op etcd.Op) error {
 	o.revision = r.Header.Revision
 	newest.Store(o.revision)
 	payload.Add(int64(len(o.key) + len(op.ValueBytes())))
-	if k.watches[0] != nil {
+	if k.caches[0] != nil {
 		expected.Add(3)
 	}
 	return nil
@@ -235,13 +345,9 @@ func mix(ctx context.Context, n int) (times *samples, err error) {
 		o := <-pods.objects
 		key := o.key
 		pods.objects <- o
-		_, err = pods.any().Get(ctx, key)
-		return nil, err
+		return &getTimes, pods.caches[rand.N(3)].get(ctx, key)
 	case share(8):
-		i := rand.N(3)
-		if _, err = nodes.clients[i].Get(ctx, nodes.prefix, etcd.WithLimit(1)); err == nil {
-			err = nodes.clients[i].RequestProgress(nodes.watches[i])
-		}
+		err = nodes.caches[rand.N(3)].consistentList(ctx)
 	case share(3):
 		prefix := quiet.prefix
 		if i := rand.N(64); i < 4 {
@@ -256,9 +362,16 @@ func mix(ctx context.Context, n int) (times *samples, err error) {
 
 func (k *kind) watch(prefix string) {
 	for i, c := range k.clients {
-		k.watches[i] = etcd.WithRequireLeader(metadata.AppendToOutgoingContext(context.Background(), "kind", prefix)) // a stream of its own
-		last := must(c.Get(k.watches[i], prefix)).Header.Revision
-		changes := c.Watch(k.watches[i], prefix, etcd.WithPrefix(), etcd.WithPrevKV(), etcd.WithProgressNotify(), etcd.WithRev(last+1))
+		stream := etcd.WithRequireLeader(metadata.AppendToOutgoingContext(context.Background(), "kind", prefix)) // a stream of its own
+		last := must(c.Get(stream, prefix)).Header.Revision
+		options := []etcd.OpOption{etcd.WithPrefix(), etcd.WithProgressNotify(), etcd.WithRev(last + 1)}
+		if !usesCache() {
+			options = append(options, etcd.WithPrevKV())
+		}
+		changes := c.Watch(stream, prefix, options...)
+		cached := &cache{client: c, prefix: prefix, stream: stream, wake: make(chan bool, 1), revision: last, waiters: map[chan bool]int64{}}
+		k.caches[i] = cached
+		go cached.askForProgress()
 		go func() {
 			for r := range changes {
 				note(r.Err())
@@ -266,7 +379,7 @@ func (k *kind) watch(prefix string) {
 					last = max(last, r.Header.Revision)
 				}
 				for _, e := range r.Events {
-					if e.Kv.ModRevision <= last || (e.PrevKv == nil) != e.IsCreate() {
+					if e.Kv.ModRevision <= last || (e.PrevKv == nil) != (usesCache() || e.IsCreate()) {
 						note(fmt.Errorf("revision %d after %d, with a previous value: %t", e.Kv.ModRevision, last, e.PrevKv != nil))
 					}
 					if last = e.Kv.ModRevision; len(e.Kv.Value) > 8 {
@@ -274,6 +387,7 @@ func (k *kind) watch(prefix string) {
 					}
 					seen.Add(1)
 				}
+				cached.advance(last)
 			}
 		}()
 	}
@@ -372,7 +486,7 @@ func run(phase string, seconds int) (r report) {
 		time.Sleep(10 * time.Millisecond)
 	}
 	r.Seconds, r.PayloadBytes = time.Since(start).Seconds(), payload.Swap(0)
-	r.WriteP99, r.WatchP99 = writeTimes.takeP99(), watchTimes.takeP99()
+	r.WriteP99, r.GetP99, r.WatchP99 = writeTimes.takeP99(), getTimes.takeP99(), watchTimes.takeP99()
 	r.Failed, r.Missing = failed.Load(), expected.Load()-seen.Load()
 	r.Leader, r.Term = leader()
 	return r
