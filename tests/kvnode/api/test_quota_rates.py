@@ -268,3 +268,43 @@ async def test_a_write_that_waits_is_judged_by_the_roles_at_its_start(keeps_role
         paced.run(1)
         [outcome] = await asyncio.gather(waiting, return_exceptions=True)
         assert isinstance(outcome, pb.PutResponse) if keeps_role else "permission denied" in str(outcome)
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("overtaken_attempts", [0, 4])
+async def test_a_write_that_gains_its_permission_on_the_way_gets_no_unchecked_overdraft(
+    monkeypatch: pytest.MonkeyPatch, overtaken_attempts: int
+) -> None:
+    async with secured() as member:
+        local, admission = member.member, member.served.services.gate.admission
+        await local.propose_and_wait(CommandKind.FEATURE_LEVEL, encode_level(HISTORY_LEVEL, [MEMBER_ID]))
+        rule = QuotaSetRequest(rule=QuotaRule(prefix=b"r/", max_bytes=100))
+        await local.propose_and_wait(CommandKind.QUOTA_SET, rule.SerializeToString(), MEMBER)
+        shown, enter = await member.as_user("reader"), admission.enter
+        grant = pb.AuthUserGrantRoleRequest(user="reader", role="writer")
+        changes = [
+            (CommandKind.ROLE_ADD, pb.AuthRoleAddRequest(name=f"{n}")) for n in range(1, overtaken_attempts)
+        ]
+        changes.append((CommandKind.USER_GRANT_ROLE, grant))
+
+        def change_auth() -> None:
+            if changes:
+                kind, request = changes.pop(0)
+                local.propose(kind, request.SerializeToString(), lambda _: None, MEMBER)
+
+        def overtake(*write: Any) -> bool:
+            change_auth()
+            local.propose(*write)
+            return True
+
+        def enter_late(*ticket: Any) -> None:
+            change_auth()
+            asyncio.get_running_loop().call_soon(enter, *ticket)
+
+        if overtaken_attempts:
+            local.consensus.divert = overtake
+        else:
+            monkeypatch.setattr(admission, "enter", enter_late)
+        request = pb.PutRequest(key=b"r/1", value=DELETED_JSON.ljust(5000))
+        assert "its limit is 100" in (await member.client.refused("KV/Put", request, shown))[1]
+        assert not changes

@@ -110,8 +110,7 @@ class Write(Ticket):
 
     def _pass_quotas(self) -> None:
         admission, intent, quotas = self._gate.admission, self._intent, self._gate.applier.quotas
-        if quotas.is_on and may_hold_object(intent.payload):
-            self._claim = admission.quotas.claim(self, intent, self._caller)
+        self._find_claim()
         if quotas.has_rates or admission.is_recounting:
             self._permit = admission.quotas.permit(self, intent, self._caller)
         if self._permit is not None:
@@ -123,6 +122,12 @@ class Write(Ticket):
             self._claim_overdraft(None)
         else:
             admission.enter(self._window, self)
+
+    def _find_claim(self) -> bool:
+        """Return whether the write must claim an overdraft.  Without permission, it claims none."""
+        if self._gate.applier.quotas.is_on and may_hold_object(self._intent.payload):
+            self._claim = self._gate.admission.quotas.claim(self, self._intent, self._caller)
+        return self._claim is not None
 
     def _claim_overdraft(self, error: KvError | None) -> None:
         if error is not None or self._claim is None:
@@ -148,7 +153,12 @@ class Write(Ticket):
         """Run checks 3 to 6, then propose or wait.  On ``KvError``, the window refuses the write."""
         gate, intent = self._gate, self._intent
         applier, admission = gate.applier, gate.admission
-        caller = self._caller = gate.renewed(self._call, self._caller)
+        former = self._caller
+        caller = self._caller = gate.renewed(self._call, former)
+        if caller is not former and self._claim is None and self._find_claim():
+            self.leave()  # it has gained its permission while it waited
+            self._claim_overdraft(None)
+            return
         if applier.quotas.is_on and applier.store.retained_bytes > admission.history_check_bytes:
             admission.quotas.check_history(intent, caller, admission.writes.used_us * WRITTEN_BYTES_PER_US)
         if not intent.is_plain:
@@ -206,13 +216,17 @@ class Write(Ticket):
             if not intent.is_plain:
                 view.oldest_revision = view.compact_revision
             view.hold()
+        self._attempts += 1
+        if caller is not None and self._attempts > _EXACT_ATTEMPTS and self._has_passed_quotas():
+            caller = Caller(caller.user, _NEVER_OLD)
         payload = intent.payload
         if self._gate.consensus.divert is None:
             intent.payload = b""  # the proposal has a copy
-        self._attempts += 1
-        if caller is not None and self._attempts > _EXACT_ATTEMPTS:
-            caller = Caller(caller.user, _NEVER_OLD)
         self._gate.consensus.propose(intent.kind, payload, self._finish, caller)
+
+    def _has_passed_quotas(self) -> bool:
+        """Puts without permission skip the quotas' checks, so they must not be applied after gaining it."""
+        return not self._intent.puts or is_permitted(self._gate, self._call, self._intent)
 
     def refuse(self, error: KvError) -> None:
         self._close(None)
