@@ -310,10 +310,11 @@ class Nemesis:
 
     async def slow_link(self) -> None:
         host = await self._either()
-        self._now(f"{host.name}, {self._cluster.network.delay}")
+        leads = host is await self._cluster.leader()
+        self._now(f"{'leader' if leads else 'follower'} {host.name}, {self._cluster.network.delay}")
         self._cluster.network.slow(host.name)
         await self._hold(4.0, 8.0)
-        await self._healing(awaits_all=False)  # a leader keeps its role on a link too thin for the load
+        await self._healing(awaits_all=not leads)  # a leader keeps its role on a link too thin for the load
         self._cluster.network.heal()
 
     async def kill_under_loss(self) -> None:
