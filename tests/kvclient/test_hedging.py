@@ -27,12 +27,12 @@ class TogetherConnections(Connections):
         self._asked = 0
         self._all_asked = asyncio.get_running_loop().create_future()
 
-    async def _attempt(self, chosen: Any, *args: Any) -> Any:
+    async def _attempt(self, *args: Any) -> Any:
         self._asked += 1
         if self._asked == len(URLS):
             asyncio.get_running_loop().call_soon(self._all_asked.set_result, None)
         await self._all_asked
-        answer = self._answers[chosen.endpoint.text]
+        answer = self._answers[args[-1].endpoint.text]
         if isinstance(answer, KvClientError):
             raise KvClientError(answer.text, code=answer.code)
         return answer

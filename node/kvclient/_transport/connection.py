@@ -3,8 +3,8 @@
 A request is only sent over an established connection, so "could not connect" always means "was not sent".
 A request that was not sent, or that the server refused before proposing it, goes to the next endpoint.
 A write that was sent but got no clear response is not retried, and its error says so
-(`KvClientError.is_maybe_applied`).  Reads may always be retried.  If a member doesn't answer a read for a
-while, the next one is asked too, and the first answer is used.  Later calls start with that member.
+(`KvClientError.is_maybe_applied`).  Reads may always be retried.  `rounds` makes each pass over the
+endpoints, and later calls start with the member that has answered.
 
 "The Secret" is a mounted Kubernetes Secret with endpoints and credentials, which may change at run time.
 """
@@ -28,12 +28,13 @@ from kvclient._transport.channel import Connection, ConnectionOptions, is_cancel
 from kvclient._transport.endpoints import Endpoint, parse_endpoint
 from kvclient._transport.environment import FollowedSecret
 from kvclient._transport.forking.gate import DropStream, Gate
-from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc, may_be_starting, was_sent_away
-from kvclient._transport.hedge import Hedge, HedgeTimer
+from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc
+from kvclient._transport.hedge import HedgeTimer
 from kvclient._transport.namespace import absolute, relative
-from kvclient._transport.redial import DIALS, leave_if_sick
+from kvclient._transport.redial import Redials, leave_if_sick
 from kvclient._transport.refusals import DENIED, Denials, certificate_user, login_advice
 from kvclient._transport.relocation import LOOK_S, StreamMover, is_fenced
+from kvclient._transport.rounds import Round, may_repeat
 from kvclient.errors import ConnectionFailedError, KvClientError, was_refused, without_frames
 from kvclient.keys import as_text
 from kvclient.methods import AUTHENTICATE, HISTORY_STATUS, Method
@@ -221,22 +222,20 @@ class Connections:
         loop = asyncio.get_running_loop()
         timeout_s = self.timeout_s if timeout_s is None else timeout_s
         deadline_s = loop.time() + timeout_s
-        start_deadline_s = self._start_deadline_s() if endpoint is None else 0.0
         is_read = method.is_read if is_read is None else is_read
         backoff = Backoff(_FIRST_BACKOFF_S, _MAX_BACKOFF_S)
         server_errors: list[KvClientError] = []
-        spare_dials = DIALS if endpoint is None and len(self._connections) == 1 else 0
+        redials = self._redials(endpoint)
         while True:
-            order = self._order() if endpoint is None else [self.named(endpoint)]
-            failures: list[KvClientError] = []
+            order = self._order(endpoint)
+            attempt = partial(self._attempt, method, request, deadline_s, is_read)
+            this_round = Round(attempt, deadline_s, is_read=is_read)
             tls_stamp = order[0].tls_stamp
             try:
                 if is_read and len(order) > 1:
-                    response = await self._hedged_round(order, method, request, deadline_s, failures)
+                    response = await this_round.hedged(order, self._timer(), self._prefer_backup)
                 else:
-                    response = await self._sequential_round(
-                        order, method, request, deadline_s, failures, is_read
-                    )
+                    response = await this_round.sequential(order)
             except KvClientError as error:
                 if (
                     endpoint is None
@@ -253,6 +252,7 @@ class Connections:
                 raise
             if response is not None:
                 return response
+            failures = this_round.failures
             server_errors = [
                 failure for failure in failures if not isinstance(failure, ConnectionFailedError)
             ]
@@ -261,11 +261,9 @@ class Connections:
                     continue
                 if order[0].has_newer_files(tls_stamp) and loop.time() < deadline_s:
                     continue  # the connection may have ended just as the call began
-                if spare_dials and any(map(was_sent_away, failures)) and loop.time() < deadline_s:
-                    spare_dials -= 1
+                if redials.take_spare(failures, deadline_s):
                     continue
-                if not may_be_starting(failures) or loop.time() + backoff.pause_s >= start_deadline_s:
-                    raise _merge_failures(failures)
+                redials.raise_unless_starting(failures, backoff.pause_s)
                 deadline_s += backoff.pause_s
             elif loop.time() + backoff.pause_s >= deadline_s or (
                 endpoint is not None and not was_refused(server_errors[-1].text)
@@ -283,11 +281,10 @@ class Connections:
         Raises:
             ConnectionFailedError: No endpoint can be connected.
         """
-        start_deadline_s = self._start_deadline_s() if endpoint is None else 0.0
-        spare_dials = DIALS if endpoint is None and len(self._connections) == 1 else 0
+        redials = self._redials(endpoint)
         while True:
             failures: list[KvClientError] = []
-            order = self._order() if endpoint is None else [self.named(endpoint)]
+            order = self._order(endpoint)
             for connection in order:
                 try:
                     channel = await stack.enter_async_context(connection.use(drop=drop))
@@ -300,11 +297,9 @@ class Connections:
                     failures.append(without_frames(error))
             if endpoint is None and self._reload_endpoints(order):
                 continue
-            if spare_dials and any(map(was_sent_away, failures)):
-                spare_dials -= 1
+            if redials.take_spare(failures):
                 continue
-            if not may_be_starting(failures) or asyncio.get_running_loop().time() >= start_deadline_s:
-                raise _merge_failures(failures)
+            redials.raise_unless_starting(failures)
             await asyncio.sleep(_FIRST_BACKOFF_S)
 
     @property
@@ -316,7 +311,7 @@ class Connections:
     def would_repeat(self, error: KvClientError, token: str, *, is_read: bool) -> bool:
         """Whether `unary` makes another attempt after this error."""
         is_switching = self._follows_secret and is_fenced(error)
-        return is_switching or _may_repeat(error, is_read=is_read) or self.tokens.is_refused(error, token)
+        return is_switching or may_repeat(error, is_read=is_read) or self.tokens.is_refused(error, token)
 
     def prefer(self, endpoint: str) -> None:
         """Start the next call with ``endpoint``, if it is one of the client's own."""
@@ -370,88 +365,32 @@ class Connections:
         self._connections = [Connection(endpoint, tls, self._options, self.gate) for endpoint in endpoints]
         self.tokens.has_certificate = self._may_use_certificate()
 
-    def _start_deadline_s(self) -> float:
-        """Return the deadline for retries while all endpoints refuse connections."""
-        options = self._options
-        return asyncio.get_running_loop().time() + options.dial_timeout_s if options.waits_for_start else 0.0
+    def _redials(self, endpoint: str | None) -> Redials:
+        return Redials(self._options, len(self._connections), is_named=endpoint is not None)
 
-    def _order(self) -> list[Connection]:
+    def _order(self, endpoint: str | None) -> list[Connection]:
+        if endpoint is not None:
+            return [self.named(endpoint)]
         self._poll_secret()
         return self._connections[self._current :] + self._connections[: self._current]
 
-    async def _sequential_round(
-        self,
-        order: Sequence[Connection],
-        method: Method[Req, Resp],
-        request: Req,
-        deadline_s: float,
-        failures: list[KvClientError],
-        is_read: bool,
-    ) -> Resp | None:
-        """Try the endpoints one by one; stop at a failure after which the request must not be retried."""
-        for connection in order:
-            try:
-                return await self._attempt(connection, method, request, deadline_s, is_read)
-            except KvClientError as error:
-                if not _may_repeat(error, is_read=is_read):
-                    raise
-                failures.append(without_frames(error))
-                if asyncio.get_running_loop().time() >= deadline_s:
-                    break
-        return None
-
-    async def _hedged_round(
-        self,
-        order: Sequence[Connection],
-        method: Method[Req, Resp],
-        request: Req,
-        deadline_s: float,
-        failures: list[KvClientError],
-    ) -> Resp | None:
-        """Try the endpoints one by one, without waiting long for slow ones; return the first answer."""
-        loop = asyncio.get_running_loop()
-        if self._hedge_timer is None or self._hedge_timer.loop is not loop:
+    def _timer(self) -> HedgeTimer:
+        if self._hedge_timer is None or self._hedge_timer.loop is not asyncio.get_running_loop():
             self._hedge_timer = HedgeTimer(_HEDGE_AFTER_S)
-        with Hedge(partial(self._ask_others, order, method, request, deadline_s, failures)) as hedge:
-            try:
-                return await hedge.race(
-                    self._attempt(order[0], method, request, deadline_s, True), self._hedge_timer
-                )
-            except KvClientError as error:
-                without_frames(error)
-                if _may_repeat(error, is_read=True):
-                    failures.append(error)
-                    return await hedge.backup() if hedge.has_started or loop.time() < deadline_s else None
-                # The hedged attempts have the same deadline, and one of them may have been answered in time.
-                is_late = error.code is StatusCode.DEADLINE_EXCEEDED
-                if not (is_late and hedge.has_started) or (response := await hedge.backup()) is None:
-                    raise
-        return response
+        return self._hedge_timer
 
-    async def _ask_others(
-        self,
-        order: Sequence[Connection],
-        method: Method[Req, Resp],
-        request: Req,
-        deadline_s: float,
-        failures: list[KvClientError],
-    ) -> Resp | None:
-        if len(order) == 2:
-            response = await self._sequential_round(order[1:], method, request, deadline_s, failures, True)
-        else:
-            response = await self._hedged_round(order[1:], method, request, deadline_s, failures)
-        # Prefer the second endpoint, unless a later one has answered or another call has since chosen one.
-        if response is not None and self.current not in order[2:]:
-            self.prefer(order[1].endpoint.text)
-        return response
+    def _prefer_backup(self, backups: Sequence[Connection]) -> None:
+        """Prefer the first backup, unless a later one has answered or another call has since chosen one."""
+        if self.current not in backups[1:]:
+            self.prefer(backups[0].endpoint.text)
 
     async def _attempt(
         self,
-        connection: Connection,
         method: Method[Req, Resp],
         request: Req,
         deadline_s: float,
         is_read: bool,
+        connection: Connection,
     ) -> Resp:
         """Call one endpoint, and retry the call with a new token if the server requires one."""
         if method.path == AUTHENTICATE.path:
@@ -491,20 +430,3 @@ class Connections:
 
 def _targets(endpoints: Sequence[Endpoint]) -> set[str]:
     return {endpoint.target for endpoint in endpoints}
-
-
-def _may_repeat(error: KvClientError, *, is_read: bool) -> bool:
-    if isinstance(error, ConnectionFailedError) or was_refused(error.text):
-        return True
-    return is_read and error.code is StatusCode.UNAVAILABLE
-
-
-def _merge_failures(failures: Sequence[KvClientError]) -> KvClientError:
-    return ConnectionFailedError(
-        [
-            pair
-            for failure in failures
-            if isinstance(failure, ConnectionFailedError)
-            for pair in failure.failures
-        ]
-    )

@@ -1,29 +1,57 @@
-"""Leaves a member that is connected but doesn't serve, although the client knows only one address.
+"""Dials again: if no endpoint can be connected, or the only one is connected but doesn't serve.
 
 Behind a Service or a load balancer, a new connection may reach another member.  The client moves only once
 that member has answered a linearizable read.  So without a quorum, it keeps its connection and its streams.
 """
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Final
 
 from grpc import aio
 from kvnode.pb import rpc_pb2
 
-from kvclient._transport.channel import Connection, call_once
-from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc
-from kvclient.errors import ClientClosedError, KvClientError
+from kvclient._transport.channel import Connection, ConnectionOptions, call_once
+from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc, may_be_starting, was_sent_away
+from kvclient.errors import ClientClosedError, ConnectionFailedError, KvClientError
 from kvclient.methods import MEMBER_LIST
 
-__all__ = ["DIALS", "leave_if_sick"]
+__all__ = ["Redials", "leave_if_sick"]
 
 #: With one bad member of three, fewer than 1 in 200 searches find only that one.
-DIALS: Final = 5
+_DIALS: Final = 5
 _PROBE_S: Final = 1.0
 #: The pause after a search in vain, so that clients don't flood an overloaded cluster with handshakes.
 _PAUSE_S: Final = 4.0
+
+
+class Redials:
+    """Decides whether one call or stream goes on after no endpoint could be connected.
+
+    A caller that names its endpoint wants that member's state, so it gets the first failure.
+    """
+
+    def __init__(self, options: ConnectionOptions, endpoint_count: int, *, is_named: bool) -> None:
+        self._now = asyncio.get_running_loop().time
+        self._spare_dials = _DIALS if endpoint_count == 1 and not is_named else 0
+        waits = options.waits_for_start and not is_named
+        self._start_deadline_s = self._now() + options.dial_timeout_s if waits else -inf
+
+    def take_spare(self, failures: Sequence[KvClientError], deadline_s: float = inf) -> bool:
+        """Return whether to dial the only address again at once, because a member has sent us away."""
+        if self._spare_dials and any(map(was_sent_away, failures)) and self._now() < deadline_s:
+            self._spare_dials -= 1
+            return True
+        return False
+
+    def raise_unless_starting(self, failures: Sequence[KvClientError], pause_s: float = 0.0) -> None:
+        """Raise one `ConnectionFailedError` for all failures, unless a member may start after the pause."""
+        if not may_be_starting(failures) or self._now() + pause_s >= self._start_deadline_s:
+            unreached = [failure for failure in failures if isinstance(failure, ConnectionFailedError)]
+            raise ConnectionFailedError([pair for failure in unreached for pair in failure.failures])
 
 
 async def leave_if_sick(connection: Connection, token: str) -> None:
@@ -31,10 +59,10 @@ async def leave_if_sick(connection: Connection, token: str) -> None:
     with suppress(KvClientError, ClientClosedError):
         if await connection.passes(serves):
             return
-        for _ in range(DIALS):
+        for _ in range(_DIALS):
             if await connection.replace_if(serves):
                 return
-            await asyncio.sleep(_PROBE_S / DIALS)
+            await asyncio.sleep(_PROBE_S / _DIALS)
         await asyncio.sleep(_PAUSE_S)
 
 
