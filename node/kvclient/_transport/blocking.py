@@ -182,8 +182,8 @@ class BlockingCalls:
         is_slow_read = is_read and error.code in (StatusCode.DEADLINE_EXCEEDED, StatusCode.CANCELLED)
         if blames_endpoint(error):
             self._enabled_until_s = -inf
-            # The endpoint may be healthy while this second connection is dead, so retire the channel.
-            if error.code is StatusCode.DEADLINE_EXCEEDED:
+            # The first connection may work while this one is dead or leads to a sick member, so retire it.
+            if error.code in (StatusCode.DEADLINE_EXCEEDED, StatusCode.UNAVAILABLE):
                 channel.dials = -1
             if not is_slow_read:
                 connections.avoid(endpoint)

@@ -277,7 +277,7 @@ class Connection:
 
     def _should_replace(self, channel: aio.Channel) -> bool:
         state = channel.get_state()
-        if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE and channel not in self._users:
+        if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
             return True  # It waits for its backoff before it connects again; a new one connects at once.
         # grpc would connect again with the old certificates.
         return state is not _READY and self.has_newer_files(self.tls_stamp)
