@@ -9,7 +9,7 @@ import kvclient
 import pytest
 from kvclient import AuthenticationFailedError, Credentials, TlsConfig, prefix
 from kvclient._services.follow import control
-from kvclient._transport.environment import Access
+from kvclient._transport.environment import Access, client_from_env
 from kvclient.aio import Client
 from kvclient.errors import WatchCanceledError
 from kvtest.certificates import TestAuthority
@@ -238,3 +238,8 @@ def test_what_is_missing_is_named(secret, monkeypatch):
         kvclient.Client.from_env()
     monkeypatch.setenv("KVCLUSTER_CREDENTIALS", str(secret / "typo"))
     assert b"typo, which is not a folder" in call_kvctl([], "get", "a").stderr
+
+
+def test_client_from_env_needs_no_prefix(secret):
+    fill(secret, endpoints="http://127.0.0.1:1")
+    assert client_from_env(Client, timeout_s=1).endpoints == ["http://127.0.0.1:1"]

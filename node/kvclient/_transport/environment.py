@@ -180,7 +180,9 @@ class FollowedSecret:
 _Client = TypeVar("_Client", bound=_SecretConsumer)
 
 
-def client_from_env(kind: Callable[..., _Client], prefix: bool | str | bytes, **options: object) -> _Client:
+def client_from_env(
+    kind: Callable[..., _Client], prefix: bool | str | bytes = False, **options: object
+) -> _Client:
     """Return a client of this kind that follows the Secret.  Raises ValueError."""
     given = Access.from_variables()
     resolved = given.with_secret()
