@@ -278,6 +278,7 @@ async def test_a_write_that_gains_its_permission_on_the_way_gets_no_unchecked_ov
     async with secured() as member:
         local, admission = member.member, member.served.services.gate.admission
         await local.propose_and_wait(CommandKind.FEATURE_LEVEL, encode_level(HISTORY_LEVEL, [MEMBER_ID]))
+        await member.by("both", "KV/Put", put(b"r/1", 80))
         rule = QuotaSetRequest(rule=QuotaRule(prefix=b"r/", max_bytes=100))
         await local.propose_and_wait(CommandKind.QUOTA_SET, rule.SerializeToString(), MEMBER)
         shown, enter = await member.as_user("reader"), admission.enter
@@ -305,6 +306,6 @@ async def test_a_write_that_gains_its_permission_on_the_way_gets_no_unchecked_ov
             local.consensus.divert = overtake
         else:
             monkeypatch.setattr(admission, "enter", enter_late)
-        request = pb.PutRequest(key=b"r/1", value=DELETED_JSON.ljust(5000))
+        request = pb.PutRequest(key=b"r/1", value=DELETED_JSON.ljust(700))
         assert "its limit is 100" in (await member.client.refused("KV/Put", request, shown))[1]
         assert not changes
