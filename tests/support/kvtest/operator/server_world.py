@@ -14,8 +14,10 @@ from kvoperator.clients.kube import (
     CLUSTERS,
     DISRUPTION_BUDGETS,
     EVENTS,
+    JOBS,
     NETWORK_POLICIES,
     PODS,
+    SECRETS,
     SERVICE_ACCOUNTS,
     SERVICES,
     STATEFUL_SETS,
@@ -259,7 +261,7 @@ class ServerWorld(World):
         await self._stop_watching()
         while left := [
             (resource, obj)
-            for resource in (CLUSTERS, *_MADE, PODS, CLAIMS, EVENTS)
+            for resource in (CLUSTERS, *_MADE, JOBS, PODS, CLAIMS, SECRETS, EVENTS)
             for obj in self.kube.all(resource, NAMESPACE)
         ]:
             for resource, obj in left:
