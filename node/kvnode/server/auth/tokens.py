@@ -5,8 +5,8 @@ memory.  It expires when it is not used for a while; see also ``server.cluster.t
 token (``server.auth.jwt``) can be checked without being stored.
 """
 
-import heapq
 import secrets
+from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol
@@ -91,6 +91,8 @@ class SimpleTokens:
         self._tokens: OrderedDict[str, tuple[str, str, float]] = OrderedDict()
         #: How many tokens each user has.
         self._counts: dict[str, int] = {}
+        #: The sorted tokens, from the first page of a copy to its last.
+        self._listed: list[str] = []
 
     def __len__(self) -> int:
         return len(self._tokens)
@@ -138,11 +140,16 @@ class SimpleTokens:
     def page(self, last: str, limit: int) -> list[tuple[str, str, str, float]]:
         """Return the tokens that sort after ``last``, with user, password ID and remaining seconds."""
         now_s = self._now_s()
-        later = [token for token, found in self._tokens.items() if token > last and found[2] > now_s]
-        rows = []
-        for token in heapq.nsmallest(limit, later):
-            user, password_id, expires_s = self._tokens[token]
-            rows.append((token, user, password_id, expires_s - now_s))
+        if not last or not self._listed:
+            self._listed = sorted(self._tokens)
+        rows: list[tuple[str, str, str, float]] = []
+        for at in range(bisect_right(self._listed, last), len(self._listed)):
+            token = self._listed[at]
+            if (found := self._tokens.get(token)) is not None and found[2] > now_s:
+                rows.append((token, found[0], found[1], found[2] - now_s))
+                if len(rows) == limit:
+                    return rows
+        self._listed = []
         return rows
 
     def is_revoked(self, token: str, auth: AuthStore) -> bool:

@@ -83,3 +83,15 @@ def test_a_token_contains_the_index_of_its_entry(tokens):
     assert tokens.index_of("abc.17") == 17
     for token in ("", "abc", "abc.", "abc.x", "abc.-1", "abc.1.2", "abc.²", "abc." + "9" * 40):
         assert tokens.index_of(token) == 0
+
+
+def test_interleaved_copies_get_each_token_that_lasts_once(tokens: SimpleTokens, clock: Clock) -> None:
+    names = [f"{number}.1" for number in range(9)]
+    for name in reversed(names):
+        tokens.keep(name, f"user of {name}", "", clock.now_s + TTL_S)
+    first = tokens.page("", 4)
+    tokens.apply([UserInvalidated("user of 5.1")])
+    assert len(tokens.page("", 100)) == 8
+    second = tokens.page(first[-1][0], 4)
+    assert [row[0] for row in first + second] == names[:5] + names[6:]
+    assert tokens.page(second[-1][0], 4) == []
