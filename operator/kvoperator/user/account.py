@@ -26,7 +26,7 @@ _STATUS_AGE_S: Final = 10.0
 @dataclass(slots=True)
 class UserState:
     uid: str
-    checked: object = None
+    checked: tuple[object, ...] = ()
     """The inputs at the last check of the account. While they stay the same, it needs no costly login."""
     has_account: bool = False
     """A pass has made the account this KVUser's, even if it then failed to say so in the status."""
@@ -75,11 +75,11 @@ async def apply_changes(
 async def end_former_login(tools: Tools, cluster: UserCluster, identity: Identity, state: UserState) -> None:
     """For a new KVUser that is blocked: remove the account that a deleted one of its name has left."""
     stamp = tools.known_auth[cluster.key].stamp(identity)
-    if state.has_account or state.checked is stamp:
+    if state.has_account or state.checked == (stamp,):
         return
     async with await cluster.accounts(tools) as accounts:
         if await accounts.permissions_of(identity.role) is not None:
             await auth_status(tools, cluster, accounts)
             users = {name: await accounts.roles_of(name) for name in (identity.user, identity.stand_in)}
             await apply_changes(tools, cluster, accounts, identity.user, plan_removal(identity.role, users))
-    state.checked = stamp
+    state.checked = (stamp,)

@@ -7,7 +7,14 @@ from typing import Final
 
 from kvoperator.base.kind import Tools
 from kvoperator.clients.kube import USERS, Manifest
-from kvoperator.errors import KubeConflictError, KubeNotFoundError, KubeRefusedError, MemberError
+from kvoperator.errors import (
+    KubeConflictError,
+    KubeError,
+    KubeNotFoundError,
+    KubeRefusedError,
+    KubeUnavailableError,
+    MemberError,
+)
 from kvoperator.model.conditions import Reason
 from kvoperator.model.names import FINALIZER
 from kvoperator.model.reading import SpecError
@@ -41,11 +48,10 @@ class UserReconciler:
         """Each cluster has queues for new KVUsers, for edits, which may withdraw access, and for the rest."""
         if (user := await self._tools.cache.get(USERS, namespace, name)) is None:
             return None
-        is_edited = (user.get("status") or {}).get("observedGeneration") != user["metadata"].get("generation")
         return (
             cluster_namespace(user),
             user["spec"]["clusterRef"]["name"],
-            "new" if _is_new(user) else is_edited,
+            "new" if _is_new(user) else _is_edited(user),
         )
 
     async def run_pass(self, namespace: str, name: str) -> float | None:
@@ -73,7 +79,7 @@ class UserReconciler:
             async with tools.known_auth[cluster.key].lock(identity):
                 try:
                     return await self._sync_with(cluster, user, state)
-                except (SpecError, BlockedError, KubeRefusedError) as error:
+                except (SpecError, BlockedError, KubeError) as error:
                     waits = isinstance(error, BlockedError) and error.reason is Reason.CLUSTER_NOT_READY
                     if _is_new(user) and not (waits or cluster.obstacle):
                         await end_former_login(tools, cluster, identity, state)
@@ -83,6 +89,11 @@ class UserReconciler:
         except BlockedError as error:
             reason, message = error.reason, str(error)
         except KubeRefusedError as error:
+            reason, message = Reason.REFUSED, str(error)
+        except KubeUnavailableError as error:
+            if not _is_edited(user):
+                raise  # the status still holds, and a write for each KVUser would add to the load
+            retry_s = _RETRY_S
             reason, message = Reason.REFUSED, str(error)
         except MemberError as error:
             tools.cache.forget_secrets(cluster_namespace(user))
@@ -129,6 +140,11 @@ class UserReconciler:
                 {"metadata": {"finalizers": finalizers}},
                 resource_version=metadata["resourceVersion"],
             )
+
+
+def _is_edited(user: Manifest) -> bool:
+    """Whether the status is missing, or describes an earlier spec."""
+    return bool((user.get("status") or {}).get("observedGeneration") != user["metadata"].get("generation"))
 
 
 def _is_new(user: Manifest) -> bool:

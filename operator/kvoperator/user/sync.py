@@ -15,8 +15,7 @@ from kvoperator.base.kind import Tools
 from kvoperator.base.passwords import new_password
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import Manifest
-from kvoperator.cluster.execute import is_refusal
-from kvoperator.errors import KubeError, KubeRefusedError
+from kvoperator.errors import KubeError, KubeRefusedError, KubeUnavailableError
 from kvoperator.model.auth import AuthChange, AuthStatus, SetPassword, password_problem
 from kvoperator.model.common_metadata import CommonMetadata
 from kvoperator.model.conditions import Reason
@@ -64,6 +63,9 @@ class UserSync:
                 raise
             message = f"{self.spec.identity.user} keeps its old login until the KVUser is mended or deleted"
             raise BlockedError(reason, f"{message}: {error}") from error
+        except KubeError:
+            await self._sync_permissions()
+            raise
 
     async def _sync_permissions(self) -> bool:
         """Update only the permissions. Return whether the KVUser has an account.
@@ -76,7 +78,9 @@ class UserSync:
             (await auth_status(self.tools, self.cluster)).cluster_id
         ):
             return False
-        if self.state.checked != (inputs := self._inputs()):
+        inputs = self._inputs()
+        # A full check counts too. Otherwise a busy API server would cost a login for each KVUser.
+        if self.state.checked[:1] != (inputs,):
             async with await self.cluster.accounts(self.tools) as accounts:
                 await auth_status(self.tools, self.cluster, accounts)
                 existing = await read_accounts(accounts, self.spec.identity)
@@ -86,7 +90,7 @@ class UserSync:
                     self.spec, existing, None, keeps_old_password=False, is_takeover=False
                 )
                 await self._apply_changes(accounts, existing, changes)
-            self.state.checked = inputs
+            self.state.checked = (inputs,)
         return True
 
     async def _sync(self) -> bool:
@@ -176,10 +180,8 @@ class UserSync:
     async def _try_secret(self, secret: Manifest) -> None:
         try:
             await self.tools.cache.try_secret(secret)
-        except KubeError as error:
-            if is_refusal(error):
-                raise BlockedError(Reason.REFUSED, str(error)) from error
-            raise
+        except (KubeRefusedError, KubeUnavailableError) as error:
+            raise BlockedError(Reason.REFUSED, str(error)) from error
 
     async def _write_secret(
         self, values: dict[str, bytes], notes: SecretNotes, live: Manifest | None
@@ -284,7 +286,7 @@ class UserSync:
         if quota and adds_access and not is_rule_set(self.tools, self.cluster, quota.prefix):
             message = f'KVCluster {self.cluster.name} has not set the quota for "{quota.prefix}" yet'
             raise BlockedError(Reason.QUOTA_PENDING, message)
-        self.state.checked = None
+        self.state.checked = ()
         await apply_changes(self.tools, self.cluster, accounts, self.spec.identity.user, changes)
 
     async def _report(

@@ -3,6 +3,7 @@
 import asyncio
 from base64 import b64encode
 from collections import Counter
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -10,7 +11,7 @@ from kvoperator.base.known_auth import KnownAuth
 from kvoperator.clients.cache import Cache
 from kvoperator.clients.kube import CLUSTERS, NAMESPACES, SECRETS, USERS
 from kvoperator.cluster.lanes.quotas import plan, precedence
-from kvoperator.errors import KubeRefusedError, KubeUnavailableError, MemberError
+from kvoperator.errors import KubeConflictError, KubeRefusedError, KubeUnavailableError, MemberError
 from kvoperator.model import auth
 from kvoperator.model.quotas import StoredQuotas
 from kvoperator.model.users import identity_of_role
@@ -22,6 +23,10 @@ from kvtest.operator.world import NAME, NAMESPACE
 from kvtest.waiting import until
 
 GRANT = {"namespaceSelector": {"matchLabels": {"kv": "yes"}}, "quota": {"maxKeys": 20}}
+NARROW = [{"prefix": "/a/x/", "access": "Read"}]
+FORBIDDEN = KubeRefusedError("forbidden", code=403)
+BUSY = KubeUnavailableError("busy", code=429)
+TIMEOUT = KubeUnavailableError("timeout", code=0)
 
 
 class Teams:
@@ -30,6 +35,7 @@ class Teams:
     def __init__(self, world, monkeypatch):
         self.world, self.kube, self.patch = world, world.kube, monkeypatch.setattr
         self.counts, self.due_s, self.refused = Counter(), {}, set()
+        self.error = FORBIDDEN
         for name in ("accepts", "permissions_of", "change", "set_quota"):
             self.patch(_Session, name, self._counted(name, getattr(_Session, name)))
         for verb in ("get", "list", "list_all", "create"):
@@ -44,7 +50,7 @@ class Teams:
             if verb != "list_all" and namespace != NAMESPACE:
                 self.counts[f"{verb} {resource.plural}"] += 1
             if (verb, resource, namespace) in self.refused:
-                raise KubeRefusedError(f"{resource.plural} is forbidden", code=403)
+                raise self.error
             return await method(resource, namespace, *arguments, **options)
 
         return call
@@ -90,7 +96,8 @@ class Teams:
             self.due_s |= dict.fromkeys(await world.users.outdated(NAMESPACE, NAME), 0)
             for key in [key for key, due_s in self.due_s.items() if due_s <= world.now_s]:
                 self.counts[f"pass {key[0]}"] += 1
-                self.due_s[key] = world.now_s + (await world.users.run_pass(*key) or 1e9)
+                with suppress(KubeUnavailableError):  # the pass stays due
+                    self.due_s[key] = world.now_s + (await world.users.run_pass(*key) or 1e9)
         return self.counts
 
 
@@ -266,6 +273,65 @@ async def test_a_blocked_successor_doesnt_keep_a_deleted_login(teams, mistake):
     teams.add("a", **mistake)
     assert (await teams.run(5))["change"] == 2
     assert "a/web" not in teams.world.accounts.roles
+
+
+@pytest.mark.parametrize(
+    ("call", "error"),
+    [
+        (("create", SECRETS, "a"), BUSY),
+        (("create", SECRETS, "a"), TIMEOUT),
+        (("get", SECRETS, "a"), TIMEOUT),
+        (("get", NAMESPACES, ""), FORBIDDEN),
+        (("get", NAMESPACES, ""), BUSY),
+    ],
+)
+async def test_a_failing_api_call_ends_a_deleted_login_and_no_other(teams, call, error):
+    accounts = teams.world.accounts
+    teams.refused, teams.error = {call, ("list_all", NAMESPACES, None)}, error
+    teams.use_cache()
+    teams.delete("a")
+    teams.add("a", permissions=NARROW)
+    assert (await teams.run())["change"] == 2
+    assert (accounts.roles.keys(), teams.reason("a")) == ({"root", "b/web", "c/web"}, "Refused")
+    assert str(error) in teams.status("a")["conditions"][0]["message"]
+    teams.refused.clear()
+    await teams.run()
+    assert set(map(teams.reason, "abc")) == {"AllGood"}
+    assert accounts.permissions["kvuser:a/web"] == {(b"/a/x/", b"/a/x0"): "read"}
+
+
+@pytest.mark.parametrize(
+    ("verb", "error"),
+    [("create", BUSY), ("create", KubeConflictError("conflict", code=409)), ("get", TIMEOUT)],
+)
+async def test_a_tenant_can_give_up_access_while_calls_for_its_secret_fail(teams, verb, error):
+    accounts = teams.world.accounts
+    password = accounts.passwords["a/web"]
+    teams.refused, teams.error = {(verb, SECRETS, "a")}, error
+    teams.delete("a", SECRETS)
+    user = teams.kube.find(USERS, "a", "web")
+    teams.kube.update(USERS, user, lambda one: one["spec"].update(permissions=NARROW))
+    await teams.run(1)
+    assert accounts.permissions["kvuser:a/web"] == {(b"/a/x/", b"/a/x0"): "read"}
+    assert accounts.passwords["a/web"] == password
+
+
+@pytest.mark.parametrize("call", [("get", SECRETS, "a"), ("get", NAMESPACES, "")])
+async def test_a_tenant_that_waits_for_a_busy_api_server_loses_nothing(teams, call):
+    status, revision = teams.status("a"), teams.world.accounts.revision
+    teams.refused, teams.error = {call, ("list_all", NAMESPACES, None)}, BUSY
+    teams.use_cache()
+    for _ in ("while it fails", "afterwards"):
+        counts = await teams.run()
+        assert (counts["pass a"], counts["permissions_of"], counts["accepts"]) == (3, 0, 0)
+        assert (teams.status("a"), teams.world.accounts.revision) == (status, revision)
+        teams.refused.clear()
+
+
+async def test_a_tenant_whose_secret_cant_be_written_keeps_its_login_and_is_told(teams):
+    teams.refused, teams.error = {("create", SECRETS, "a")}, TIMEOUT
+    teams.delete("a", SECRETS)
+    assert ((await teams.run())["change"], teams.reason("a")) == (0, "Refused")
 
 
 async def test_at_the_limits_of_rules_only_the_greedy_and_the_late_wait(teams):
