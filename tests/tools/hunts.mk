@@ -33,7 +33,7 @@ hunt-aging: compiled ## run three members and a backup under churn, and look for
 	@tests/tools/need $@ go
 	$(BIN)/python -m kvtest.aging $(if $(filter file,$(origin MINUTES)),,--minutes $(MINUTES)) --rate $(or $(RATE),1)
 
-hunt-moves: compiled ## move from etcd under the load of `make chaos`, and let a standby take over; MINUTES=10 each, ONLY=smooth, kills or standby; needs Go
+hunt-moves: compiled ## move from etcd under the load of the hunt `chaos`, and let a standby take over; MINUTES=10 each, ONLY=smooth, kills or standby; needs Go
 	@tests/tools/need $@ go
 	tests/tools/kube/kube build etcd
 	$(BIN)/python -m kvtest.moves --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only $(ONLY))
