@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from kubelab import layout
+from kubelab.debian import make_system
 from kubelab.shell import LabError, run, say, succeeds
 
 DEBIAN_PACKAGES = (
@@ -55,7 +56,7 @@ def build() -> None:
         raise LabError(f"packages are missing; this installs them: apt-get install {' '.join(missing)}")
     with _alone(), ThreadPoolExecutor() as pool:
         jobs = [pool.submit(job) for job in (install_packaged, _build_etcd, _build_provisioner)]
-        jobs += [pool.submit(make_base_files, each) for each in layout.base_images()]
+        jobs += [pool.submit(make_system, one.files, one.suite, one.packages) for one in layout.base_images()]
         for job in jobs:
             job.result()
 
@@ -153,17 +154,3 @@ def _link_flags(version: str) -> str:
     return "-s -w " + " ".join(
         f"-X k8s.io/component-base/version.{key}={text}" for key, text in stamp.items()
     )
-
-
-def make_base_files(image: layout.BaseImage) -> None:
-    if image.files.exists():
-        return
-    say(f"making the file system of {image.tag}")
-    unfinished = image.files.with_suffix(".tmp")
-    shutil.rmtree(unfinished, ignore_errors=True)
-    run("debootstrap", "--variant=minbase", f"--include={','.join(image.packages)}", image.suite, unfinished)
-    for waste in ("var/cache/apt/archives", "var/lib/apt/lists", "usr/share/doc", "usr/share/locale"):
-        shutil.rmtree(unfinished / waste, ignore_errors=True)
-    for needed in ("var/cache/apt/archives/partial", "var/lib/apt/lists/partial"):
-        (unfinished / needed).mkdir(parents=True)
-    unfinished.rename(image.files)

@@ -7,6 +7,8 @@
     kube build cert-manager  compile cert-manager's controllers, which only a nightly test needs
     kube build newest-api-server | docker | kind
                              compile or fetch what these nightly tests need
+    kube system DIR SUITE PACKAGE...
+                             make a file system of Debian with these packages, unless DIR exists
     kube with-docker CMD...  run CMD in the network of a Docker engine of its own, DOCKER_HOST set
     kube up [--nodes N] [--etcd-command CMD --etcd-members N] [--compaction-interval D]
                              boot it and wait until every node is Ready; CMD stands in
@@ -51,6 +53,7 @@ from kubelab.binaries import (
     build_newest_api_server,
     missing_packages,
 )
+from kubelab.debian import make_system
 from kubelab.shell import LabError, say
 
 
@@ -160,6 +163,12 @@ def _parser() -> argparse.ArgumentParser:
     builds |= {"newest-api-server": build_newest_api_server, "docker": docker.build, "kind": kind.build}
     command.add_argument("only", nargs="?", choices=[name for name in builds if name])
     command.set_defaults(run=lambda arguments: builds[arguments.only]())
+
+    command = commands.add_parser("system")
+    command.add_argument("directory", type=Path)
+    command.add_argument("suite")
+    command.add_argument("packages", nargs="+")
+    command.set_defaults(run=lambda given: make_system(given.directory, given.suite, given.packages))
 
     command = commands.add_parser("up")
     command.add_argument("--nodes", type=int, default=1)

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from kubelab import cgroups, layout, sysctls
+from kubelab.debian import make_system
 from kubelab.shell import LabError, run, say, succeeds, wait
 
 PROJECT = layout.SOURCES.parents[2]
@@ -41,19 +42,8 @@ def build() -> None:
 
 
 def extend_base_system(folder: Path, *packages: str) -> None:
-    """Make a copy of the lab's base system with more packages, unless it exists."""
-    if folder.exists():
-        return
-    say(f"making {folder}")
-    unfinished = folder.with_suffix(".tmp")
-    shutil.rmtree(unfinished, ignore_errors=True)
-    run("cp", "-a", BASE.files, unfinished)
-    for file in ("etc/hosts", "etc/resolv.conf"):
-        shutil.copy(Path("/", file), unfinished / file)
-    install = f"apt-get update && apt-get install -y --no-install-recommends {' '.join(packages)}"
-    script = f"{install} && apt-get clean && rm -r /var/lib/apt/lists/*"
-    run("chroot", unfinished, "sh", "-c", script, env={"DEBIAN_FRONTEND": "noninteractive"})
-    unfinished.rename(folder)
+    """Make a system like the lab's base, with more packages, unless it exists."""
+    make_system(folder, BASE.suite, [*BASE.packages, *packages])
 
 
 def _fetch_programs() -> None:

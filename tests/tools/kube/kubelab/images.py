@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from kubelab import layout
-from kubelab.binaries import make_base_files
+from kubelab.debian import make_system
 from kubelab.shell import LabError, run, say, succeeds
 
 BUSYBOX = Path("/bin/busybox")
@@ -53,7 +53,7 @@ def make_own_images() -> None:
 def _make_base_images(images: list[layout.BaseImage]) -> None:
     for image in images:
         if not succeeds("buildah", "inspect", "--type", "image", image.tag):
-            make_base_files(image)
+            make_system(image.files, image.suite, image.packages)
             say(f"committing {image.tag}")
             container = run("buildah", "from", "scratch")
             run("buildah", "add", "-q", container, image.files, "/")

@@ -31,8 +31,8 @@ CONDA_PACKAGES = (
     "coredns=1.8.4",
 )
 PROVISIONER = "github.com/rancher/local-path-provisioner@v0.0.30"
-_PYTHON = ("python3", "python3-venv", "python3-pip", "ca-certificates")
-_COMPILER = ("gcc", "libc6-dev", "python3-dev")
+_PYTHON = ("python3-pip",)
+_COMPILER = ("g++", "python3-dev")
 
 
 class BaseImage(NamedTuple):
