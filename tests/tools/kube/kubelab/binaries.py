@@ -149,7 +149,7 @@ def build_newest_api_server() -> None:
 
 
 def _link_flags(version: str) -> str:
-    major, minor, _ = version.removeprefix("v").split(".")
+    major, minor, *_ = version.removeprefix("v").split(".")
     stamp = {"gitVersion": version, "gitMajor": major, "gitMinor": minor}
     return "-s -w " + " ".join(
         f"-X k8s.io/component-base/version.{key}={text}" for key, text in stamp.items()
