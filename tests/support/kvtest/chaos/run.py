@@ -112,8 +112,9 @@ async def run(settings: Settings) -> Outcome:
             await _until_one_ends(nemesis.run(settings.minutes * 60), nemesis.look_after(), load)
         except (TimeoutError, RuntimeError) as error:
             outcome.add("members serve again", [str(error)])
+        do_all_serve = not outcome.violations
         outcome.add("members recover and exit as they should", nemesis.problems)
-        if not outcome.violations:
+        if do_all_serve:
             outcome.add("clients end", await load.finish_calls())
             cluster.network.heal()
             await cluster.until_healthy()
