@@ -3,7 +3,7 @@
 #   docker build --target node -t kvcluster-node .
 #   docker build --target operator -t kvcluster-operator .
 # BASE_IMAGE can be any Debian image with Python 3.11 or later, venv and pip. BUILD_IMAGE needs
-# the same Python with its headers, and a C compiler. Without a compiler, members are slower.
+# the same Debian and Python, its headers, and a C compiler. Without a compiler, members are slower.
 ARG BASE_IMAGE=python:3.13-slim-trixie
 ARG BUILD_IMAGE=python:3.13-trixie
 # With 0, the C compiler needs half the time, and members are slower. With CC=none, nothing is compiled.
@@ -22,12 +22,24 @@ COPY node/kvnode /build/node/kvnode
 RUN cd /build && mkdir -p build/compiled /prebuilt && cp -r /prebuilt/. build/compiled \
  && /tools/bin/python setup.py -q compile && mv build/compiled / && rm -rf build
 
+# The locks name a fork of plyvel, which has wheels with a LevelDB of its own. This stage builds the original against
+# Debian's LevelDB, and the images take that instead. Without a compiler, they keep the fork.
+FROM ${BUILD_IMAGE} AS plyvel
+COPY node/requirements.txt /
+RUN mkdir /plyvel && command -v cc || exit 0; \
+    apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends g++ libleveldb-dev \
+ && sed -n '/^plyvel==/,/[^\\]$/{s/;.*/\\/;p}' /requirements.txt > /plyvel.txt \
+ && python3 -m pip wheel --no-cache-dir --no-binary=plyvel --require-hashes --wheel-dir /plyvel -r /plyvel.txt
+
 # Install the dependencies before copying the sources, so that a change of the sources doesn't
 # install them again. `make lock` has written their versions and hashes.
 FROM ${BUILD_IMAGE} AS node-build
 RUN python3 -m venv --without-pip /opt/kvcluster
 COPY node/requirements.txt /build/node.txt
-RUN python3 -m pip --python /opt/kvcluster/bin/python install --only-binary=:all: --require-hashes -r /build/node.txt
+COPY --from=plyvel /plyvel /plyvel
+RUN pip='python3 -m pip --python /opt/kvcluster/bin/python' \
+ && if [ -n "$(ls /plyvel)" ]; then sed -i '/^plyvel/,/[^\\]$/d' /build/node.txt && $pip install /plyvel/*.whl; fi \
+ && $pip install --no-deps --only-binary=:all: --require-hashes -r /build/node.txt
 ARG MYPYC_OPT_LEVEL
 ARG CC
 COPY --from=compiler /compiled /build/build/compiled
@@ -39,7 +51,10 @@ RUN python3 -m pip wheel --no-deps --wheel-dir /wheels /build \
 FROM ${BASE_IMAGE} AS operator-build
 RUN python3 -m venv --without-pip /opt/kvcluster
 COPY operator/requirements.txt /build/operator.txt
-RUN python3 -m pip --python /opt/kvcluster/bin/python install --only-binary=:all: --require-hashes -r /build/operator.txt
+COPY --from=plyvel /plyvel /plyvel
+RUN pip='python3 -m pip --python /opt/kvcluster/bin/python' \
+ && if [ -n "$(ls /plyvel)" ]; then sed -i '/^plyvel/,/[^\\]$/d' /build/operator.txt && $pip install /plyvel/*.whl; fi \
+ && $pip install --no-deps --only-binary=:all: --require-hashes -r /build/operator.txt
 COPY --from=node-build /wheels /wheels
 RUN python3 -m pip --python /opt/kvcluster/bin/python install --no-deps /wheels/*.whl
 
@@ -48,6 +63,9 @@ RUN python3 -m pip --python /opt/kvcluster/bin/python install --no-deps /wheels/
 # Docker gives a new volume the owner of its mount point, so a member can write to a volume at /var/lib/kvnode.
 # Python's official image has no bytecode for the standard library, and without it every start would compile that.
 FROM ${BASE_IMAGE} AS trimmed
+COPY --from=plyvel /plyvel /tmp/plyvel
+RUN [ -z "$(ls /tmp/plyvel)" ] \
+ || { apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends libleveldb1d; }
 RUN find / -xdev -type d \( -name pip -o -name 'pip-*' -o -name setuptools -o -name 'setuptools-*' \
       -o -name wheel -o -name 'wheel-*' -o -name ensurepip -o -name lib2to3 -o -name idlelib \) \
       -path '*/python3*' -prune -exec rm -rf {} + \

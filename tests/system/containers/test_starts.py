@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shlex
 import signal
 import subprocess
@@ -100,3 +101,18 @@ def test_kvctl_stops_on_sigterm(start):
     container = start("etcd", f"sh -c '{script}'")
     container.wait_for("seen")
     assert container.stop() == 128 + signal.SIGTERM
+
+
+@pytest.mark.parametrize("target", ["etcd", "node", "operator"])
+def test_an_image_has_plyvel_itself_with_debians_leveldb(target):
+    name = sh(f"buildah from --pull-never localhost/kvcluster-{target}:e2e")
+    try:
+        script = (
+            "from kvnode.storage.leveldb.binding import plyvel;"
+            "print(plyvel.__name__, open('/proc/self/maps').read())"
+        )
+        found = sh(f"buildah run --isolation oci --network none {name} -- python3 -c {shlex.quote(script)}")
+    finally:
+        sh(f"buildah rm {name}")
+    assert found.startswith("plyvel ")
+    assert re.search(r" /usr/lib/\S+/libleveldb\.so", found)
