@@ -32,7 +32,8 @@ async def leader_of(trio: ClusterProcesses) -> MemberProcess:
 
 
 async def test_a_leader_whose_disk_stalls_hands_over_and_recovers(cluster: MakeCluster) -> None:
-    trio = cluster(3, command=faulty_disk.COMMAND, disk_stall_timeout="500ms")
+    # After three election timeouts, the old leader would send its clients away.
+    trio = cluster(3, command=faulty_disk.COMMAND, disk_stall_timeout="500ms", election_timeout="10000")
     old = await leader_of(trio)
     others = [member for member in trio if member is not old]
     async with Client([member.client_url for member in others]) as client:
