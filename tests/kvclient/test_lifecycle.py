@@ -125,6 +125,18 @@ def test_workers_of_all_kinds_of_forks(tmp_path):
         assert kv.get_keys("web/") == []
 
 
+def test_a_fork_waits_for_the_thread_that_shuts_grpc_down():
+    """The real thread is too brief to meet on purpose, so the main thread takes its name."""
+    program = """
+from pathlib import Path
+from kvclient._transport.forking import _grpc_ends_within
+assert _grpc_ends_within(0)
+Path("/proc/self/comm").write_text("grpc_shutdown")
+assert not _grpc_ends_within(0)
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
 def test_a_view_comes_back_with_its_client_unless_it_was_closed_itself(other, space):
     view, closed = other.view(space), other.view(space)
     closed.close()

@@ -35,7 +35,8 @@ _NATIVE_TIMEOUT_S: Final = 0.5
 _SHORT_TIMEOUT_S: Final = 0.2
 _COLLECT_AFTER_S: Final = 0.05
 
-_NATIVE_THREADS: Final = ("event_engine", "grpc_global_tim", "lifeguard")
+# grpc_shutdown outlives the others for a moment, and holds a lock that the child needs to start grpc.
+_NATIVE_THREADS: Final = ("event_engine", "grpc_global_tim", "lifeguard", "grpc_shutdown")
 
 
 class Pausable(Protocol):
