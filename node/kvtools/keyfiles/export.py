@@ -26,7 +26,8 @@ _UNFIT_FOR_BLOCK: Final = re.compile(r"\A\s| $|\n\n\Z", re.MULTILINE)
 #: YAML parsers look only 1024 bytes ahead for a key's colon, and a character has up to four.
 _SIMPLE_KEY_CHARACTERS: Final = 250
 #: Matches the start of a JSON export.  A byte order mark may come first, and the last line may be cut.
-_JSON_EXPORT: Final = re.compile(rb'[\x80-\xff]*\{\n(?:  ".*",?\n)*+(?:\}\n*|  ".*| *)')
+#: Without ``|(?!)``, Python 3.11.2 doesn't go back to the start of that line.
+_JSON_EXPORT: Final = re.compile(rb'[\x80-\xff]*\{\n(?:  ".*",?\n|(?!))*+(?:\}\n*|  ".*| *)')
 _PLAIN_JSON_KEY: Final = re.compile(rb'\n  "([\w./:-]+)": ')
 #: Values that a nested file writes without quotes, because formatters leave them unchanged.
 _LITERAL: Final = re.compile(rb"true|false|\{\}|\[\]|0|-?[1-9]\d{0,14}|-?(0|[1-9]\d{0,8})\.\d{0,3}[1-9]")

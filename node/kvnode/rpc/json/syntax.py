@@ -16,7 +16,8 @@ _DIGITS: Final = "0123456789"
 #: Valid text that is skipped in one step.
 _SPACES: Final = re.compile(r"[ \t\r\n]*+")
 _MORE_DIGITS: Final = re.compile(r"[0-9]*+")
-_STRING_CONTENT: Final = re.compile(r'(?:[^"\\\x00-\x1f]++|\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4}))*+')
+#: Without ``|(?!)``, Python 3.11.2 also skips the start of a wrong escape.
+_STRING_CONTENT: Final = re.compile(r'(?:[^"\\\x00-\x1f]++|\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4})|(?!))*+')
 _HEX: Final = "0123456789abcdefABCDEF"
 
 
