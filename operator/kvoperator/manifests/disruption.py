@@ -1,5 +1,7 @@
 """The PodDisruptionBudget: how many members a node drain may stop at once."""
 
+from collections.abc import Sequence
+
 from kvoperator.manifests.metadata import Manifest, owned, with_applied_hash
 from kvoperator.model import names
 from kvoperator.model.observed import Role
@@ -9,7 +11,13 @@ __all__ = ["disruption_budget"]
 
 
 def disruption_budget(
-    cluster: str, namespace: str, uid: str, *, voters: int, can_drain: bool = False
+    cluster: str,
+    namespace: str,
+    uid: str,
+    *,
+    voters: int,
+    can_drain: bool = False,
+    sick: Sequence[str] = (),
 ) -> Manifest:
     """A budget that keeps a quorum of ``voters`` running.
 
@@ -18,7 +26,11 @@ def disruption_budget(
     ``can_drain`` means that all pods have the serving label, which the operator changes shortly before it
     removes a member. The budget then selects on that label, so a voter that is about to be removed doesn't
     count as available.
+
+    The selector also excludes the ``sick`` pods by name. Kubernetes 1.34 doesn't count again when a pod
+    loses a label, so it would allow an eviction for up to 30 s more. It does when the budget changes.
     """
+    excluded = {"key": "statefulset.kubernetes.io/pod-name", "operator": "NotIn", "values": sorted(sick)}
     return with_applied_hash(
         {
             "apiVersion": "policy/v1",
@@ -31,7 +43,8 @@ def disruption_budget(
                         **names.selector_labels(cluster),
                         names.LABEL_ROLE: Role.VOTER.value,
                         **({names.LABEL_SERVING: SERVING} if can_drain else {}),
-                    }
+                    },
+                    **({"matchExpressions": [excluded]} if can_drain and sick else {}),
                 },
                 # A pod that isn't ready adds nothing to the quorum, and may be the reason for the drain.
                 "unhealthyPodEvictionPolicy": "AlwaysAllow",

@@ -25,6 +25,12 @@ def serving(world):
     return selected
 
 
+def excluded(world):
+    """The pods that the budget names, so that Kubernetes counts again."""
+    selector = world.kube.find(DISRUPTION_BUDGETS, NAMESPACE, NAME)["spec"]["selector"]
+    return [name for term in selector.get("matchExpressions", ()) for name in term["values"]]
+
+
 def times_of(world, action):
     return [int(line.split()[0]) for line in world.log if f"operator: {action}" in line]
 
@@ -34,6 +40,7 @@ async def test_it_loses_its_clients_at_once_and_gets_them_back_when_it_has_recov
     pods, world.ailments[2] = pod_uids(world), CUT_OFF
     await turns(world, 3)
     assert serving(world) == ALL - {SICK}
+    assert excluded(world) == [SICK]
     assert len(times_of(world, "step aside")) == 1
     status = the_cluster(world)["status"]
     assert (
@@ -44,7 +51,8 @@ async def test_it_loses_its_clients_at_once_and_gets_them_back_when_it_has_recov
     assert f"kubectl delete pod {SICK}" in str(status["advice"])
     world.ailments.clear()
     await world.settle()
-    assert (serving(world), pod_uids(world)) == (ALL, pods)
+    await turns(world, 10)
+    assert (serving(world), pod_uids(world), excluded(world)) == (ALL, pods, [])
 
 
 @pytest.mark.parametrize("ailment", [CUT_OFF, Ailment(why="as 0.6.0 shows it"), None])

@@ -82,11 +82,16 @@ def test_a_member_without_its_peers_harms_no_client_and_is_healed(
     pods, sick_id = prod.pods(), members()["prod-0"]["id"]
     cut_s = time.time()
     faults.cut_pod(pods["prod-0"]["metadata"]["uid"], 2380)
-    with timeline.step("a member is cut off: the status names it, and all clients work again"):
+    with timeline.step("a member is cut off: the status names it"):
         eventually(
             "the cause", lambda: "prod-0 can't serve" in members()["prod-0"].get("message", ""), STEP_S
         )
+    with timeline.step("... the budget allows no eviction"):
         eventually("the budget", lambda: not workload.get("pdb", "prod")["status"]["disruptionsAllowed"], 60)
+        assert prod.pods()["prod-0"]["metadata"]["uid"] == pods["prod-0"]["metadata"]["uid"], (
+            "before its restart"
+        )
+    with timeline.step("... all clients write and watch again"):
         working_clients()
     if drains:
         node = pods["prod-1"]["spec"]["nodeName"]

@@ -7,6 +7,7 @@ from kvoperator.cluster.plan.changes import Change, Proposal, change_of
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.access import awaits_users, is_service_closed
 from kvoperator.cluster.plan.facts.network import has_readers, is_name_taken, wanted_policy
+from kvoperator.cluster.plan.steps.sickness import suspects
 from kvoperator.cluster.plan.steps.workload import correction
 from kvoperator.manifests.access import service_account
 from kvoperator.manifests.disruption import disruption_budget
@@ -56,8 +57,9 @@ def _wanted_children(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
     # now asks for.
     if context.view.membership is not None or ChildKind.DISRUPTION_BUDGET not in observed.children:
         voters = max(context.spec.replicas, len(context.view.voter_ids))
+        sick = [pod.name for pod in suspects(context) if pod.is_drained]
         budget = disruption_budget(
-            name, namespace, uid, voters=voters, can_drain=has_serving_labels(observed)
+            name, namespace, uid, voters=voters, can_drain=has_serving_labels(observed), sick=sick
         )
         yield ChildKind.DISRUPTION_BUDGET, budget
     if (policy := wanted_policy(context.spec, observed)) is not None:
