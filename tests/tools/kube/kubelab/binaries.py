@@ -4,16 +4,13 @@ Files that exist are not built again, so a second build takes no time. A second 
 first one waits for it.
 """
 
-import contextlib
-import fcntl
 import shutil
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from kubelab import layout
 from kubelab.debian import make_system
-from kubelab.shell import LabError, run, say, succeeds
+from kubelab.shell import LabError, locked, run, say, succeeds
 
 DEBIAN_PACKAGES = (
     "buildah",
@@ -54,7 +51,7 @@ def build() -> None:
     missing = missing_packages()
     if missing:
         raise LabError(f"packages are missing; this installs them: apt-get install {' '.join(missing)}")
-    with _alone(), ThreadPoolExecutor() as pool:
+    with locked("build"), ThreadPoolExecutor() as pool:
         jobs = [pool.submit(job) for job in (install_packaged, _build_etcd, _build_provisioner)]
         jobs += [pool.submit(make_system, one.files, one.suite, one.packages) for one in layout.base_images()]
         for job in jobs:
@@ -81,13 +78,13 @@ def install_packaged() -> None:
 
 def build_etcd() -> None:
     """Build the etcd server and its tools, which need nothing but Go."""
-    with _alone():
+    with locked("build"):
         _build_etcd()
 
 
 def build_cert_manager() -> None:
     """Build cert-manager's controllers and fetch its CRDs. Only a nightly test needs them."""
-    with _alone():
+    with locked("build"):
         if (layout.BIN / "cert-manager").exists():
             return
         say("compiling cert-manager (minutes, once)")
@@ -96,23 +93,16 @@ def build_cert_manager() -> None:
         run("go", "mod", "download", module, cwd=sources, env=go)
         folder = Path(run("go", "list", "-m", "-f", "{{.Dir}}", module, cwd=sources, env=go).strip())
         crds = (path.read_text() for path in sorted((folder / "deploy" / "crds").glob("*.yaml")))
+        layout.BIN.mkdir(exist_ok=True)
         (layout.BIN / "cert-manager-crds.yaml").write_text("\n---\n".join(crds))
         program = layout.BIN / "cert-manager"
         run("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", program, ".", cwd=sources, env=go)
 
 
-@contextlib.contextmanager
-def _alone() -> Iterator[None]:
-    layout.BIN.mkdir(parents=True, exist_ok=True)
-    with (layout.ROOT / "build.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        yield
-
-
 def build_etcd37() -> None:
     """Build the server of etcd 3.7, which needs nothing but Go."""
     program, sources = layout.BIN / "etcd37", layout.SOURCES / "etcd37"
-    with _alone():
+    with locked("build"):
         if not program.exists():
             say("compiling etcd 3.7")
             run("go", "build", "-o", program, ETCD_PROGRAMS[0], cwd=sources, env=_go_environment())

@@ -1,12 +1,11 @@
 """File systems of Debian. debootstrap makes one for each suite. All others are copies with more packages."""
 
-import fcntl
 import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from kubelab import layout
-from kubelab.shell import run, say
+from kubelab.shell import locked, run, say
 
 #: Every system has these. The README asks a newcomer for no less.
 _PACKAGES = ("ca-certificates", "python3-venv")
@@ -43,8 +42,7 @@ def _smallest_system(suite: str) -> Path:
 def _make_once(folder: Path, make: Callable[[Path], None]) -> None:
     """The folder appears only when it is whole. A second caller waits for the first."""
     folder.parent.mkdir(parents=True, exist_ok=True)
-    with folder.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with locked(folder.name):
         if not folder.exists():
             say(f"making {folder}")
             unfinished = folder.with_suffix(".tmp")

@@ -1,18 +1,15 @@
 """Container images: built with buildah, stored as archives, and loaded into every node's containerd."""
 
-import fcntl
 import hashlib
 import os
 import re
 import shutil
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
 
 from kubelab import layout
 from kubelab.debian import make_system
-from kubelab.shell import LabError, run, say, succeeds
+from kubelab.shell import LabError, locked, run, say, succeeds
 
 BUSYBOX = Path("/bin/busybox")
 PAUSE_MARK = b"2147483647"
@@ -27,20 +24,13 @@ OWN_IMAGES = {
 }
 
 
-@contextmanager
-def _locked(name: str) -> Iterator[None]:
-    layout.IMAGES.mkdir(parents=True, exist_ok=True)
-    with (layout.ROOT / f"{name}.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        yield
-
-
 # A lock of its own, so that a starting lab doesn't wait for the whole of another build.
-@_locked("own-images")
+@locked("own-images")
 def make_own_images() -> None:
     """Build the images that the lab itself needs: pause, and the provisioner's helper."""
     context = layout.ROOT / "ctx"
     context.mkdir(exist_ok=True)
+    layout.IMAGES.mkdir(exist_ok=True)
     shutil.copy(BUSYBOX, context / "busybox")
     for tag, last_line in OWN_IMAGES.items():
         if not _own_archive(tag).exists():
@@ -49,7 +39,7 @@ def make_own_images() -> None:
             _archive(tag, _own_archive(tag))
 
 
-@_locked("base-images")
+@locked("base-images")
 def _make_base_images(images: list[layout.BaseImage]) -> None:
     for image in images:
         if not succeeds("buildah", "inspect", "--type", "image", image.tag):
@@ -83,7 +73,7 @@ def build_image(
     if target is not None:
         options += ["--target", target]
     archive = _archive_of(tag)
-    with _locked("images"):
+    with locked("images"):
         bases = layout.base_images(file)
         options += _flags_for(bases)
         parents = [*(base.tag for base in bases), *re.findall(r"localhost/\S+", file.read_text())]
@@ -129,7 +119,7 @@ def _has_text(file: Path, text: str) -> bool:
 def import_image(oci_archive: Path, tag: str) -> Path:
     """Give a release's image a name, and return an archive that nodes can load."""
     archive = _archive_of(tag)
-    with _locked("images"):
+    with locked("images"):
         image_id = run("buildah", "pull", "-q", f"oci-archive:{oci_archive}").split()[-1]
         run("buildah", "tag", image_id, tag)
         _archive(tag, archive)
@@ -137,6 +127,7 @@ def import_image(oci_archive: Path, tag: str) -> Path:
 
 
 def _archive_of(tag: str) -> Path:
+    layout.IMAGES.mkdir(parents=True, exist_ok=True)
     return layout.IMAGES / f"{tag.replace('/', '_').replace(':', '_')}.tar"
 
 

@@ -4,12 +4,14 @@ For each background process, a file stores its pid and its start time. Before a 
 match. The kernel may have given the pid to another process in the meantime.
 """
 
+import fcntl
 import os
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 
 from kubelab import layout
@@ -24,6 +26,15 @@ class LabError(Exception):
 
 def say(text: str) -> None:
     print(f"kube: {text}", file=sys.stderr, flush=True)
+
+
+@contextmanager
+def locked(name: str) -> Iterator[None]:
+    """Wait until no other process or thread holds the lock of this name, and hold it."""
+    layout.ROOT.mkdir(parents=True, exist_ok=True)
+    with (layout.ROOT / f"{name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
 def run(
