@@ -6,8 +6,9 @@ again. It acts only if the second plan has the same action.
 """
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
+from math import inf
 from typing import Any, Final
 
 from kvoperator.base.kind import Tools
@@ -26,7 +27,7 @@ from kvoperator.cluster.execute import (
 )
 from kvoperator.cluster.inspection.read import inspect_certificates
 from kvoperator.cluster.lanes.issuer.withdrawal import end_renewals
-from kvoperator.cluster.lanes.table import Lane, all_lanes
+from kvoperator.cluster.lanes.table import USERS_LANE, Lane, all_lanes
 from kvoperator.cluster.lookout import start_lookout
 from kvoperator.cluster.memory import PassHistory
 from kvoperator.cluster.metadata import is_deleted, update_metadata
@@ -49,7 +50,7 @@ from kvoperator.model.actions import BriefAction
 from kvoperator.model.observed import Observed
 from kvoperator.model.reading import SpecError
 from kvoperator.model.risk import unchecked
-from kvoperator.model.spec import parse_cluster_spec
+from kvoperator.model.spec import parse_cluster_spec, with_access_fields
 from kvoperator.model.standbys import takeovers_among
 from kvoperator.model.status import ClusterStatus
 
@@ -62,8 +63,12 @@ _STATUS_INTERVAL_S: Final = 5.0
 _LANE_STALE_S: Final = 30.0
 """After this long without a proposal from a lane, its conditions with `Trait.EXPIRES` become Unknown."""
 _RETRY_SLOW_LANE_S: Final = 1.0
-_RETRY_INVALID_S: Final = 60.0
+_RETRY_INVALID_S: Final = 10.0
+"""A namespace may lose its grant meanwhile, and the operator may have no watch that reports it."""
 _RETRY_BUG_S: Final = 10.0
+
+_Select = Callable[[Manifest], Manifest]
+"""Returns the part of a KVCluster from which a change was planned."""
 
 
 class ClusterReconciler:
@@ -114,7 +119,7 @@ class _Pass:
         try:
             observed, context = await self._observe(self._cluster, self._tools.cache)
         except SpecError as error:
-            return await self._report_invalid(str(error))
+            return min(await self._report_invalid(str(error)), await self._withdraw_access())
         except KubeRefusedError as error:
             await self._executor(SERIAL).warn_once("ReadRefused", str(error))
             raise
@@ -249,7 +254,7 @@ class _Pass:
         return next((refusals[lane].message for lane in (SERIAL, *self._lanes) if lane in refusals), "")
 
     async def _report_invalid(self, message: str) -> float:
-        """Report an invalid spec in the conditions, and change nothing else."""
+        """Report an invalid spec in the conditions."""
         tools = self._tools
         now_s = self._tools.clock()
         observed = await observe_objects(tools.cache, self._cluster, tools.default_images, now_s)
@@ -275,23 +280,36 @@ class _Pass:
     def _executor(self, lane: str) -> Executor:
         return Executor(self._tools, self._cluster, self._history, lane)
 
-    async def _carry_out(self, lane: str, change: Change[Any], context: Context) -> float:
+    async def _withdraw_access(self) -> float:
+        """Run only the lane of users, while the spec is invalid. Return the seconds until it can go on."""
+        try:
+            _, context = await self._observe(with_access_fields(self._cluster), self._tools.cache)
+        except SpecError:
+            return inf
+        proposals = {USERS_LANE: await self._propose(USERS_LANE, context)}
+        if (change := plan(context, proposals, self._history.attempts).changes.get(USERS_LANE)) is None:
+            return inf
+        return await self._carry_out(USERS_LANE, change, context, select=with_access_fields)
+
+    async def _carry_out(
+        self, lane: str, change: Change[Any], context: Context, select: _Select = dict
+    ) -> float:
         if change.needs_recheck:
-            confirmed = await self._recheck(lane, change)
+            confirmed = await self._recheck(lane, change, select)
             if confirmed is None:
                 return RETRY_CONFLICT_S
             context = confirmed
         act = act_on_cluster if lane == SERIAL else self._lanes[lane].act
         return await self._executor(lane).execute(act, change, context)
 
-    async def _recheck(self, lane: str, change: Change[Any]) -> Context | None:
+    async def _recheck(self, lane: str, change: Change[Any], select: _Select) -> Context | None:
         """Plan the lane again from fresh objects. Return the new context if it asks for the same action."""
         live_reader = LiveReader(self._tools.cache, self._tools.kube)
         cluster = await live_reader.get(CLUSTERS, self._namespace, self._name)
         if cluster is None or cluster["metadata"]["uid"] != self._history.uid or is_deleted(cluster):
             return None
         try:
-            _, context = await self._observe(cluster, live_reader)
+            _, context = await self._observe(select(cluster), live_reader)
         except SpecError:
             return None
         if lane == SERIAL:

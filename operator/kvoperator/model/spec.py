@@ -2,14 +2,14 @@
 
 The API server refuses most errors by the rules in the CRD. They are checked again here because the CRD may be
 older than the operator. Fields of v1alpha1, and the quota against the volume's size, are checked only here.
-The condition `SpecInvalid` names the field, its value and what is allowed. The operator changes nothing until
-the spec is valid.
+The condition `SpecInvalid` names the field, its value and what is allowed. Until the spec is valid, the
+operator only withdraws access.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Final
+from typing import Any, Final
 
 from kvoperator.model.agents import AgentsSpec, read_agents
 from kvoperator.model.auth import read_login_secret, read_root_secret
@@ -52,6 +52,7 @@ __all__ = [
     "read_pod",
     "read_resources",
     "read_s3_bucket",
+    "with_access_fields",
 ]
 
 ALLOWED_REPLICAS: Final = (1, 3, 5, 7)
@@ -61,6 +62,7 @@ MIN_ELECTION_PER_HEARTBEAT: Final = 5
 DEFAULT_SIZE: Final = "10Gi"
 DEFAULT_PROGRESS_DEADLINE_S: Final = 600
 MIN_LOST_NODE_TIMEOUT_S: Final = 300
+_ACCESS_FIELDS: Final = ("auth", "follow", "grants", "hibernated", "paused", "tls")
 
 Json = object
 
@@ -235,6 +237,15 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
         lost_node_timeout_s=_lost_node_timeout_s(repair),
         progress_deadline_s=_progress_deadline(reader),
     )
+
+
+def with_access_fields(cluster: Mapping[str, Any]) -> dict[str, Any]:
+    """The KVCluster with only the fields that say who may log in, and how the operator reaches the accounts.
+
+    A mistake in any other field must not keep a login alive. Use the result only to withdraw access.
+    """
+    spec = cluster["spec"]
+    return {**cluster, "spec": {name: spec[name] for name in _ACCESS_FIELDS if name in spec}}
 
 
 def _backup(spec: Reader) -> BackupSpec:

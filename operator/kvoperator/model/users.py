@@ -21,6 +21,7 @@ __all__ = [
     "cluster_namespace",
     "identity_of",
     "identity_of_role",
+    "is_new",
     "qualified_name",
     "tenant_of",
 ]
@@ -68,6 +69,11 @@ def tenant_of(kvuser: Mapping[str, Any]) -> str:
     """The KVUser's namespace; empty if that is its cluster's."""
     namespace: str = kvuser["metadata"]["namespace"]
     return "" if namespace == cluster_namespace(kvuser) else namespace
+
+
+def is_new(kvuser: Mapping[str, Any]) -> bool:
+    """Whether the KVUser's status records no account."""
+    return "clusterID" not in (kvuser.get("status") or {})
 
 
 def qualified_name(kvuser: Mapping[str, Any]) -> str:

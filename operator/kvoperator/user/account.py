@@ -8,14 +8,14 @@ from typing import Final
 from kvoperator.base.kind import Tools
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import SERVICES
-from kvoperator.cluster.lanes.users.plan import plan_removal
-from kvoperator.model.auth import AuthChange, AuthStatus
+from kvoperator.model.auth import AuthChange, AuthStatus, Permissions
 from kvoperator.model.conditions import Reason
-from kvoperator.model.users import Identity
 from kvoperator.user.cluster import UserCluster
+from kvoperator.user.secret import SecretNotes
+from kvoperator.user.spec import UserSpec
 from kvoperator.user.status import BlockedError
 
-__all__ = ["UserState", "apply_changes", "auth_status", "end_former_login"]
+__all__ = ["Checked", "UserState", "apply_changes", "auth_status"]
 
 logger = logging.getLogger(__name__)
 
@@ -23,11 +23,24 @@ _STATUS_AGE_S: Final = 10.0
 """The KVUsers of a cluster share its auth status for this long, unless they have something to change."""
 
 
+@dataclass(frozen=True, slots=True)
+class Checked:
+    """An account as its last check left it. While that is what is wanted, it needs no costly login."""
+
+    stamp: object = None
+    """See `KnownAuth.stamp`."""
+    permissions: Permissions | None = None
+    """None if there is no account."""
+    spec: UserSpec | None = None
+    """None if its users were not checked."""
+    login: tuple[str, SecretNotes] | None = None
+    """The password's digest, and the state of its rotation. None if no password was checked."""
+
+
 @dataclass(slots=True)
 class UserState:
     uid: str
-    checked: tuple[object, ...] = ()
-    """The inputs at the last check of the account. While they stay the same, it needs no costly login."""
+    checked: Checked = field(default_factory=Checked)
     has_account: bool = False
     """A pass has made the account this KVUser's, even if it then failed to say so in the status."""
     new_password: str = field(default="", repr=False)
@@ -70,16 +83,3 @@ async def apply_changes(
         logger.info("acting", extra={"user": f"{cluster.namespace}/{user}", "action": repr(change)})
         await tools.known_auth[cluster.key].change(accounts, change)
         tools.metrics.actions.labels(type(change).__name__, "done").inc()
-
-
-async def end_former_login(tools: Tools, cluster: UserCluster, identity: Identity, state: UserState) -> None:
-    """For a new KVUser that is blocked: remove the account that a deleted one of its name has left."""
-    stamp = tools.known_auth[cluster.key].stamp(identity)
-    if state.has_account or state.checked == (stamp,):
-        return
-    async with await cluster.accounts(tools) as accounts:
-        if await accounts.permissions_of(identity.role) is not None:
-            await auth_status(tools, cluster, accounts)
-            users = {name: await accounts.roles_of(name) for name in (identity.user, identity.stand_in)}
-            await apply_changes(tools, cluster, accounts, identity.user, plan_removal(identity.role, users))
-    state.checked = (stamp,)

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from kvoperator.model import auth
 from kvoperator.user.spec import UserSpec
 
-__all__ = ["Account", "Accounts", "covers", "is_foreign", "plan_accounts"]
+__all__ = ["Account", "Accounts", "covers", "is_foreign", "narrowed", "plan_accounts", "plan_permissions"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,10 +52,31 @@ def covers(present: auth.Permissions, wanted: auth.Permissions) -> bool:
     )
 
 
+def narrowed(present: auth.Permissions, wanted: auth.Permissions) -> auth.Permissions:
+    """What both allow. Of two prefixes or keys that overlap, one always contains the other."""
+    if covers(wanted, present):
+        return present
+    common: dict[tuple[bytes, bytes], auth.Access] = {}
+    for keys in (*present, *wanted):
+        for access in ("read", "write"):
+            if covers(present, {keys: access}) and covers(wanted, {keys: access}):
+                auth.add_permission(common, keys, access)
+    return common
+
+
 def _contains(outer: tuple[bytes, bytes], inner: tuple[bytes, bytes]) -> bool:
     # An empty end stands for one key, and a NUL for no upper bound.
     outer_end, inner_end = (end or start + b"\0" for start, end in (outer, inner))
     return outer[0] <= inner[0] and (outer_end == b"\0" or b"\0" < inner_end <= outer_end)
+
+
+def plan_permissions(role: str, present: auth.Permissions, wanted: auth.Permissions) -> list[auth.AuthChange]:
+    """Grant before revoking, so that keys in both the old and the new permissions are never refused."""
+    changed = (keys for keys in wanted if present.get(keys) != wanted[keys])
+    return [
+        *(auth.GrantPermission(role, keys, wanted[keys]) for keys in changed),
+        *(auth.RevokePermission(role, keys) for keys in present if keys not in wanted),
+    ]
 
 
 def plan_accounts(
@@ -68,16 +89,9 @@ def plan_accounts(
     a passwordless user.
     """
     identity = spec.identity
-    present = existing.permissions or {}
     role = identity.role
     changes: list[auth.AuthChange] = [auth.AddRole(role)] if existing.permissions is None else []
-    # Grant before revoking, so that keys in both the old and the new permissions are never refused.
-    changes += (
-        auth.GrantPermission(role, keys, access)
-        for keys, access in spec.permissions.items()
-        if present.get(keys) != access
-    )
-    changes += (auth.RevokePermission(role, keys) for keys in present if keys not in spec.permissions)
+    changes += plan_permissions(role, existing.permissions or {}, spec.permissions)
     users = {identity.user: existing.user}
     if keeps_old_password or existing.stand_in is not None:
         users[identity.stand_in] = existing.stand_in

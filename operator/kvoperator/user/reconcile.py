@@ -19,13 +19,14 @@ from kvoperator.model.conditions import Reason
 from kvoperator.model.names import FINALIZER
 from kvoperator.model.reading import SpecError
 from kvoperator.model.tls import ManagedTls
-from kvoperator.model.users import cluster_namespace, identity_of
-from kvoperator.user.account import UserState, end_former_login
+from kvoperator.model.users import cluster_namespace, identity_of, is_new
+from kvoperator.user.account import UserState
 from kvoperator.user.cluster import Clusters, UserCluster
 from kvoperator.user.spec import parse_user_spec, within_grant
 from kvoperator.user.status import BlockedError, write_status
 from kvoperator.user.sync import UserSync
 from kvoperator.user.wakeups import Wakeups
+from kvoperator.user.withdrawal import withdraw
 
 __all__ = ["UserReconciler"]
 
@@ -35,6 +36,8 @@ _REST_S: Final = 600.0
 """For the others, which events and `Wakeups` wake. Only their certificates age."""
 _RETRY_S: Final = 2.0
 _RETRY_CONFLICT_S: Final = 0.2
+_WITHOUT_CLUSTER: Final = (Reason.NOT_GRANTED, Reason.CLUSTER_MISSING)
+"""If such a KVUser has an account anywhere, that cluster's own pass removes it."""
 
 
 class UserReconciler:
@@ -51,7 +54,7 @@ class UserReconciler:
         return (
             cluster_namespace(user),
             user["spec"]["clusterRef"]["name"],
-            "new" if _is_new(user) else _is_edited(user),
+            "new" if is_new(user) else _is_edited(user),
         )
 
     async def run_pass(self, namespace: str, name: str) -> float | None:
@@ -74,16 +77,7 @@ class UserReconciler:
         tools = self._tools
         retry_s = _POLL_S
         try:
-            identity = identity_of(user)
-            cluster = await self._clusters.find(user, identity)
-            async with tools.known_auth[cluster.key].lock(identity):
-                try:
-                    return await self._sync_with(cluster, user, state)
-                except (SpecError, BlockedError, KubeError) as error:
-                    waits = isinstance(error, BlockedError) and error.reason is Reason.CLUSTER_NOT_READY
-                    if _is_new(user) and not (waits or cluster.obstacle):
-                        await end_former_login(tools, cluster, identity, state)
-                    raise
+            return await self._sync_or_withdraw(user, state)
         except SpecError as error:
             reason, message = Reason.SPEC_INVALID, str(error)
         except BlockedError as error:
@@ -102,6 +96,17 @@ class UserReconciler:
         await write_status(tools, user, reason, message)
         return retry_s
 
+    async def _sync_or_withdraw(self, user: Manifest, state: UserState) -> float:
+        identity = identity_of(user)
+        try:
+            cluster = await self._clusters.find(user, identity)
+            async with self._tools.known_auth[cluster.key].lock(identity):
+                return await self._sync_with(cluster, user, state)
+        except (SpecError, BlockedError, KubeError) as error:
+            if not (isinstance(error, BlockedError) and error.reason in _WITHOUT_CLUSTER):
+                await withdraw(self._tools, self._clusters, user, identity, state)
+            raise
+
     async def _sync_with(self, cluster: UserCluster, user: Manifest, state: UserState) -> float:
         tools = self._tools
         spec = parse_user_spec(user)
@@ -116,7 +121,7 @@ class UserReconciler:
             await write_status(
                 tools, user, Reason.CLUSTER_NOT_READY, f"KVCluster {cluster.name} {cluster.obstacle}"
             )
-        elif cluster.is_closed and _is_new(user):
+        elif cluster.is_closed and is_new(user):
             # The cluster would take a new account for a deleted KVUser's, and stay closed to remove it.
             raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {cluster.name} is checking its users")
         elif not await sync.run():
@@ -145,7 +150,3 @@ class UserReconciler:
 def _is_edited(user: Manifest) -> bool:
     """Whether the status is missing, or describes an earlier spec."""
     return bool((user.get("status") or {}).get("observedGeneration") != user["metadata"].get("generation"))
-
-
-def _is_new(user: Manifest) -> bool:
-    return "clusterID" not in (user.get("status") or {})

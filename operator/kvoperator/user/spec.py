@@ -7,9 +7,9 @@ from typing import Any, Final
 from kvoperator.model.auth import Access, Permissions, add_permission, range_of_prefix
 from kvoperator.model.grants import Grant
 from kvoperator.model.reading import Reader, SpecError
-from kvoperator.model.users import Identity, identity_of
+from kvoperator.model.users import Identity, identity_of, tenant_of
 
-__all__ = ["DEFAULT_KEYS", "UserSpec", "parse_user_spec", "within_grant"]
+__all__ = ["DEFAULT_KEYS", "UserSpec", "asked_permissions", "parse_user_spec", "within_grant"]
 
 DEFAULT_KEYS: Final = {
     "endpoints": "endpoints",
@@ -94,6 +94,14 @@ def _keys(reader: Reader) -> dict[str, str]:
         if reader.has(field) and (list(keys.values()).count(key) > 1 or key.startswith("ETCDCTL_")):
             raise SpecError(reader.path(field), key, "unlike the other keys, and not begin with ETCDCTL_")
     return keys
+
+
+def asked_permissions(user: Mapping[str, Any]) -> Permissions:
+    """The most that the KVUser may have, whatever its grant is. Raises SpecError."""
+    reader = Reader(user.get("spec") or {}, "spec")
+    if tenant_of(user) and not reader.has("permissions"):
+        return {range_of_prefix(""): "readwrite"}
+    return _permissions(reader)
 
 
 def _permissions(reader: Reader) -> Permissions:

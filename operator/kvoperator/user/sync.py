@@ -21,7 +21,8 @@ from kvoperator.model.common_metadata import CommonMetadata
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import hex_id
 from kvoperator.model.status import from_timestamp, to_timestamp
-from kvoperator.user.account import UserState, apply_changes, auth_status
+from kvoperator.model.users import is_new
+from kvoperator.user.account import Checked, UserState, apply_changes, auth_status
 from kvoperator.user.cluster import UserCluster, read_accounts
 from kvoperator.user.plan import Account, Accounts, covers, is_foreign, plan_accounts
 from kvoperator.user.pods import refresh_mounts
@@ -78,9 +79,9 @@ class UserSync:
             (await auth_status(self.tools, self.cluster)).cluster_id
         ):
             return False
-        inputs = self._inputs()
+        wanted = self._wanted()
         # A full check counts too. Otherwise a busy API server would cost a login for each KVUser.
-        if self.state.checked[:1] != (inputs,):
+        if replace(self.state.checked, login=None) != wanted:
             async with await self.cluster.accounts(self.tools) as accounts:
                 await auth_status(self.tools, self.cluster, accounts)
                 existing = await read_accounts(accounts, self.spec.identity)
@@ -90,7 +91,7 @@ class UserSync:
                     self.spec, existing, None, keeps_old_password=False, is_takeover=False
                 )
                 await self._apply_changes(accounts, existing, changes)
-            self.state.checked = (inputs,)
+            self.state.checked = wanted
         return True
 
     async def _sync(self) -> bool:
@@ -122,7 +123,7 @@ class UserSync:
             values["password"] = password.encode()
         digest = digest_of(self.user, password)
         is_grace_over = notes.pending and tools.clock() >= notes.pending_until_s
-        if is_grace_over or self.state.checked != (self._inputs(), digest, notes):
+        if is_grace_over or self.state.checked != replace(self._wanted(), login=(digest, notes)):
             if live is None or digest != (notes.pending or notes.applied):
                 await self._try_secret(self._secret(values, notes, live))
             # True if the existing Secret was written for the same login method (password or certificate) that
@@ -161,7 +162,7 @@ class UserSync:
         """Keep the certificate valid while no member answers, so that it works as soon as one does."""
         # A certificate logs in as the user in its common name. Until this KVUser has created its account in
         # this cluster, that name may belong to somebody else, so don't issue a certificate for it.
-        if self._is_moving or "clusterID" not in (self.user.get("status") or {}):
+        if self._is_moving or is_new(self.user):
             return
         live = await self.tools.cache.current_secret(
             self.user["metadata"]["namespace"], self.spec.secret_name
@@ -206,8 +207,9 @@ class UserSync:
             raise BlockedError(Reason.PASSWORD_INVALID, f"key {key} of Secret {name} {problem}")
         return present.decode()
 
-    def _inputs(self) -> object:
-        return self.tools.known_auth[self.cluster.key].stamp(self.spec.identity), self.spec
+    def _wanted(self) -> Checked:
+        stamp = self.tools.known_auth[self.cluster.key].stamp(self.spec.identity)
+        return Checked(stamp, self.spec.permissions, self.spec)
 
     async def _sync_accounts(
         self,
@@ -220,7 +222,7 @@ class UserSync:
         knows_login: bool,
     ) -> SecretNotes:
         """Make the changes that the cluster needs. Return the new notes."""
-        identity, inputs = self.spec.identity, self._inputs()
+        identity, wanted = self.spec.identity, self._wanted()
         digest = digest_of(self.user, password)
         now_s = self.tools.clock()
         existing = await read_accounts(accounts, identity)
@@ -275,7 +277,7 @@ class UserSync:
         self.state.has_account = True
         # Check a new password in the next pass: a user that was made without one ignores it.
         if not any(isinstance(change, SetPassword) for change in changes):
-            self.state.checked = inputs, digest, notes
+            self.state.checked = replace(wanted, login=(digest, notes))
         return notes
 
     async def _apply_changes(
@@ -286,7 +288,7 @@ class UserSync:
         if quota and adds_access and not is_rule_set(self.tools, self.cluster, quota.prefix):
             message = f'KVCluster {self.cluster.name} has not set the quota for "{quota.prefix}" yet'
             raise BlockedError(Reason.QUOTA_PENDING, message)
-        self.state.checked = ()
+        self.state.checked = Checked()
         await apply_changes(self.tools, self.cluster, accounts, self.spec.identity.user, changes)
 
     async def _report(

@@ -4,12 +4,13 @@ import asyncio
 from base64 import b64encode
 from collections import Counter
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import replace
 
 import pytest
 from kvoperator.base.known_auth import KnownAuth
 from kvoperator.clients.cache import Cache
-from kvoperator.clients.kube import CLUSTERS, NAMESPACES, SECRETS, USERS
+from kvoperator.clients.kube import CLUSTERS, NAMESPACES, SECRETS, STATEFUL_SETS, USERS
 from kvoperator.cluster.lanes.quotas import plan, precedence
 from kvoperator.errors import KubeConflictError, KubeRefusedError, KubeUnavailableError, MemberError
 from kvoperator.model import auth
@@ -24,6 +25,7 @@ from kvtest.waiting import until
 
 GRANT = {"namespaceSelector": {"matchLabels": {"kv": "yes"}}, "quota": {"maxKeys": 20}}
 NARROW = [{"prefix": "/a/x/", "access": "Read"}]
+TOO_LARGE = {"config": {"quota": "1Ti"}}  # for the volume, which the API server does not check
 FORBIDDEN = KubeRefusedError("forbidden", code=403)
 BUSY = KubeUnavailableError("busy", code=429)
 TIMEOUT = KubeUnavailableError("timeout", code=0)
@@ -78,6 +80,10 @@ class Teams:
         self.kube.update(
             NAMESPACES, self.kube.find(NAMESPACES, "", team), lambda one: one["metadata"].pop("labels")
         )
+
+    def ask_for(self, team, permissions):
+        user = self.kube.find(USERS, team, "web")
+        self.kube.update(USERS, user, lambda one: one["spec"].update(permissions=permissions))
 
     def change_password(self, team):
         secret = self.kube.find(SECRETS, team, "web")
@@ -218,9 +224,7 @@ async def test_a_tenant_can_give_up_access_while_its_quota_is_pending(teams):
         raise MemberError("not enough memory")
 
     async def ask_for(prefix, access):
-        permissions = [{"prefix": prefix, "access": access}]
-        user = teams.kube.find(USERS, "a", "web")
-        teams.kube.update(USERS, user, lambda one: one["spec"].update(permissions=permissions))
+        teams.ask_for("a", [{"prefix": prefix, "access": access}])
         await teams.run(1)
         return teams.world.accounts.permissions["kvuser:a/web"]
 
@@ -230,6 +234,7 @@ async def test_a_tenant_can_give_up_access_while_its_quota_is_pending(teams):
     assert await ask_for("/a/x/", "ReadWrite") == {(b"/a/x/", b"/a/x0"): "readwrite"}
     assert await ask_for("/a/x/", "Read") == {(b"/a/x/", b"/a/x0"): "read"}
     assert await ask_for("/a/x/", "ReadWrite") == {(b"/a/x/", b"/a/x0"): "read"}
+    assert await ask_for("/a/x/y/", "ReadWrite") == {(b"/a/x/y/", b"/a/x/y0"): "read"}
     assert teams.reason("a") == "QuotaPending"
 
 
@@ -309,8 +314,7 @@ async def test_a_tenant_can_give_up_access_while_calls_for_its_secret_fail(teams
     password = accounts.passwords["a/web"]
     teams.refused, teams.error = {(verb, SECRETS, "a")}, error
     teams.delete("a", SECRETS)
-    user = teams.kube.find(USERS, "a", "web")
-    teams.kube.update(USERS, user, lambda one: one["spec"].update(permissions=NARROW))
+    teams.ask_for("a", NARROW)
     await teams.run(1)
     assert accounts.permissions["kvuser:a/web"] == {(b"/a/x/", b"/a/x0"): "read"}
     assert accounts.passwords["a/web"] == password
@@ -326,6 +330,61 @@ async def test_a_tenant_that_waits_for_a_busy_api_server_loses_nothing(teams, ca
         assert (counts["pass a"], counts["permissions_of"], counts["accepts"]) == (3, 0, 0)
         assert (teams.status("a"), teams.world.accounts.revision) == (status, revision)
         teams.refused.clear()
+
+
+@pytest.mark.parametrize("obstacle", [FORBIDDEN, BUSY, TOO_LARGE])
+async def test_a_blocked_tenant_can_give_up_access_but_gains_none(teams, obstacle):
+    accounts = teams.world.accounts
+    passwords = dict(accounts.passwords)
+    if obstacle is TOO_LARGE:
+        teams.world.change_spec(obstacle)
+    else:
+        teams.refused, teams.error = {("get", NAMESPACES, ""), ("list_all", NAMESPACES, None)}, obstacle
+        teams.use_cache()
+    for permissions, changes in (([*NARROW, {"prefix": "/b/", "access": "Read"}], 2), (None, 0)):
+        teams.ask_for("a", permissions)
+        assert (await teams.run())["change"] == changes
+        assert accounts.permissions["kvuser:a/web"] == {(b"/a/x/", b"/a/x0"): "read"}
+    assert (teams.counts["permissions_of"], accounts.passwords) == (0, passwords)
+    teams.refused.clear()
+    teams.world.change_spec({"config": None})
+    await teams.run()
+    assert accounts.permissions["kvuser:a/web"] == {(b"/a/", b"/a0"): "readwrite"}
+
+
+@pytest.mark.parametrize("mistake", [TOO_LARGE, {"resources": {"limits": {"memory": "512m"}}}])
+async def test_a_mistake_in_the_clusters_spec_keeps_no_access_and_changes_nothing_else(teams, mistake):
+    world, accounts = teams.world, teams.world.accounts
+    teams.add("stays")
+    await teams.run()
+    workload = deepcopy(teams.kube.find(STATEFUL_SETS, NAMESPACE, NAME))
+    world.change_spec(mistake)
+    counts = await teams.run()
+    assert (counts["change"], counts["permissions_of"], counts["accepts"]) == (0, 0, 0)
+    world.restart_operator()
+    teams.use_cache()
+    teams.delete("a")
+    teams.add("a")
+    teams.delete("b")
+    teams.withdraw("c")
+    assert ((await teams.run(1))["change"], accounts.roles.keys()) == (6, {"root", "stays/web"})
+    world.change_spec({"grants": [GRANT | {"prefix": "/{namespace}/x/"}]})
+    await teams.run(1)
+    assert list(accounts.permissions["kvuser:stays/web"]) == [(b"/stays/x/", b"/stays/x0")]
+    assert world.condition("Ready")["reason"] == "SpecInvalid"
+    assert teams.kube.find(STATEFUL_SETS, NAMESPACE, NAME) == workload
+    world.change_spec(dict.fromkeys(mistake))
+    await teams.run()
+    assert teams.reason("a") == teams.reason("stays") == "AllGood"
+
+
+@pytest.mark.parametrize("edit", [{"paused": True}, {"grants": [GRANT | {"prefix": "typo"}]}, {"auth": None}])
+async def test_an_invalid_spec_withdraws_nothing_while_paused_or_with_unknown_grants(teams, edit):
+    teams.world.change_spec(TOO_LARGE | edit)
+    teams.delete("a")
+    teams.ask_for("b", [])
+    assert (await teams.run())["change"] == 0
+    assert teams.world.condition("UsersMatch")["status"] == "Unknown"
 
 
 async def test_a_tenant_whose_secret_cant_be_written_keeps_its_login_and_is_told(teams):

@@ -12,8 +12,9 @@ from kvoperator.clients.kube import KubeReader, Labels, ResourceType
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import Context
 
-__all__ = ["Lane", "all_lanes"]
+__all__ = ["USERS_LANE", "Lane", "all_lanes"]
 
+USERS_LANE: Final = "users"
 _FOLDERS: Final = (
     "children",
     "certificates",
@@ -22,7 +23,7 @@ _FOLDERS: Final = (
     "auth",
     "backup",
     "readers",
-    "users",
+    USERS_LANE,
     "quotas",
     "metadata",
 )

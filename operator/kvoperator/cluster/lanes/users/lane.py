@@ -4,7 +4,7 @@ A tenant is another namespace that `spec.grants` gives a prefix. An account is t
 operator makes for a KVUser.
 """
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from math import inf
@@ -28,7 +28,7 @@ from kvoperator.model.conditions import ConditionType
 from kvoperator.model.follow import awaits_fill
 from kvoperator.model.grants import Grant
 from kvoperator.model.reading import SpecError
-from kvoperator.model.users import Identity, identity_of
+from kvoperator.model.users import Identity, identity_of, is_new
 
 __all__ = ["LANE"]
 
@@ -63,8 +63,8 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
         roles = await _roles(context, tools)
     except MemberError as error:
         return plan.plan_unchecked(context, str(error))
-    if (is_refusing := plan.is_refusing_users(context, roles)) or unread:
-        kvusers = await _kvusers(context, tools, cache, namespaces, skips_new=is_refusing, unread=unread)
+    if plan.is_refusing_users(context, roles):
+        kvusers = await _kvusers(context, tools, cache, namespaces, skips_new=True)
     proposal = plan.plan_users(context, roles, kvusers, grants)
     with_accounts = {account.tenant for account in plan.accounts_among(context, roles)} if unread else ()
     if unread := {name: error for name, error in unread.items() if name in with_accounts}:
@@ -86,20 +86,15 @@ async def _kvusers(
     namespaces: Iterable[str],
     *,
     skips_new: bool = False,
-    unread: Container[str] = (),
 ) -> set[Identity]:
     """The accounts that KVUsers ask for.
 
     ``skips_new`` leaves out KVUsers whose account hasn't been created yet. If an account of that name exists
     anyway, it belonged to a deleted KVUser and still has the old password, so it must be removed.
-
-    In the ``unread`` namespaces they are always left out. Without a known grant, their own reconciler can't
-    end that login.
     """
     identities = set()
     for user in await users_of(tools.cache, kube, context.observed.namespace, namespaces):
-        is_new = "clusterID" not in (user.get("status") or {})
-        if not (is_new and (skips_new or user["metadata"]["namespace"] in unread)):
+        if not (skips_new and is_new(user)):
             with suppress(SpecError):  # an invalid user name is immutable, so it never had an account
                 identity = identity_of(user)
                 identities.add(identity)
@@ -192,9 +187,7 @@ async def _remove(
                 # Ask for each account, because a label or a KVUser may come back while others are removed.
                 tenants = await _live_tenants([account], context, tools)
                 namespaces = tenants.namespaces if account.tenant else [context.observed.namespace]
-                kvusers = await _kvusers(
-                    context, tools, tools.kube, namespaces, skips_new=skips_new, unread=tenants.unread
-                )
+                kvusers = await _kvusers(context, tools, tools.kube, namespaces, skips_new=skips_new)
                 if account in kvusers:
                     continue
                 known.touch(account)

@@ -1,0 +1,74 @@
+"""Takes away the access that a blocked KVUser no longer asks for.
+
+This gives nothing, so it needs neither the grant, nor the Secret, nor all of the cluster's spec.
+"""
+
+import logging
+
+from kvoperator.base.kind import Tools
+from kvoperator.clients.kube import CLUSTERS, Manifest
+from kvoperator.cluster.lanes.users.plan import plan_removal
+from kvoperator.errors import KubeError, MemberError
+from kvoperator.model.auth import AuthChange, Permissions
+from kvoperator.model.reading import SpecError
+from kvoperator.model.spec import with_access_fields
+from kvoperator.model.users import Identity, cluster_namespace, is_new
+from kvoperator.user.account import Checked, UserState, apply_changes, auth_status
+from kvoperator.user.cluster import Clusters, UserCluster
+from kvoperator.user.plan import narrowed, plan_permissions
+from kvoperator.user.spec import asked_permissions
+from kvoperator.user.status import BlockedError
+
+__all__ = ["withdraw"]
+
+logger = logging.getLogger(__name__)
+
+
+async def withdraw(
+    tools: Tools, clusters: Clusters, user: Manifest, identity: Identity, state: UserState
+) -> None:
+    """Narrow the KVUser's role. If it has no account yet, remove the one that a deleted KVUser has left.
+
+    The next pass repeats what fails. The status doesn't show the failure, because a namespace without a grant
+    must learn nothing about the cluster.
+    """
+    name = (user.get("status") or {}).get("cluster", identity.cluster)
+    try:
+        limit = None if is_new(user) and not state.has_account else asked_permissions(user)
+        if manifest := await tools.cache.get(CLUSTERS, cluster_namespace(user), name):
+            cluster = await clusters.read(with_access_fields(manifest))
+            # A closed cluster removes the accounts of deleted KVUsers itself.
+            if not (cluster.obstacle or (cluster.is_closed and is_new(user))):
+                async with tools.known_auth[cluster.key].lock(identity):
+                    await _limit_account(tools, cluster, identity, state, limit)
+    except (SpecError, BlockedError):
+        pass  # the KVUser's or the cluster's status names the cause
+    except (KubeError, MemberError) as error:
+        fields = {"user": f"{cluster_namespace(user)}/{identity.user}", "error": str(error)}
+        logger.warning("can't check the account of a blocked KVUser; will retry", extra=fields)
+
+
+async def _limit_account(
+    tools: Tools, cluster: UserCluster, identity: Identity, state: UserState, limit: Permissions | None
+) -> None:
+    await auth_status(tools, cluster)
+    stamp, checked = tools.known_auth[cluster.key].stamp(identity), state.checked
+    if checked.stamp == stamp and _kept(checked.permissions, limit) == checked.permissions:
+        return
+    state.checked = Checked()
+    async with await cluster.accounts(tools) as accounts:
+        await auth_status(tools, cluster, accounts)
+        present = await accounts.permissions_of(identity.role)
+        changes: list[AuthChange] = []
+        if (kept := _kept(present, limit)) is not None:
+            changes = plan_permissions(identity.role, present or {}, kept)
+        elif present is not None:
+            users = {name: await accounts.roles_of(name) for name in (identity.user, identity.stand_in)}
+            changes = plan_removal(identity.role, users)
+        await apply_changes(tools, cluster, accounts, identity.user, changes)
+    state.checked = Checked(stamp, kept)
+
+
+def _kept(present: Permissions | None, limit: Permissions | None) -> Permissions | None:
+    """None stands for no account."""
+    return None if present is None or limit is None else narrowed(present, limit)
