@@ -17,7 +17,8 @@ async def visible_cluster(
 ) -> tuple[Manifest | None, Grant | None]:
     """The cluster, and its entry in `spec.grants` if the KVUser is in another namespace (a tenant).
 
-    To a tenant without a grant, the cluster doesn't exist.
+    To a tenant without a grant, the cluster doesn't exist. Invalid grants withdraw nothing: for a KVUser
+    that has its account there, they raise SpecError.
     """
     cluster = await kube.get(CLUSTERS, cluster_namespace(user), name)
     tenant = tenant_of(user)
@@ -26,6 +27,8 @@ async def visible_cluster(
     try:
         grant = await grant_of(kube, read_grants(Reader(cluster["spec"], "spec")), tenant)
     except SpecError:
+        if (user.get("status") or {}).get("cluster") == name:
+            raise
         grant = None
     return cluster if grant else None, grant
 
@@ -41,7 +44,7 @@ async def cluster_with_account(kube: KubeReader, user: Manifest, spec_cluster: s
         if former_cluster == spec_cluster or (await visible_cluster(kube, user, former_cluster))[0] is None:
             return spec_cluster
         cluster, _ = await visible_cluster(kube, user, spec_cluster)
-    except KubeRefusedError:
+    except (KubeRefusedError, SpecError):
         return former_cluster  # nothing moves while the grants are unknown
     if cluster is None or "deletionTimestamp" in cluster["metadata"]:
         return former_cluster

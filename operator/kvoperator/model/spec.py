@@ -3,7 +3,7 @@
 The API server refuses most errors by the rules in the CRD. They are checked again here because the CRD may be
 older than the operator. Fields of v1alpha1, and the quota against the volume's size, are checked only here.
 The condition `SpecInvalid` names the field, its value and what is allowed. Until the spec is valid, the
-operator only withdraws access.
+operator changes no pod or volume, and gives no new access.
 """
 
 from collections.abc import Mapping
@@ -62,7 +62,7 @@ MIN_ELECTION_PER_HEARTBEAT: Final = 5
 DEFAULT_SIZE: Final = "10Gi"
 DEFAULT_PROGRESS_DEADLINE_S: Final = 600
 MIN_LOST_NODE_TIMEOUT_S: Final = 300
-_ACCESS_FIELDS: Final = ("auth", "follow", "grants", "hibernated", "paused", "tls")
+_ACCESS_FIELDS: Final = ("auth", "follow", "grants", "paused", "tls")
 
 Json = object
 

@@ -93,11 +93,16 @@ class Clusters:
     async def find(self, user: Manifest, identity: Identity) -> UserCluster:
         """The cluster that has the KVUser's account. Raises BlockedError if there is none."""
         cache, namespace, name = self._tools.cache, cluster_namespace(user), identity.cluster
-        cluster = None
         grant = None
         if cache.watches(namespace):
             name = await cluster_with_account(cache, user, name)
-            cluster, grant = await visible_cluster(cache, user, name)
+            try:
+                cluster, grant = await visible_cluster(cache, user, name)
+                if cluster is not None and "deletionTimestamp" not in cluster["metadata"]:
+                    return replace(await self.read(cluster), grant=grant)
+            except SpecError as error:
+                problem = "its owner must correct its spec" if identity.tenant else error
+                raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {name}: {problem}") from error
         if identity.tenant and grant is None:
             message = (
                 f"ask the owner of KVCluster {namespace}/{name} to grant namespace {identity.tenant} access, "
@@ -105,13 +110,7 @@ class Clusters:
                 "that one operator may read both namespaces"
             )
             raise BlockedError(Reason.NOT_GRANTED, message)
-        if cluster is None or "deletionTimestamp" in cluster["metadata"]:
-            raise BlockedError(Reason.CLUSTER_MISSING, f"namespace {namespace} has no KVCluster {name}")
-        try:
-            return replace(await self.read(cluster), grant=grant)
-        except SpecError as error:
-            problem = "its owner must correct its spec" if grant else error
-            raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {name}: {problem}") from error
+        raise BlockedError(Reason.CLUSTER_MISSING, f"namespace {namespace} has no KVCluster {name}")
 
     async def read(self, cluster: Manifest) -> UserCluster:
         """Raises SpecError."""

@@ -106,6 +106,10 @@ class UserReconciler:
             if not (isinstance(error, BlockedError) and error.reason in _WITHOUT_CLUSTER):
                 await withdraw(self._tools, self._clusters, user, identity, state)
             raise
+        except MemberError:
+            if not is_new(user):  # the next pass completes a new account
+                await withdraw(self._tools, self._clusters, user, identity, state)
+            raise
 
     async def _sync_with(self, cluster: UserCluster, user: Manifest, state: UserState) -> float:
         tools = self._tools

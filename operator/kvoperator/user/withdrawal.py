@@ -9,13 +9,13 @@ from kvoperator.base.kind import Tools
 from kvoperator.clients.kube import CLUSTERS, Manifest
 from kvoperator.cluster.lanes.users.plan import plan_removal
 from kvoperator.errors import KubeError, MemberError
-from kvoperator.model.auth import AuthChange, Permissions
+from kvoperator.model.auth import Permissions
 from kvoperator.model.reading import SpecError
 from kvoperator.model.spec import with_access_fields
 from kvoperator.model.users import Identity, cluster_namespace, is_new
 from kvoperator.user.account import Checked, UserState, apply_changes, auth_status
 from kvoperator.user.cluster import Clusters, UserCluster
-from kvoperator.user.plan import narrowed, plan_permissions
+from kvoperator.user.plan import covers, narrowed, plan_permissions
 from kvoperator.user.spec import asked_permissions
 from kvoperator.user.status import BlockedError
 
@@ -37,8 +37,7 @@ async def withdraw(
         limit = None if is_new(user) and not state.has_account else asked_permissions(user)
         if manifest := await tools.cache.get(CLUSTERS, cluster_namespace(user), name):
             cluster = await clusters.read(with_access_fields(manifest))
-            # A closed cluster removes the accounts of deleted KVUsers itself.
-            if not (cluster.obstacle or (cluster.is_closed and is_new(user))):
+            if not cluster.obstacle:
                 async with tools.known_auth[cluster.key].lock(identity):
                     await _limit_account(tools, cluster, identity, state, limit)
     except (SpecError, BlockedError):
@@ -51,24 +50,37 @@ async def withdraw(
 async def _limit_account(
     tools: Tools, cluster: UserCluster, identity: Identity, state: UserState, limit: Permissions | None
 ) -> None:
+    """A ``limit`` of None allows no account."""
     await auth_status(tools, cluster)
-    stamp, checked = tools.known_auth[cluster.key].stamp(identity), state.checked
-    if checked.stamp == stamp and _kept(checked.permissions, limit) == checked.permissions:
+    stamp = tools.known_auth[cluster.key].stamp(identity)
+    if state.checked.stamp == stamp and _is_within(state.checked.permissions, limit):
         return
     state.checked = Checked()
     async with await cluster.accounts(tools) as accounts:
         await auth_status(tools, cluster, accounts)
         present = await accounts.permissions_of(identity.role)
-        changes: list[AuthChange] = []
-        if (kept := _kept(present, limit)) is not None:
-            changes = plan_permissions(identity.role, present or {}, kept)
-        elif present is not None:
+        if present is not None and limit is None:
             users = {name: await accounts.roles_of(name) for name in (identity.user, identity.stand_in)}
-            changes = plan_removal(identity.role, users)
+            await apply_changes(tools, cluster, accounts, identity.user, plan_removal(identity.role, users))
+            present = None
+    if present is not None and limit is not None and not _is_within(present, limit):
+        try:
+            present = await _set_permissions(tools, cluster, identity, narrowed(present, limit))
+        except MemberError:
+            # Members that are fenced or out of memory accept only revocations, so whole permissions must go.
+            allowed = {keys: access for keys, access in present.items() if covers(limit, {keys: access})}
+            present = await _set_permissions(tools, cluster, identity, allowed)
+    state.checked = Checked(stamp, present)
+
+
+def _is_within(present: Permissions | None, limit: Permissions | None) -> bool:
+    return present is None or (limit is not None and narrowed(present, limit) == present)
+
+
+async def _set_permissions(
+    tools: Tools, cluster: UserCluster, identity: Identity, wanted: Permissions
+) -> Permissions:
+    async with await cluster.accounts(tools) as accounts:
+        changes = plan_permissions(identity.role, await accounts.permissions_of(identity.role) or {}, wanted)
         await apply_changes(tools, cluster, accounts, identity.user, changes)
-    state.checked = Checked(stamp, kept)
-
-
-def _kept(present: Permissions | None, limit: Permissions | None) -> Permissions | None:
-    """None stands for no account."""
-    return None if present is None or limit is None else narrowed(present, limit)
+    return wanted

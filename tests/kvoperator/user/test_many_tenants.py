@@ -352,7 +352,9 @@ async def test_a_blocked_tenant_can_give_up_access_but_gains_none(teams, obstacl
     assert accounts.permissions["kvuser:a/web"] == {(b"/a/", b"/a0"): "readwrite"}
 
 
-@pytest.mark.parametrize("mistake", [TOO_LARGE, {"resources": {"limits": {"memory": "512m"}}}])
+@pytest.mark.parametrize(
+    "mistake", [TOO_LARGE | {"hibernated": True}, {"resources": {"limits": {"memory": "512m"}}}]
+)
 async def test_a_mistake_in_the_clusters_spec_keeps_no_access_and_changes_nothing_else(teams, mistake):
     world, accounts = teams.world, teams.world.accounts
     teams.add("stays")
@@ -385,6 +387,38 @@ async def test_an_invalid_spec_withdraws_nothing_while_paused_or_with_unknown_gr
     teams.ask_for("b", [])
     assert (await teams.run())["change"] == 0
     assert teams.world.condition("UsersMatch")["status"] == "Unknown"
+    assert (teams.reason("c"), "clusterID" in teams.status("c")) == ("ClusterNotReady", True)
+
+
+@pytest.mark.parametrize("passes", [2, 3, 4])
+async def test_a_spec_that_becomes_invalid_while_waking_admits_no_deleted_login(teams, passes):
+    world = teams.world
+    for edit, polls in (({"hibernated": True}, 8), ({"hibernated": False}, passes), (TOO_LARGE, 6)):
+        world.change_spec(edit)
+        await teams.run(polls)
+    teams.delete("a")
+    teams.add("a")
+    await teams.run()
+    assert "b/web" in world.accounts.roles
+    assert "a/web" not in world.accounts.roles or not any(pods_that_admit_users(world).values())
+
+
+@pytest.mark.parametrize("prefix", ["/a/", "/a/x/"])
+async def test_members_that_refuse_a_smaller_permission_still_revoke_the_larger(teams, prefix):
+    accounts, change = teams.world.accounts, teams.world.accounts.change
+
+    def refusing(one):
+        if isinstance(one, auth.GrantPermission):
+            raise MemberError("not enough memory")
+        change(one)
+
+    teams.patch(accounts, "change", refusing)
+    teams.ask_for("a", [{"prefix": prefix, "access": "Read"}])
+    await teams.run(1)
+    assert (accounts.permissions["kvuser:a/web"], teams.reason("a")) == ({}, "ClusterNotReady")
+    teams.patch(accounts, "change", change)
+    await teams.run(1)
+    assert accounts.permissions["kvuser:a/web"] == {auth.range_of_prefix(prefix): "read"}
 
 
 async def test_a_tenant_whose_secret_cant_be_written_keeps_its_login_and_is_told(teams):

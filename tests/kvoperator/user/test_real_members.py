@@ -117,3 +117,34 @@ async def test_an_application_without_tls_lives_through_new_passwords(
             ["root"],
             [],
         )
+
+
+@pytest.mark.slow
+async def test_logins_end_while_the_clusters_spec_is_invalid(endpoint: str) -> None:
+    async with Client([endpoint], timeout_s=DEADLINE_S) as anybody:
+        world = RealWorld(endpoint, (await anybody.auth.status()).header.cluster_id)
+    names = ("deleted", "again", "narrowed", "stays")
+    for name in names:
+        add_user(world, name, permissions=[{"prefix": "/", "access": "ReadWrite"}])
+    await world.settle()
+    await turns(world, 3)
+    logins = {name: Credentials(name, read_secret(world, name)["password"]) for name in names}
+
+    async def write(name: str) -> None:
+        async with Client([endpoint], credentials=logins[name], timeout_s=DEADLINE_S) as client:
+            await client.put("/key", name)
+
+    world.change_spec({"config": {"quota": "1Ti"}})
+    for name in ("deleted", "again"):
+        world.kube.remove(USERS, world.kube.find(USERS, NAMESPACE, name))
+    add_user(world, "again")
+    narrowed = world.kube.find(USERS, NAMESPACE, "narrowed")
+    world.kube.update(USERS, narrowed, lambda user: user["spec"]["permissions"][0].update(access="Read"))
+    await turns(world, 3)
+    assert world.condition("Ready")["reason"] == "SpecInvalid"
+    await write("stays")
+    for name in ("deleted", "again"):
+        with pytest.raises(AuthenticationFailedError):
+            await write(name)
+    with pytest.raises(PermissionDeniedError):
+        await write("narrowed")
