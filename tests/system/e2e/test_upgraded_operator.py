@@ -1,7 +1,14 @@
 """An upgrade of the last release's operator, with all features on, restarts no member."""
 
 import pytest
-from kvtest.e2e.application import SECURED, Application, create_standby, create_user, own_namespace
+from kvtest.e2e.application import (
+    SECURED,
+    Application,
+    create_standby,
+    create_user,
+    own_namespace,
+    upgraded_secret,
+)
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import eventually
 from kvtest.e2e.release import Release
@@ -47,16 +54,17 @@ def test_no_member_restarts(release: Release, released: Release, bucket, timelin
         standby, application = create_standby(main), Application(kubernetes, released.node_image)
         wait_for_all()
         application.start()
-        before, user = processes(), user_and_secret()
+        before, (user, secret) = processes(), user_and_secret()
         with timeline.step(f"helm upgrade from {RELEASES[-1]}") as notes:
             release.upgrade(only_here)
             # The released operator never sees this generation, so only the new one can report it as settled.
             for cluster in (main, standby):
                 kubernetes.patch("kvcluster", cluster.name, {"spec": {"progressDeadlineSeconds": 601}})
             wait_for_all()
+            eventually("the KVUser has had a pass", lambda: user_and_secret()[1] != secret, 60)
             found = application.check(notes)
         assert processes() == before
-        assert (found["failed"], user_and_secret()) == (0, user)
+        assert (found["failed"], user_and_secret()) == (0, [user, upgraded_secret(secret, "/shop/")])
 
 
 @pytest.mark.timeout(2400)

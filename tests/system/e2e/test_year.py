@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from kvtest.e2e.application import POD, Application, own_namespace
+from kvtest.e2e.application import POD, Application, own_namespace, upgraded_secret
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import eventually
 from kvtest.e2e.production import drill_commands, install_production
@@ -130,13 +130,13 @@ def test_a_year(release: Release, released: Release, bucket, timeline: Timeline,
             install_production(kubernetes, bucket, tmp_path, size="300Mi")
             application.start()
             kubernetes.execute(POD, "python", "-c", FILL, timeout_s=STEP_S)
-        user = year.user()
+        spec, secret = year.user()
         with year.step("upgrade the operator and the members"):
             release.upgrade()
             year.edit(version=release.node_image.rpartition(":")[2])
         images = {kubernetes.get("pod", name)["spec"]["containers"][0]["image"] for name in MEMBERS}
         assert images == {release.node_image}
-        assert year.user() == user
+        assert year.user() == (spec, upgraded_secret(secret, "/orders/"))
         year.change_storage()
         for node in nodes:
             with year.step(f"drain {node}"):

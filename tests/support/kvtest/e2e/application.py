@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from unittest.mock import ANY
 
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import JsonObject, Kubernetes, eventually
@@ -81,6 +82,14 @@ def create_user(cluster: Cluster, name: str) -> str:
     )
     kubernetes.kubectl("wait", f"kvuser/{name}", "--for=condition=Ready", "--timeout=180s", timeout_s=190)
     return base64.b64decode(kubernetes.get("secret", name)["data"]["ETCDCTL_USER"]).decode()
+
+
+def upgraded_secret(secret: JsonObject, prefix: str) -> JsonObject:
+    """What a KVUser's Secret must equal after the operator's upgrade: it gains only the prefix."""
+    return secret | {
+        "data": secret["data"] | {"KVCLUSTER_PREFIX": base64.b64encode(prefix.encode()).decode()},
+        "metadata": secret["metadata"] | {"resourceVersion": ANY},
+    }
 
 
 def create_standby(source: Cluster) -> Cluster:
