@@ -11,13 +11,15 @@ from kvclient.aio import Client
 from kvclient.errors import AuthenticationFailedError
 from kvclient.keys import KeyRange, as_text
 from kvnode.pb import auth_pb2
+from kvnode.status import StatusCode
 
-from kvoperator.errors import MemberError
+from kvoperator.errors import MemberError, MemberRefusedError
 from kvoperator.model import auth
 from kvoperator.model.quotas import QuotaRule, StoredQuotas
 
 __all__ = ["AccountsApi", "accounts_of"]
 
+_FULL_OR_FENCED: Final = (StatusCode.RESOURCE_EXHAUSTED, StatusCode.FAILED_PRECONDITION)
 _FULLEST_PREFIXES: Final = 5000
 """The most that members list."""
 _FULL_RATIO: Final = 0.95
@@ -126,7 +128,12 @@ class _Accounts:
             case auth.RevokeRole(user, role):
                 await calls.revoke_role(user, role)
             case auth.GrantPermission(role, keys, access):
-                await calls.grant_permission(role, access, KeyRange(*keys))
+                try:
+                    await calls.grant_permission(role, access, KeyRange(*keys))
+                except KvClientError as error:
+                    if error.code in _FULL_OR_FENCED:
+                        raise MemberRefusedError(str(error)) from error
+                    raise
             case auth.RevokePermission(role, keys):
                 await calls.revoke_permission(role, KeyRange(*keys))
             case auth.EnableAuth():

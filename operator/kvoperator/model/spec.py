@@ -3,7 +3,7 @@
 The API server refuses most errors by the rules in the CRD. They are checked again here because the CRD may be
 older than the operator. Fields of v1alpha1, and the quota against the volume's size, are checked only here.
 The condition `SpecInvalid` names the field, its value and what is allowed. Until the spec is valid, the
-operator changes no pod or volume, and gives no new access.
+operator changes no pod or volume, and adds no user or permission.
 """
 
 from collections.abc import Mapping
@@ -242,7 +242,7 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
 def with_access_fields(cluster: Mapping[str, Any]) -> dict[str, Any]:
     """The KVCluster with only the fields that say who may log in, and how the operator reaches the accounts.
 
-    A mistake in any other field must not keep a login alive. Use the result only to withdraw access.
+    A mistake in any other field must not keep a login alive. Plan nothing else from the result.
     """
     spec = cluster["spec"]
     return {**cluster, "spec": {name: spec[name] for name in _ACCESS_FIELDS if name in spec}}

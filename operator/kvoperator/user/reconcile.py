@@ -102,13 +102,11 @@ class UserReconciler:
             cluster = await self._clusters.find(user, identity)
             async with self._tools.known_auth[cluster.key].lock(identity):
                 return await self._sync_with(cluster, user, state)
-        except (SpecError, BlockedError, KubeError) as error:
+        except (SpecError, BlockedError, KubeError, MemberError) as error:
             if not (isinstance(error, BlockedError) and error.reason in _WITHOUT_CLUSTER):
-                await withdraw(self._tools, self._clusters, user, identity, state)
-            raise
-        except MemberError:
-            if not is_new(user):  # the next pass completes a new account
-                await withdraw(self._tools, self._clusters, user, identity, state)
+                # After the members' error, the account may be this KVUser's own, and half made.
+                ends_login = is_new(user) and not (state.has_account or isinstance(error, MemberError))
+                await withdraw(self._tools, self._clusters, user, identity, state, ends_login=ends_login)
             raise
 
     async def _sync_with(self, cluster: UserCluster, user: Manifest, state: UserState) -> float:

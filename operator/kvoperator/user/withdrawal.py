@@ -8,11 +8,11 @@ import logging
 from kvoperator.base.kind import Tools
 from kvoperator.clients.kube import CLUSTERS, Manifest
 from kvoperator.cluster.lanes.users.plan import plan_removal
-from kvoperator.errors import KubeError, MemberError
+from kvoperator.errors import KubeError, MemberError, MemberRefusedError
 from kvoperator.model.auth import Permissions
 from kvoperator.model.reading import SpecError
 from kvoperator.model.spec import with_access_fields
-from kvoperator.model.users import Identity, cluster_namespace, is_new
+from kvoperator.model.users import Identity, cluster_namespace
 from kvoperator.user.account import Checked, UserState, apply_changes, auth_status
 from kvoperator.user.cluster import Clusters, UserCluster
 from kvoperator.user.plan import covers, narrowed, plan_permissions
@@ -25,16 +25,22 @@ logger = logging.getLogger(__name__)
 
 
 async def withdraw(
-    tools: Tools, clusters: Clusters, user: Manifest, identity: Identity, state: UserState
+    tools: Tools,
+    clusters: Clusters,
+    user: Manifest,
+    identity: Identity,
+    state: UserState,
+    *,
+    ends_login: bool,
 ) -> None:
-    """Narrow the KVUser's role. If it has no account yet, remove the one that a deleted KVUser has left.
+    """Narrow the KVUser's role, or with ``ends_login`` remove the account that a deleted KVUser has left.
 
     The next pass repeats what fails. The status doesn't show the failure, because a namespace without a grant
     must learn nothing about the cluster.
     """
     name = (user.get("status") or {}).get("cluster", identity.cluster)
     try:
-        limit = None if is_new(user) and not state.has_account else asked_permissions(user)
+        limit = None if ends_login else asked_permissions(user)
         if manifest := await tools.cache.get(CLUSTERS, cluster_namespace(user), name):
             cluster = await clusters.read(with_access_fields(manifest))
             if not cluster.obstacle:
@@ -66,7 +72,7 @@ async def _limit_account(
     if present is not None and limit is not None and not _is_within(present, limit):
         try:
             present = await _set_permissions(tools, cluster, identity, narrowed(present, limit))
-        except MemberError:
+        except MemberRefusedError:
             # Members that are fenced or out of memory accept only revocations, so whole permissions must go.
             allowed = {keys: access for keys, access in present.items() if covers(limit, {keys: access})}
             present = await _set_permissions(tools, cluster, identity, allowed)

@@ -12,7 +12,13 @@ from kvoperator.base.known_auth import KnownAuth
 from kvoperator.clients.cache import Cache
 from kvoperator.clients.kube import CLUSTERS, NAMESPACES, SECRETS, STATEFUL_SETS, USERS
 from kvoperator.cluster.lanes.quotas import plan, precedence
-from kvoperator.errors import KubeConflictError, KubeRefusedError, KubeUnavailableError, MemberError
+from kvoperator.errors import (
+    KubeConflictError,
+    KubeRefusedError,
+    KubeUnavailableError,
+    MemberError,
+    MemberRefusedError,
+)
 from kvoperator.model import auth
 from kvoperator.model.quotas import StoredQuotas
 from kvoperator.model.users import identity_of_role
@@ -26,6 +32,7 @@ from kvtest.waiting import until
 GRANT = {"namespaceSelector": {"matchLabels": {"kv": "yes"}}, "quota": {"maxKeys": 20}}
 NARROW = [{"prefix": "/a/x/", "access": "Read"}]
 TOO_LARGE = {"config": {"quota": "1Ti"}}  # for the volume, which the API server does not check
+FULL = MemberRefusedError("not enough memory")
 FORBIDDEN = KubeRefusedError("forbidden", code=403)
 BUSY = KubeUnavailableError("busy", code=429)
 TIMEOUT = KubeUnavailableError("timeout", code=0)
@@ -84,6 +91,18 @@ class Teams:
     def ask_for(self, team, permissions):
         user = self.kube.find(USERS, team, "web")
         self.kube.update(USERS, user, lambda one: one["spec"].update(permissions=permissions))
+
+    def fail(self, kind, error):
+        """Have the members answer one kind of change with an error. Return a function that ends this."""
+        accounts, change = self.world.accounts, self.world.accounts.change
+
+        def failing(one):
+            if isinstance(one, kind):
+                raise error
+            change(one)
+
+        self.patch(accounts, "change", failing)
+        return lambda: self.patch(accounts, "change", change)
 
     def change_password(self, team):
         secret = self.kube.find(SECRETS, team, "web")
@@ -259,14 +278,8 @@ async def test_a_refused_secret_changes_nothing_and_keeps_no_cluster_closed(team
 
 
 async def test_a_user_that_full_members_refuse_is_not_made_again_and_again(teams):
-    accounts, change = teams.world.accounts, teams.world.accounts.change
-
-    def refusing(one):
-        if isinstance(one, auth.GrantRole):
-            raise MemberError("not enough memory")
-        change(one)
-
-    teams.patch(accounts, "change", refusing)
+    accounts = teams.world.accounts
+    teams.fail(auth.GrantRole, FULL)
     teams.add("new")
     revision = accounts.revision
     assert ((await teams.run(5))["pass a"], accounts.revision) == (0, revision + 3)
@@ -403,22 +416,28 @@ async def test_a_spec_that_becomes_invalid_while_waking_admits_no_deleted_login(
     assert "a/web" not in world.accounts.roles or not any(pods_that_admit_users(world).values())
 
 
-@pytest.mark.parametrize("prefix", ["/a/", "/a/x/"])
-async def test_members_that_refuse_a_smaller_permission_still_revoke_the_larger(teams, prefix):
-    accounts, change = teams.world.accounts, teams.world.accounts.change
-
-    def refusing(one):
-        if isinstance(one, auth.GrantPermission):
-            raise MemberError("not enough memory")
-        change(one)
-
-    teams.patch(accounts, "change", refusing)
+@pytest.mark.parametrize(("prefix", "is_replaced"), [("/a/", False), ("/a/x/", False), ("/a/x/", True)])
+async def test_members_that_refuse_a_smaller_permission_still_revoke_the_larger(teams, prefix, is_replaced):
+    accounts, recover = teams.world.accounts, teams.fail(auth.GrantPermission, FULL)
+    if is_replaced:  # with the same Secret
+        teams.delete("a", USERS)
+        teams.add("a")
     teams.ask_for("a", [{"prefix": prefix, "access": "Read"}])
     await teams.run(1)
     assert (accounts.permissions["kvuser:a/web"], teams.reason("a")) == ({}, "ClusterNotReady")
-    teams.patch(accounts, "change", change)
+    recover()
     await teams.run(1)
     assert accounts.permissions["kvuser:a/web"] == {auth.range_of_prefix(prefix): "read"}
+
+
+async def test_a_timeout_takes_no_more_than_a_blocked_tenant_gives_up(teams):
+    teams.world.change_spec(TOO_LARGE)
+    recover = teams.fail(auth.GrantPermission, MemberError("timeout"))
+    teams.ask_for("a", NARROW)
+    await teams.run(1)
+    recover()
+    await teams.run(1)
+    assert teams.world.accounts.permissions["kvuser:a/web"] == {(b"/a/x/", b"/a/x0"): "read"}
 
 
 async def test_a_tenant_whose_secret_cant_be_written_keeps_its_login_and_is_told(teams):

@@ -6,9 +6,11 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
 import pytest
+from kvclient._services.follow import control
 from kvclient.aio import Client
 from kvclient.errors import AuthenticationFailedError, PermissionDeniedError, QuotaExceededError
 from kvclient.tokens import Credentials
+from kvnode.pb.follow_pb2 import FollowRequest
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import USERS
 from kvoperator.clients.member import MemberClient
@@ -148,3 +150,20 @@ async def test_logins_end_while_the_clusters_spec_is_invalid(endpoint: str) -> N
             await write(name)
     with pytest.raises(PermissionDeniedError):
         await write("narrowed")
+
+
+@pytest.mark.slow
+async def test_a_fenced_member_takes_the_permission_that_it_cant_narrow(endpoint: str) -> None:
+    async with Client([endpoint], timeout_s=DEADLINE_S) as anybody:
+        world = RealWorld(endpoint, (await anybody.auth.status()).header.cluster_id)
+    add_user(world)
+    await world.settle()
+    await turns(world, 3)
+    login = Credentials("root", read_secret(world, "demo-root")["password"])
+    async with Client([endpoint], credentials=login, timeout_s=DEADLINE_S) as root:
+        assert (await root.auth.role("kvuser:shop")).perm
+        await control.step(root, FollowRequest(step=FollowRequest.STOP_WRITES, switch_id=1))
+        user = world.kube.find(USERS, NAMESPACE, "shop")
+        world.kube.update(USERS, user, lambda one: one["spec"]["permissions"][0].update(prefix="/shop/a/"))
+        await turns(world, 1)
+        assert not (await root.auth.role("kvuser:shop")).perm
