@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 from kvnode.apply.commands import CommandKind
+from kvnode.apply.written import as_message
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.server.cluster.step_aside import EVIDENCE_S
 from kvtest.sim.plan import SimPlan
@@ -165,3 +166,20 @@ def test_a_large_deletion_sends_nobody_away_although_one_member_ends_it_late():
         assert busy.count(1) > 10
 
     Story(script, replace(QUIET, deletion_s=100)).run()
+
+
+@story
+def test_a_write_waits_for_a_late_connection_to_the_new_leader(world, leader, restarted, late):
+    """In a rollout, a follower may still dial the old address of the member that takes over."""
+    world.network.sever({(late, restarted)})
+    old, follower, results = world.processes[leader], world.processes[late], []
+    old.call(lambda: old.consensus.node.transfer_leadership(restarted))
+    world.advance(0.5)
+    assert follower.consensus.node.leader_id == restarted
+    put = pb.PutRequest(key=b"k").SerializeToString()
+    follower.call(lambda: follower.consensus.propose(CommandKind.PUT, put, results.append))
+    world.advance(2)
+    world.cut()
+    world.advance(1)
+    assert [as_message(result).header.revision for result in results] == [2]
+    assert not world.aside_during(8)

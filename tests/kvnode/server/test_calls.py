@@ -33,6 +33,9 @@ class FollowerOfASilentLeader:
         self._callbacks.append(callback)
         return lambda: self._callbacks.remove(callback)
 
+    def connected(self, member_id: int) -> bool:
+        return member_id in (OLD, NEW)
+
     async def call(self, member_id: int, method: str, payload: bytes, timeout_s: float) -> bytes:
         if member_id == OLD:
             self.was_asked.set()

@@ -86,6 +86,19 @@ async def test_clients_leave_a_member_that_cannot_serve_and_everything_says_why(
         assert {pair.version for pair in (await client.range(prefix("once/"))).kvs} == {1}
 
 
+async def test_a_write_waits_until_its_follower_has_reconnected_to_the_leader(trio):
+    async with Client(trio.sick.client_url, timeout_s=DEADLINE_S) as client:
+        await client.put("k", "1")
+        lost = f"lost the connection to peer {trio.ids[trio.leader]:x}"
+        trio.mute(trio.sick)
+        await until(lambda: lost in trio.sick.log_text)
+        put = asyncio.ensure_future(client.put("k", "2"))
+        await until(lambda: has_metric(trio.sick, "etcd_server_proposals_pending 1"))
+        trio.heal()
+        await put
+        assert [pair.version for pair in (await client.range("k")).kvs] == [2]
+
+
 @pytest.mark.costly
 async def test_a_client_with_one_address_and_the_operator_deal_with_an_isolated_member(trio):
     operator, sick = MemberClient(), trio.sick

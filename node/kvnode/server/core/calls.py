@@ -81,7 +81,7 @@ class Calls:
             try:
                 if consensus.node.is_leader:
                     return await self.answer(method, payload)
-                if consensus.node.leader_id:
+                if self._transport.connected(consensus.node.leader_id):
                     call = self._transport.call(consensus.node.leader_id, method, payload, remaining_s)
                     return await (self._until_leader_changes(call) if retries_on_leader_change else call)
             except KvError as error:

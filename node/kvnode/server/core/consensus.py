@@ -333,8 +333,9 @@ class Consensus:
     def _take_turn(self) -> None:
         self.applying.apply_postponed()
         node = self.node
-        self._requests.begin(self._loop.time())
         is_leader = node.is_leader
+        reaches_leader = is_leader or self._transport.connected(node.leader_id)
+        self._requests.begin(self._loop.time(), reaches_leader=reaches_leader)
         if not is_leader:
             # With watches open here, ask the leader to send every commit without delay.
             node.await_commits(on=len(self._state.hub) > 0)

@@ -257,6 +257,8 @@ class Proposals:
         lost_s = self.leader_lost_s
         after_loss = lost_s is not None and now_s - lost_s <= self._timeout_s + 1
         self._fail(expired_ids, LeaderFailureTimeoutError if after_loss else RequestTimeoutError)
+        if expired_ids:  # without a leader, no ``take`` empties the queue
+            self._queue = [request_id for request_id in self._queue if request_id in self._waiting]
         return len(expired_ids)
 
     def stop(self) -> None:

@@ -233,15 +233,18 @@ class Requests:
         self._reads = reads
         self._applied_term = 0
 
-    def begin(self, now_s: float) -> None:
-        """Propose queued writes and start a round for new reads; both wait until there is a leader."""
+    def begin(self, now_s: float, *, reaches_leader: bool = True) -> None:
+        """Propose queued writes and start a round for new reads; both wait until there is a leader.
+
+        Writes also wait for a connection to it.  Unlike a read, a write can't be sent twice in one term.
+        """
         if self._reads.ready:
             self._reads.release()
         node = self._replica.node
         if not node.leader_id:
             return
         proposals = self._proposals
-        if proposals.has_queued and not node.lead_transferee:
+        if proposals.has_queued and reaches_leader and not node.lead_transferee:
             entry_data = proposals.take(node.term, BATCH_BYTES)
             try:
                 if entry_data:
