@@ -23,7 +23,7 @@ from kvnode.backoff import Backoff
 from kvnode.base.beat import align_to_tick
 from kvnode.etcd_scripts.feed import CompactionNeededError, Feed
 from kvnode.etcd_scripts.folder import is_old_placeholder, mark_pending, remove_database
-from kvnode.etcd_scripts.mirror import NO_SPACE, Mirror, needed_bytes, spare_bytes
+from kvnode.etcd_scripts.mirror import MIN_GARBAGE_BYTES, NO_SPACE, Mirror, needed_bytes, spare_bytes
 from kvnode.etcd_scripts.ownership import check_database
 from kvnode.etcd_scripts.run_count import Run
 from kvnode.server.core.storage_thread import StorageThread
@@ -86,6 +86,8 @@ class DbFileJob:
         self._catch_up_requested = asyncio.Event()
         self._backoff = Backoff(POLL_INTERVAL_S, MAX_BACKOFF_S)
         self._rewrite_at_s = self._loop.time() + FIRST_REWRITE_S
+        #: The highest estimate for this file.  Writes that it lacks lower the estimate, but not its garbage.
+        self._garbage_bytes = 0
         self._task = self._loop.create_task(self._work(), name=f"keeping {DATABASE}")
 
     async def catch_up(self, run: Run, timeout_s: float) -> bool:
@@ -201,6 +203,7 @@ class DbFileJob:
                 new.close()
             raise
         self._rewrite_at_s = self._loop.time() + REWRITE_INTERVAL_S
+        self._garbage_bytes = 0
         return new
 
     async def _update_and_wait(self, feed: Feed) -> None:
@@ -239,7 +242,9 @@ class DbFileJob:
         """
         stats = self._member.stats
         limit_bytes = spare_bytes(stats.disk_free_bytes, stats.disk_reserve_bytes, is_new=False)
-        return feed.mirror.garbage_exceeds(limit_bytes, self._member.applier.store.retained_bytes)
+        garbage_bytes = feed.mirror.garbage_bytes(self._member.applier.store.retained_bytes)
+        self._garbage_bytes = max(self._garbage_bytes, garbage_bytes)
+        return self._garbage_bytes > max(limit_bytes, MIN_GARBAGE_BYTES)
 
     def _require_data(self) -> None:
         if self._member.snapshots.is_receiving or not self._member.applier.following.has_complete_data:

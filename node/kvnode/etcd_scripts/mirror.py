@@ -46,7 +46,7 @@ from kvnode.storage.keyspace import (
 from kvnode.storage.seal import read_seal, seal_at
 from kvnode.system import advise, allocate, sync_data
 
-__all__ = ["NO_SPACE", "Mirror", "needed_bytes", "spare_bytes"]
+__all__ = ["MIN_GARBAGE_BYTES", "NO_SPACE", "Mirror", "needed_bytes", "spare_bytes"]
 
 Record = tuple[bytes, bytes]
 
@@ -56,7 +56,7 @@ _WRITE_BYTES: Final = 1 << 20
 #: Syncing more at once would delay the Raft log's syncs.
 _SYNC_BYTES: Final = 8 << 20
 #: A file with less garbage than this is not worth rewriting.
-_MIN_GARBAGE_BYTES: Final = 16 << 20
+MIN_GARBAGE_BYTES: Final = 16 << 20
 #: Two segments of the Raft log.
 _MIN_RESERVE_BYTES: Final = 32 << 20
 
@@ -147,13 +147,13 @@ class Mirror:
     def is_wasteful(self, retained_bytes: int) -> bool:
         """Whether a new file would be a third smaller."""
         return (
-            self._meta.size_bytes > (retained_bytes + self.position.overhead_bytes) * 1.5 + _MIN_GARBAGE_BYTES
+            self._meta.size_bytes > (retained_bytes + self.position.overhead_bytes) * 1.5 + MIN_GARBAGE_BYTES
         )
 
-    def garbage_exceeds(self, limit_bytes: int, retained_bytes: int) -> bool:
+    def garbage_bytes(self, retained_bytes: int) -> int:
         # Up to an eighth of each leaf is unused even in a new file.
         useful_bytes = retained_bytes * 9 // 8 + self.position.overhead_bytes
-        return self._meta.size_bytes - useful_bytes > max(limit_bytes, _MIN_GARBAGE_BYTES)
+        return self._meta.size_bytes - useful_bytes
 
     def set_run(self, run: Run) -> None:
         """Set the count of starts and stops (see ``run_count``) that the next ``update`` writes."""

@@ -244,16 +244,18 @@ def test_on_a_tight_disk_it_stays_whole_and_catches_up_later(on_small_disk, star
 
 @pytest.mark.nightly
 @pytest.mark.outside
-def test_a_file_that_cannot_be_rewritten_leaves_the_freed_space_to_the_member(on_small_disk, start):
+@pytest.mark.parametrize("mib", [16, 30])
+def test_a_file_that_cannot_be_rewritten_leaves_the_freed_space_to_the_member(on_small_disk, start, mib):
     member = start(on_small_disk)
     revision = put(member, 40, 1 << 20)
     put(member, 80, 1 << 20)
     wait_current(member)
-    leave_free(member, 60)
+    leave_free(member, 64)
     ctl(member, "compaction", "--physical", revision)
     wait_until(lambda: is_behind(member) and shutil.disk_usage(member.data_dir).free > 90 << 20)
     size_bytes = database(member).stat().st_size
-    put(member, 30, 1 << 20)
+    put(member, mib, 1 << 20)
+    assert member.terminate() == 0  # it tries once more to update the file
     assert (database(member).stat().st_size, "NOSPACE" in member.log_text) == (size_bytes, False)
 
 
