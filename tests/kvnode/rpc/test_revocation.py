@@ -125,6 +125,17 @@ async def test_only_the_calls_of_a_revoked_certificate_end(
     unread.cancel()
 
 
+@pytest.mark.parametrize("site", [Http2Server], indirect=True)
+async def test_writes_to_a_lost_connection_let_its_cancellation_run(site: Site) -> None:
+    stream = await open_stream(site.connect(OTHER))
+    (call,) = site.running
+    call.connection.abort()
+    for _ in range(1000):
+        await call.write(b"x")
+    assert not site.running
+    assert await stream.code() is grpc.StatusCode.UNAVAILABLE
+
+
 @pytest.mark.parametrize("size_bytes", [None, 0, 100], ids=["missing", "empty", "half written"])
 async def test_an_unreadable_list_ends_nothing(
     site: Site, size_bytes: int | None, caplog: pytest.LogCaptureFixture

@@ -672,6 +672,9 @@ class MessageStream(Call):
         self._send(payload, shared)
         if self.pending_bytes > PENDING_BYTES:
             await self.drained()
+        elif self.connection.sender.transport is None:
+            # Nothing slows the writer any more, and its cancellation comes only in a later turn.
+            await asyncio.sleep(0)
 
     async def send_in_parts(self, head: bytes, size_bytes: int, rest: AsyncIterator[bytes]) -> None:
         self._route.stats.sent += 1
