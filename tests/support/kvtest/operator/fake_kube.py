@@ -150,9 +150,7 @@ class FakeKube:
             metadata["name"] = f"{metadata.pop('generateName')}{self._next_uid()}"
         if self.find(resource, namespace, metadata["name"]) is not None:
             raise KubeConflictError("create: exists", code=409)
-        if is_dry_run:
-            return body
-        stored = self.put(resource, body)
+        stored = body if is_dry_run else self.put(resource, body)
         self.after("create", resource.plural, stored)
         return _copy(stored)
 
@@ -166,9 +164,7 @@ class FakeKube:
             raise KubeNotFoundError("replace", code=404)
         if live["metadata"]["resourceVersion"] != metadata.get("resourceVersion"):
             raise KubeConflictError("replace: resourceVersion", code=409)
-        if is_dry_run:
-            return _copy(manifest)
-        stored = self._store_changed(resource, live, _copy(manifest))
+        stored = manifest if is_dry_run else self._store_changed(resource, live, _copy(manifest))
         self.after("replace", resource.plural, stored)
         return _copy(stored)
 
