@@ -6,6 +6,7 @@ This gives nothing, so it needs neither the grant, nor the Secret, nor all of th
 import logging
 
 from kvoperator.base.kind import Tools
+from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import CLUSTERS, Manifest
 from kvoperator.cluster.lanes.users.plan import plan_removal
 from kvoperator.errors import KubeError, MemberError, MemberRefusedError
@@ -69,13 +70,8 @@ async def _limit_account(
             users = {name: await accounts.roles_of(name) for name in (identity.user, identity.stand_in)}
             await apply_changes(tools, cluster, accounts, identity.user, plan_removal(identity.role, users))
             present = None
-    if present is not None and limit is not None and not _is_within(present, limit):
-        try:
-            present = await _set_permissions(tools, cluster, identity, narrowed(present, limit))
-        except MemberRefusedError:
-            # Members that are fenced or out of memory accept only revocations, so whole permissions must go.
-            allowed = {keys: access for keys, access in present.items() if covers(limit, {keys: access})}
-            present = await _set_permissions(tools, cluster, identity, allowed)
+        elif present is not None and limit is not None and not _is_within(present, limit):
+            present = await _narrow(tools, cluster, accounts, identity, present, limit)
     state.checked = Checked(stamp, present)
 
 
@@ -83,10 +79,22 @@ def _is_within(present: Permissions | None, limit: Permissions | None) -> bool:
     return present is None or (limit is not None and narrowed(present, limit) == present)
 
 
-async def _set_permissions(
-    tools: Tools, cluster: UserCluster, identity: Identity, wanted: Permissions
+async def _narrow(
+    tools: Tools,
+    cluster: UserCluster,
+    accounts: AccountsApi,
+    identity: Identity,
+    present: Permissions,
+    limit: Permissions,
 ) -> Permissions:
-    async with await cluster.accounts(tools) as accounts:
-        changes = plan_permissions(identity.role, await accounts.permissions_of(identity.role) or {}, wanted)
+    """Return the permissions that are left."""
+    kept = narrowed(present, limit)
+    try:
+        changes = plan_permissions(identity.role, present, kept)
         await apply_changes(tools, cluster, accounts, identity.user, changes)
-    return wanted
+    except MemberRefusedError:
+        # Members that are fenced or out of memory accept only revocations, so whole permissions must go.
+        kept = {keys: access for keys, access in present.items() if covers(limit, {keys: access})}
+        changes = plan_permissions(identity.role, await accounts.permissions_of(identity.role) or {}, kept)
+        await apply_changes(tools, cluster, accounts, identity.user, changes)
+    return kept
