@@ -244,13 +244,15 @@ def test_on_a_tight_disk_it_stays_whole_and_catches_up_later(on_small_disk, star
 
 @pytest.mark.nightly
 @pytest.mark.outside
-@pytest.mark.parametrize("mib", [16, 30])
-def test_a_file_that_cannot_be_rewritten_leaves_the_freed_space_to_the_member(on_small_disk, start, mib):
+@pytest.mark.parametrize(("free_mib", "mib"), [(64, 16), (60, 30)])
+def test_a_file_that_cannot_be_rewritten_leaves_the_freed_space_to_the_member(
+    on_small_disk, start, free_mib, mib
+):
     member = start(on_small_disk)
     revision = put(member, 40, 1 << 20)
     put(member, 80, 1 << 20)
     wait_current(member)
-    leave_free(member, 64)
+    leave_free(member, free_mib)
     ctl(member, "compaction", "--physical", revision)
     wait_until(lambda: is_behind(member) and shutil.disk_usage(member.data_dir).free > 90 << 20)
     size_bytes = database(member).stat().st_size
