@@ -117,3 +117,14 @@ def test_only_a_program_that_asks_gets_the_secrets_prefix(single, space, tmp_pat
     with sync.Client.from_env(prefix=True) as kv, sync.Client.from_env() as released:
         kv.put("a", "1")
         assert released.get_keys(space) == [f"{space}a", f"{space}b/a"]
+        assert (kv.prefix, released.prefix) == (f"{space}b/", "")
+
+
+@pytest.mark.parametrize("kind", [Client, sync.Client])
+def test_a_client_tells_its_prefix_and_a_subclass_may_keep_its_own(kind):
+    class Shop(kind):
+        def __init__(self):
+            self.prefix = "mine"
+            super().__init__()
+
+    assert (kind(prefix=b"/shop/").prefix, Shop().prefix) == ("/shop/", "mine")

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from copy import copy
+from functools import cached_property
 from typing import Any, Self, TypeAlias, TypeVar, cast
 
 from google.protobuf.message import Message
@@ -111,6 +112,11 @@ class Client:
         self.quotas = QuotaCalls(self._connections)
         self.history = HistoryCalls(self._connections)
         self.maintenance = MaintenanceCalls(self._connections)
+
+    @cached_property  # unlike a property, it lets a subclass set an attribute of this name
+    def prefix(self) -> str:
+        """The prefix to which all keys are relative, or "".  It is fixed for the client's life."""
+        return as_text(self._connections.prefix)
 
     def _with_connections(self, connections: Connections) -> Self:
         """Return a copy whose calls use ``connections``."""

@@ -11,7 +11,7 @@ Several threads may use the same client, and so may forked processes.
 
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
-from functools import partial
+from functools import cached_property, partial
 from typing import Self, overload
 
 from kvnode.pb import rpc_pb2
@@ -83,6 +83,11 @@ class Client:
             prefix=prefix,
         )
         self._thread = Runner(self._client._connections)
+
+    @cached_property  # unlike a property, it lets a subclass set an attribute of this name
+    def prefix(self) -> str:
+        """The prefix to which all keys are relative, or "".  It is fixed for the client's life."""
+        return self._client.prefix
 
     @property
     def quotas(self) -> Quotas:

@@ -6,16 +6,15 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
-from kvclient._base.secret_entries import PREFIX_ENTRY, RECEIPTS_ENTRY
-
 from kvoperator.manifests.credentials import content_of, secret_with
 from kvoperator.manifests.metadata import Manifest, owner_reference
 from kvoperator.model import names
 from kvoperator.model.common_metadata import CommonMetadata
 from kvoperator.model.names import LABEL_USER
+from kvoperator.user.prefixes import choose_prefixes
 from kvoperator.user.spec import DEFAULT_KEYS, UserSpec
 
-__all__ = ["SecretNotes", "digest_of", "is_own", "notes_of", "user_secret", "values_of"]
+__all__ = ["SecretNotes", "digest_of", "is_own", "notes_of", "prefixes_of", "user_secret", "values_of"]
 
 _FILES: Final = {"ETCDCTL_CACERT": "authority", "ETCDCTL_CERT": "certificate", "ETCDCTL_KEY": "privateKey"}
 
@@ -74,11 +73,12 @@ def is_own(secret: Manifest, user: Manifest) -> bool:
     return bool(is_known or (metadata.get("labels") or {}).get(LABEL_USER) == user["metadata"]["name"])
 
 
-def _first_prefix(spec: UserSpec) -> bytes | None:
-    """The first, so that a further permission doesn't move a program's keys."""
-    prefixes = [b"" if key == end == b"\0" else key for key, end in spec.permissions if end]
-    # With a NUL in a variable, no container would start.
-    return prefixes[0] if prefixes and b"\0" not in prefixes[0] else None
+def prefixes_of(user: Manifest, spec: UserSpec, live: Manifest | None) -> dict[str, str]:
+    """The entries that name prefixes."""
+    # `spec.secret.keys` may have given such a name to the password, which must not reach the status.
+    renamed = (*notes_of(live).keys.values(), *spec.keys.values())
+    entries = {key: value for key, value in content_of(live).items() if key not in renamed}
+    return choose_prefixes(spec, entries, user.get("status") or {})
 
 
 def user_secret(
@@ -97,13 +97,8 @@ def user_secret(
     for variable, name in _FILES.items():
         if name in values:
             content[variable] = f"{spec.mount_path}/{spec.keys[name]}".encode()
-    # A user from another namespace is confined to its prefix, so tell kvclient where it may store receipts:
-    # the keys that record whether a write was applied.
-    writable = [key for (key, end), access in spec.permissions.items() if end and access == "readwrite"]
-    if spec.identity.tenant and (prefix := min(writable, default=b"").strip(b"\0")):
-        content[RECEIPTS_ENTRY] = prefix
-    if (first := _first_prefix(spec)) is not None:
-        content.setdefault(PREFIX_ENTRY, first)
+    for entry, prefix in prefixes_of(user, spec, live).items():
+        content.setdefault(entry, prefix.encode())
     user_metadata = user["metadata"]
     metadata = {
         "name": spec.secret_name,

@@ -28,6 +28,8 @@ _DEFAULT_GRACE_S: Final = 150
 class UserSpec:
     identity: Identity
     permissions: Permissions
+    prefix: str | None
+    """Where the application keeps its keys; see `user.prefixes`."""
     has_password: bool
     password_source: tuple[str, str] | None
     """A Secret and its key."""
@@ -51,6 +53,7 @@ def parse_user_spec(user: Mapping[str, Any]) -> UserSpec:
     spec = UserSpec(
         identity=identity_of(user),
         permissions=_permissions(reader),
+        prefix=(reader.text("prefix") or "") if reader.has("prefix") else None,
         has_password=reader.choice("login", ("Password", "Certificate"), "Password") == "Password",
         password_source=(
             (source.required_text("name"), source.text("key") or "password")
@@ -64,6 +67,8 @@ def parse_user_spec(user: Mapping[str, Any]) -> UserSpec:
         keys=_keys(secret.section("keys")),
         mount_path=(secret.text("mountPath") or "/etc/kvcluster/client").rstrip("/"),
     )
+    if "\0" in (spec.prefix or ""):
+        raise SpecError("spec.prefix", spec.prefix, "free of NUL characters")
     if spec.password_source is not None and not spec.has_password:
         raise SpecError("spec.passwordSecretRef", None, "removed, because spec.login is Certificate")
     if spec.is_certificate_anonymous and (spec.certificate_source or not spec.has_password):

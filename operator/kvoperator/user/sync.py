@@ -26,8 +26,17 @@ from kvoperator.user.account import Checked, UserState, apply_changes, auth_stat
 from kvoperator.user.cluster import UserCluster, read_accounts
 from kvoperator.user.plan import Account, Accounts, covers, is_foreign, plan_accounts
 from kvoperator.user.pods import refresh_mounts
+from kvoperator.user.prefixes import STATUS_FIELDS, has_keys_under, prefix_of_manifest
 from kvoperator.user.quotas import is_rule_set, quota_problem, shown_usage
-from kvoperator.user.secret import SecretNotes, digest_of, is_own, notes_of, user_secret, values_of
+from kvoperator.user.secret import (
+    SecretNotes,
+    digest_of,
+    is_own,
+    notes_of,
+    prefixes_of,
+    user_secret,
+    values_of,
+)
 from kvoperator.user.sources import SecretReader
 from kvoperator.user.spec import UserSpec
 from kvoperator.user.status import BlockedError, write_status
@@ -299,6 +308,7 @@ class UserSync:
         user = spec.identity.user
         grant = self.cluster.grant
         fields = {
+            **{STATUS_FIELDS[entry]: text for entry, text in prefixes_of(self.user, spec, secret).items()},
             "quotaUsed": shown_usage(self.tools, self.user, self.cluster, grant.prefix if grant else None),
             "username": user,
             "secretName": spec.secret_name,
@@ -321,6 +331,9 @@ class UserSync:
                 f'{user} gets no keys outside "{grant.prefix}". Keep spec.permissions within that prefix, or '
                 f"ask the owner of KVCluster {self.cluster.namespace}/{self.cluster.name} for another"
             )
+        elif spec.prefix is not None and not has_keys_under(spec, spec.prefix):
+            reason = Reason.NOT_ALLOWED
+            message = f'{user} may use no key under "{spec.prefix}". Correct spec.prefix or spec.permissions'
         elif problem := quota_problem(self.user, self.cluster):
             reason, message = problem
         elif notes.pending:
@@ -343,5 +356,10 @@ class UserSync:
                 f" for KVCluster {self.cluster.name}, until {spec.identity.cluster} is created or promoted"
             )
             message += f", with a grant for {grant.namespace}" if grant else ""
+        if (prefix := fields.get("prefix")) not in (None, prefix_of_manifest(spec)):
+            # A reason of its own would make Argo CD and Flux report a harmless edit as a failure.
+            message += (
+                f'. Set spec.prefix to "{prefix}", or the prefix changes if this KVUser is created again'
+            )
         await write_status(self.tools, self.user, reason, message, fields)
         return reason

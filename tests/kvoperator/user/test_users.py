@@ -289,6 +289,6 @@ async def test_the_secret_of_root_loses_the_label_by_which_argo_cd_would_prune_i
     ],
 )
 async def test_the_secret_names_the_first_prefix(world: World, places, named) -> None:
-    change_user(world, permissions=[place | {"access": "Read"} for place in places])
+    add_user(world, "new", permissions=[place | {"access": "Read"} for place in places])
     await turns(world, 2)
-    assert read_secret(world, "shop").get("KVCLUSTER_PREFIX") == named
+    assert read_secret(world, "new").get("KVCLUSTER_PREFIX") == named

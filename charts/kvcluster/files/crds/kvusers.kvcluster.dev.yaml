@@ -97,6 +97,14 @@ spec:
                   x-kubernetes-validations:
                     - rule: self != 'root'
                       message: "spec.username can't be root: root belongs to the KVCluster"
+                prefix:
+                  type: string
+                  maxLength: 1024
+                  pattern: '^[^\x00]*$'
+                  description: >-
+                    Where the application keeps its keys: the Secret's entry KVCLUSTER_PREFIX. It permits nothing, and
+                    changing it copies no keys. By default, it begins as the first prefix in permissions, or else the
+                    grant's, and stays while any permission overlaps it.
                 permissions:
                   type: array
                   maxItems: 256
@@ -274,6 +282,8 @@ spec:
                 username: {type: string, description: The user's name in the cluster.}
                 secretName: {type: string, description: Name of the Secret with the credentials.}
                 secretUID: {type: string, description: The uid of that Secret.}
+                prefix: {type: string, description: The last KVCLUSTER_PREFIX in that Secret.}
+                receiptsUnder: {type: string, description: The last KVCLUSTER_RECEIPTS_UNDER in that Secret.}
                 cluster: {type: string, description: The KVCluster that the Secret leads to.}
                 clusterID: {type: string, description: ID of the cluster in which the operator has created the user.}
                 quotaUsed: {type: string, description: "How full the fullest quota of its grant or spec is, in steps of 10%."}

@@ -1,0 +1,58 @@
+"""Chooses the prefixes that a KVUser's Secret names: one for a program's keys, and one for its receipts.
+
+A program reads its prefix when it starts. If an edit of the permissions moved it, new pods would see none of
+their data, and would take other locks than the old pods. So each prefix stays as long as it is usable.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from kvclient._base.receipt_keys import NESTED_RECEIPTS
+from kvclient._base.secret_entries import PREFIX_ENTRY, RECEIPTS_ENTRY
+
+from kvoperator.model.auth import range_of_prefix
+from kvoperator.model.permissions import covers, narrowed
+from kvoperator.user.spec import UserSpec
+
+__all__ = ["STATUS_FIELDS", "choose_prefixes", "has_keys_under", "prefix_of_manifest"]
+
+STATUS_FIELDS: Final = {PREFIX_ENTRY: "prefix", RECEIPTS_ENTRY: "receiptsUnder"}
+"""The status repeats these entries, so that they outlive the Secret."""
+
+
+def choose_prefixes(
+    spec: UserSpec, entries: Mapping[str, bytes], status: Mapping[str, str]
+) -> dict[str, str]:
+    """The prefixes by their names in the Secret, whose present ``entries`` count before the status."""
+
+    def keep(entry: str, is_usable: Callable[[UserSpec, str], bool], otherwise: str | None) -> str | None:
+        old = (
+            entries[entry].decode(errors="replace") if entry in entries else status.get(STATUS_FIELDS[entry])
+        )
+        return old if old is not None and is_usable(spec, old) else otherwise
+
+    chosen = {PREFIX_ENTRY: spec.prefix}
+    if spec.prefix is None:
+        chosen[PREFIX_ENTRY] = keep(PREFIX_ENTRY, has_keys_under, prefix_of_manifest(spec))
+    if spec.identity.tenant:  # it may not write to kvclient's default place for receipts
+        writable = (key for (key, end), access in spec.permissions.items() if end and access == "readwrite")
+        chosen[RECEIPTS_ENTRY] = keep(
+            RECEIPTS_ENTRY, _takes_receipts, min(writable, default=b"").decode() or None
+        )
+    # With a NUL in a variable, no container would start.
+    return {entry: prefix for entry, prefix in chosen.items() if prefix is not None and "\0" not in prefix}
+
+
+def prefix_of_manifest(spec: UserSpec) -> str | None:
+    """The prefix that a new KVUser with this spec would get."""
+    if spec.prefix is not None:
+        return spec.prefix
+    return next(("" if key == end == b"\0" else key.decode() for key, end in spec.permissions if end), None)
+
+
+def has_keys_under(spec: UserSpec, prefix: str) -> bool:
+    return bool(narrowed(spec.permissions, {range_of_prefix(prefix): "readwrite"}))
+
+
+def _takes_receipts(spec: UserSpec, prefix: str) -> bool:
+    return covers(spec.permissions, {range_of_prefix(prefix + NESTED_RECEIPTS): "readwrite"})
