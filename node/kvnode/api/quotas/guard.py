@@ -23,7 +23,7 @@ from kvnode.api.load.cost import operations_in
 from kvnode.api.load.usage import Meter
 from kvnode.api.load.window import Slot, Ticket
 from kvnode.api.quotas.history import COUNTING_FRACTION, FULL_FRACTION, RECORD_BYTES, HistorySizes
-from kvnode.api.quotas.overdrafts import Claim, Limit, OverdraftGuard
+from kvnode.api.quotas.overdrafts import Claim, ClaimedPut, OverdraftGuard
 from kvnode.api.quotas.rates import BURST_S, Bucket
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.intent import Intent
@@ -33,7 +33,8 @@ from kvnode.auth.caller import Caller
 from kvnode.auth.errors import AuthError
 from kvnode.base.poller import Poller
 from kvnode.base.scheduler import Priority, Work, this_scheduler
-from kvnode.pb.rpc_pb2 import PutRequest, TxnRequest, TxnResponse
+from kvnode.mvcc.revision import MAIN_SHIFT
+from kvnode.pb.rpc_pb2 import Compare, PutRequest, TxnRequest, TxnResponse
 from kvnode.server.errors import RequestTimeoutError
 from kvnode.status import KvError, StatusCode
 
@@ -53,6 +54,9 @@ BUCKET_BYTES: Final = 2000
 _COMPACTION_KEY: Final = b"compact_rev_key"
 #: The operator begins the owner of a grant's rule with this.
 _GRANT_OWNER: Final = "grant for "
+
+#: A rule, and one prefix that it applies to.  A wildcard rule has many.
+Limit = tuple[Rule, bytes]
 
 
 class QuotaGuard:
@@ -123,11 +127,23 @@ class QuotaGuard:
         if not limits or (request := self._txn_to_check(intent, caller)) is None:
             return None
         claim = Claim({}, write.arrived_s)
-        for put in _puts(request):
-            if is_encrypted(put.value) or is_being_deleted(put.value):
-                for limit in limits.intersection(limiting(put.key)):
-                    claim.puts.setdefault(limit, []).append((put.key, self._size_of(put)))
+        for put, revision in _guarded_puts(request):
+            if not is_encrypted(put.value) and not is_being_deleted(put.value):
+                continue
+            if (growth_bytes := self._max_growth(put, revision)) > 0:
+                claimed = ClaimedPut(put.key, self._size_of(put), growth_bytes)
+                for rule, prefix in limits.intersection(limiting(put.key)):
+                    claim.puts.setdefault((rule.pattern, prefix), []).append(claimed)
         return claim if claim.puts else None
+
+    def _max_growth(self, put: PutRequest, revision: int | None) -> int:
+        """Return the most that a put can add to an existing key, if it runs only at that ``mod_revision``."""
+        store = self._member.applier.store
+        if revision is None or revision > store.current_revision:
+            return self._size_of(put)
+        if not revision or revision != store.index.latest(put.key) >> MAIN_SHIFT:
+            return 0  # it creates the key, or its comparison fails
+        return self._size_of(put) - self._stored_size(put.key)
 
     def _is_tenant(self, caller: Caller | None, rule: Rule) -> bool:
         is_root = caller is None or self._member.applier.auth.is_root(caller)
@@ -419,3 +435,18 @@ def _may_precede_deletion(put: PutRequest, request: TxnRequest) -> bool:
 
 def _puts(request: TxnRequest) -> Iterator[PutRequest]:
     return (operation for operation in operations_in(request) if isinstance(operation, PutRequest))
+
+
+def _guarded_puts(request: TxnRequest) -> Iterator[tuple[PutRequest, int | None]]:
+    """Yield each put, with the ``mod_revision`` that its own transaction demands of its key, if any."""
+    revisions = {
+        compare.key: compare.mod_revision
+        for compare in request.compare
+        if compare.target == Compare.MOD and compare.result == Compare.EQUAL and not compare.range_end
+    }
+    for ops, is_success in ((request.success, True), (request.failure, False)):
+        for op in ops:
+            if op.HasField("request_txn"):
+                yield from _guarded_puts(op.request_txn)
+            elif op.HasField("request_put"):
+                yield op.request_put, revisions.get(op.request_put.key) if is_success else None

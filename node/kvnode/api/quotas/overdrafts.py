@@ -2,27 +2,36 @@
 
 Anybody can write values that look like Kubernetes objects which are being deleted.  Apply grants each of them
 an overdraft (see ``apply.quotas.overdrafts``), and must do so like older members.  So their sum is limited
-here, before the log.  A member doesn't see what the others have in flight, so each keeps only a small part
-of the quota in flight, and further writes wait.
+here, before the log.
+
+A member doesn't know what will be applied before a write.  So the write *claims* the largest overdraft that
+it could get in any order, and holds that claim until this member has applied it or knows that it is lost.
+Claims are granted up to 175 % of the quota, and each member holds only its share of another 20 %.  Further
+writes wait.  What the best-informed grant could not see is among those shares, however late a member is.
+
+A single claim may exceed the share, or a small quota would refuse writes that fit into it.  So the bound
+needs each claim to be below a quarter of the quota, divided by the number of members.
 """
 
 import asyncio
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvnode.apply.commands import CommandKind, encode_lease_ids
 from kvnode.apply.errors import QuotaExceededError
 from kvnode.apply.quotas.limits import UPDATE_MARGIN_PERCENT
 from kvnode.apply.quotas.overdrafts import MARK_BYTES, MAX_OVERDRAFT_BYTES
-from kvnode.apply.quotas.rules import Rule, printable_prefix
+from kvnode.apply.quotas.rules import printable_prefix
 from kvnode.server.errors import RequestTimeoutError
-from kvnode.status import KvError
+from kvnode.status import KvError, StatusCode
 
 if TYPE_CHECKING:
     from kvnode.server.member import Member
 
-__all__ = ["Claim", "Limit", "OverdraftGuard"]
+__all__ = ["Claim", "ClaimedPut", "OverdraftGuard"]
 
 #: These are multiples of the quota.  Any update may reach the first, an overdraft the second, and one as
 #: small as a deletion mark the third.  All members together have the fourth in flight.
@@ -30,24 +39,31 @@ _MARGIN: Final = 1 + UPDATE_MARGIN_PERCENT / 100
 _CEILING: Final = 1.5
 _MARK_CEILING: Final = 1.75
 _IN_FLIGHT: Final = 0.2
-#: Adding up a prefix's overdrafts reads all of them, so the result is kept this long.
-_RECOUNT_S: Final = 1.0
+#: The pause between attempts to learn the fate of writes that have timed out.
+RETRY_S = 0.5
 
-#: A rule, and one prefix that it applies to.  A wildcard rule has many.
-Limit = tuple[Rule, bytes]
+#: A rule's pattern, and one prefix that it applies to.  The rule itself may be replaced while a write waits.
+_Limit = tuple[bytes, bytes]
+
+
+class ClaimedPut(NamedTuple):
+    key: bytes
+    #: The size of key and value, and the most that this can add to the stored size.
+    size_bytes: int
+    max_growth_bytes: int
 
 
 @dataclass(slots=True)
 class Claim:
-    """The puts of one write that could get an overdraft: by limit, each key with its new size."""
+    """The puts of one write that could get an overdraft, by limit."""
 
-    puts: dict[Limit, list[tuple[bytes, int]]]
+    puts: dict[_Limit, list[ClaimedPut]]
     arrived_s: float
     is_granted: bool = False
 
-    def most_bytes(self, limit: Limit) -> int:
-        """The largest possible overdraft.  Other writes may create or shrink the keys first."""
-        return sum(min(size_bytes, MAX_OVERDRAFT_BYTES) for _, size_bytes in self.puts[limit])
+    def most_bytes(self, limit: _Limit) -> int:
+        """The largest possible overdraft."""
+        return sum(min(put.max_growth_bytes, MAX_OVERDRAFT_BYTES) for put in self.puts[limit])
 
 
 class OverdraftGuard:
@@ -57,9 +73,10 @@ class OverdraftGuard:
         self._member = member
         self._stored_size = stored_size
         self._loop = asyncio.get_running_loop()
-        self._in_flight = Counter[Limit]()
-        self._waiting: dict[Limit, deque[tuple[Claim, Callable[[KvError | None], None]]]] = {}
-        self._regular_bytes: dict[Limit, int] = {}
+        self._in_flight = Counter[_Limit]()
+        self._waiting: dict[_Limit, deque[tuple[Claim, Callable[[KvError | None], None]]]] = {}
+        #: The claims of writes that have failed, but may still be applied.
+        self._unsettled: list[Claim] = []
 
     def enter(self, claim: Claim, done: Callable[[KvError | None], None]) -> None:
         """Call ``done`` once the write may go on, or with its refusal."""
@@ -69,22 +86,46 @@ class OverdraftGuard:
                 return
         self._decide(claim, done)
 
-    def leave(self, claim: Claim) -> None:
+    def leave(self, claim: Claim, result: object) -> None:
+        """End a write's claim.  ``result`` is None if the write was never proposed."""
+        if isinstance(result, KvError) and result.code is StatusCode.UNAVAILABLE:
+            self._unsettled.append(claim)
+            if len(self._unsettled) == 1:
+                self._loop.call_soon(self._settle)
+        else:
+            self._release(claim)
+
+    def _settle(self) -> None:
+        """Propose a command without effect.  Once it is applied, earlier proposals are applied or lost."""
+        done = partial(self._after_settling, len(self._unsettled))
+        self._member.consensus.propose(CommandKind.LEASE_REVOKE_MANY, encode_lease_ids([]), done)
+
+    def _after_settling(self, count: int, result: object) -> None:
+        if not isinstance(result, KvError):
+            for claim in self._unsettled[:count]:
+                self._release(claim)
+            del self._unsettled[:count]
+        for limit in self._waiting:
+            self._loop.call_soon(self._resume, limit)  # some may have waited too long
+        if self._unsettled:
+            self._loop.call_later(RETRY_S, self._settle)
+
+    def _release(self, claim: Claim) -> None:
         for limit in claim.puts if claim.is_granted else ():
             if rest_bytes := self._in_flight.pop(limit) - claim.most_bytes(limit):
                 self._in_flight[limit] = rest_bytes
             if limit in self._waiting:
                 self._loop.call_soon(self._resume, limit)
 
-    def _resume(self, limit: Limit) -> None:
+    def _resume(self, limit: _Limit) -> None:
         waiting = self._waiting.get(limit)
-        while waiting and not self._must_wait(waiting[0][0], limit):
+        while waiting and (self._is_overdue(waiting[0][0]) or not self._must_wait(waiting[0][0], limit)):
             self._decide(*waiting.popleft())
         if not waiting:
             self._waiting.pop(limit, None)
 
     def _decide(self, claim: Claim, done: Callable[[KvError | None], None]) -> None:
-        if self._loop.time() - claim.arrived_s > self._member.config.request_timeout_s:
+        if self._is_overdue(claim):
             done(RequestTimeoutError())
             return
         for limit in claim.puts:
@@ -103,33 +144,39 @@ class OverdraftGuard:
     def _members(self) -> int:
         return max(len(self._member.applier.membership.sorted()), 1)
 
-    def _must_wait(self, claim: Claim, limit: Limit) -> bool:
-        share_bytes = _IN_FLIGHT * limit[0].max_bytes / self._members
-        return limit in self._in_flight and self._in_flight[limit] + claim.most_bytes(limit) > share_bytes
+    def _is_overdue(self, claim: Claim) -> bool:
+        return self._loop.time() - claim.arrived_s > self._member.config.request_timeout_s
 
-    def _refusal(self, claim: Claim, limit: Limit) -> QuotaExceededError | None:
-        rule, prefix = limit
+    def _must_wait(self, claim: Claim, limit: _Limit) -> bool:
+        rule = self._member.applier.quotas.table.by_pattern.get(limit[0])
+        if rule is None or limit not in self._in_flight:
+            return False
+        return self._in_flight[limit] + claim.most_bytes(limit) > _IN_FLIGHT * rule.max_bytes / self._members
+
+    def _refusal(self, claim: Claim, limit: _Limit) -> QuotaExceededError | None:
+        pattern, prefix = limit
+        ledger = self._member.applier.quotas
+        rule = ledger.table.by_pattern.get(pattern)
+        if rule is None or not rule.max_bytes:
+            return None
         used_bytes = rule.accounts[prefix].size_bytes if prefix in rule.accounts else 0
-        (key, size_bytes), *others = claim.puts[limit]
-        # Kubernetes puts one key at a time.  For a larger write, assume the worst.
-        added_bytes = claim.most_bytes(limit) if others else size_bytes - self._stored_size(key)
-        if not rule.max_bytes or added_bytes <= 0 or used_bytes + added_bytes <= _MARGIN * rule.max_bytes:
+        put, *others = claim.puts[limit]
+        # Kubernetes puts one key at a time.  For a larger write, assume the worst.  Even a put that seems to
+        # add nothing must stay below the ceiling, because a write in flight may shrink its key first.
+        added_bytes = (
+            claim.most_bytes(limit) if others else max(put.size_bytes - self._stored_size(put.key), 0)
+        )
+        if used_bytes + added_bytes <= _MARGIN * rule.max_bytes:
             return None
         # A quota may be set far below the usage.  Kubernetes must be able to delete objects then, too.
-        quota_bytes = max(rule.max_bytes, self._without_overdrafts(limit, used_bytes) / _MARGIN)
+        quota_bytes = max(rule.max_bytes, (used_bytes - ledger.overdrafts.under(prefix)) / _MARGIN)
         ceiling = _MARK_CEILING if added_bytes <= MARK_BYTES else _CEILING
-        fits_through_all = used_bytes + self._members * added_bytes < 2 * quota_bytes
+        fits_through_all = (
+            used_bytes + max(self._members * added_bytes, claim.most_bytes(limit)) < 2 * quota_bytes
+        )
         if used_bytes + added_bytes <= ceiling * quota_bytes and fits_through_all:
             return None
         return QuotaExceededError(
             f'prefix "{printable_prefix(prefix)}" has {used_bytes} bytes, its limit is {rule.max_bytes},'
-            f" and the request adds up to {added_bytes}"
+            f" and the request adds up to {max(added_bytes, claim.most_bytes(limit))}"
         )
-
-    def _without_overdrafts(self, limit: Limit, used_bytes: int) -> int:
-        if limit not in self._regular_bytes:
-            overdrafts = self._member.applier.quotas.overdrafts.bytes_by_key
-            overdrawn_bytes = sum(size for key, size in overdrafts.items() if key.startswith(limit[1]))
-            self._regular_bytes[limit] = used_bytes - overdrawn_bytes
-            self._loop.call_later(_RECOUNT_S, self._regular_bytes.pop, limit)
-        return self._regular_bytes[limit]

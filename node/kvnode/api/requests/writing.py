@@ -278,7 +278,7 @@ class Write(Ticket):
             self._view.release()
             self._view = None
         if self._claim is not None:
-            self._gate.admission.quotas.overdrafts.leave(self._claim)
+            self._gate.admission.quotas.overdrafts.leave(self._claim, result)
             self._claim = None
         if self._permit is not None:
             self._permit.close(result)

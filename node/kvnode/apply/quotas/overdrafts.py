@@ -24,6 +24,8 @@ _MAX_MULTIPLE: Final = 16
 #: Marking an object as deleted adds fewer bytes than this.  The last eighth of the allowance is reserved for
 #: such small updates.
 MARK_BYTES: Final = 128
+#: The sums of this many prefixes are kept up to date.  A wildcard rule may match any number of prefixes.
+_MAX_SUMS: Final = 1024
 
 
 class Overdrafts:
@@ -34,6 +36,9 @@ class Overdrafts:
         self.bytes_by_key: dict[bytes, int] = {}
         self.key_bytes = 0
         self.unsaved: set[bytes] = set()
+        #: The results of ``under``, and the lengths of their prefixes.  Neither is replicated.
+        self._sums: dict[bytes, int] = {}
+        self._sum_lengths: set[int] = set()
 
     def load(self, engine: ReadView) -> None:
         for key, value in engine.iterate(self._prefix, prefix_end(self._prefix)):
@@ -42,6 +47,17 @@ class Overdrafts:
 
     def of(self, key: bytes) -> int:
         return self.bytes_by_key.get(key, 0)
+
+    def under(self, prefix: bytes) -> int:
+        """Return the sum of a prefix's overdrafts.  Only the first call reads them all."""
+        if prefix not in self._sums:
+            if len(self._sums) >= _MAX_SUMS:
+                self._sums.clear()
+            self._sums[prefix] = sum(
+                size for key, size in self.bytes_by_key.items() if key.startswith(prefix)
+            )
+            self._sum_lengths.add(len(prefix))
+        return self._sums[prefix]
 
     def allows(self, key: bytes, size_bytes: int, added_bytes: int) -> bool:
         """Whether a key that has ``size_bytes`` now may grow by this much."""
@@ -52,6 +68,9 @@ class Overdrafts:
 
     def add(self, key: bytes, size_bytes: int) -> None:
         """Add to a key's overdraft.  A negative size pays it back."""
+        for length in self._sum_lengths:
+            if length <= len(key) and key[:length] in self._sums:
+                self._sums[key[:length]] += max(size_bytes, -self.of(key))
         count = len(self.bytes_by_key)
         self.bytes_by_key[key] = self.of(key) + size_bytes
         if self.bytes_by_key[key] <= 0:
@@ -62,6 +81,7 @@ class Overdrafts:
     def clear(self) -> None:
         self.unsaved.update(self.bytes_by_key)
         self.bytes_by_key.clear()
+        self._sums.clear()
         self.key_bytes = 0
 
     def save(self, batch: WriteBatch) -> Steps[None]:
