@@ -48,9 +48,11 @@ __all__ = ["CATCH_UP_REVISIONS", "Sink", "WatchHub", "WatchSpec", "Watcher"]
 #: The maximum number of revisions in one slice, and so in one batch, while catching up.
 CATCH_UP_REVISIONS: Final = 1000
 
-#: A catch-up slice ends early, at the end of a revision, after this many bytes.
+#: A slice of several revisions has at most this many bytes, including previous pairs.  It becomes one
+#: message, and gRPC clients accept no larger one by default.
 CATCH_UP_BYTES: Final = 4 * 2**20
-#: Added to each change's size in a slice, because reading 100,000 small changes would take a second.
+#: Added to each change's size in a slice, because reading 100,000 small changes would take a second.  It also
+#: covers the bytes that a message adds to its records.
 CHANGE_BYTES: Final = 1024
 #: A slice serves at most this many watchers.
 CATCH_UP_WATCHERS: Final = 5000
@@ -465,8 +467,8 @@ class WatchHub:
             index.add(watcher)
         matched = MatchedChanges()
         with_previous = any(watcher.spec.prev_kv for watcher in watchers)
-        end = yield from self._read_slice(start, max_revisions, index, matched, with_previous)
         factory = EventFactory(self._store, self.encoded_limit_bytes, WORK_PER_STEP, sys.maxsize)
+        end = yield from self._read_slice(start, max_revisions, index, matched, factory, with_previous)
         batches = {group: matched.batches(group, factory) for group in matched.changes}
         groups = {watcher: group for group in batches for watcher in group.members}
         work = 0
@@ -507,6 +509,7 @@ class WatchHub:
         max_revisions: int,
         index: WatcherIndex[Watcher],
         matched: MatchedChanges,
+        factory: EventFactory,
         with_previous: bool,
     ) -> Steps[int]:
         """Collect the changes from ``start`` on by group of watchers.  Return the first revision not read."""
@@ -531,9 +534,13 @@ class WatchHub:
             groups = index.matches(change.key)
             work += 1 + len(groups)
             for group in groups:
-                matched.add(group, change, size > 2 * CATCH_UP_BYTES)
+                matched.add(group, change, count == 1 and size > 2 * CATCH_UP_BYTES)
             if with_previous and groups and change.previous and size <= CATCH_UP_BYTES:
-                size += self._store.record_size(change.previous)
+                previous = factory.previous_of(change)
+                size += self._store.record_size(previous) if previous else 0
+            if size > CATCH_UP_BYTES and count > 1:
+                matched.drop_last(main)
+                return main
             if work >= WORK_PER_STEP or timer.is_over():
                 work = 0
                 yield from timer.pause()

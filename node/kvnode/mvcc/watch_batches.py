@@ -102,6 +102,14 @@ class MatchedChanges:
         else:
             changes.append(change)
 
+    def drop_last(self, revision: int) -> None:
+        """Forget the changes of the last revision, of which none may have stayed on disk."""
+        for group, changes in list(self.changes.items()):
+            while changes and changes[-1].main == revision:
+                changes.pop()
+            if not changes:
+                del self.changes[group]
+
     def batches(self, group: Group[Watcher], events: EventFactory) -> GroupBatches:
         return GroupBatches(events, self.changes[group], self._stops.get(group, 0))
 

@@ -564,3 +564,50 @@ async def test_thousands_of_watches_on_one_stream_are_created_served_and_cancell
     assert [(await stream.next()).watch_id for _ in range(count)] == list(range(count))
     await asking
     assert len(served.member.hub) == 0
+
+
+@pytest.mark.parametrize("prev_kv", [False, True])
+@pytest.mark.parametrize("keys", [13, 15])
+async def test_only_a_single_revision_makes_a_message_above_4_mib(
+    served: ServedMember, prev_kv: bool, keys: int
+) -> None:
+    """With ``prev_kv``, the deletion alone is just below or above the limit."""
+    expected = [await served.put(b"%d" % (number % keys), bytes(300_000)) for number in range(2 * keys + 2)]
+    expected += [await served.delete(**ALL)] * keys + [await served.put(b"last")]
+    stream = served.watch()
+    await stream.create(**ALL, start_revision=2, prev_kv=prev_kv)
+    seen: list[int] = []
+    while len(seen) < len(expected):
+        response = await stream.next()
+        revisions = [event.kv.mod_revision for event in response.events]
+        assert response.ByteSize() <= 4 * 2**20 or len(set(revisions)) == 1
+        assert revisions[0] not in seen
+        seen += revisions
+    assert seen == expected
+
+
+@pytest.mark.parametrize("end", [Services.close, Services.end_long_calls])
+@pytest.mark.parametrize("is_half_closed", [False, True])
+@pytest.mark.parametrize("unread", [0, 10])
+async def test_a_watch_that_wants_progress_gets_it_before_the_member_ends_it(
+    served: ServedMember,
+    monkeypatch: pytest.MonkeyPatch,
+    end: Callable[[Services], None],
+    is_half_closed: bool,
+    unread: int,
+) -> None:
+    monkeypatch.setattr(watch, "LAST_WRITE_S", DEADLINE_S)
+    stream = served.watch()
+    await stream.create(b"quiet")
+    await stream.create(b"future", progress_notify=True, start_revision=1000)
+    wanting = await stream.create(b"a", progress_notify=True)
+    if is_half_closed:
+        await stream.call.done_writing()
+    revisions = [await served.put(b"a", bytes(600_000)) for _ in range(unread)]
+    last = await served.put(b"other")
+    end(served.services)
+    assert [(await stream.next()).events[0].kv.mod_revision for _ in revisions] == revisions
+    report = await stream.next()
+    assert (report.watch_id, report.header.revision, kinds(report)) == (wanting.watch_id, last, [])
+    with pytest.raises(grpc.aio.AioRpcError, match="server stopped"):
+        await stream.next()

@@ -6,6 +6,9 @@ the watch hub, which distributes the store's events, keeps the refused events an
 client that does not read costs a fixed amount of memory and delays nobody else.
 
 A watch ends when its user loses the permission, before the hub delivers any later change.
+
+Before the member ends a stream, each watch that has asked for progress gets a last report.  Its client then
+resumes elsewhere from the current revision, and not from that of its last event, which may be compacted.
 """
 
 from __future__ import annotations
@@ -103,18 +106,24 @@ class WatchService:
         )
         self.catch_up.stream_opened()
         writer = asyncio.get_running_loop().create_task(stream.write_queued())
+        refusal: KvError | None = None
         try:
             try:
                 await stream.read_requests()
-                # A client without further requests still wants its events.
-                await writer
+                # A client without further requests still wants its events.  If this task is cancelled, the
+                # writer must go on.
+                await asyncio.wait({writer})
                 return
             except KvError as error:
                 refusal = error  # don't await here: compiled coroutines share the current exception
-            # Send earlier responses before the error, if the client reads them.
-            stream.close()
-            await asyncio.wait({writer}, timeout=LAST_WRITE_S)
-            raise refusal
+            except asyncio.CancelledError:
+                pass  # raised again below
+            has_reported = not call.is_cancelled and await stream.report_last_progress()
+            if refusal is not None or (has_reported and stream.has_unsent):
+                # Send earlier responses before the error, if the client reads them.
+                stream.close()
+                await asyncio.wait({writer}, timeout=LAST_WRITE_S)
+            raise refusal or asyncio.CancelledError()
         finally:
             stream.close()
             self.catch_up.stream_closed()
@@ -175,7 +184,7 @@ class _WatchStream:
         chance: Callable[[], float],
         end: Callable[[KvError], None],
     ) -> None:
-        self._end = end
+        self._end_call = end
         self._gate = gate
         self._budget = budget
         self._from_disk = from_disk
@@ -317,6 +326,15 @@ class _WatchStream:
         finally:
             held.release(response.events)
 
+    @property
+    def has_unsent(self) -> bool:
+        return bool(self._queue) or self._is_writing
+
+    def _end(self, error: KvError) -> None:
+        # The call ends a few turns later.  Events may be missing, so neither events nor progress may follow.
+        self._is_closed = True
+        self._end_call(error)
+
     def close(self) -> None:
         """End all watches; the writer ends once the queue is empty."""
         self._is_closed = True
@@ -399,7 +417,6 @@ class _WatchStream:
             if isinstance(refusal, (UserEmptyError, InvalidTokenError)):  # it began while auth was off
                 refusal = LoginNeededError()
             if isinstance(refusal, LoginNeededError):
-                self._is_closed = True  # at once, because the stream may end a few turns later
                 self._end(refusal)
                 return
             if refusal is not None and self._watchers.get(watch_id) is watcher:
@@ -481,11 +498,31 @@ class _WatchStream:
         if watch.had_events:
             watch.had_events = False
             return
+        self._report_to(watcher, watch)
+
+    def _report_to(self, watcher: Watcher, watch: _Watch) -> None:
         revision = self._member.hub.progress((watcher,))
         if revision is not None:
             response = WatchResponse(watch_id=watch.id)
             response.header.revision = revision
             self._respond(response)
+
+    async def report_last_progress(self) -> bool:
+        """Report to the watches that want it, unless they are behind.  Return whether any wants it."""
+        wanting = [watcher for watcher, watch in self._watches.items() if watch.wants_progress]
+        turn = this_scheduler().turn
+        deadline_s = self._loop.time() + LAST_WRITE_S
+        for watcher in wanting:
+            if turn.is_over():
+                await turn.next()
+            # The hub tells no progress in the middle of delivering a revision.
+            while self._member.hub.progress(()) is None and self._loop.time() < deadline_s:
+                await asyncio.sleep(PROGRESS_RETRY_S)
+            if self._is_closed:
+                return False
+            if (watch := self._watches.get(watcher)) is not None:
+                self._report_to(watcher, watch)
+        return bool(wanting)
 
     # The queue.
 
