@@ -152,7 +152,7 @@ class NodeConfig:
         at_most="4294967295",
     )
     grpc_keepalive_min_time_s: float = flag(
-        "5s", "Close connections of clients that ping more often than this.", at_least="0"
+        "5s", "Close connections without TLS whose clients ping more often than this.", at_least="0"
     )
     grpc_keepalive_interval_s: float = flag(
         "2h", "Ping clients that have been silent for this time. 0 means never.", at_least="0"

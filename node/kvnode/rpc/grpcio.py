@@ -210,7 +210,8 @@ def _options(config: NodeConfig) -> list[tuple[str, int]]:
             "grpc.http2.min_recv_ping_interval_without_data_ms",
             int(config.grpc_keepalive_min_time_s * 1000),
         ),
-        ("grpc.http2.max_ping_strikes", 2),
+        # As in etcd, pings over TLS have no limit.  grpcio has one setting for all addresses.
+        ("grpc.http2.max_ping_strikes", 0 if any(url.is_tls for url in config.listen_client_urls) else 2),
         ("grpc.keepalive_permit_without_calls", 1),
         ("grpc.http2.max_pings_without_data", 0),
     ]

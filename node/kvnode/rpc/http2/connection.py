@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvnode.base.turn import URGENT_SHARES
 from kvnode.net.tls.contexts import common_name
+from kvnode.net.tls.failures import warn
 from kvnode.rpc.held import MEASURE_BYTES, REQUESTS, STREAMS
 from kvnode.rpc.http2.errors import Http2ConnectionError
 from kvnode.rpc.http2.frames import (
@@ -31,7 +32,7 @@ from kvnode.rpc.http2.frames import (
     settings,
     window_update,
 )
-from kvnode.rpc.http2.pings import Keepalive
+from kvnode.rpc.http2.pings import TOO_MANY_PINGS, Keepalive
 from kvnode.rpc.http2.receiver import Receiver
 from kvnode.rpc.http2.sender import DEFAULT_WINDOW_BYTES, UNREPORTED_BYTES, Host, Sender
 from kvnode.rpc.sockets import discard_unsent
@@ -51,6 +52,8 @@ GOAWAY_ROUND_TRIP_S: Final = 0.1
 #: When memory is short, an evicted connection is normally aborted.  If its streams take more than this, it is
 #: closed with GOAWAY instead.  Its socket then lingers for a while, but ending the streams frees enough.
 MANY_STREAMS_BYTES: Final = 256 * 1024
+#: The calls that may stay open for any time, as gRPC and the gateway name them.
+_LASTING_CALLS: Final = (b"/watch", b"keepalive", b"/observe", b"/lock", b"/campaign")
 
 
 class ConnectionHost(Host):
@@ -110,11 +113,13 @@ class Connection:
         address = transport.get_extra_info("peername")
         if isinstance(address, tuple):
             self.peer = ("ipv6:[{}]:{}" if ":" in address[0] else "ipv4:{}:{}").format(address[0], address[1])
+        if transport.get_extra_info("ssl_object") is not None:
+            self.receiver.ping_limit = None  # as in etcd; the ``Allowance`` still stops a flood
         self.host.opened(self)
         sender.send(
             settings(
                 {
-                    Setting.MAX_CONCURRENT_STREAMS: limits.max_concurrent_streams,
+                    Setting.MAX_CONCURRENT_STREAMS: self.receiver.max_streams,
                     Setting.INITIAL_WINDOW_SIZE: limits.stream_window_bytes,
                     Setting.MAX_HEADER_LIST_SIZE: limits.max_header_list_bytes,
                 }
@@ -227,7 +232,11 @@ class Connection:
     def _fail(self, fault: Http2ConnectionError) -> None:
         if self.sender.transport is None:
             return
-        logger.debug("connection failed", extra={"peer": self.peer, "error": fault.reason})
+        if fault.error_code == ErrorCode.ENHANCE_YOUR_CALM:
+            flag = " (--grpc-keepalive-min-time)" if fault.reason == TOO_MANY_PINGS else ""
+            self.warn("closed a client's connection", fault.reason + flag)
+        else:
+            logger.debug("connection failed", extra={"peer": self.peer, "error": fault.reason})
         self.sender.send(goaway(self.receiver.last_stream_id, fault.error_code, fault.reason.encode()))
         self.close()
 
@@ -314,9 +323,29 @@ class Connection:
             self.sender.send(frame(PING, 0, 0, KEEPALIVE_PING))
         if self.limits.max_age_s > 0 and self._drain_at_s <= now_s:
             self.drain()
+        if self.receiver.max_streams - len(self.sender.streams) <= self.limits.max_short_calls // 2:
+            self._offer_streams()
         self.sender.report_memory(UNREPORTED_BYTES)
 
+    def _offer_streams(self) -> None:
+        """Raise the client's limit of streams, so that its watches don't hold up its other calls."""
+        limits, streams = self.limits, self.sender.streams
+        if self.receiver.max_streams < limits.max_concurrent_streams:
+            lasting = sum(stream.head.path.lower().endswith(_LASTING_CALLS) for stream in streams.values())
+            offered = min(lasting + limits.max_short_calls, limits.max_concurrent_streams)
+            if offered > self.receiver.max_streams:
+                self.receiver.max_streams = offered
+                self.sender.send(settings({Setting.MAX_CONCURRENT_STREAMS: offered}))
+        if len(streams) >= self.receiver.max_streams:
+            reason = f"its connection has {len(streams)} open calls (--max-concurrent-streams)"
+            self.warn("a client's further calls must wait", reason)
+
     # About the client.
+
+    def warn(self, message: str, reason: str) -> None:
+        """Log that the client has met a limit.  Repetitions are only counted."""
+        address = self.peer.partition(":")[2]
+        warn(message, reason, address.rpartition(":")[0], {"remote-addr": address or "unix socket"})
 
     @property
     def is_busy(self) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvnode.rpc.http2.errors import Http2ConnectionError
 from kvnode.rpc.http2.frames import ErrorCode
@@ -10,7 +10,10 @@ from kvnode.rpc.http2.frames import ErrorCode
 if TYPE_CHECKING:
     from kvnode.rpc.http2.settings import Limits
 
-__all__ = ["Keepalive", "PingLimit"]
+__all__ = ["TOO_MANY_PINGS", "Keepalive", "PingLimit"]
+
+#: gRPC clients recognize this exact string.
+TOO_MANY_PINGS: Final = "too_many_pings"
 
 
 class PingLimit:
@@ -38,8 +41,7 @@ class PingLimit:
         elif self._last_s is not None and now_s - self._last_s < self._limits.ping_min_interval_s:
             self._strikes += 1
             if self._strikes > self._limits.max_ping_strikes:
-                # gRPC clients recognize this exact string.
-                raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")
+                raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, TOO_MANY_PINGS)
         self._last_s = now_s
 
 

@@ -102,7 +102,9 @@ class Receiver:
         self._reader = BlockReader(limits.max_header_list_bytes)
         self._block_cache: BlockCache[RequestHead] = BlockCache()
         self._head_cache = HeadCache()
-        self._ping_limit = PingLimit(limits)
+        self.ping_limit: PingLimit | None = PingLimit(limits)
+        #: How many open streams the client has been offered.
+        self.max_streams = min(limits.max_concurrent_streams, limits.max_short_calls)
 
     def receive(self, data: bytes, turn: Turn, shares: float) -> bytes:
         """Process received frames until clients have used up their time in this turn of the event loop.
@@ -334,7 +336,7 @@ class Receiver:
         head = self._block_cache.values.get(block)
         if head is None:
             head = self._read_head(stream_id, block)
-        if stream_id > self.last_served_id or len(streams) >= self._limits.max_concurrent_streams:
+        if stream_id > self.last_served_id or len(streams) >= self.max_streams:
             # The block had to be decoded first, because later ones depend on it.
             self._allowance.charge(1)
             self._sender.send_reset(stream_id, ErrorCode.REFUSED_STREAM)
@@ -489,7 +491,8 @@ class Receiver:
             self._sender.send_lazily(acknowledgement)
         else:
             self._sender.send(acknowledgement)
-        self._ping_limit.check(self._now_s(), has_sent=self._sender.has_sent_since_ping)
+        if self.ping_limit is not None:
+            self.ping_limit.check(self._now_s(), has_sent=self._sender.has_sent_since_ping)
         self._sender.has_sent_since_ping = False
 
     def _handle_settings(self, flags: int, stream_id: int, payload: bytes) -> None:

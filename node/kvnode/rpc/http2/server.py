@@ -59,9 +59,11 @@ FLUSH_S: Final = 0.02
 
 #: The protocols that a client may choose in the TLS handshake (RFC 7301).
 _PROTOCOLS: Final = ("h2", "http/1.1")
-#: Upper limit for ``--max-concurrent-streams``, whose default is 2^32 - 1 as in etcd.  No known client needs
-#: more.
-_MAX_STREAMS: Final = 10_000
+#: Some clients read the limit of streams as a signed number.  The flag's default is 2^32 - 1, as in etcd.
+_MAX_STREAMS: Final = 2**31 - 1
+#: Without ``--max-concurrent-streams``, the rest of a larger burst waits in its client.  The member would
+#: have to refuse it.
+_MAX_SHORT_CALLS: Final = 10_000
 
 
 class Http2Server(ConnectionHost):
@@ -274,6 +276,7 @@ class Http2Server(ConnectionHost):
             return HttpStream(connection, stream_id, head, partial(_forbid_http, why))
         if connection.sender.open_bytes > self.memory.open_bytes:
             error = self.memory.budget.streams.refusal("close other streams")
+            connection.warn("refused a client's call", error.message)
             return RefusedStream(connection, stream_id, head, error.code, error.message)
         if not head.is_grpc:
             if head.fault:
@@ -374,9 +377,11 @@ class _UndecidedConnection(asyncio.Protocol):
 
 
 def _limits(config: NodeConfig) -> Limits:
+    streams = min(config.max_concurrent_streams, _MAX_STREAMS)
     return Limits(
         max_message_bytes=config.max_request_bytes + REQUEST_OVERHEAD_BYTES,
-        max_concurrent_streams=min(config.max_concurrent_streams, _MAX_STREAMS),
+        max_concurrent_streams=streams,
+        max_short_calls=streams if streams < _MAX_STREAMS else _MAX_SHORT_CALLS,
         ping_min_interval_s=config.grpc_keepalive_min_time_s,
         keepalive_interval_s=config.grpc_keepalive_interval_s,
         keepalive_timeout_s=config.grpc_keepalive_timeout_s,

@@ -13,6 +13,8 @@ class Limits:
     """Largest request message."""
     max_concurrent_streams: int = 10_000
     """Maximum number of open streams per connection.  Further streams are refused."""
+    max_short_calls: int = 10_000
+    """A client is offered this many streams beyond its lasting ones, and holds further calls back."""
     stream_window_bytes: int = 512 * 1024
     """A stream's flow-control window; large enough for the bandwidth of a local network."""
     connection_window_bytes: int = 4 * 2**20
@@ -21,7 +23,7 @@ class Limits:
     write_buffer_bytes: int = 128 * 1024
     """If a slow client has more than this to read, further answers are held back."""
     ping_min_interval_s: float = 5.0
-    """A client that pings more often while nothing is sent to it gets a strike."""
+    """Without TLS, a client that pings more often while nothing is sent to it gets a strike."""
     max_ping_strikes: int = 2
     keepalive_interval_s: float = 7200.0
     """Ping a client that was silent for this long.  0 means never."""
