@@ -11,6 +11,7 @@ from kvnode.api.gate import Gate, token_of
 from kvnode.api.port import (
     Call,
     Method,
+    PerMessageCall,
     PerMessageHandler,
     SendInParts,
     StreamCall,
@@ -105,7 +106,7 @@ def _stream(gate: Gate, log: AuditLog, method: StreamMethod) -> StreamHandler:
 def _per_message(
     gate: Gate, log: AuditLog, path: str, open_per_message: PerMessageHandler
 ) -> PerMessageHandler:
-    def open_audited(call: Call) -> UnaryHandler:
+    def open_audited(call: PerMessageCall) -> UnaryHandler:
         if not log.admits():
             raise AuditLogFullError
         try:

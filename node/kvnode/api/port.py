@@ -19,6 +19,7 @@ __all__ = [
     "REQUEST_OVERHEAD_BYTES",
     "Call",
     "Method",
+    "PerMessageCall",
     "PerMessageHandler",
     "RpcError",
     "SendInParts",
@@ -132,9 +133,17 @@ UnaryHandler = Callable[[bytes, UnaryCall], None]
 StreamHandler = Callable[[StreamCall], Awaitable[None]]
 
 
+class PerMessageCall(Call, Protocol):
+    """A stream that no task serves."""
+
+    def on_end(self, callback: Callable[[], object]) -> None:
+        """Call ``callback`` once the stream has ended, for any reason.  A stream has only one callback."""
+        ...
+
+
 #: Opens a stream whose messages are answered one by one, like unary calls; returns the handler for them.  It
 #: may raise ``KvError`` to refuse the stream.
-PerMessageHandler = Callable[[Call], UnaryHandler]
+PerMessageHandler = Callable[[PerMessageCall], UnaryHandler]
 
 
 class UnaryMethod(NamedTuple):

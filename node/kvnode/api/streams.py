@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError, Message
 from kvnode.api.errors import malformed_message
 from kvnode.api.gate import Gate, token_of
 from kvnode.api.policy import Policy, Rpc, descriptor_of
-from kvnode.api.port import Call, StreamCall, StreamHandler, StreamMethod, UnaryHandler
+from kvnode.api.port import Call, PerMessageCall, StreamCall, StreamHandler, StreamMethod, UnaryHandler
 from kvnode.api.wrapped_call import AwaitedCall
 from kvnode.base.scheduler import this_scheduler
 from kvnode.base.turn import CANCEL_S
@@ -114,9 +114,13 @@ class Streams:
     def per_message(self, path: str, handler: UnaryHandler, policy: Policy) -> Rpc:
         """Return a streaming method that answers each message with the unary ``handler``, in order."""
 
-        def open_per_message(call: Call) -> UnaryHandler:
+        def open_per_message(call: PerMessageCall) -> UnaryHandler:
             self._check(call)
             self._gate.admit(call, policy.access)
+            if token := token_of(call):
+                tokens = self._member.state.stream_tokens
+                tokens[call] = token
+                call.on_end(partial(tokens.pop, call))
             return handler
 
         async def serve(call: StreamCall) -> None:

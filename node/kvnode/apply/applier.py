@@ -205,6 +205,7 @@ class Applier:
             gate=self._gate,
             position=lambda: self._index,
             revision=lambda: self.store.writer_revision,
+            time_ms=lambda: self.history.times.time_ms,
         )
         self._batch: WriteBatch = engine.batch()
 

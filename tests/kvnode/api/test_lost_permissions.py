@@ -17,8 +17,9 @@ from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.election_pb2 import LeaderRequest, LeaderResponse
 from kvnode.raft.types import EntryKind
 from kvtest.members.local_member import LocalMember, local_config
-from kvtest.members.secured_member import SecuredMember, jwt_config, secured
+from kvtest.members.secured_member import LEASE_OF_R, SecuredMember, jwt_config, secured
 from kvtest.members.served_member import WatchStream
+from kvtest.waiting import until
 
 DENIED = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
 LOSSES = {
@@ -168,3 +169,25 @@ async def test_the_user_of_a_certificate_loses_the_permission() -> None:
     assert reader.refusal(b"r", b"") is None
     auth.revoke_role("ann", "root", batch)
     assert isinstance(reader.refusal(b"r", b""), PermissionDeniedError)
+
+
+@pytest.mark.parametrize("ending", ["cancelled", "finished", "refused"])
+async def test_a_stream_of_renewals_keeps_its_token_in_use_until_it_ends(
+    member: SecuredMember, ending: str
+) -> None:
+    metadata, in_use = await member.as_user("both"), member.member.state.stream_tokens
+    stream = member.client.stream("/etcdserverpb.Lease/LeaseKeepAlive", metadata)
+    renewal = pb.LeaseKeepAliveRequest(ID=LEASE_OF_R).SerializeToString()
+    await stream.write(renewal)
+    assert pb.LeaseKeepAliveResponse.FromString(await stream.read()).TTL
+    assert list(in_use.values()) == [metadata[0][1]]
+    if ending == "cancelled":
+        stream.cancel()
+    elif ending == "finished":
+        await stream.done_writing()
+    else:
+        await as_root(member, "Auth/RoleDelete", pb.AuthRoleDeleteRequest(role="both"))
+        await stream.write(renewal)
+        with pytest.raises(grpc.aio.AioRpcError, match=r"permission denied|auth store is old"):
+            await stream.read()
+    await until(lambda: not in_use)

@@ -58,3 +58,16 @@ async def test_a_quiet_watch_keeps_its_token_everywhere_and_an_unused_one_expire
         unused = await kv.auth.authenticate(USER, PASSWORD)
         await asyncio.sleep(1.5 * ttl_s)  # Asking whether a token has expired would renew it.
         assert [await count_accepting(team, token) for token in (kv.tokens.known, unused)] == [3, 0]
+
+
+@pytest.mark.costly
+@pytest.mark.parametrize("ttl_s", [4])
+async def test_a_member_that_missed_a_login_does_not_bring_its_expired_token_back(team, ttl_s):
+    absent = team.cluster.followers()[0]
+    absent.kill()
+    async with team.root() as root:
+        token = await root.auth.authenticate(USER, PASSWORD)
+    await asyncio.sleep(1.5 * ttl_s)  # Asking whether a token has expired would renew it.
+    absent.start()
+    absent.wait_ready()
+    assert await count_accepting(team, token) == 0

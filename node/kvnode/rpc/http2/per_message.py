@@ -80,6 +80,7 @@ class PerMessageStream(Call):
         "_handler",
         "_has_read_error",
         "_is_stopping",
+        "_on_end",
         "_request_ended",
         "_route",
         "_unanswered",
@@ -93,6 +94,7 @@ class PerMessageStream(Call):
         self.overhead_bytes += 2 * 1024  # the two queues
         self._route = route
         self._handler: UnaryHandler | None = None
+        self._on_end: Callable[[], object] | None = None
         #: Size of the processed requests whose responses are still queued for a slow client.  These bytes
         #: return to the flow-control window only when the queue is empty, which applies backpressure.
         self._withheld_window_bytes = 0
@@ -119,6 +121,9 @@ class PerMessageStream(Call):
             self._handler = route.handler(self)
         except Exception as error:
             self._fail(refusal_for(error, route.path))
+
+    def on_end(self, callback: Callable[[], object]) -> None:
+        self._on_end = callback
 
     # The request.
 
@@ -260,4 +265,7 @@ class PerMessageStream(Call):
             return False
         self.is_over = True
         self._route.stats.handled[code] += 1
+        on_end, self._on_end = self._on_end, None
+        if on_end is not None:
+            on_end()
         return True

@@ -6,6 +6,7 @@ token (``server.auth.jwt``) can be checked without being stored.
 """
 
 import secrets
+import time
 from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
@@ -23,6 +24,8 @@ _LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _PREFIX_LETTERS: Final = 16
 #: The memory of a simple token, with a user name of typical length.
 _TOKEN_BYTES: Final = 400
+#: A login that seems younger than this is new.  The leader stamps the time only once in each second.
+_NEW_LOGIN_S: Final = 1.5
 
 
 class Tokens(Protocol):
@@ -87,6 +90,8 @@ class SimpleTokens:
     def __init__(self, ttl_s: float, now_s: Callable[[], float]) -> None:
         self.ttl_s = ttl_s
         self._now_s = now_s
+        #: Tells the time that a leader would stamp now.
+        self.cluster_time_ms: Callable[[], float] = lambda: time.time() * 1000
         #: Token to user, password ID and expiry, least recently used first.
         self._tokens: OrderedDict[str, tuple[str, str, float]] = OrderedDict()
         #: How many tokens each user has.
@@ -166,8 +171,12 @@ class SimpleTokens:
     def apply(self, events: Iterable[AuthEvent]) -> None:
         for event in events:
             match event:
-                case TokenAssigned(user, token, password_id):
-                    self.keep(token, user, password_id, self._now_s() + self.ttl_s)
+                case TokenAssigned(user, token, password_id, time_ms):
+                    # A member that was away applies old logins, whose tokens may have expired on the others.
+                    age_s = (self.cluster_time_ms() - time_ms) / 1000 if time_ms else 0.0
+                    left_s = self.ttl_s - (age_s if age_s > _NEW_LOGIN_S else 0.0)
+                    if left_s > 0:
+                        self.keep(token, user, password_id, self._now_s() + left_s)
                 case UserInvalidated(user):
                     for token in [token for token, (owner, _, _) in self._tokens.items() if owner == user]:
                         self._drop(token)

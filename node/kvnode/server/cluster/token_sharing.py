@@ -7,6 +7,7 @@ another member would be refused, and some libraries then end their watches.
 
 import asyncio
 import json
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -31,11 +32,15 @@ _OUTDATED_ANSWERS: Final = 3
 class TokenSharing:
     """One member's part.  With signed tokens, it does nothing."""
 
-    def __init__(self, member_id: int, state: State, transport: PeerTransport, calls: Calls) -> None:
+    def __init__(
+        self, member_id: int, state: State, transport: PeerTransport, calls: Calls, now_ms: Callable[[], int]
+    ) -> None:
         self._member_id = member_id
         self._state = state
         self._transport = transport
         self._tokens = state.tokens if isinstance(state.tokens, SimpleTokens) else None
+        if self._tokens is not None:
+            self._tokens.cluster_time_ms = now_ms
         calls.serve(_CALL, self._answer, needs_leader=False)
 
     async def keep_sharing(self) -> None:

@@ -95,3 +95,12 @@ def test_interleaved_copies_get_each_token_that_lasts_once(tokens: SimpleTokens,
     second = tokens.page(first[-1][0], 4)
     assert [row[0] for row in first + second] == names[:5] + names[6:]
     assert tokens.page(second[-1][0], 4) == []
+
+
+@pytest.mark.parametrize(
+    ("age_s", "left_s"), [(-500, [TTL_S]), (1, [TTL_S]), (100, [TTL_S - 100]), (TTL_S, [])]
+)
+def test_a_login_that_is_applied_late_gets_the_rest_of_its_ttl(tokens, age_s, left_s):
+    tokens.cluster_time_ms = lambda: 10**9 + 1000 * age_s
+    tokens.apply([TokenAssigned("alice", "abc.7", "id", 10**9)])
+    assert [row[-1] for row in tokens.page("", 10)] == left_s
