@@ -539,8 +539,8 @@ class WatchHub:
                 previous = factory.previous_of(change)
                 size += self._store.record_size(previous) if previous else 0
             if size > CATCH_UP_BYTES and count > 1:
-                matched.drop_last(main)
-                return main
+                matched.drop_last(change.main)
+                return change.main
             if work >= WORK_PER_STEP or timer.is_over():
                 work = 0
                 yield from timer.pause()
