@@ -439,7 +439,7 @@ async def test_a_write_that_changes_of_auth_overtake_fails_only_for_its_own(
     def overtaken(*write):
         proposed.append(write)
         local.propose(kind, change.SerializeToString(), lambda _: None, MEMBER)
-        local.propose(*write)
+        local.propose(*write[:4])
         return True
 
     local.consensus.divert = overtaken

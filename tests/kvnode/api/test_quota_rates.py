@@ -295,7 +295,7 @@ async def test_a_write_that_gains_its_permission_on_the_way_gets_no_unchecked_ov
 
         def overtake(*write: Any) -> bool:
             change_auth()
-            local.propose(*write)
+            local.propose(*write[:4])
             return True
 
         def enter_late(*ticket: Any) -> None:

@@ -222,7 +222,7 @@ class Write(Ticket):
         payload = intent.payload
         if self._gate.consensus.divert is None:
             intent.payload = b""  # the proposal has a copy
-        self._gate.consensus.propose(intent.kind, payload, self._finish, caller)
+        self._gate.consensus.propose(intent.kind, payload, self._finish, caller, self._call)
 
     def _has_passed_quotas(self) -> bool:
         """Puts without permission skip the quotas' checks, so they must not be applied after gaining it."""
@@ -257,7 +257,9 @@ class Write(Ticket):
         self._answer(result, cost_us)
 
     def _submit_again(self) -> bool:
-        """Return False if the caller's credentials have ended, or name the old revision themselves."""
+        """Return False if the caller has left, or its credentials have ended or name the old revision."""
+        if self.is_abandoned():
+            return False
         gate = self._gate
         try:
             caller = gate.read_caller(self._call)

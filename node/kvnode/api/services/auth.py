@@ -119,7 +119,9 @@ class AuthService:
         while True:
             payload = encode_authenticate(request.name, member.tokens.new_prefix())
             async with slot_in(self._login_window, Flow(host_of(call.peer), request.name)):
-                answer = await member.consensus.propose_and_wait(CommandKind.AUTHENTICATE, payload)
+                answer = await member.consensus.propose_and_wait(
+                    CommandKind.AUTHENTICATE, payload, waiter=call
+                )
             if member.applier.auth.revision == auth_revision:
                 break
             checked = Caller(user.name, auth_revision)

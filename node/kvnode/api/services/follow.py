@@ -124,7 +124,7 @@ class FollowService:
         caller = self._gate.caller(call)
         payload = request.SerializeToString()
         return cast(
-            FollowResponse, await member.consensus.propose_and_wait(CommandKind.FOLLOW, payload, caller)
+            FollowResponse, await member.consensus.propose_and_wait(CommandKind.FOLLOW, payload, caller, call)
         )
 
     def _check_quota(self, staged_bytes: int) -> None:

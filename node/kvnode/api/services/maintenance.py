@@ -114,7 +114,7 @@ class MaintenanceService:
             # sends.  The alarm then only makes the cluster refuse writes, as in etcd.
             request.memberID = UNKNOWN_MEMBER
         response = await self._member.consensus.propose_and_wait(
-            CommandKind.ALARM, request.SerializeToString(), self._gate.caller(call)
+            CommandKind.ALARM, request.SerializeToString(), self._gate.caller(call), call
         )
         if stops_writes:
             self._check_not_fenced()  # the fence may have entered the log first
@@ -230,11 +230,13 @@ class MaintenanceService:
     async def downgrade(self, request: DowngradeRequest, call: Call) -> DowngradeResponse:
         """Check, begin or end a downgrade of the cluster's version."""
         if request.action == DowngradeRequest.CANCEL:
-            await self._cancel_downgrade()
+            await self._cancel_downgrade(call)
         elif request.action in (DowngradeRequest.VALIDATE, DowngradeRequest.ENABLE):
             target = await self._downgrade_target(request.version)
             if request.action == DowngradeRequest.ENABLE:
-                await self._member.consensus.propose_and_wait(CommandKind.DOWNGRADE, encode_downgrade(target))
+                await self._member.consensus.propose_and_wait(
+                    CommandKind.DOWNGRADE, encode_downgrade(target), waiter=call
+                )
         else:
             raise RpcError(StatusCode.UNKNOWN, "etcdserver: unknown method")
         return DowngradeResponse(version=self._member.applier.cluster_version.version.short)
@@ -249,11 +251,13 @@ class MaintenanceService:
             raise refused
         return target
 
-    async def _cancel_downgrade(self) -> None:
+    async def _cancel_downgrade(self, call: Call) -> None:
         """End a downgrade; as in etcd, it isn't an error if there is none."""
         await self._member.consensus.confirm_linearizable()
         if self._member.applier.cluster_version.downgrade_target is not None:
-            await self._member.consensus.propose_and_wait(CommandKind.DOWNGRADE, encode_downgrade(None))
+            await self._member.consensus.propose_and_wait(
+                CommandKind.DOWNGRADE, encode_downgrade(None), waiter=call
+            )
 
     def _alarms(self, kind: AlarmType.ValueType) -> list[AlarmMember]:
         return [

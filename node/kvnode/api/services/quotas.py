@@ -116,4 +116,4 @@ class QuotaService:
             raise LevelTooLowError(f"quotas need feature level {level}, but {obstacle}")
         request.DiscardUnknownFields()
         caller = self._gate.caller(call)
-        return await member.consensus.propose_and_wait(kind, request.SerializeToString(), caller)
+        return await member.consensus.propose_and_wait(kind, request.SerializeToString(), caller, call)

@@ -35,7 +35,7 @@ from kvnode.server.core.applying import Applying
 from kvnode.server.core.effects import Apply, Effect, Report, Send, Write
 from kvnode.server.core.failure import Failure
 from kvnode.server.core.outcomes import resolver
-from kvnode.server.core.proposals import Proposals
+from kvnode.server.core.proposals import Proposals, Waiter
 from kvnode.server.core.reactions import ConsensusCallbacks, StagedState
 from kvnode.server.core.reads import Reads
 from kvnode.server.core.replica import Replica, Requests
@@ -97,7 +97,9 @@ class Consensus:
         self.refuses_clients = False
         #: Forwards writes to the source cluster while this cluster is its standby (``follow.forwarding``).
         #: Gets the arguments of ``propose``, and returns whether it will handle the command.
-        self.divert: Callable[[CommandKind, bytes, Callable[[Any], None], Caller | None], bool] | None = None
+        self.divert: (
+            Callable[[CommandKind, bytes, Callable[[Any], None], Caller | None, Waiter | None], bool] | None
+        ) = None
         #: Set when this member begins to stop: it refuses linearizable reads then, and soon also writes.
         self.is_stopping = False
 
@@ -169,33 +171,41 @@ class Consensus:
         payload: bytes,
         done: Callable[[Any], None],
         caller: Caller | None = None,
+        waiter: Waiter | None = None,
     ) -> None:
         """Replicate a command; ``done`` is called exactly once, with the response or an error.
 
         With ``caller``, the command is carried out only if the caller has permission when it is applied.
         Commands of the member itself use ``MEMBER``; they are accepted even when too many requests wait.
+        With ``waiter``, a command that has been delayed is sent only if that call is still waiting.
         """
         if self.refuses_clients:
             done(DiskStalledError())
             return
-        if self.divert is not None and self.divert(kind, payload, done, caller):
+        if self.divert is not None and self.divert(kind, payload, done, caller, waiter):
             return
         if kind in COMMAND_LEVELS and not self.replica.applier.features.allows(kind):
-            self._propose_at_higher_level(kind, payload, done, caller)
+            self._propose_at_higher_level(kind, payload, done, caller, waiter)
             return
         is_own = False
         if caller is not None:
             is_own = caller == MEMBER
             kind, payload = CommandKind.AS_USER, encode_as_user(caller, kind, payload)
-        self.proposals.add(kind, payload, done, self._loop.time(), is_own=is_own)
+        self.proposals.add(kind, payload, done, self._loop.time(), is_own=is_own, waiter=waiter)
         self.wake()
 
     def _propose_at_higher_level(
-        self, kind: CommandKind, payload: bytes, done: Callable[[Any], None], caller: Caller | None
+        self,
+        kind: CommandKind,
+        payload: bytes,
+        done: Callable[[Any], None],
+        caller: Caller | None,
+        waiter: Waiter | None,
     ) -> None:
         def on_level_raised(error: KvError | None) -> None:
             if error is None:
-                self.propose(kind, payload, done, caller)
+                self.proposals.is_delayed = True
+                self.propose(kind, payload, done, caller, waiter)
             else:
                 done(error)
 
@@ -232,7 +242,7 @@ class Consensus:
         self.wake()
 
     async def propose_and_wait(
-        self, kind: CommandKind, payload: bytes, caller: Caller | None = None
+        self, kind: CommandKind, payload: bytes, caller: Caller | None = None, waiter: Waiter | None = None
     ) -> ProtobufMessage:
         """``propose`` as a coroutine.
 
@@ -240,7 +250,7 @@ class Consensus:
             KvError: The request's error.
         """
         response: asyncio.Future[ProtobufMessage | Written | DeferredRanges] = self._loop.create_future()
-        self.propose(kind, payload, resolver(response), caller)
+        self.propose(kind, payload, resolver(response), caller, waiter)
         return as_message(await response)
 
     async def confirm_linearizable(self, *, needs_state: bool = True, may_be_early: bool = False) -> None:

@@ -8,6 +8,9 @@ term and a leader accepts only proposals of its own term.  So once this member a
 term, it has applied every entry of term T that will ever be committed (Raft paper section 5.4.3, Leader
 Completeness).  A write that is still waiting then was certainly lost, and is proposed again.  Clients don't
 notice a change of leader: they get no error, and no write is executed twice.
+
+A queued write is certainly not in the log.  It is dropped once its client has given up, or it could take a
+lock that nobody knows of, or overwrite that client's newer value.
 """
 
 from collections.abc import Callable, Iterable
@@ -24,7 +27,7 @@ from kvnode.server.errors import (
 )
 from kvnode.status import KvError
 
-__all__ = ["SEPARATE_ENTRY_BYTES", "Done", "Proposals"]
+__all__ = ["SEPARATE_ENTRY_BYTES", "Done", "Proposals", "Waiter"]
 
 #: A write of at least this size gets its own log entry, which costs less than copying it into a shared one.
 SEPARATE_ENTRY_BYTES: Final = 32 << 10
@@ -38,10 +41,20 @@ class Done(Protocol):
     def __call__(self, result: object, /) -> None: ...
 
 
-class _PendingWrite:
-    __slots__ = ("command", "deadline_s", "done", "only_term", "term")
+class Waiter(Protocol):
+    """The call of the client that has asked for a write."""
 
-    def __init__(self, command: bytes, deadline_s: float, done: Done, only_term: int = 0) -> None:
+    @property
+    def is_cancelled(self) -> bool: ...
+
+
+class _PendingWrite:
+    __slots__ = ("command", "deadline_s", "done", "only_term", "term", "waiter")
+
+    def __init__(
+        self, command: bytes, deadline_s: float, done: Done, only_term: int, waiter: Waiter | None
+    ) -> None:
+        self.waiter = waiter
         self.command = command
         self.deadline_s = deadline_s
         self.done = done
@@ -49,6 +62,9 @@ class _PendingWrite:
         self.only_term = only_term
         #: Term in which it was proposed; 0 while it is queued.
         self.term = 0
+
+    def is_abandoned(self) -> bool:
+        return self.waiter is not None and self.waiter.is_cancelled
 
 
 class Proposals:
@@ -78,6 +94,8 @@ class Proposals:
         self._counter = 0
         self._waiting: dict[int, _PendingWrite] = {}
         self._queue: list[int] = []
+        #: Whether a queued write has missed a turn.  Only then does ``take`` ask the clients.
+        self.is_delayed = False
         #: The request IDs that the last ``take`` covered.
         self._last_taken_ids: list[int] = []
         self._bytes = 0
@@ -120,6 +138,7 @@ class Proposals:
         *,
         only_term: int = 0,
         is_own: bool = False,
+        waiter: Waiter | None = None,
     ) -> None:
         """Queue one write; ``done`` is called at once if it is refused.
 
@@ -139,7 +158,7 @@ class Proposals:
         self._counter += 1
         request_id = self._session | (self._counter & 0xFFFFFFFF)
         command = encode_command(kind, request_id, payload)
-        self._waiting[request_id] = _PendingWrite(command, now_s + self._timeout_s, done, only_term)
+        self._waiting[request_id] = _PendingWrite(command, now_s + self._timeout_s, done, only_term, waiter)
         self._queue.append(request_id)
         self._bytes += len(command)
 
@@ -163,7 +182,7 @@ class Proposals:
         The change is never proposed again: it fails if an entry of a later term is applied first.
         """
         request_id = self.next_id()
-        write = _PendingWrite(b"", now_s + self._timeout_s, done, term)
+        write = _PendingWrite(b"", now_s + self._timeout_s, done, term, None)
         write.term = term
         self._waiting[request_id] = write
         return request_id
@@ -179,6 +198,8 @@ class Proposals:
             term: The current term, in which they are proposed.
             batch_bytes: An entry that has reached this size takes no more writes.
         """
+        self._drop_abandoned()
+        self.is_delayed = False
         entry_data: list[bytes] = []
         batch: list[bytes] = []
         size = 0
@@ -206,6 +227,12 @@ class Proposals:
         if wrong_term_ids:
             self._fail(wrong_term_ids, LeaderChangedError)
         return entry_data
+
+    def _drop_abandoned(self) -> None:
+        if self.is_delayed:
+            waiting = self._waiting
+            abandoned = [i for i in self._queue if i in waiting and waiting[i].is_abandoned()]
+            self._fail(abandoned, RequestTimeoutError)
 
     def resolve(self, results: Iterable[tuple[int, object]]) -> None:
         """Answer writes that were applied."""
@@ -238,6 +265,7 @@ class Proposals:
         for request_id in pending_ids:
             self._waiting[request_id].term = 0
         self._queue[:0] = pending_ids
+        self.is_delayed = True
         return bool(pending_ids)
 
     def skipped_to(self, term: int) -> None:
@@ -257,7 +285,8 @@ class Proposals:
         lost_s = self.leader_lost_s
         after_loss = lost_s is not None and now_s - lost_s <= self._timeout_s + 1
         self._fail(expired_ids, LeaderFailureTimeoutError if after_loss else RequestTimeoutError)
-        if expired_ids:  # without a leader, no ``take`` empties the queue
+        self._drop_abandoned()
+        if self._queue:  # without a leader, no ``take`` empties it
             self._queue = [request_id for request_id in self._queue if request_id in self._waiting]
         return len(expired_ids)
 

@@ -241,10 +241,10 @@ class Requests:
         if self._reads.ready:
             self._reads.release()
         node = self._replica.node
-        if not node.leader_id:
-            return
         proposals = self._proposals
-        if proposals.has_queued and reaches_leader and not node.lead_transferee:
+        if not node.leader_id or not reaches_leader or node.lead_transferee:
+            proposals.is_delayed = True
+        elif proposals.has_queued:
             entry_data = proposals.take(node.term, BATCH_BYTES)
             try:
                 if entry_data:
@@ -253,7 +253,7 @@ class Requests:
                     node.propose(entry_data)
             except ProposalDroppedError:
                 proposals.dropped()
-        context = self._reads.next_context(now_s)
+        context = self._reads.next_context(now_s) if node.leader_id else None
         if context is not None:
             node.read_index(context)
 

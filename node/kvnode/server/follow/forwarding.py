@@ -26,6 +26,7 @@ from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.follow_pb2 import FollowState, RelayCall
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.outcomes import resolver, tell
+from kvnode.server.core.proposals import Waiter
 from kvnode.server.core.state import State
 from kvnode.server.errors import RequestTimeoutError, StoppedError, TooManyRequestsError
 from kvnode.server.follow.relay import Relay
@@ -132,7 +133,12 @@ class Forwarder:
     # Writes.
 
     def _divert(
-        self, kind: CommandKind, payload: bytes, done: Callable[[Any], None], caller: Caller | None
+        self,
+        kind: CommandKind,
+        payload: bytes,
+        done: Callable[[Any], None],
+        caller: Caller | None,
+        waiter: Waiter | None,
     ) -> bool:
         """Handle a command in place of ``Consensus.propose``.  Return False if it should be proposed here."""
         applier = self._state.applier
@@ -145,15 +151,17 @@ class Forwarder:
         elif kind is CommandKind.COMPACT and caller == MEMBER:
             done(FollowingError())
         else:
-            self._start(partial(self._write, kind, payload, caller), done, len(payload))
+            self._start(partial(self._write, kind, payload, caller, waiter), done, len(payload))
         return True
 
-    async def _write(self, kind: CommandKind, payload: bytes, caller: Caller | None) -> Message:
+    async def _write(
+        self, kind: CommandKind, payload: bytes, caller: Caller | None, waiter: Waiter | None
+    ) -> Message:
         method, response_type = _WRITES[kind]
         begun_s = self._loop.time()
-        answer = await self._call(method, payload)
+        answer = await self._call(method, payload, waiter)
         if answer is None:
-            return await self._consensus.propose_and_wait(kind, payload, caller)
+            return await self._consensus.propose_and_wait(kind, payload, caller, waiter)
         # All responses have their header in the same field, so one type can stand for all.
         revision = pb.CompactionResponse.FromString(answer).header.revision
         compact_revision = (
@@ -295,7 +303,9 @@ class Forwarder:
         self._tasks.add(task)
         task.add_done_callback(ended)
 
-    async def _call(self, method: RelayCall.Method.ValueType, request: bytes) -> bytes | None:
+    async def _call(
+        self, method: RelayCall.Method.ValueType, request: bytes, waiter: Waiter | None = None
+    ) -> bytes | None:
         """Return the source's response, or None if the cluster has switched and the source did nothing."""
         begun_s = self._loop.time()
         timeout_s = self._config.request_timeout_s
@@ -327,6 +337,8 @@ class Forwarder:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(RETRY_S):
                         await self._until_switched()
+            if waiter is not None and waiter.is_cancelled:
+                raise RequestTimeoutError
         return None
 
     async def _until_switched(self) -> None:

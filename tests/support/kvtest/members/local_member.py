@@ -132,7 +132,7 @@ class LocalMember:
         self.consensus.log_thread.close()
         weakref.finalize(self, self.state.thread._jobs.put, None)
         # Writes never reach the core, and reads are confirmed here in place of its turn.
-        self.consensus.divert = lambda *write: self.propose(*write) or True
+        self.consensus.divert = lambda *write: self.propose(*write[:4]) or True
         self.consensus._loop = SimpleNamespace(
             time=self._loop.time, create_future=self._loop.create_future, call_soon=self._confirm_reads
         )
