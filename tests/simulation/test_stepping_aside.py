@@ -1,12 +1,17 @@
 """When a member sends its clients away, and above all when it doesn't. Time is simulated."""
 
+import asyncio
 from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.written import as_message
+from kvnode.lease import lessor
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.server.cluster.step_aside import EVIDENCE_S
+from kvnode.server.errors import RequestTimeoutError
 from kvtest.sim.plan import SimPlan
 from kvtest.sim.world import SimWorld
 
@@ -38,13 +43,26 @@ class Story(SimWorld):
         if leader := self.leader():
             leader.call(lambda: leader.consensus.propose(kind, request.SerializeToString(), lambda _: None))
 
+    def put(self, number, key):
+        """Return a call at that member, which gets its ``results``."""
+        process, call = self.processes[number], SimpleNamespace(is_cancelled=False, results=[])
+        put = pb.PutRequest(key=key).SerializeToString()
+        process.call(lambda: process.consensus.propose(CommandKind.PUT, put, call.results.append, None, call))
+        return call
+
+    def start(self, number, work):
+        tasks = []
+        self.processes[number].call(lambda: tasks.append(asyncio.ensure_future(work(self.member(number)))))
+        self.advance(0.001)
+        return tasks[0]
+
     def aside_during(self, seconds):
         """Write for so long. Return the members that have refused clients at any time."""
         found = set()
         for number in range(int(4 * seconds)):
             self.propose(CommandKind.PUT, pb.PutRequest(key=b"k%d" % number))
             self.advance(0.25)
-            found |= {each.member_id for each in self.up() if each.member.departure.refuses_clients}
+            found |= {each.member_id for each in self.up() if each.member.departure.is_aside}
         return found
 
 
@@ -183,3 +201,97 @@ def test_a_write_waits_for_a_late_connection_to_the_new_leader(world, leader, re
     world.advance(1)
     assert [as_message(result).header.revision for result in results] == [2]
     assert not world.aside_during(8)
+
+
+@story
+def test_only_the_writes_whose_clients_still_wait_are_sent_after_an_election(world, leader, first, second):
+    world.network.sever({(leader, first), (leader, second)})
+    world.disks[leader].stalled_until_s = world.now_s + 20
+    lost = [world.put(first, key) for key in (b"given up", b"awaited")]
+    world.advance(0.2)
+    world.cut((leader, first), (leader, second))
+    queued = [world.put(first, key) for key in (b"given up", b"awaited")]
+    world.advance(0.2)
+    lost[0].is_cancelled = queued[0].is_cancelled = True
+    world.advance(5)
+    assert [as_message(*calls[1].results).header.revision for calls in (lost, queued)] in ([2, 3], [3, 2])
+    assert [type(*calls[0].results) for calls in (lost, queued)] == [RequestTimeoutError] * 2
+    assert world.processes[first].store.current_revision == 3
+
+
+@story
+def test_renewals_go_on_only_while_the_leader_answers(world, leader, late, other):
+    refusal = world.member(late).departure.refusal
+    world.disks[late].stalled_until_s = world.now_s + 30
+    assert world.aside_during(9) == {late}
+    assert (refusal(is_renewal=True), refusal(is_local=True)) == ("", "")
+    world.cut((leader, late))
+    world.aside_during(3)
+    assert (refusal(is_renewal=True), refusal(is_local=True)) == (refusal(), "") != ("", "")
+
+
+@pytest.mark.parametrize("clients_wait", [True, False])
+def test_a_late_member_is_sick_only_if_its_calls_fail(clients_wait):
+    def script(world, leader, late, other):
+        check, aside, calls = world.member(late).self_check, set(), []
+        check._send_large_ping = lambda: asyncio.sleep(12)  # it waits after a bulk load
+        for _ in range(20):
+            calls.append(world.put(late, b"k"))
+            calls[-1].is_cancelled = not clients_wait
+            aside |= world.aside_during(1)
+        assert aside == (set() if clients_wait else {late})
+
+    Story(script).run()
+
+
+@story
+def test_a_member_that_has_just_caught_up_keeps_its_clients(world, leader, late, other):
+    world.cut((leader, late), (other, late))
+    world.aside_during(10)
+    world.cut()
+    member, target = world.member(late), world.member(leader).applier.applied_index
+    while member.applier.applied_index < target or member.self_check.waited_s:
+        world.advance(0.01)
+    world.processes[late].call(member.step_aside.others_serve)
+    assert not world.aside_during(3)
+
+
+@story
+def test_a_slow_leader_hands_over_before_it_steps_aside(world, leader, *followers):
+    world.member(leader).self_check._send_large_ping = lambda: asyncio.sleep(60)
+    for _ in range(100):
+        world.advance(0.1)
+        assert not any(
+            each.consensus.node.is_leader and each.member.departure.is_aside for each in world.up()
+        )
+    assert world.leader().member_id in followers
+    assert world.aside_during(5) == {leader}
+
+
+@story
+def test_a_recovery_does_not_end_the_refusal_before_a_removal(world, leader, sick, other):
+    world.cut((leader, sick))
+    assert world.aside_during(7) == {sick}
+    world.start(other, lambda member: member.departure.announce(sick))
+    world.cut()
+    world.aside_during(3)
+    assert world.member(sick).self_check.can_serve
+    assert world.member(sick).departure.refusal(is_local=True) == "this member is about to be removed"
+
+
+@story
+def test_reads_and_renewals_go_on_after_a_leader_stops_beside_a_late_follower(world, leader, late, other):
+    with patch.object(lessor, "CHECKPOINT_INTERVAL_S", 300):  # the simulation shortens it
+        world.propose(CommandKind.LEASE_GRANT, pb.LeaseGrantRequest(ID=7, TTL=60))
+        world.advance(5)
+    world.disks[late].stalled_until_s = world.now_s + 30
+    world.disks[leader].slow_s = 0.02
+    world.aside_during(1)
+    handing_over = world.start(leader, lambda member: member.leadership.hand_over())
+    while not handing_over.done():
+        world.advance(0.001)
+    world.cut((leader, late), (leader, other))
+    read, ttls = world.start(other, lambda member: member.consensus.confirm_linearizable()), []
+    world.processes[other].call(lambda: world.member(other).leases.renew(7, ttls.append))
+    world.advance(1)
+    assert (read.result(), ttls) == (None, [60])

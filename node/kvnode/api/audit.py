@@ -214,6 +214,10 @@ class _AuditedStream(WrappedCall[StreamCall]):
     async def write(self, payload: bytes, shared: bytes = b"") -> None:
         await self._call.write(payload, shared)
 
+    @property
+    def is_local(self) -> bool:
+        return self._call.is_local
+
     def try_write(self, payload: bytes, shared: bytes = b"") -> bool:
         return self._call.try_write(payload, shared)
 

@@ -103,6 +103,11 @@ class StreamCall(Call, Protocol):
     status.
     """
 
+    @property
+    def is_local(self) -> bool:
+        """Whether the client has dialled a loopback address or a Unix socket."""
+        ...
+
     def __aiter__(self) -> AsyncIterator[bytes]: ...
 
     async def write(self, payload: bytes, shared: bytes = b"") -> None:

@@ -57,6 +57,7 @@ class Probes:
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
         self._member = gate.member
+        self.departure = gate.member.departure
         self.live_checks: Mapping[str, Check] = {"serializable_read": self._serializable_read}
         self._voter_checks: Mapping[str, Check] = {
             "data_corruption": self._data_corruption,
@@ -101,11 +102,6 @@ class Probes:
     def has_joined(self) -> bool:
         """Whether clients may be served; until then the store may be empty or outdated."""
         return self._member.is_published
-
-    @property
-    def why_aside(self) -> str:
-        """This member's problem, if it refuses clients because of it."""
-        return self._member.self_check.problem if self._member.departure.refuses_clients else ""
 
     async def run(
         self, kind: str, checks: Mapping[str, Check], *, excluded: Collection[str] = ()
@@ -171,8 +167,8 @@ class Probes:
         """Read, but fail as soon as there is no leader, so that the probe is answered at once."""
         member = self._member
         await self._disk_io()
-        if member.consensus.node.leader_id and self.why_aside:
-            raise _FailedCheckError(self.why_aside)
+        if member.consensus.node.leader_id:
+            await self._not_aside()
         leader_lost = asyncio.Event()
 
         def check_leader() -> None:
@@ -221,12 +217,12 @@ class Probes:
     async def _can_serve(self) -> None:
         check = self._member.self_check
         if not check.can_serve:
-            tag = ReasonCode.CANNOT_SERVE.tag(catching_up=check.is_catching_up, aside=bool(self.why_aside))
+            tag = ReasonCode.CANNOT_SERVE.tag(catching_up=check.is_catching_up, aside=self.departure.is_aside)
             raise _FailedCheckError(f"{check.problem} {tag}")
 
     async def _not_aside(self) -> None:
-        if self.why_aside:
-            raise _FailedCheckError(self.why_aside)
+        if refusal := self.departure.refusal():
+            raise _FailedCheckError(refusal)
 
     async def _not_stopping(self) -> None:
         if self._gate.is_stopping:

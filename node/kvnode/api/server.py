@@ -44,30 +44,30 @@ class Services:
 
     def __init__(self, member: Member, audit: AuditLog | None = None, awaited_role: str = "") -> None:
         gate = self.gate = Gate(member)
-        self._streams = Streams(gate)
+        self.streams = Streams(gate)
         self.probes = Probes(gate)
         self._passwords = Passwords(
             member.config.bcrypt_cost, lambda host, cost_us: gate.meter.count(host, None, EXTRA_WORK, cost_us)
         )
-        self._watch = WatchService(gate, self._streams)
+        self._watch = WatchService(gate, self.streams)
         self._load = LoadService(gate)
-        leases = LeaseService(gate, self._streams)
+        leases = LeaseService(gate, self.streams)
         queueing = Queueing(gate, leases)
         hold = UserHold(gate, awaited_role)
         self.rpcs: Sequence[Rpc] = (
-            *KvService(gate, self._streams).rpcs(),
+            *KvService(gate, self.streams).rpcs(),
             *self._watch.rpcs(),
             *leases.rpcs(),
             *ClusterService(gate).rpcs(),
-            *MaintenanceService(gate, self._streams).rpcs(),
+            *MaintenanceService(gate, self.streams).rpcs(),
             *AuthService(gate, self._passwords, hold).rpcs(),
-            *HealthService(gate, self._streams).rpcs(),
-            *FollowService(gate, self._streams).rpcs(),
+            *HealthService(gate, self.streams).rpcs(),
+            *FollowService(gate, self.streams).rpcs(),
             *HistoryService(gate).rpcs(),
             *self._load.rpcs(),
             *QuotaService(gate).rpcs(),
             *LockService(gate, queueing).rpcs(),
-            *ElectionService(gate, self._streams, queueing).rpcs(),
+            *ElectionService(gate, self.streams, queueing).rpcs(),
         )
         self.audit = audit
         self.methods: list[Method] = []
@@ -95,7 +95,7 @@ class Services:
 
     def end_long_calls(self) -> None:
         """End the same calls as ``close``, but keep accepting new ones."""
-        self._streams.end_long_lived()
+        self.streams.end_long_lived()
         self.gate.end_cancellable_calls()
 
     def close(self) -> None:
@@ -103,7 +103,7 @@ class Services:
 
         From now on the probes report that this member is stopping.
         """
-        self._streams.close()
+        self.streams.close()
         self.gate.end_cancellable_calls()
         self._passwords.close()
         self._load.close()

@@ -48,8 +48,8 @@ class Streams:
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
         self._member = gate.member
-        #: The task of each open stream, and whether it must end when the leader is lost.
-        self._open: dict[asyncio.Task[object], bool] = {}
+        #: The task of each open stream, with its call and whether it renews leases.
+        self._open: dict[asyncio.Task[object], tuple[StreamCall, bool]] = {}
         #: The streams that end by themselves.
         self._finite_streams: set[asyncio.Task[object]] = set()
         #: The error that each cancelled stream sends to its client.
@@ -84,7 +84,7 @@ class Streams:
             self._gate.admit(call, policy.access)
             task = asyncio.current_task()
             assert task is not None
-            self._open[task] = call.metadata.get("hasleader") == "true"
+            self._open[task] = (call, path.endswith("/LeaseKeepAlive"))
             if is_finite:
                 self._finite_streams.add(task)
             if token := token_of(call):
@@ -150,6 +150,16 @@ class Streams:
         """End the open streams that would last forever."""
         self._end([task for task in self._open if task not in self._finite_streams], StoppedError())
 
+    def end_refused(self) -> None:
+        """Like ``end_long_lived``, but spare the streams that the member still serves."""
+        refusal = self._member.departure.refusal
+        tasks = [
+            task
+            for task, (call, is_renewal) in self._open.items()
+            if task not in self._finite_streams and refusal(is_local=call.is_local, is_renewal=is_renewal)
+        ]
+        self._end(tasks, StoppedError())
+
     def _check(self, call: Call, *, allowed_on_learner: bool = False, is_finite: bool = False) -> None:
         """Raise ``KvError`` if this member can't serve a new stream."""
         try:
@@ -174,7 +184,8 @@ class Streams:
     def _leader_missing(self) -> None:
         self._timer = None
         self._is_leader_overdue = True
-        self._end([task for task, needs_leader in self._open.items() if needs_leader], NoLeaderError())
+        tasks = [task for task, (call, _) in self._open.items() if call.metadata.get("hasleader") == "true"]
+        self._end(tasks, NoLeaderError())
 
     def _end(self, tasks: Sequence[asyncio.Task[object]], error: KvError) -> None:
         """End streams.  Thousands of them are spread over several iterations of the event loop."""

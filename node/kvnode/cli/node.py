@@ -12,7 +12,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from functools import cache, partial
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from kvnode.api.auth.user_hold import AWAITED_ROLE_VARIABLE
@@ -155,8 +155,8 @@ class RpcServer(Protocol):
         """Begin to accept calls."""
         ...
 
-    async def drain_clients(self, grace_s: float, list_grace_s: float, is_closed: Callable[[], bool]) -> None:
-        """Let running calls finish, and accept no connection while ``is_closed()``."""
+    async def drain_clients(self, grace_s: float, list_grace_s: float) -> None:
+        """Close each connection after its running calls, and wait for that."""
         ...
 
     async def stop(self, grace_s: float, list_grace_s: float = 0.0) -> None:
@@ -217,9 +217,12 @@ async def _serve(
 ) -> None:
     services = Services(member, audit, os.environ.get(AWAITED_ROLE_VARIABLE, ""))
     render_metrics = _metrics_renderer(member, grpc.stats, services)
-    gateway = _gateway(member, grpc.stats, services) if member.config.enable_grpc_gateway else None
-    http.member_started(services.probes, render_metrics, gateway)
-    member.departure.drain_clients = partial(_disconnect_clients, member, services, grpc, http)
+    gateway = _LazyGateway(member, grpc.stats, services) if member.config.enable_grpc_gateway else None
+    http.member_started(services.probes, render_metrics, gateway.serve if gateway else None)
+    member.departure.drain_clients = partial(_disconnect_clients, services, grpc, http)
+    member.departure.turn_clients_away = partial(_turn_clients_away, services, grpc, http, gateway)
+    if isinstance(grpc, Http2Server):
+        grpc.refusal = member.departure.refusal
     serving = asyncio.ensure_future(_serve_when_ready(member, grpc, services))
     reporting = None if report_start is None else asyncio.ensure_future(report_start(member, serving))
     failure = asyncio.ensure_future(member.failed())
@@ -250,12 +253,10 @@ async def _serve(
             reporting.cancel()
 
 
-async def _disconnect_clients(
-    member: Member, services: Services, grpc: RpcServer, http: HttpServer, within_s: float
-) -> None:
+async def _disconnect_clients(services: Services, grpc: RpcServer, http: HttpServer, within_s: float) -> None:
     # GOAWAY comes first, or a client would open its next stream on the same connection.
     draining = asyncio.gather(
-        grpc.drain_clients(within_s / 2, within_s, lambda: member.departure.refuses_clients),
+        grpc.drain_clients(within_s / 2, within_s),
         http.drain_clients(within_s / 2, within_s),
     )
     services.end_long_calls()
@@ -263,26 +264,39 @@ async def _disconnect_clients(
     services.end_long_calls()  # those that were on their way
 
 
-def _gateway(
-    member: Member, stats: RpcStats, services: Services
-) -> Callable[[Exchange, str], Awaitable[None]]:
-    """Return the gateway's handler.  It is imported at its first request, so as not to delay the start."""
+def _turn_clients_away(
+    services: Services, grpc: RpcServer, http: HttpServer, gateway: _LazyGateway | None, is_new: bool
+) -> None:
+    if isinstance(grpc, Http2Server):
+        grpc.turn_away()
+    if is_new:  # later connections are those of probes, or get a refusal that closes them
+        http.turn_away()
+    if gateway and gateway.loaded:
+        gateway.loaded.turn_away()
+    services.streams.end_refused()
 
-    @cache
-    def gateway() -> Gateway:
-        from kvnode.rpc.gateway.server import Gateway
 
-        config = member.config
-        return Gateway(
-            services.methods,
-            stats,
-            max_request_bytes=config.max_request_bytes,
-            refusal_of=services.refusal_of,
-            refuses_certificates=lambda: config.client_cert_auth and member.applier.auth.is_enabled,
-            budget=member.memory,
-        )
+class _LazyGateway:
+    """The gateway is imported at its first request, so as not to delay the start."""
 
-    return lambda exchange, path: gateway().serve(exchange, path)
+    def __init__(self, member: Member, stats: RpcStats, services: Services) -> None:
+        self._member, self._stats, self._services = member, stats, services
+        self.loaded: Gateway | None = None
+
+    def serve(self, exchange: Exchange, path: str) -> Awaitable[None]:
+        if self.loaded is None:
+            from kvnode.rpc.gateway.server import Gateway
+
+            member, config = self._member, self._member.config
+            self.loaded = Gateway(
+                self._services.methods,
+                self._stats,
+                max_request_bytes=config.max_request_bytes,
+                refusal_of=self._services.refusal_of,
+                refuses_certificates=lambda: config.client_cert_auth and member.applier.auth.is_enabled,
+                budget=member.memory,
+            )
+        return self.loaded.serve(exchange, path)
 
 
 async def _unless_stopped(starting: Coroutine[Any, Any, T], stop: asyncio.Event) -> T | None:

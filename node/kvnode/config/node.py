@@ -211,6 +211,11 @@ class NodeConfig:
     )
     strict_reconfig_check: bool = flag("true", "Refuse membership changes that would lose the quorum.")
     pre_vote: bool = flag("true", "Start an election only if a majority would vote for this member.")
+    step_aside: bool = flag(
+        "true",
+        "Send clients away while this member can't serve and others do. Turn it off if clients on other "
+        "hosts know only this member.",
+    )
     pace_messages: bool = flag("true", "As leader, save CPU by delaying messages that no client waits for.")
     feature_level_delay_s: float = flag(
         "15m",

@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol
 
 from kvnode.base.pieces import add_piece
 from kvnode.net.tls.contexts import common_name
+from kvnode.rpc.local import is_local
 from kvnode.rpc.sockets import address_text
 
 __all__ = [
@@ -146,6 +147,10 @@ class Exchange:
     def peer(self) -> str:
         """The client's address, for logs."""
         return address_text(self._connection.extra("peername"))
+
+    @property
+    def is_local(self) -> bool:
+        return is_local(self._connection.extra("sockname"))
 
     @property
     def common_name(self) -> str | None:

@@ -85,7 +85,7 @@ class GrpcServer:
         self._server.add_generic_rpc_handlers((_Router(handlers, services),))
         await self._server.start()
 
-    async def drain_clients(self, grace_s: float, list_grace_s: float, is_closed: Callable[[], bool]) -> None:
+    async def drain_clients(self, grace_s: float, list_grace_s: float) -> None:
         """Do nothing.  The member may have to serve again, and grpc.aio can't resume after a drain."""
 
     async def stop(self, grace_s: float, list_grace_s: float = 0.0) -> None:
@@ -284,6 +284,9 @@ class _Call:
 
 class _StreamCall(_Call):
     __slots__ = ("_method_stats", "_requests", "_stats", "headers")
+
+    #: grpc.aio doesn't tell what was dialled.  It can't send a client away either.
+    is_local = True
 
     def __init__(
         self,

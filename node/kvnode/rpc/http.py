@@ -26,6 +26,7 @@ from kvnode.rpc.exchange import Exchange
 from kvnode.rpc.held import HeldMemory
 from kvnode.rpc.json.writer import write_status
 from kvnode.rpc.listen import serve_on
+from kvnode.rpc.local import is_local
 from kvnode.rpc.stopping import drain_connections, finish_calls
 from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.status import StatusCode
@@ -47,6 +48,7 @@ _API_PREFIX = "/v3/"
 _BETA_PREFIX = "/v3beta/"
 
 #: Answered even before the member has joined its cluster, because it shows how much data the member has.
+_RENEWAL_PATH = "/v3/lease/keepalive"
 _STATUS_PATH = "/v3/maintenance/status"
 
 _STARTING = "this member is starting"
@@ -165,6 +167,12 @@ class HttpServer:
         """Close each connection after its answer, and wait for that."""
         await drain_connections(self._connections, grace_s, list_grace_s)
 
+    def turn_away(self) -> None:
+        """Close each connection from another host after its answer."""
+        for connection in list(self._connections):
+            if not is_local(connection.extra("sockname")):
+                connection.stop()
+
     async def finish_requests(self, grace_s: float, list_grace_s: float) -> None:
         """Close each connection after its answer, and wait for that.
 
@@ -214,7 +222,7 @@ class HttpServer:
             _redirect(exchange, quote(clean) + question + query)
         elif self._probes is None or not (self._probes.has_joined or path == _STATUS_PATH):
             exchange.respond(503, write_status(StatusCode.UNAVAILABLE, _STARTING).encode(), _JSON)
-        elif path != _STATUS_PATH and (problem := self._probes.why_aside):
+        elif path != _STATUS_PATH and (problem := _refusal(self._probes, exchange, path)):
             # Behind a load balancer, only a new connection reaches another member.
             answer = write_status(StatusCode.UNAVAILABLE, problem).encode()
             exchange.respond(503, answer, _JSON, [("Connection", "close")])
@@ -290,6 +298,11 @@ class HttpServer:
             logger.warning("probe failed", extra={"path": path, "checks": lines})
             return _Answer(503, (lines + "\n").encode())
         return _Answer(200, ((lines if "verbose" in query else "") + "ok\n").encode())
+
+
+def _refusal(probes: Probes, exchange: Exchange, path: str) -> str:
+    refusal = probes.departure.refusal
+    return refusal() and refusal(is_local=exchange.is_local, is_renewal=path == _RENEWAL_PATH)
 
 
 def _target(exchange: Exchange) -> str:

@@ -11,7 +11,7 @@ from typing import Final, Protocol
 from kvnode.rpc.closing import LingeringClose
 from kvnode.server.polling import wait_until
 
-__all__ = ["drain_connections", "finish_calls", "is_list"]
+__all__ = ["drain_connections", "finish_calls", "is_list", "is_stuck"]
 
 #: These calls count as *lists*.  They may return any number of keys, and a client whose call is cut off must
 #: begin its whole list again.
@@ -19,11 +19,21 @@ _LIST_PATHS: Final = frozenset(
     [b"/etcdserverpb.KV/" + name for name in (b"Range", b"RangeStream", b"Txn", b"DeleteRange")]
     + [api + name for api in (b"/v3/kv/", b"/v3beta/kv/") for name in (b"range", b"txn", b"deleterange")]
 )
+#: A call that needs no other member, such as a serializable read, ends within this time.
+_PROMPT_S: Final = 0.25
 
 
 def is_list(target: bytes) -> bool:
     """Whether a request for this target may return many keys."""
     return target.partition(b"?")[0] in _LIST_PATHS
+
+
+def is_stuck(path: str, waited_s: float) -> bool:
+    """Whether an unanswered unary call should fail, on a member that has stepped aside.
+
+    Maintenance concerns this very member, so no other one could answer it.
+    """
+    return waited_s > _PROMPT_S and not path.startswith("/etcdserverpb.Maintenance/")
 
 
 class Stopping(Protocol):

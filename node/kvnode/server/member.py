@@ -136,7 +136,14 @@ class Member:
         self.departure = self.reconfiguration.departure
         self.self_check = SelfCheck(config, consensus, state, transport, calls, self.readers, stats)
         self.step_aside = StepAside(
-            consensus, transport, calls, jobs, self.self_check, self.departure, lambda: self.is_published
+            consensus,
+            transport,
+            calls,
+            jobs,
+            self.self_check,
+            self.departure,
+            self.leadership,
+            lambda: config.step_aside and self.is_published,
         )
         self.disk = Disk(config, data.paths, consensus, state, jobs, stats)
         self.quota_compaction = QuotaCompaction(config, consensus, state, self.disk, stats, memory.state)

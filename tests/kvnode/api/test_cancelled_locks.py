@@ -21,7 +21,7 @@ def new_call() -> SimpleNamespace:
 def new_queueing(served: ServedMember) -> Queueing:
     """Like those of two members, two of these share only the replicated state."""
     gate = served.services.gate
-    return Queueing(gate, LeaseService(gate, served.services._streams))
+    return Queueing(gate, LeaseService(gate, served.services.streams))
 
 
 async def give_up(queueing: Queueing, place: Place) -> None:

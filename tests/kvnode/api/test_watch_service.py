@@ -412,9 +412,9 @@ async def test_many_streams_end_in_several_turns_when_the_leader_is_lost() -> No
         opened = [served.watch((("hasleader", "true"),)) for _ in range(100)]
         for stream in opened:
             await stream.create(b"a")
-        turn = served.services._streams._turn
+        turn = served.services.streams._turn
         turn._clock, turn._limit_s = (lambda: 0.0), 10 * CANCEL_S
-        most, left = 0, set(served.services._streams._open)
+        most, left = 0, set(served.services.streams._open)
         assert len(left) == 100
         served.member.set_leader(0)
         async with asyncio.timeout(DEADLINE_S):
@@ -459,12 +459,12 @@ async def test_a_stream_is_accepted_before_the_loss_of_the_leader_is_announced(s
 async def test_a_stream_that_is_opened_during_an_election_ends_with_those_that_were_open() -> None:
     async with serve(LocalMember(local_config(election_timeout_ms=50_000))) as served:
         served.member.set_leader(0)
-        timer = served.services._streams._timer
+        timer = served.services.streams._timer
         stream = served.watch((("hasleader", "true"),))
         await stream.create(b"a")
-        assert served.services._streams._timer is timer
+        assert served.services.streams._timer is timer
         timer.cancel()
-        served.services._streams._leader_missing()  # as the timer would
+        served.services.streams._leader_missing()  # as the timer would
         assert await stream.ended() == (grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")
 
 

@@ -18,7 +18,7 @@ from kvnode.storage.errors import StorageError, StorageFullError
 from kvnode.storage.leveldb.engine import LevelDbEngine
 from kvnode.storage.wal.engine import WalEngine
 
-__all__ = ["COMMAND", "fail_sync", "fill", "heal", "leave_room", "stall"]
+__all__ = ["COMMAND", "fail_sync", "fill", "heal", "install", "leave_room", "stall"]
 
 #: Command that runs such a member, instead of ``python -m kvnode``.
 COMMAND = (sys.executable, "-P", __file__)
@@ -100,9 +100,13 @@ def _measure_room(disk: Disk) -> list[tuple[int, int]]:
 _PLAIN_MEASURE = Disk._measure_room
 
 
-if __name__ == "__main__":
+def install() -> None:
     Disk._measure_room = _measure_room  # type: ignore[method-assign]
     LevelDbEngine.write = _write  # type: ignore[method-assign]
     LevelDbEngine.sync = _sync  # type: ignore[method-assign]
     WalEngine.write = _write  # type: ignore[method-assign]
+
+
+if __name__ == "__main__":
+    install()
     sys.exit(main())

@@ -10,12 +10,15 @@ import grpc
 import pytest
 from kvclient import KvClientError, prefix
 from kvclient._transport.channel import ConnectionOptions
+from kvclient._transport.grpc_errors import error_from_rpc
 from kvclient.aio import Client
-from kvclient.methods import PUT
+from kvclient.methods import LEASE_KEEP_ALIVE as RENEW
+from kvclient.methods import PUT, WATCH
 from kvnode.pb import rpc_pb2 as pb
 from kvoperator.clients.member import MemberClient
+from kvtest import faulty_disk
 from kvtest.commands import run_kvctl
-from kvtest.members.relayed import relayed
+from kvtest.members.relayed import local_url, relayed
 from kvtest.one_address import OneAddress
 from kvtest.processes import ClusterProcesses
 from kvtest.programs import program
@@ -84,6 +87,76 @@ async def test_clients_leave_a_member_that_cannot_serve_and_everything_says_why(
         trio.heal()
         await until(sick_member_writes, ignoring=grpc.RpcError)
         assert {pair.version for pair in (await client.range(prefix("once/"))).kvs} == {1}
+
+
+async def test_stepping_aside_ends_stuck_calls_and_spares_local_clients(tmp_path):
+    async with (
+        relayed(tmp_path) as trio,
+        Client(trio.sick.client_url, timeout_s=DEADLINE_S) as remote,
+        Client(local_url(trio.sick), timeout_s=DEADLINE_S) as local,
+        grpc.aio.insecure_channel(local_url(trio.sick).removeprefix("http://")) as channel,
+    ):
+        sick = trio.sick
+        await remote.put("k", "1")
+        watch = channel.stream_stream(WATCH.path, WATCH.serialize, WATCH.deserialize)()
+        await watch.write(pb.WatchRequest(create_request={"key": b"k"}))
+        assert (await watch.read()).created
+        trio.isolate(sick)
+        await until(lambda: has_metric(sick, "kvnode_can_serve 0"))
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{sick.port}") as other:
+            put = other.unary_unary(PUT.path, PUT.serialize)(pb.PutRequest(key=b"k", value=b"stuck"))
+            post = asyncio.ensure_future(
+                asyncio.to_thread(sick._request, sick.port, "/v3/kv/put", b'{"key": "aw=="}', DEADLINE_S)
+            )
+            await until(lambda: has_metric(sick, "etcd_server_proposals_pending 2"))
+            await MemberClient().step_aside(local_url(sick))
+            with pytest.raises(grpc.RpcError) as failure:
+                await put
+        assert error_from_rpc(failure.value, "", is_write=True).is_maybe_applied
+        assert "request timed out" in (await post)[1]
+        assert await has_metric(sick, "etcd_server_proposals_failed_total 0")  # they didn't time out
+
+        await MemberClient().step_aside(local_url(sick))
+        assert (await local.range("k", is_serializable=True)).count == 1
+        assert [chunk async for chunk in local.maintenance.snapshot()]
+        trio.heal()
+        async with Client(trio.leader.client_url, timeout_s=DEADLINE_S) as writer:
+            await until(lambda: has_metric(sick, "kvnode_can_serve 1"))
+            await writer.put("k", "2")
+        assert [event.kv.value for event in (await watch.read()).events] == [b"2"]
+        watch.cancel()
+
+
+@pytest.mark.costly
+@pytest.mark.parametrize("steps_aside", [True, False])
+async def test_a_member_with_a_stalled_disk_keeps_renewing(tmp_path, steps_aside):
+    async with (
+        relayed(tmp_path, flags={"step-aside": str(steps_aside).lower()}) as trio,
+        grpc.aio.insecure_channel(f"127.0.0.1:{trio.sick.port}") as channel,
+    ):
+        sick, lease = trio.sick, {"ID": 7, "TTL": 600}
+        await asyncio.to_thread(sick.post, "/v3/lease/grant", lease)
+        stream = channel.stream_stream(RENEW.path, RENEW.serialize, RENEW.deserialize)()
+
+        async def renewed_ttl():
+            await stream.write(pb.LeaseKeepAliveRequest(ID=7))
+            return (await stream.read()).TTL
+
+        assert await renewed_ttl() == 600
+        faulty_disk.stall(sick.data_dir)
+        await asyncio.to_thread(trio.leader.post, "/v3/kv/put", {"key": "aw=="})
+        await until(lambda: has_metric(sick, "kvnode_can_serve 0"))
+        await MemberClient().step_aside(local_url(sick))
+        assert await has_metric(sick, f"kvnode_refuses_clients {steps_aside:d}")
+        assert await renewed_ttl() == 600
+        assert (await asyncio.to_thread(sick.post, "/v3/lease/keepalive", {"ID": 7}))["result"][
+            "TTL"
+        ] == "600"
+        if steps_aside:
+            trio.mute(sick)
+            assert await asyncio.wait_for(stream.code(), DEADLINE_S) is grpc.StatusCode.UNAVAILABLE
+        stream.cancel()
+        faulty_disk.heal(sick.data_dir)
 
 
 async def test_a_write_waits_until_its_follower_has_reconnected_to_the_leader(trio):

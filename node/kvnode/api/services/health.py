@@ -55,7 +55,7 @@ class HealthService:
 
     def _status(self) -> HealthCheckResponse.ServingStatus.ValueType:
         member = self._gate.member
-        is_leaving = self._gate.is_stopping or member.departure.refuses_clients
+        is_leaving = self._gate.is_stopping or member.departure.refusal()
         if is_leaving or (member.state.is_reader and member.readers.problem):
             return HealthCheckResponse.NOT_SERVING
         return HealthCheckResponse.SERVING

@@ -105,7 +105,15 @@ class UnaryJsonCall(AwaitedCall):
 
     def __init__(self, call: JsonCall) -> None:
         super().__init__(call)
+        self._json_call = call
         self.parts = Parts(())
+
+    def give_up(self, error: KvError) -> None:
+        """Fail the call, and stop its work as if the client had left."""
+        if not self.answer.done():
+            self.fail(error.code, error.message)
+            self._json_call.is_cancelled = True
+            self._on_cancel()
 
     def reply(self, payload: bytes, rest: Sequence[bytes] = ()) -> None:
         if not self.answer.done():
@@ -207,7 +215,7 @@ class Converter:
 class JsonStreamCall(JsonCall):
     """A call with a stream of requests, and a stream of answers as lines of JSON."""
 
-    __slots__ = ("_all_stats", "_converter", "_requests", "_stats", "_types", "_wire")
+    __slots__ = ("_all_stats", "_converter", "_requests", "_stats", "_types", "_wire", "is_local")
 
     def __init__(
         self,
@@ -215,6 +223,7 @@ class JsonStreamCall(JsonCall):
         peer: str,
         timeout_s: float | None,
         *,
+        is_local: bool,
         requests: AsyncIterator[bytes],
         wire: Wire,
         converter: Converter,
@@ -223,6 +232,7 @@ class JsonStreamCall(JsonCall):
         stats: MethodStats,
     ) -> None:
         super().__init__(metadata, peer, timeout_s)
+        self.is_local = is_local
         self._requests = requests
         self._wire = wire
         self._converter = converter

@@ -37,6 +37,8 @@ from kvnode.rpc.json.pieces import PIECE_BYTES, Parts, json_pieces
 from kvnode.rpc.json.reader import JsonError
 from kvnode.rpc.json.writer import write_message, write_status, write_stream_status
 from kvnode.rpc.stats import RpcStats, counted
+from kvnode.rpc.stopping import is_stuck
+from kvnode.server.errors import RequestTimeoutError
 from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.status import KvError, StatusCode
 
@@ -108,6 +110,15 @@ class Gateway:
         self._refusal_of = refusal_of
         self._converter = Converter((budget or MemoryBudget()).answers)
         self._refuses_certificates = refuses_certificates
+        #: The running unary calls of clients on other hosts, with their paths and when they began.
+        self._remote_calls: dict[UnaryJsonCall, tuple[str, float]] = {}
+
+    def turn_away(self) -> None:
+        """Fail the calls that can't finish, because this member has stepped aside."""
+        now_s = asyncio.get_running_loop().time()
+        for call, (path, begun_s) in self._remote_calls.items():
+            if is_stuck(path, now_s - begun_s):
+                call.give_up(RequestTimeoutError())
 
     async def serve(self, exchange: Exchange, path: str) -> None:
         """Answer a request for ``path``, which begins with ``/v3/``."""
@@ -215,9 +226,12 @@ class Gateway:
         call = UnaryJsonCall(JsonCall(caller.metadata, caller.peer, caller.timeout_s))
         now_s = asyncio.get_running_loop().time
         begun_s = now_s()
+        if not caller.is_local:
+            self._remote_calls[call] = (method.path, begun_s)
         try:
             await counted(stats, _with_timeout(caller.timeout_s, call.invoke(method.handler, payload)))
         finally:
+            self._remote_calls.pop(call, None)
             if (took_s := now_s() - begun_s) > self._stats.slow_s > 0:
                 self._stats.log_slow(method.path, method.client_of, call, payload, len(payload), took_s)
         self._stats.received_bytes += len(payload)
@@ -240,6 +254,7 @@ class Gateway:
             caller.metadata,
             caller.peer,
             caller.timeout_s,
+            is_local=caller.is_local,
             requests=requests,
             wire=wire,
             converter=self._converter,
@@ -294,7 +309,7 @@ class Gateway:
             refusal = await self._refusal_of(JsonCall(metadata, exchange.peer, timeout_s))
             if refusal is not None:
                 limits = RequestLimits(ANONYMOUS_BYTES, refusal)
-        return _Caller(metadata, exchange.peer, timeout_s, limits)
+        return _Caller(metadata, exchange.peer, exchange.is_local, timeout_s, limits)
 
 
 class _Caller(NamedTuple):
@@ -302,6 +317,7 @@ class _Caller(NamedTuple):
 
     metadata: dict[str, str]
     peer: str
+    is_local: bool
     #: How long the caller waits.  None means no limit.
     timeout_s: float | None
     limits: RequestLimits

@@ -22,6 +22,8 @@ from kvnode.rpc.http2.header_blocks import literal
 from kvnode.rpc.http2.requests import RequestHead
 from kvnode.rpc.http2.stream import PENDING_BYTES, Stream
 from kvnode.rpc.stats import LOGGED_BYTES, MethodStats, RpcStats
+from kvnode.rpc.stopping import is_stuck
+from kvnode.server.errors import RequestTimeoutError
 from kvnode.server.unexpected import refusal_for, unexpected
 from kvnode.status import StatusCode
 
@@ -477,15 +479,28 @@ class UnaryStream(Call):
             left_s = self.deadline_s
             has_timed_out = left_s is not None and left_s <= (self.head.timeout_s or 0.0) / 10
             self._record_end(StatusCode.DEADLINE_EXCEEDED if has_timed_out else StatusCode.CANCELLED)
-            # Drop the callback: it may refer to a task, whose traceback would form a cycle with this call.
-            on_cancel, self._on_cancel = self._on_cancel, None
-            if on_cancel is not None:
-                self.connection.host.turn.charge(CANCEL_S)
-                try:
-                    on_cancel()
-                except Exception as error:
-                    # Don't raise: the caller has other calls to cancel.
-                    unexpected(error, self._route.path)
+            self._stop_work()
+
+    def give_up_if_stuck(self) -> None:
+        """Fail with the error that says that a write may still be applied."""
+        route = self._route
+        is_waiting = self._is_started and not (self.is_over or self.headers_sent)
+        if is_waiting and is_stuck(route.path, route.host.now_s() - self._begun_s):
+            error = RequestTimeoutError()
+            self.fail(error.code, error.message)
+            self.is_cancelled = True
+            self._stop_work()
+
+    def _stop_work(self) -> None:
+        # Drop the callback: it may refer to a task, whose traceback would form a cycle with this call.
+        on_cancel, self._on_cancel = self._on_cancel, None
+        if on_cancel is not None:
+            self.connection.host.turn.charge(CANCEL_S)
+            try:
+                on_cancel()
+            except Exception as error:
+                # Don't raise: the caller has other calls to cancel.
+                unexpected(error, self._route.path)
 
     def _record_end(self, code: StatusCode) -> None:
         route = self._route
@@ -628,6 +643,10 @@ class MessageStream(Call):
             self._route.stats.handled[StatusCode.CANCELLED] += 1
 
     # The methods of `api.port.StreamCall`.
+
+    @property
+    def is_local(self) -> bool:
+        return self.connection.is_local
 
     def __aiter__(self) -> AsyncIterator[bytes]:
         return self

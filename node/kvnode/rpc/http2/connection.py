@@ -35,6 +35,7 @@ from kvnode.rpc.http2.frames import (
 from kvnode.rpc.http2.pings import TOO_MANY_PINGS, Keepalive
 from kvnode.rpc.http2.receiver import Receiver
 from kvnode.rpc.http2.sender import DEFAULT_WINDOW_BYTES, UNREPORTED_BYTES, Host, Sender
+from kvnode.rpc.local import is_local
 from kvnode.rpc.sockets import discard_unsent
 from kvnode.rpc.stopping import is_list
 from kvnode.server.unexpected import unexpected
@@ -100,6 +101,7 @@ class Connection:
         self.common_name: str | None = None
         #: The client's address, as gRPC writes it.
         self.peer = "unix:"
+        self.is_local = True
         #: Returns why calls are refused, or an empty string to accept them.  None accepts all.
         self.refusal: Callable[[], str] | None = None
 
@@ -115,6 +117,7 @@ class Connection:
             self.peer = ("ipv6:[{}]:{}" if ":" in address[0] else "ipv4:{}:{}").format(address[0], address[1])
         if transport.get_extra_info("ssl_object") is not None:
             self.receiver.ping_limit = None  # as in etcd; the ``Allowance`` still stops a flood
+        self.is_local = is_local(transport.get_extra_info("sockname"))
         self.host.opened(self)
         sender.send(
             settings(

@@ -247,6 +247,11 @@ class PerMessageStream(Call):
         self._is_stopping = True
         self.send_answers()
 
+    def give_up(self) -> None:
+        """End at once, without waiting for the answers."""
+        self._fail(StoppedError())
+        self.cancelled()
+
     def cancelled(self) -> None:
         self.is_cancelled = True
         if self._mark_over(StatusCode.CANCELLED):

@@ -42,6 +42,7 @@ from kvnode.rpc.http2.sender import Sender
 from kvnode.rpc.http2.settings import Limits
 from kvnode.rpc.http2.stream import Stream
 from kvnode.rpc.listen import serve_on
+from kvnode.rpc.local import is_local
 from kvnode.rpc.stats import RpcStats
 from kvnode.rpc.stopping import drain_connections, finish_calls
 from kvnode.server.memory.client_budget import MemoryBudget
@@ -118,8 +119,8 @@ class Http2Server(ConnectionHost):
         #: Whether calls are served.
         self.is_started = False
         self._is_stopping = False
-        #: While this returns true, new HTTP/2 connections are closed at once.
-        self.is_closed: Callable[[], bool] = bool
+        #: ``Departure.refusal``.  The new HTTP/2 connections that it refuses are closed at once.
+        self.refusal: Callable[..., str] = _refuse_nobody
         self._upkeep_timer: asyncio.TimerHandle | None = None
 
     async def listen(self, url: Url, *, allows_plain: bool = False) -> int:
@@ -176,10 +177,20 @@ class Http2Server(ConnectionHost):
             connection.decide()
         self._upkeep_regularly()
 
-    async def drain_clients(self, grace_s: float, list_grace_s: float, is_closed: Callable[[], bool]) -> None:
-        """Let running calls finish, and accept no HTTP/2 connection while ``is_closed()``."""
-        self.is_closed = is_closed
+    async def drain_clients(self, grace_s: float, list_grace_s: float) -> None:
+        """Close each connection after its running calls, and wait for that."""
         await drain_connections(self._connections, grace_s, list_grace_s)
+
+    def turn_away(self) -> None:
+        """Take no new calls from other hosts, and end those that can't finish."""
+        ends_renewals = bool(self.refusal(is_renewal=True))
+        for connection in [each for each in self._connections if not each.is_local]:
+            connection.drain()
+            for stream in list(connection.sender.streams.values()):
+                if isinstance(stream, UnaryStream):
+                    stream.give_up_if_stuck()
+                elif ends_renewals and isinstance(stream, PerMessageStream):
+                    stream.give_up()
 
     async def stop(self, grace_s: float, list_grace_s: float = 0.0) -> None:
         """Take no new calls, let running ones finish, then close all connections.
@@ -343,7 +354,7 @@ class _UndecidedConnection(asyncio.Protocol):
                 # The client speaks neither protocol, so it would not understand an answer.
                 transport.close()
                 return
-        if is_http2 and self._server.is_closed():
+        if is_http2 and self._server.refusal(is_local=is_local(transport.get_extra_info("sockname"))):
             transport.close()  # before the server's SETTINGS, so the client knows that nothing was served
             return
         if is_http2 and not self._server.is_started:
@@ -387,6 +398,10 @@ def _limits(config: NodeConfig) -> Limits:
         keepalive_timeout_s=config.grpc_keepalive_timeout_s,
         max_age_s=config.grpc_max_connection_age_s,
     )
+
+
+def _refuse_nobody(**_client: bool) -> str:
+    return ""
 
 
 async def _forbid_http(why: str, exchange: Exchange) -> None:

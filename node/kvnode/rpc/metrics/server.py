@@ -33,7 +33,7 @@ def _raft(member: Member) -> Iterator[Family]:
     yield gauge(
         "kvnode_refuses_clients",
         "Whether this member sends clients to the others.",
-        member.departure.refuses_clients,
+        bool(member.departure.refusal()),
     )
     yield gauge("etcd_server_is_leader", "Whether this member leads.", member.consensus.node.is_leader)
     yield gauge("etcd_server_is_learner", "Whether this member is a learner.", member.state.is_learner)

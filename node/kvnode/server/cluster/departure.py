@@ -1,4 +1,4 @@
-"""Sends the clients of a member away: before its removal, or for ``step_aside``.
+"""Says which clients a member refuses: before its removal, or while it has stepped aside.
 
 Once removed, a member no longer learns the outcome of the writes that it has forwarded to the leader.  Its
 clients would get an error after which they can't safely retry a write.
@@ -24,6 +24,7 @@ log = logging.getLogger(__name__)
 DRAIN_TIMEOUT_S: Final = 2.0
 _ROUND_TRIP_S: Final = 0.5
 _METHOD: Final = "member_depart"
+_LEAVING: Final = "this member is about to be removed"
 
 
 class Departure:
@@ -34,28 +35,40 @@ class Departure:
     ) -> None:
         self._removal_timeout_s = config.request_timeout_s
         self._now_s = asyncio.get_running_loop().time
-        self._refused_until_s = 0.0
+        self._leaving_until_s = self._aside_until_s = 0.0
+        self._problem = ""
+        self._can_renew = False
         self._consensus = consensus
         self._transport = transport
         #: Set by the code that serves the clients.  Drains their connections, with a timeout in seconds.
         self.drain_clients: Callable[[float], Awaitable[None]] | None = None
+        #: Set by that code too.  Ends what ``refusal`` refuses.  It is told whether the refusal is new.
+        self.turn_clients_away: Callable[[bool], None] = lambda _is_new: None
         calls.serve(_METHOD, self._handle_notice, needs_leader=False)
 
+    def refusal(self, *, is_local: bool = False, is_renewal: bool = False) -> str:
+        """Return why a client is refused, or an empty string if it is served.
+
+        Args:
+            is_local: It runs on this host, and so has nowhere else to go.
+            is_renewal: It renews a lease, which needs only the leader's answer.
+        """
+        if self._now_s() < self._leaving_until_s:
+            return _LEAVING
+        is_spared = is_local or (is_renewal and self._can_renew)
+        return self._problem if self.is_aside and not is_spared else ""
+
     @property
-    def refuses_clients(self) -> bool:
-        """Whether new gRPC connections and JSON calls are refused."""
-        return self._now_s() < self._refused_until_s
+    def is_aside(self) -> bool:
+        return self._now_s() < self._aside_until_s
 
-    def refuse_clients(self, for_s: float) -> None:
-        self._refused_until_s = self._now_s() + for_s
+    def step_aside(self, problem: str, until_s: float, *, can_renew: bool) -> None:
+        is_new = not self.is_aside
+        self._problem, self._aside_until_s, self._can_renew = problem, until_s, can_renew
+        self.turn_clients_away(is_new)
 
-    def admit_clients(self) -> None:
-        self._refused_until_s = 0.0
-
-    async def drain(self) -> None:
-        """End the streams of clients, and close each connection after its running calls."""
-        if self.drain_clients is not None:
-            await self.drain_clients(DRAIN_TIMEOUT_S)
+    def step_back(self) -> None:
+        self._aside_until_s = 0.0
 
     async def announce(self, member_id: MemberId) -> None:
         """Wait until the member has drained its clients.  Give up if it is down or its version is too old."""
@@ -68,7 +81,8 @@ class Departure:
                 log.info("member %x has not sent its clients away before its removal: %s", member_id, error)
 
     async def _handle_notice(self, _payload: bytes) -> bytes:
-        log.info("this member is about to be removed: sending its clients away")
-        self.refuse_clients(self._removal_timeout_s)  # the removal may fail
-        await self.drain()
+        log.info("%s: sending its clients away", _LEAVING)
+        self._leaving_until_s = self._now_s() + self._removal_timeout_s  # the removal may fail
+        if self.drain_clients is not None:
+            await self.drain_clients(DRAIN_TIMEOUT_S)
         return b""

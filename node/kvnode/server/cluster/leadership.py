@@ -29,6 +29,8 @@ QUIET_CHECKS = 2 * CHECKS_PER_HEARTBEAT
 
 #: How long a stopping leader waits for another member to take over.
 HAND_OVER_S = 0.7
+#: A follower that takes longer than this to store the committed entries counts as late.
+CATCH_UP_S = 0.2
 
 log = logging.getLogger(__name__)
 
@@ -90,15 +92,18 @@ class Leadership:
         return (min(record.peer_urls, default="") if record is not None else "", member_id)
 
     async def hand_over(self) -> None:
-        """If this member leads, try once, and only briefly, to let another voter take over.
+        """Call ``pass_on`` for a member that stops, but only once."""
+        if not (self._has_handed_over or self._consensus.failure.is_reported):
+            self._has_handed_over = True
+            await self.pass_on()
+
+    async def pass_on(self) -> None:
+        """If this member leads, try briefly to let another voter take over.
 
         The target is the reachable voter with the most entries, so that clients notice no election.
         """
         consensus = self._consensus
         transport = self._transport
-        if self._has_handed_over or consensus.failure.is_reported:
-            return
-        self._has_handed_over = True
         if not consensus.node.is_leader:
             return
         status = consensus.node.status()
@@ -110,12 +115,23 @@ class Leadership:
         if not candidates:
             return
         target = max(candidates)[1]
-        if not await self._begin_transfer(target):
+        # The next renewal of a lease must delete its saved time, which a late follower would hold up.
+        needed = min(majority(len(status.conf_state.voters)), len(candidates))
+
+        def can_others_commit() -> bool:
+            peers = consensus.node.status().progress
+            matches = [peers[voter].match_index for _, voter in candidates if voter in peers]
+            return sum(match >= status.commit_index for match in matches) >= needed
+
+        if await wait_until(can_others_commit, CATCH_UP_S):
+            await self._leases.save_remaining_times()
+        if not self._begin_transfer(target):
             return
         log.info("transferring leadership to member %x", target)
+        # The successor serves reads once an entry of its term is committed, which may need this member.
         # Don't wait for a target whose connection is lost: all members may be stopping at the same time.
         await wait_until(
-            lambda: consensus.node.leader_id not in (0, self._own_id) or not transport.connected(target),
+            lambda: self._state.applier.applied_term > status.term or not transport.connected(target),
             HAND_OVER_S,
         )
 
@@ -136,7 +152,8 @@ class Leadership:
             raise BadLeaderTransfereeError
         if not transport.connected(target_id):
             raise UnhealthyClusterError
-        await self._begin_transfer(MemberId(target_id))
+        await self._leases.save_remaining_times()
+        self._begin_transfer(MemberId(target_id))
 
         def has_ended() -> bool:
             return consensus.node.leader_id == target_id or (
@@ -148,9 +165,8 @@ class Leadership:
         if consensus.node.leader_id != target_id:
             raise RequestTimeoutError if transport.connected(target_id) else UnhealthyClusterError
 
-    async def _begin_transfer(self, target: MemberId) -> bool:
-        """Save the leases' remaining TTLs, then start the transfer.  Return False if no longer leader."""
-        await self._leases.save_remaining_times()
+    def _begin_transfer(self, target: MemberId) -> bool:
+        """Return False if this member no longer leads."""
         if not self._consensus.node.is_leader:
             return False
         self._consensus.node.transfer_leadership(target)

@@ -3,6 +3,8 @@
 That read needs the leader in both directions, a quorum, and all committed entries on this member's disk.  So
 it fails for any cut, and for a link or disk that can't keep up.  Only its own packets are small.  So while a
 write waits, a large message must reach the leader too.
+
+Under a bulk load, a check waits after the clients' writes.  So it may be late as long as those succeed.
 """
 
 import asyncio
@@ -23,7 +25,7 @@ from kvnode.status import KvError
 
 __all__ = ["CHECK_S", "SelfCheck"]
 
-#: Pause between two checks.  Each costs the leader one round of heartbeats at most.
+#: Pause after a quick check.  Each costs the leader one round of heartbeats at most.
 CHECK_S: Final = 0.5
 #: Checks may fail for ``MAX_LAG_S``, or for this many election timeouts if that is longer.
 _ELECTIONS: Final = 3
@@ -74,7 +76,7 @@ class SelfCheck:
             begun_s = self._now_s()
             self._is_waiting = True
             try:
-                if self._consensus.refuses_clients:  # a read needs no disk while nobody writes
+                if self._consensus.is_stalled:  # a read needs no disk while nobody writes
                     raise DiskStalledError
                 await self._send_large_ping()
                 await self._consensus.confirm_linearizable(may_be_early=not self._state.is_reader)
@@ -82,8 +84,9 @@ class SelfCheck:
                 self._readers.record_read(begun_s, is_answered=False)
             else:
                 self._readers.record_read(begun_s, is_answered=True)
-                self._passed()
-            await asyncio.sleep(align_to_tick(CHECK_S))
+                self._passed(self._now_s() - begun_s)
+            if self._now_s() - begun_s < CHECK_S:
+                await asyncio.sleep(align_to_tick(CHECK_S))
 
     def _is_needed(self) -> bool:
         """A learner has no clients, and those of a cluster's only member have nowhere to go."""
@@ -97,14 +100,14 @@ class SelfCheck:
         self._awaits_large_ping = is_suspect and node.leader_id not in (0, node.member_id)
         if self._awaits_large_ping:
             try:
-                await self._transport.call(node.leader_id, _METHOD, _PADDING, 2 * QUICK_S)
+                await self._transport.call(node.leader_id, _METHOD, _PADDING, self._limit_s)
             except KvError as error:
                 if is_unavailable(error):  # up to 0.6.0, a leader answers that it has no such call
                     raise
             self._awaits_large_ping = False
 
-    def _passed(self) -> None:
-        if not self.can_serve and self.waited_s <= self._limit_s / 2:
+    def _passed(self, took_s: float) -> None:
+        if not self.can_serve and took_s <= self._limit_s / 2:
             log.warning("this member can serve again")
             self.can_serve = True
             self.on_recovered()
@@ -130,9 +133,15 @@ class SelfCheck:
             has_progressed or any(peer.snapshots_receiving for peer in self._stats.peers.values())
         ):
             self._progress_age_s = 0.0
-        if self.can_serve and self.waited_s >= self._limit_s:
+        if self.can_serve and self.is_failing:
             self.can_serve = False
             log.warning("%s", self.problem)
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether nothing has succeeded lately.  It ends before ``can_serve`` returns, which needs speed."""
+        write_age_s = self._now_s() - self._consensus.proposals.succeeded_s
+        return min(self.waited_s, write_age_s) >= self._limit_s
 
     @property
     def is_catching_up(self) -> bool:

@@ -10,15 +10,15 @@ able to connect.  A member that is cut off from all peers can get the evidence f
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 from enum import IntEnum
 from math import inf
 from typing import Final, NamedTuple
 
 from kvnode.base.beat import align_to_tick
 from kvnode.server.cluster.departure import Departure
+from kvnode.server.cluster.leadership import Leadership
 from kvnode.server.cluster.self_check import CHECK_S, SelfCheck
-from kvnode.server.core.calls import Calls
+from kvnode.server.core.calls import Calls, is_unavailable
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.jobs import Jobs
 from kvnode.server.ports import PeerTransport
@@ -67,35 +67,55 @@ class StepAside:
         jobs: Jobs,
         check: SelfCheck,
         departure: Departure,
-        has_clients: Callable[[], bool],
+        leadership: Leadership,
+        is_allowed: Callable[[], bool],
     ) -> None:
         self._node = consensus.node
         self._transport = transport
         self._jobs = jobs
         self._check = check
-        self._has_clients = has_clients
+        self._leadership = leadership
+        self._is_allowed = is_allowed
         self._departure = departure
         self._now_s = asyncio.get_running_loop().time
         self._reported: dict[int, _Reported] = {}
-        check.on_recovered = departure.admit_clients
+        #: The members that have answered their last exchange.  Renewals of leases take the same way.
+        self._answering: set[int] = set()
+        self._evidence_until_s = self._next_hand_over_s = 0.0
+        check.on_recovered = departure.step_back
         calls.serve(_METHOD, self._answer, needs_leader=False)
 
     async def run(self) -> None:
         while True:
             await asyncio.sleep(align_to_tick(CHECK_S))
-            if partners := self._partners():
+            if self._departure.is_aside:
+                self._refuse_clients()
+            partners = self._partners()
+            self._answering.intersection_update(partners)
+            if partners:
                 await asyncio.gather(*map(self._exchange, partners))
 
     def others_serve(self) -> None:
         """Take that as evidence.  A member that can serve ignores it."""
-        if self._check.can_serve or not self._has_clients():
+        is_aside = self._departure.is_aside
+        if self._check.can_serve or not (is_aside or self._check.is_failing) or not self._is_allowed():
             return
         if self._node.member_id not in self._node.conf_state.voters and self._check.is_catching_up:
             return  # the clients of a reader have chosen late data
-        if not self._departure.refuses_clients:
+        now_s = self._now_s()
+        if self._node.is_leader:  # it slows the others' clients too, and `move-leader` must reach it
+            if now_s >= self._next_hand_over_s:
+                self._next_hand_over_s = now_s + EVIDENCE_S  # writes wait during each attempt
+                self._jobs.start("handing over leadership", self._leadership.pass_on)
+            return
+        if not is_aside:
             log.warning("sending clients away, because other members serve, and %s", self._check.problem)
-            self._jobs.start("sending clients away", self._departure.drain)
-        self._departure.refuse_clients(EVIDENCE_S)
+        self._evidence_until_s = now_s + EVIDENCE_S
+        self._refuse_clients()
+
+    def _refuse_clients(self) -> None:
+        can_renew = self._node.leader_id in self._answering
+        self._departure.step_aside(self._check.problem, self._evidence_until_s, can_renew=can_renew)
 
     def problems(self) -> dict[int, str]:
         """Return this member's problem, those that others have reported, and whom it can't reach."""
@@ -120,8 +140,15 @@ class StepAside:
         return [other for other in wanted if other != node.member_id and self._transport.connected(other)]
 
     async def _exchange(self, member_id: int) -> None:
-        with suppress(KvError):  # also from a release without this call
-            self._take(await self._transport.call(member_id, _METHOD, self._report(), _TIMEOUT_S))
+        try:
+            report = await self._transport.call(member_id, _METHOD, self._report(), _TIMEOUT_S)
+        except KvError as error:
+            if is_unavailable(error):
+                self._answering.discard(member_id)
+                return
+            report = b""  # up to 0.6.0, a member answers that it has no such call
+        self._answering.add(member_id)
+        self._take(report)
 
     async def _answer(self, report: bytes) -> bytes:
         self._take(report)
@@ -131,7 +158,7 @@ class StepAside:
         return self._node.member_id.to_bytes(8) + bytes([self._standing()]) + self._check.problem.encode()
 
     def _standing(self) -> _Standing:
-        if self._check.quick_for_s < _STEADY_S or self._departure.refuses_clients:
+        if self._check.quick_for_s < _STEADY_S or self._departure.refusal():
             return _Standing.SLOW
         voters = self._node.conf_state.voters
         reached = {each for each in voters if each == self._node.member_id or self._transport.connected(each)}

@@ -94,7 +94,7 @@ class Consensus:
         self._callbacks: ConsensusCallbacks
         self._leader_callbacks: list[Callable[[], None]] = []
         #: Set while clients should ask another member, because this one's disk has stalled.
-        self.refuses_clients = False
+        self.is_stalled = False
         #: Forwards writes to the source cluster while this cluster is its standby (``follow.forwarding``).
         #: Gets the arguments of ``propose``, and returns whether it will handle the command.
         self.divert: (
@@ -179,7 +179,7 @@ class Consensus:
         Commands of the member itself use ``MEMBER``; they are accepted even when too many requests wait.
         With ``waiter``, a command that has been delayed is sent only if that call is still waiting.
         """
-        if self.refuses_clients:
+        if self.is_stalled:
             done(DiskStalledError())
             return
         if self.divert is not None and self.divert(kind, payload, done, caller, waiter):
@@ -235,7 +235,7 @@ class Consensus:
         if self.is_stopping:
             done(RequestTimeoutError())
             return
-        if self.refuses_clients and not is_urgent:
+        if self.is_stalled and not is_urgent:
             done(DiskStalledError())
             return
         self._reads.add(done, self._loop.time(), is_urgent=is_urgent, may_be_early=True)

@@ -14,6 +14,7 @@ lock that nobody knows of, or overwrite that client's newer value.
 """
 
 from collections.abc import Callable, Iterable
+from math import inf
 from typing import Final, Protocol
 
 from kvnode.apply.commands import CommandKind, encode_command
@@ -104,6 +105,10 @@ class Proposals:
         self.answered_id = 0
         #: Its command, which ends with its payload.  So a write that may be repeated needs no copy.
         self.answered_command = b""
+        #: The write that was answered last, until the next ``expire``.
+        self._answered: _PendingWrite | None = None
+        #: About when a write last succeeded in time, unless another one has failed since.
+        self.succeeded_s = -inf
         #: When the leader was lost, or None; selects the error message for a timeout.
         self.leader_lost_s: float | None = None
 
@@ -241,6 +246,7 @@ class Proposals:
             if write is not None:
                 del self._waiting[request_id]  # compiled, this is faster than ``pop``
                 self._bytes -= len(write.command)
+                self._answered = write
                 self.answered_id = request_id
                 self.answered_command = write.command
                 tell(write.done, result, self._on_error)
@@ -276,6 +282,7 @@ class Proposals:
 
     def expire(self, now_s: float) -> int:
         """Fail writes that have waited too long.  Return their number."""
+        self._note_success(now_s)
         expired_ids: list[int] = []
         for request_id, write in self._waiting.items():
             # All have the same timeout, and the table keeps the order of arrival.
@@ -289,6 +296,15 @@ class Proposals:
         if self._queue:  # without a leader, no ``take`` empties it
             self._queue = [request_id for request_id in self._queue if request_id in self._waiting]
         return len(expired_ids)
+
+    def _note_success(self, now_s: float) -> None:
+        answered, self._answered = self._answered, None
+        oldest = next(iter(self._waiting.values()), None)
+        # A write that overtakes an older one proves nothing: the link may lose only large ones.
+        if answered is not None and (oldest is None or oldest.deadline_s >= answered.deadline_s):
+            self.succeeded_s = -inf if answered.is_abandoned() else now_s
+        if oldest is not None and (oldest.deadline_s <= now_s or oldest.is_abandoned()):
+            self.succeeded_s = -inf
 
     def stop(self) -> None:
         """Refuse new writes; waiting ones may still be answered."""

@@ -108,7 +108,7 @@ class Disk:
             log.warning("the disk answers again, after %.1f s", waited_s)
         self._stats.is_disk_stalled = stalls.is_stalled
         # A cluster of one has no other member that could serve its clients, so they wait.
-        self._consensus.refuses_clients = stalls.is_stalled and (
+        self._consensus.is_stalled = stalls.is_stalled and (
             len(node.conf_state.voters) > 1 or self._state.is_reader
         )
         node.report_fitness(is_fit=not stalls.is_stalled)

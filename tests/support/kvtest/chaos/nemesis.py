@@ -289,12 +289,12 @@ class Nemesis:
 
     async def loss(self) -> None:
         probability = self._chance.choice([0.02, 0.1, 0.3])
-        # At 30 % in both directions, TCP stalls for seconds on every link, and no leader lasts.
-        self._now(f"{probability:.0%} of packets between members", takes_quorum=probability > 0.1)
+        self._now(f"{probability:.0%} of packets between members")
         for host in self._all():
             self._cluster.network.drop(host.name, self._cluster.others([host]), probability=probability)
         await self._hold(4.0, 8.0)
-        await self._healing()
+        # At 30 % in both directions, TCP stalls for seconds on every link, so only some write must succeed.
+        await self._healing(awaits_all=probability <= 0.1)
         self._cluster.network.heal()
 
     async def short_loss(self) -> None:

@@ -94,7 +94,7 @@ class LocalMember:
         )
         self.readers: Any = SimpleNamespace(problem="", lag_s=0.0, missing_entries=dict)
         self.self_check: Any = SimpleNamespace(can_serve=True, problem="")
-        self.departure: Any = SimpleNamespace(refuses_clients=False)
+        self.departure: Any = SimpleNamespace(refusal=lambda **_: "", is_aside=False)
         self.step_aside: Any = SimpleNamespace(problems=dict, others_serve=lambda: None)
         self.leadership: Any = SimpleNamespace(move_to=self._move_leader)
         self.snapshots: Any = SimpleNamespace(stream=self._snapshot_stream)

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 
 from kvtest.members.peer_relay import PeerRelay
+from kvtest.members.remote_clients import COMMAND
 from kvtest.ports import free_ports
 from kvtest.processes import ClusterProcesses
 
@@ -30,13 +31,19 @@ class Trio:
             relay.refused.clear()
 
 
+def local_url(member):
+    """The address for programs on the member's own host."""
+    return f"http://127.0.0.2:{member.port}"
+
+
 @asynccontextmanager
-async def relayed(directory, command=None):
-    cluster, relays = ClusterProcesses(directory, 3, command=command), {}
+async def relayed(directory, command=COMMAND, flags=None):
+    cluster, relays = ClusterProcesses(directory, 3, command=command, flags=flags), {}
     async with AsyncExitStack() as stack:
         stack.callback(cluster.stop)
         for member, port in zip(cluster, free_ports(3), strict=True):
             inner = member.flags["listen-peer-urls"] = f"http://127.0.0.1:{port}"
+            member.flags["listen-client-urls"] += f",{local_url(member)}"
             relays[member] = await stack.enter_async_context(PeerRelay(member.peer_url, inner))
         await asyncio.to_thread(cluster.start)
         yield await asyncio.to_thread(Trio, cluster, relays)

@@ -104,7 +104,7 @@ def _unfinished(world: "SimWorld") -> str | None:
             (len(consensus.proposals) or len(consensus._reads), "has requests without an answer"),
             (not process.member.is_published, "is not ready"),
             (process.member.state.is_reader and process.member.readers.problem, "has not caught up"),
-            (consensus.refuses_clients, "refuses clients"),
+            (consensus.is_stalled, "has a stalled disk"),
             (process.store.is_compacting, "compacts"),
             (process.applier.quotas.uncounted, "has not counted all keys for its quotas"),
         ):
