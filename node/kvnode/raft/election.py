@@ -1,4 +1,10 @@
-"""Campaigns and votes (Raft paper 5.2, 5.4.1; thesis 3.10 transfer, 4.2.3 and 9.6 disruption)."""
+"""Campaigns and votes (Raft paper 5.2, 5.4.1; thesis 3.10 transfer, 4.2.3 and 9.6 disruption).
+
+When the leader's process ends, all survivors begin a pre-vote at once.  They have a fixed order: the longest
+log first, then the lowest ID.  A pre-candidate withdraws when it hears from one that comes before it, and a
+member's request travels ahead of its answer.  So only the first one stands, however slow the network is.  The
+random timeout is the fallback.  Safety doesn't depend on who stands, or when (Raft paper 5.6).
+"""
 
 from kvnode.raft.events import VoteCast
 from kvnode.raft.messages import RequestVote, RequestVoteResponse
@@ -14,16 +20,16 @@ __all__ = [
     "count_durable_vote",
     "handle_vote_response",
     "leader_gone",
+    "repeat_pre_vote",
     "set_fitness",
 ]
 
 #: How much of the log to read at a time.
 _SCAN_BYTES = 1024 * 1024
 
-#: A follower whose leader has gone campaigns after a random number of ticks in this range.  The wait gives
-#: other members time to notice too, because they refuse a vote while they still have a leader.  It is random,
-#: so that not all campaign at once.
-LEADER_GONE_TICKS = (2, 4)
+#: Followers that can't begin a pre-vote at once campaign in the order of their IDs, this many ticks apart.
+#: The first one waits too, because the others refuse their votes until they know that the leader has gone.
+LEADER_GONE_TICKS = 2
 
 
 def campaign(state: RaftState, *, is_transfer: bool = False) -> None:
@@ -60,7 +66,7 @@ def _has_unapplied_conf_change(state: RaftState) -> bool:
 
 
 def _request_votes(state: RaftState, *, is_pre_vote: bool, is_transfer: bool) -> None:
-    """Request votes from all other voters.
+    """Request votes from the other voters that have not answered yet.
 
     A real vote request is sent after this member's term, vote and whole log are durable.  If it was sent
     earlier and the member crashed, the member could campaign in the same term again with a shorter log, and
@@ -70,7 +76,7 @@ def _request_votes(state: RaftState, *, is_pre_vote: bool, is_transfer: bool) ->
     out = state.messages if is_pre_vote else state.messages_after_persist
     term = state.term + 1 if is_pre_vote else state.term
     for voter in state.tracker.conf_state.voters:
-        if voter != state.member_id:
+        if voter != state.member_id and voter not in state.tracker.votes:
             out.append(
                 RequestVote(
                     state.member_id, voter, term, log.last_index, log.last_term, is_pre_vote, is_transfer
@@ -86,13 +92,24 @@ def leader_gone(state: RaftState, member_id: MemberId) -> None:
     """
     if state.role is not Role.FOLLOWER or state.leader_id != member_id:
         return
-    state.become_follower(state.term, NO_MEMBER)
     campaign_soon(state)
+    state.become_follower(state.term, NO_MEMBER)
+    if state.config.pre_vote:
+        campaign(state)
+        state.repeats_pre_vote = bool(state.tracker.votes)
+
+
+def repeat_pre_vote(state: RaftState) -> None:
+    """Ask again, because a member ignores the request until it knows that the leader has gone."""
+    if state.repeats_pre_vote:
+        _request_votes(state, is_pre_vote=True, is_transfer=False)
 
 
 def campaign_soon(state: RaftState) -> None:
-    """Campaign after ``LEADER_GONE_TICKS`` at the latest, unless a leader is heard from."""
-    remaining_ticks = state.config.random_ticks(*LEADER_GONE_TICKS)
+    """Campaign when this member's turn comes, unless a leader is heard from."""
+    voters = state.tracker.conf_state.voters
+    place = 1 + sum(voter < state.member_id for voter in voters if voter != state.leader_id)
+    remaining_ticks = place * LEADER_GONE_TICKS
     state.election_elapsed_ticks = max(
         state.election_elapsed_ticks, state.election_deadline_ticks - remaining_ticks
     )
@@ -144,6 +161,8 @@ def answer_vote_request(state: RaftState, request: RequestVote) -> None:
     """
     granted = _may_vote_for(state, request) and state.log.is_up_to_date(request.last_index, request.last_term)
     if request.is_pre_vote:
+        if state.role is Role.PRE_CANDIDATE:
+            _meet_rival(state, request)
         # A pre-vote doesn't have to be durable, so the response is sent at once.  If granted, it has the
         # requested term, because this member's term may be lower, and the candidate ignores responses of
         # lower terms.
@@ -161,6 +180,14 @@ def answer_vote_request(state: RaftState, request: RequestVote) -> None:
     state.messages_after_persist.append(
         RequestVoteResponse(state.member_id, request.from_id, state.term, granted, is_pre_vote=False)
     )
+
+
+def _meet_rival(state: RaftState, request: RequestVote) -> None:
+    own_rank = (state.log.last_term, state.log.last_index, -state.member_id)
+    if (request.last_term, request.last_index, -request.from_id) < own_rank:
+        repeat_pre_vote(state)
+    elif request.term > state.term:
+        state.become_follower(state.term, NO_MEMBER)
 
 
 def _may_vote_for(state: RaftState, request: RequestVote) -> bool:

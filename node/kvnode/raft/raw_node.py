@@ -67,6 +67,7 @@ class RawNode:
             return
         state.election_elapsed_ticks += 1
         if state.election_elapsed_ticks < state.election_deadline_ticks:
+            election.repeat_pre_vote(state)
             return
         if state.is_promotable():
             state.election_elapsed_ticks = 0

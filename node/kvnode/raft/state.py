@@ -60,6 +60,7 @@ class RaftState:
         "read_states",
         "reads",
         "removal_is_known",
+        "repeats_pre_vote",
         "role",
         "term",
         "term_start_index",
@@ -101,6 +102,9 @@ class RaftState:
         self.election_deadline_ticks = 0
         self.heartbeat_elapsed_ticks = 0
         self.reset_election_deadline()
+        self.repeats_pre_vote = False
+        """Only the first pre-vote after a leader's end is repeated.  A member that can't win would otherwise
+        make its rivals withdraw forever."""
 
         # The fields from here on are only used by leaders.
         self.dirty = False
@@ -192,6 +196,7 @@ class RaftState:
         self.election_elapsed_ticks = 0
         self.heartbeat_elapsed_ticks = 0
         self.reset_election_deadline()
+        self.repeats_pre_vote = False
         self.tracker.reset(self.log.last_index)
         self.dirty = False
         self.delays_notices = self.delays_entries = self.delays_reads = self.has_delayed = False

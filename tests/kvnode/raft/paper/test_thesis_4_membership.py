@@ -175,7 +175,7 @@ def test_a_leader_that_removed_itself_is_replaced_without_an_election_timeout():
     world = led(random_ticks=random.Random(1).randint)
     change(world, REMOVE, 1)
     assert world[1].role is Role.FOLLOWER
-    world.run(LEADER_GONE_TICKS[1])
+    world.run(LEADER_GONE_TICKS)
     assert world.leader() in (B, C)
     world[world.leader()].propose([b"x"])
     world.settle()

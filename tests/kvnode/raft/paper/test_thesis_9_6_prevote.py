@@ -1,6 +1,7 @@
 """Raft thesis sections 9.6 (pre-vote), 4.2.3 (disruptive members) and 6.2 (a leader without a quorum)."""
 
 import random
+from itertools import permutations, product
 
 import pytest
 from kvnode.raft.events import BecameCandidate, BecamePreCandidate, QuorumLost
@@ -192,3 +193,58 @@ def test_the_loss_of_a_follower_changes_no_leader():
     world[2].report_gone(C)
     world[1].report_gone(B)
     assert (world[2].leader_id, world[1].role) == (A, Role.LEADER)
+
+
+@pytest.mark.parametrize("size", [3, 5])
+@pytest.mark.parametrize("has_equal_logs", [True, False])
+def test_survivors_need_one_term_and_no_tick_in_whatever_order_they_notice(size, has_equal_logs):
+    voters = list(range(1, size + 1))
+    for order, notice_together in product(permutations(voters[1:]), [True, False]):
+        world = World(voters)
+        world.elect(1)
+        if not has_equal_logs:
+            world.partition([1, size], voters[1:-1])
+            world.propose(1, b"x")
+            world.settle()
+        world.partition([1], voters[1:])
+        for number in order:
+            world[number].report_gone(A)
+            if not notice_together:
+                world.settle()
+        world.settle()
+        assert world[world.leader()].term == 3, order
+        if notice_together:
+            assert world.leader() == (2 if has_equal_logs else size)
+
+
+def test_a_survivor_asks_again_for_the_vote_of_one_that_cannot_stand():
+    world = World([1, 2, 3])
+    world.elect(1)
+    world.partition([1], [2, 3])
+    world[3].report_fitness(is_fit=False)
+    for number in (2, 3):
+        world[number].report_gone(A)
+        world.settle()
+    world.run(1)
+    assert world.leader() == B
+
+
+def test_a_first_survivor_that_cannot_win_only_delays_the_others():
+    world = World([1, 2, 3, 4, 5], random_ticks=random.Random(1).randint)
+    world.elect(1)
+    world.partition([2, 3, 4])
+    world.severed |= {(2, 4), (4, 2)}
+    for number in (2, 3, 4):
+        world[number].report_gone(A)
+    world.run(60)
+    assert world.leader() == C
+
+
+def test_without_pre_vote_survivors_stand_one_after_the_other():
+    world = World([1, 2, 3], pre_vote=False)
+    world.elect(1)
+    world.partition([1], [2, 3])
+    for number in (2, 3):
+        world[number].report_gone(A)
+    world.run(2)
+    assert (world.leader(), world[2].term) == (B, 3)
