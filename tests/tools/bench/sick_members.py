@@ -1,97 +1,124 @@
-"""Counts the calls that fail while one of three members is half alive.
+"""Lets the same Go clients live through the same day on etcd, on earlier releases and on this checkout.
 
-    python tests/tools/bench/sick_members.py [--rounds N] [--seconds S]
-
-Each member has a network namespace, as in ``make chaos``. One Go client has all three endpoints;
-steady_clients/main.go says what it does. Every fault gets new clusters, and both servers run at the same
-time. It prints the medians, and writes them to sick_members.md. It needs root, iptables and Go.
+It fails where a client fares clearly worse here, unless docs/differences.md names that trade. The days and
+the margins are in kvtest/days. Every day gets new clusters, and all servers run at the same time. A day that
+fails with fewer than three rounds gets three. It prints the medians, and keeps every count and log in
+build/bench/days. It needs root, iptables and Go.
 """
 
 import argparse
 import json
-import signal
+import shlex
+import shutil
 import statistics
-import subprocess
 import sys
 import tempfile
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
 from kvtest.chaos.network import Network, missing_tools, start_inside
-from kvtest.programs import build_go_client
-from servers import SERVERS, Cluster, running_cluster
-from vs_etcd import let_the_first_lead, say, wait_for_write
+from kvtest.days.days import CALLS, DAYS, live
+from kvtest.days.site import Site, build_clients
+from kvtest.days.verdict import findings
+from kvtest.released.checkouts import RELEASES, released_kvnode
+from kvtest.waiting import DEADLINE_S
+from servers import SERVERS, command_of
+from vs_etcd import say
 
-OUT = Path(__file__).absolute().parents[3] / "build" / "bench"
-PROGRAM = OUT / "steady-clients"
-TO_PEER_PORT, LARGE = "-p tcp --dport 2380", "-m length --length 1401:65535"
-#: The links that drop packets, from and to, and which packets. Member 0 leads.
-FAULTS = {
-    "the leader and a follower can't reach each other": ("01 10", ""),
-    "a follower's peer port is closed": ("01 21", TO_PEER_PORT),
-    "a follower can't connect to its peers": ("10 12", TO_PEER_PORT),
-    "a follower loses large packets": ("01 10 21 12", LARGE),
-    "the leader's large packets get lost": ("01 02", LARGE),
-    "a follower is cut off from both peers": ("01 10 21 12", ""),
-}
-#: The members open their control connections a second after the main ones.
-WARM_UP_S = 3
+OUT = Path(__file__).absolute().parents[3] / "build" / "bench" / "days"
+SUBJECT = "kvcluster"
+#: Clusters take the most CPU time while they start, so the days begin at least this far apart.
+STAGGER_S = 12
 
 
-def measure(cluster: Cluster, network: Network, fault: str, seconds: int) -> tuple[int, float]:
-    """Return the failed calls, and how long after the fault the last one began."""
-    wait_for_write(cluster)
-    let_the_first_lead(cluster)
-    links, packets = FAULTS[fault]
-    with subprocess.Popen([PROGRAM, "1", ",".join(cluster.endpoints)], stdout=subprocess.PIPE) as client:
-        time.sleep(WARM_UP_S)
-        begun_s = time.time()
-        for sender, receiver in links.split():
-            network.drop(cluster.directory.name + receiver, [cluster.directory.name + sender], only=packets)
-        time.sleep(seconds)
-        client.kill()
-        totals = json.loads(client.communicate()[0].splitlines()[-1])
-    assert totals["written"]
-    return totals["failed"], max(totals["failed_s"] - begun_s, 0)
+def command(server, directory):
+    if server in SERVERS or Path(server).is_dir():
+        return [*shlex.split(SERVERS.get(server) or command_of(Path(server))), "--log-level=info"]
+    return list(released_kvnode(server, directory))
 
 
-def run_round(network: Network, name: str, fault: str, seconds: int) -> list[tuple[int, float]]:
-    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack, ThreadPoolExecutor() as pool:
-        clusters = [
-            stack.enter_context(running_cluster(command, 3, Path(folder, f"{name}c{at}m"), network=network))
-            for at, command in enumerate(SERVERS.values())
+def run_inside(name, directory, commands):
+    day, network, together = DAYS[name], Network(), threading.Barrier(len(commands), timeout=DEADLINE_S)
+    with ExitStack() as stack, ThreadPoolExecutor() as pool:
+        sites = [
+            stack.enter_context(Site(network, directory / f"s{at}", words, has_slow_disks=day.has_slow_disks))
+            for at, words in enumerate(commands.values())
         ]
-        return list(pool.map(lambda cluster: measure(cluster, network, fault, seconds), clusters))
+        counts = dict(zip(commands, pool.map(lambda site: live(day, site, together), sites), strict=True))
+    for site in sites:
+        for member in site.members:
+            shutil.rmtree(member.data_dir)
+    (directory / "counts.json").write_text(json.dumps(counts))
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+def run_rounds(names, rounds, commands, jobs):
+    starting = threading.Lock()
+
+    def run(name, number):
+        directory = OUT / f"{name}.{number}"
+        directory.mkdir(parents=True)
+        starting.acquire()
+        threading.Timer(STAGGER_S, starting.release).start()
+        say(f"{time.strftime('%X')} {directory.name}")
+        if start_inside([__file__, "--inside", name, str(directory), json.dumps(commands)]):
+            raise SystemExit(f"the day {name} broke off: see {directory}")
+
+    with ThreadPoolExecutor(jobs) as pool:
+        list(pool.map(lambda turn: run(*turn), [(name, number) for number in rounds for name in names]))
+
+
+def medians(name):
+    def of(values):
+        if isinstance(values[0], dict):
+            return {key: of([each[key] for each in values]) for key in values[0]}
+        return statistics.median(values)
+
+    return of([json.loads(file.read_text()) for file in OUT.glob(f"{name}.*/counts.json")])
+
+
+def rows(name):
+    for server, clients in medians(name).items():
+        own = clients.values()
+        columns = [[sum(each[kind] for kind in (*CALLS, "bulk")) for each in own]]
+        columns += [[each[count] for each in own] for count in ("lease", "watch", "late", "recovery_s")]
+        puts = "{early_puts:.0f}, until {until_s:.0f} s".format(**clients["all"])
+        cells = [" / ".join(f"{value:.0f}" for value in column) for column in columns]
+        yield f"| {DAYS[name].title if server == SUBJECT else ''} | {server} | {puts} | {' | '.join(cells)} |"
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, choices=range(1, 6), default=3)
-    parser.add_argument("--seconds", type=int, default=25, help="duration of each fault")
-    parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--only", nargs="+", choices=DAYS, default=list(DAYS))
+    parser.add_argument("--former", nargs="+", default=RELEASES[-1:], help="commits or checkouts")
+    parser.add_argument("--subject", default="ours", help="a commit or checkout to judge instead of this one")
+    parser.add_argument("--jobs", type=int, default=2, help="days at the same time")
+    parser.add_argument("--inside", nargs=3, help=argparse.SUPPRESS)
     given = parser.parse_args()
     if missing := missing_tools():
         parser.error(f"can't find: {', '.join(missing)}")
-    if not given.inside:
-        OUT.mkdir(parents=True, exist_ok=True)
-        build_go_client(PROGRAM, Path(__file__).absolute().with_name("steady_clients") / "main.go")
-        return start_inside([*sys.argv, "--inside"])
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    network = Network()
-    lines = [f"| fault | {' | '.join(SERVERS)} |", "|---" * (len(SERVERS) + 1) + "|"]
-    for at, fault in enumerate(FAULTS):
-        rounds = [run_round(network, f"f{at}r{turn}", fault, given.seconds) for turn in range(given.rounds)]
-        say(f"{fault}: {rounds}")
-        medians = [map(statistics.median, zip(*own, strict=True)) for own in zip(*rounds, strict=True)]
-        cells = [f"{failed:.0f}, until {last_s:.0f} s" for failed, last_s in medians]
-        lines.append(f"| {fault} | {' | '.join(cells)} |")
-    print(*lines, sep="\n")
-    (OUT / "sick_members.md").write_text("\n".join(lines) + "\n")
-    return 0
+    if given.inside:
+        name, directory, commands = given.inside
+        return run_inside(name, Path(directory), json.loads(commands))
+    shutil.rmtree(OUT, ignore_errors=True)
+    build_clients()
+    with tempfile.TemporaryDirectory() as folder:
+        servers = {SUBJECT: given.subject, "etcd": "etcd"} | {
+            Path(each).name: each for each in given.former if each != given.subject
+        }
+        commands = {name: command(server, Path(folder)) for name, server in servers.items()}
+        run_rounds(given.only, range(given.rounds), commands, given.jobs)
+        doubtful = [name for name in given.only if findings(name, medians(name), SUBJECT)]
+        run_rounds(doubtful, range(given.rounds, 3), commands, given.jobs)
+    counts = "failed puts | failed calls | lost leases | ended watches | late writes | seconds to recover"
+    print(f"| day | server | {counts} |")
+    print("|---" * 8 + "|", *(row for name in given.only for row in rows(name)), sep="\n")
+    worse = [line for name in doubtful for line in findings(name, medians(name), SUBJECT)]
+    print("", *worse or ["No client is clearly worse off."], sep="\n")
+    return int(bool(worse))
 
 
 if __name__ == "__main__":

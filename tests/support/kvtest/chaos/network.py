@@ -4,10 +4,16 @@ Everything is created in new network and mount namespaces (`start_inside`). Noth
 how the run ends, and several runs don't disturb each other.
 """
 
+import fcntl
 import os
+import select
 import shutil
+import struct
 import subprocess
 import sys
+import threading
+import time
+from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,6 +23,7 @@ __all__ = ["HUB", "Network", "missing_tools", "start_inside"]
 _BRIDGE = "chaos"
 _PREFIX = "10.77.0."
 HUB = f"{_PREFIX}254"
+_TUNSETIFF, _BARE_TAP = 0x400454CA, 0x1002
 _TOOLS = ("ip", "iptables", "mount", "nsenter", "tc", "unshare")
 
 #: Ways to delay all packets that a host sends, the best first. The second is a slow link, on which packets
@@ -134,12 +141,34 @@ class Network:
         """Delay all packets from a host."""
         self._in(name, "tc", "qdisc", "replace", "dev", "eth0", "root", *_DELAYS[self.delay])
 
-    def heal(self) -> None:
-        """Stop dropping and delaying packets."""
-        for name in self._hosts:
+    def narrow(self, name: str, rate: str, *, inbound: bool) -> None:
+        """Limit what a host receives or sends."""
+        command = f"tc qdisc replace dev {f'to-{name}' if inbound else 'eth0'} root tbf rate {rate}"
+        _run(*(() if inbound else self.inside(name)), *command.split(), "burst", "64k", "latency", "50ms")
+
+    def plug(self, name: str, *, is_in: bool) -> None:
+        """Without its plug, a host is silent."""
+        _run("bridge", "link", "set", "dev", f"to-{name}", "state", "3" if is_in else "0")
+
+    def move_apart(self, names: Sequence[str], round_trip_s: float) -> None:
+        """Delay the packets of these hosts for good, through two taps each. That needs no netem."""
+        other_end = {}
+        for name in names:
+            bridge = f"far-{name}"
+            _run("ip", "link", "add", bridge, "up", "type", "bridge")
+            _run("ip", "link", "set", f"to-{name}", "master", bridge)
+            near, far = _tap(f"a-{name}", _BRIDGE), _tap(f"b-{name}", bridge)
+            other_end |= {near: far, far: near}
+        threading.Thread(target=_carry, args=(other_end, round_trip_s / 4), daemon=True).start()
+
+    def heal(self, *names: str) -> None:
+        """Stop dropping and slowing the packets of these hosts, or of all."""
+        for name in names or self._hosts:
             self._in(name, "iptables", "-w", "-F", "INPUT")
             with _ignored():
                 self._in(name, "tc", "qdisc", "delete", "dev", "eth0", "root")
+            with _ignored():
+                _run("tc", "qdisc", "delete", "dev", f"to-{name}", "root")
 
     def _iptables(self, name: str, *rule: str) -> None:
         self._in(name, "iptables", "-w", *rule, "-j", "DROP")
@@ -154,6 +183,23 @@ class Network:
 
     def _in(self, name: str, *command: str) -> None:
         _run(*self.inside(name), *command)
+
+
+def _tap(name: str, bridge: str) -> int:
+    descriptor = os.open("/dev/net/tun", os.O_RDWR)
+    fcntl.ioctl(descriptor, _TUNSETIFF, struct.pack("16sH22x", name.encode(), _BARE_TAP))
+    _run("ip", "link", "set", name, "up", "master", bridge)
+    return descriptor
+
+
+def _carry(other_end: Mapping[int, int], delay_s: float) -> None:
+    under_way: deque[tuple[float, int, bytes]] = deque()
+    while True:
+        wait_s = max(under_way[0][0] - time.monotonic(), 0) if under_way else None
+        for tap in select.select(other_end, [], [], wait_s)[0]:
+            under_way.append((time.monotonic() + delay_s, other_end[tap], os.read(tap, 2000)))
+        while under_way and under_way[0][0] <= time.monotonic():
+            os.write(*under_way.popleft()[1:])
 
 
 @contextmanager

@@ -1,0 +1,53 @@
+"""Finds where one server's clients fare clearly worse than another's."""
+
+from typing import NamedTuple
+
+from kvtest.days.days import CALLS
+from kvtest.documents import ROOT
+
+#: A count is clearly worse if it exceeds the other one times this factor, plus its margin.
+FACTOR = 1.2
+#: Six calls are two seconds, by which the random timeouts of two elections can differ. After a cut of 25 s,
+#: the backoffs of TCP and gRPC differ by several seconds.
+MARGINS = {**dict.fromkeys(CALLS, 6), "bulk": 0, "lease": 0, "watch": 0, "late": 3, "recovery_s": 4}
+
+
+class Trade(NamedTuple):
+    """It counts only while docs/differences.md has its sentence."""
+
+    sentence: str
+    days: str
+    clients: str
+    counts: str
+
+
+TRADES = [
+    Trade(
+        "A client on another host that knows only the sick member",
+        days="cut closed mute mtu late-link late-disk slow-leader",
+        clients="one",
+        counts="put get stale lock recovery_s",
+    ),
+]
+
+
+def is_traded(day, client, count):
+    text = " ".join((ROOT / "docs/differences.md").read_text().split())
+    return any(
+        trade.sentence in text
+        and day in trade.days.split()
+        and client in trade.clients.split()
+        and count in trade.counts.split()
+        for trade in TRADES
+    )
+
+
+def findings(day, medians, subject):
+    """``medians`` has the counts by server and client."""
+    return [
+        f"{day}, client {client}: {count} is {own[count]:g}, and {others[client][count]:g} on {server}"
+        for server, others in medians.items()
+        for client, own in medians[subject].items()
+        for count, margin in MARGINS.items()
+        if own[count] > FACTOR * others[client][count] + margin and not is_traded(day, client, count)
+    ]
