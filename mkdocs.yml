@@ -80,6 +80,7 @@ nav:
       - docs/guides/applications.md
       - docs/guides/recipes.md
       - docs/guides/languages.md
+      - docs/guides/failures.md
       - docs/guides/local-cluster.md
       - docs/guides/console.md
       - docs/guides/files.md
@@ -128,6 +129,7 @@ nav:
       - docs/reference/permissions.md
       - docs/reference/load-and-quotas.md
       - docs/reference/sick-members.md
+      - docs/reference/storage-changes.md
       - docs/reference/backup-archive.md
       - docs/reference/history.md
       - docs/reference/key-files.md

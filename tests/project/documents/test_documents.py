@@ -85,6 +85,7 @@ RUN_ELSEWHERE = {
     "docs/guides/standby.md": "tests/kvtools/follow/test_guide.py",
 }
 COMMANDS = blocks("sh", "python")
+OUTPUTS = {(block.document, block.line): block.text for block in blocks("text")}
 
 
 def first_line(block: Block) -> str:
@@ -184,6 +185,10 @@ def test_the_commands_of_a_document_work(
                     timeout_s=240,  # a block may start a dozen programs
                 )
                 assert done.exists(), f"{block}: {output.read_text()}"
+                # A text block right after a program shows what that prints.
+                shown = OUTPUTS.get((block.document, block.line + block.text.count("\n") + 3))
+                if shown and block.language == "python":
+                    assert shown in output.read_text(), str(block)
             if re.match(r"(\.venv/bin/)?kvnode", text):
                 # A reader would take longer to type the next command.
                 listening = re.findall(r"--listen-client-urls http://(\S+)", text) or [client[7:]]

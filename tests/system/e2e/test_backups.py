@@ -93,7 +93,7 @@ def test_a_cluster_comes_back_from_the_bucket_after_its_namespace_was_deleted(
     tmp_path: Path,
 ):
     first, second = (yaml.safe_load(text)["spec"] | {"replicas": 1} for text in guide("yaml")[:2])
-    wait_for_backup, back_up_now, wait_for_restore = guide("sh")[1:4]
+    wait_for_backup, back_up_now, wait_for_restore = [text for text in guide("sh") if "kubectl" in text][1:4]
     first["backup"]["target"]["s3"] = second["backup"]["target"]["s3"] = bucket
     assert first["backup"]["autoRestore"]
     restore = second["bootstrap"]["restore"]
