@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol
 from urllib.parse import quote
 
 import aiohttp
+from aiohttp.http import HttpProcessingError
 from kubernetes.aio.client import ApiClient
 from kubernetes.aio.config import ConfigException
 
@@ -296,6 +297,10 @@ class KubeClient:
                 yield event
         except TimeoutError as error:
             raise KubeUnavailableError(f"WATCH {path}: no event in {_SILENCE_S} s", code=410) from error
+        except HttpProcessingError as error:
+            # An event is too long for one line. The list that follows has no such limit. The error's text
+            # quotes the event, which may be a Secret.
+            raise KubeUnavailableError(f"WATCH {path}: {type(error).__name__}", code=0) from None
         except (aiohttp.ClientError, OSError, ValueError) as error:
             raise KubeUnavailableError(f"WATCH {path}: {error!r}", code=0) from error
         finally:
