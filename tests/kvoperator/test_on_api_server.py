@@ -17,6 +17,7 @@ from kvoperator.clients.kube import CLAIMS, CLUSTERS, LEASES, KubeClient
 from kvoperator.clients.login import log_in
 from kvoperator.errors import KubeConflictError, KubeRefusedError, LeadershipLostError
 from kvoperator.manifests.services import headless_service
+from kvoperator.model.names import ANNOTATION_HANDOVERS, common_labels
 from kvoperator.runtime.leader import Leadership
 from kvtest.operator.apiserver import ApiServer
 from kvtest.ports import free_port
@@ -313,6 +314,47 @@ def test_a_new_cluster_gets_its_objects_once(api_server: ApiServer, tmp_path: Pa
             assert api_server.request("DELETE", f"{CLUSTER_PATH}/{name}")[0] == 200
             wait_until(lambda: read(api_server, f"{CLUSTER_PATH}/{name}") is None, "the deletion")
             assert successor.stop() == 0
+
+
+@pytest.mark.slow
+@pytest.mark.outside
+@pytest.mark.parametrize("names", ["ab", pytest.param("a", marks=pytest.mark.nightly)])
+def test_a_blind_operator_hands_the_lease_over_and_keeps_running(
+    api_server: ApiServer, tmp_path: Path, names: str
+) -> None:
+    namespace = unique("blind")
+    api_server.request("POST", "/api/v1/namespaces", {"metadata": {"name": namespace}})
+
+    def create(path: str, manifest: dict[str, Any], status: dict[str, Any]) -> None:
+        code, made = api_server.request("POST", path, manifest)
+        assert code == 201, made
+        code, made = api_server.request(
+            "PUT", f"{path}/{made['metadata']['name']}/status", made | {"status": status}
+        )
+        assert code == 200, made
+
+    manifest = cluster("dark") | {"metadata": {"name": "dark"}}
+    manifest["spec"]["paused"] = True
+    create(
+        CLUSTER_PATH.replace(NAMESPACE, namespace),
+        manifest,
+        {"clusterID": "1", "members": [{"name": "dark-0", "id": "1"}]},
+    )
+    pod = {
+        "metadata": {"name": "dark-0", "labels": common_labels("dark", "member")},
+        "spec": {"containers": [{"name": "kvnode", "image": "none"}]},
+    }
+    create(f"/api/v1/namespaces/{namespace}/pods", pod, {"conditions": [{"type": "Ready", "status": "True"}]})
+    with operators(api_server, tmp_path, *names, namespaces=namespace) as started:
+        path = f"/apis/coordination.k8s.io/v1/namespaces/{NAMESPACE}/leases/{started[0].lease}"
+        wait_until(lambda: (lease := read(api_server, path)) and lease["spec"]["leaseTransitions"] == 2)
+        lease = read(api_server, path)
+        assert lease["metadata"]["annotations"][ANNOTATION_HANDOVERS] == "1"
+        holders = [name == lease["spec"]["holderIdentity"][0] for name in names]
+        wait_until(lambda: ['name="dark"' in one.get("/metrics") for one in started] == holders)
+        assert [one.is_leading() for one in started] == holders
+        assert {one.stop() for one in started} == {0}
+    api_server.request("DELETE", f"/api/v1/namespaces/{namespace}/pods/dark-0")
 
 
 def _stable(read_now: Callable[[], list[str]], seconds: float) -> list[str] | None:

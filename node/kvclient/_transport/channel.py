@@ -309,6 +309,8 @@ class Connection:
         direct_target = self.endpoint.target
         target = (settings.tunnel and settings.tunnel.local_address(direct_target)) or direct_target
         if not self.endpoint.is_secure:
+            if target != direct_target:
+                options.append(("grpc.default_authority", direct_target))  # a service mesh routes by it
             self.open_blocking = partial(grpc.insecure_channel, target, options)
             return aio.insecure_channel(target, options=options)
         tls = self._tls or TlsConfig()
@@ -365,6 +367,8 @@ class Connection:
 
     async def _is_listening(self) -> bool:
         """Return whether the endpoint accepts TCP connections, which it does before it answers any."""
+        if (tunnel := self._options.tunnel) and tunnel.local_address(self.endpoint.target):
+            return False  # its own name may lead nowhere
         host, _, port = self.endpoint.target.rpartition(":")
         try:
             async with asyncio.timeout(_PROBE_S):

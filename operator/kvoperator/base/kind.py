@@ -8,6 +8,7 @@ from typing import Protocol, runtime_checkable
 
 from kvoperator.base.known_auth import KnownAuth
 from kvoperator.base.metrics import Metrics
+from kvoperator.base.sight import Sight
 from kvoperator.clients.archiver import AskArchiver, ask_archiver
 from kvoperator.clients.cache import Cache
 from kvoperator.clients.connect import ConnectMembers
@@ -46,6 +47,7 @@ class Tools:
     operator_namespace: str = "kvcluster-system"
     lease_name: str = "kvcluster"
     zones: Zones = field(default_factory=Zones)
+    sight: Sight = field(default_factory=Sight)
     consent: ConsentPolicy = field(default_factory=ConsentPolicy)
     metrics: Metrics = field(default_factory=Metrics)
     clock: Callable[[], float] = time.time

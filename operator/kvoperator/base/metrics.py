@@ -159,6 +159,12 @@ class Metrics:
             for possible in ConditionStatus:
                 self._condition.labels(namespace, name, kind, possible.value).set(status == possible.value)
 
+    def stand_by(self) -> None:
+        """Only the Lease's holder reports on clusters."""
+        self.is_leader.set(0)
+        for key in {*self._exported_conditions, *self._exported_expiries}:
+            self.forget(*key)
+
     def forget(self, namespace: str, name: str) -> None:
         """Remove the series of a deleted cluster."""
         self._exported_conditions.pop((namespace, name), None)

@@ -14,11 +14,12 @@ from kvnode.status import ReasonCode
 
 from kvoperator.model.observed import Ailment, MemberId
 
-__all__ = ["ailment_of", "disconnected_from", "until_read_fails"]
+__all__ = ["ailment_of", "lost_by", "until_read_fails"]
 
 _POLL_S: Final = 3.0
 _READ_PATH: Final = "/readyz/linearizable_read"
 _NO_ANSWER: Final = 0
+_CONNECTED: Final = "etcd_network_active_peers"
 
 
 async def until_read_fails(session: aiohttp.ClientSession, endpoints: Sequence[str]) -> None:
@@ -43,9 +44,10 @@ async def ailment_of(session: aiohttp.ClientSession, endpoint: str) -> Ailment |
     )
 
 
-async def disconnected_from(session: aiohttp.ClientSession, endpoint: str) -> frozenset[MemberId]:
-    """The members to which this one has no connection."""
-    return _disconnected((await _get(session, f"{endpoint}/metrics"))[1])
+async def lost_by(session: aiohttp.ClientSession, leader: str) -> frozenset[MemberId]:
+    """The members that don't answer the leader. A frozen one still has its connections."""
+    _, metrics = await _get(session, f"{leader}/metrics")
+    return _peers_without(_CONNECTED, metrics) | _peers_without("kvnode_peer_responds", metrics)
 
 
 async def _ailment_of_old_member(session: aiohttp.ClientSession, endpoint: str) -> Ailment | None:
@@ -58,12 +60,14 @@ async def _ailment_of_old_member(session: aiohttp.ClientSession, endpoint: str) 
     has_leader = "\netcd_server_has_leader 0" not in metrics
     has_peers = re.search(r"^etcd_network_active_peers\{.*\} 1", metrics, re.MULTILINE) is not None
     causes = ["its linearizable reads fail" if has_leader else "it hears from no leader"]
-    causes += [f"it can't reach member {member_id:x}" for member_id in sorted(_disconnected(metrics))]
-    return Ailment(why="; ".join(causes), is_catching_up=has_leader and has_peers)
+    causes += [
+        f"it can't reach member {member_id:x}" for member_id in sorted(_peers_without(_CONNECTED, metrics))
+    ]
+    return Ailment(why="; ".join(causes), is_catching_up=has_leader and has_peers, keeps_clients=True)
 
 
-def _disconnected(metrics: str) -> frozenset[MemberId]:
-    found = re.findall(r'^etcd_network_active_peers\{.*Remote="(\w+)"\} 0', metrics, re.MULTILINE)
+def _peers_without(gauge: str, metrics: str) -> frozenset[MemberId]:
+    found = re.findall(rf'^{gauge}\{{.*Remote="(\w+)"\}} 0', metrics, re.MULTILINE)
     return frozenset(MemberId(int(member_id, 16)) for member_id in found)
 
 

@@ -140,6 +140,10 @@ class Cache:
     def known_in(self, resource: ResourceType, namespace: str) -> Sequence[Manifest]:
         return self._feed(resource, namespace).known_in(namespace)
 
+    def known_pod(self, namespace: str, name: str) -> Manifest | None:
+        """The last copy of a pod. This sends no request."""
+        return self._feed(PODS, namespace).last_known(namespace, name)
+
     def watches_secrets(self, namespace: str) -> bool:
         feed = self._optional_feed(SECRETS, namespace)
         return feed is not None and feed.is_usable

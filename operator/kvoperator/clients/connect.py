@@ -11,6 +11,7 @@ from typing import Final
 
 from kvclient.tokens import Credentials
 
+from kvoperator.clients.addresses import PodAddresses
 from kvoperator.clients.kube import SECRETS, KubeApi
 from kvoperator.clients.member import MemberApi, MemberClient
 from kvoperator.clients.member_logins import MemberLogins
@@ -31,7 +32,13 @@ _UNUSED_S: Final = 3600.0
 class MemberConnector:
     """Makes member clients. The certificates of each Secret are kept in files until the Secret changes."""
 
-    def __init__(self, kube: KubeApi, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self,
+        kube: KubeApi,
+        clock: Callable[[], float] = time.monotonic,
+        addresses: PodAddresses | None = None,
+    ) -> None:
+        self._addresses = addresses
         self._clock = clock
         self._kube = kube
         self._logins = MemberLogins(clock)
@@ -53,13 +60,13 @@ class MemberConnector:
         if spec.has_tls and client_tls.operator_secret is not None:
             directory = await self._files(namespace, client_tls.operator_secret, client_tls.authorities)
         if spec.auth_secret is None:
-            return MemberClient(directory, logins=self._logins)
+            return MemberClient(directory, logins=self._logins, addresses=self._addresses)
         content = await self._content(namespace, spec.auth_secret, ("username", "password"))
         try:
             user, password = (content[key].decode() for key in ("username", "password"))
         except UnicodeDecodeError as error:
             raise MemberError(f"username and password in Secret {spec.auth_secret} must be UTF-8") from error
-        return MemberClient(directory, Credentials(user, password), self._logins)
+        return MemberClient(directory, Credentials(user, password), self._logins, self._addresses)
 
     async def _content(self, namespace: str, name: str, keys: Sequence[str]) -> dict[str, bytes]:
         secret = await self._kube.get(SECRETS, namespace, name)

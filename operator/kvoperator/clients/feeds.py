@@ -147,6 +147,9 @@ class Feed:
     def known(self) -> tuple[Manifest, ...]:
         return tuple(self._objects.values())
 
+    def last_known(self, namespace: str, name: str) -> Manifest | None:
+        return self._objects.get((namespace, name))
+
     def known_in(self, namespace: str) -> tuple[Manifest, ...]:
         return tuple(self._objects[key] for key in self._objects.keys_of(namespace, ""))
 

@@ -8,8 +8,9 @@ import asyncio
 import copy
 import logging
 import re
+import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, ExitStack
 from dataclasses import dataclass, field, replace
 from functools import partial
 from http import HTTPStatus
@@ -19,7 +20,7 @@ from urllib.parse import urlsplit
 
 import aiohttp
 from google.protobuf.json_format import Parse, ParseError
-from kvclient import KvClientError, LearnerNotReadyError, UnhealthyClusterError
+from kvclient import ConnectionOptions, KvClientError, LearnerNotReadyError, UnhealthyClusterError
 from kvclient.aio import Client
 from kvclient.errors import (
     AuthenticationFailedError,
@@ -33,7 +34,8 @@ from kvnode.pb import rpc_pb2
 from kvnode.status import ReasonCode, StatusCode
 
 from kvoperator.clients.accounts import AccountsApi, accounts_of
-from kvoperator.clients.ailments import ailment_of, disconnected_from, until_read_fails
+from kvoperator.clients.addresses import PodAddresses
+from kvoperator.clients.ailments import ailment_of, lost_by, until_read_fails
 from kvoperator.clients.following import FollowingApi, following_of
 from kvoperator.clients.member_logins import MemberLogins
 from kvoperator.clients.tls import client_config, client_context
@@ -81,6 +83,9 @@ class _Answer:
     status: MemberStatus | None = None
     membership: Membership | None = None
     problem: str = ""
+    is_silent: bool = False
+    """It has let a request wait in vain, so this pass asks it nothing more."""
+    is_unresolved: bool = False
 
 
 def _status(answer: rpc_pb2.StatusResponse) -> MemberStatus:
@@ -142,7 +147,7 @@ class MemberApi(Protocol):
         ...
 
     async def step_aside(self, endpoint: str) -> None:
-        """Tell a member that others serve. A failure is only logged, because a restart follows anyway."""
+        """Tell a member that others serve. Raises MemberError."""
         ...
 
     async def feature_level(self, endpoint: str) -> int | None:
@@ -194,7 +199,9 @@ class MemberClient:
         tls_directory: Path | None = None,
         credentials: Credentials | None = None,
         logins: MemberLogins | None = None,
+        addresses: PodAddresses | None = None,
     ) -> None:
+        self._addresses = addresses or PodAddresses()
         self._logins = logins or MemberLogins()
         self._credentials = credentials
         self._tls_directory = tls_directory
@@ -212,8 +219,13 @@ class MemberClient:
             tls=self._tls,
             credentials=self._credentials,
             timeout_s=timeout_s,
-            dial_timeout_s=_DIAL_TIMEOUT_S,
+            connecting=ConnectionOptions(dial_timeout_s=_DIAL_TIMEOUT_S, tunnel=self._addresses),
         )
+
+    def _as_user(self, credentials: Credentials | None) -> "MemberClient":
+        caller = copy.copy(self)
+        caller._credentials = credentials
+        return caller
 
     async def observe(self, endpoints: Mapping[int, str]) -> MemberReport:
         if not endpoints:
@@ -221,37 +233,30 @@ class MemberClient:
         # Use one client for all members, to log in only once.
         async with self._client(list(endpoints.values()), _READ_TIMEOUT_S) as client:
             answers = await asyncio.gather(*(self._ask(client, endpoint) for endpoint in endpoints.values()))
-        unresponsive = [
-            ordinal for ordinal, answer in zip(endpoints, answers, strict=True) if answer == _Answer()
-        ]
-        resolved = await asyncio.gather(*(_resolves(endpoints[ordinal]) for ordinal in unresponsive))
+        by_ordinal = dict(zip(endpoints, answers, strict=True))
         report = MemberReport(
-            unresolved=frozenset(
-                ordinal
-                for ordinal, has_address in zip(unresponsive, resolved, strict=True)
-                if not has_address
-            ),
+            unresolved=frozenset(n for n, answer in by_ordinal.items() if answer.is_unresolved),
             membership=next((answer.membership for answer in answers if answer.membership is not None), None),
-            statuses={
-                ordinal: answer.status
-                for ordinal, answer in zip(endpoints, answers, strict=True)
-                if answer.status is not None
-            },
+            statuses={n: answer.status for n, answer in by_ordinal.items() if answer.status is not None},
             problem=next((answer.problem for answer in answers if answer.problem), ""),
         )
-        return await self._with_ailments(report, endpoints) if report.membership else report
+        silent = {n for n, answer in by_ordinal.items() if answer.is_silent}
+        return await self._with_ailments(report, endpoints, silent) if report.membership else report
 
-    async def _with_ailments(self, report: MemberReport, endpoints: Mapping[int, str]) -> MemberReport:
+    async def _with_ailments(
+        self, report: MemberReport, endpoints: Mapping[int, str], silent: set[int]
+    ) -> MemberReport:
         statuses = report.statuses
         well = {n for n, status in statuses.items() if status.is_linearizable or status.is_learner}
-        if not (others := sorted(endpoints.keys() - well)):
+        if not (others := endpoints.keys() - well):
             return report
         leader = next((n for n in well if statuses[n].leader_id == statuses[n].member_id), None)
+        asked = sorted(others - silent)
         async with self._http() as session:
-            found = await asyncio.gather(*(ailment_of(session, endpoints[n]) for n in others))
-            ailments = {n: ailment for n, ailment in zip(others, found, strict=True) if ailment}
-            if leader is not None and set(others).difference(ailments, statuses):
-                report = replace(report, lost_by_leader=await disconnected_from(session, endpoints[leader]))
+            found = await asyncio.gather(*(ailment_of(session, endpoints[n]) for n in asked))
+            ailments = {n: ailment for n, ailment in zip(asked, found, strict=True) if ailment}
+            if leader is not None and others.difference(ailments, statuses):
+                report = replace(report, lost_by_leader=await lost_by(session, endpoints[leader]))
         return replace(report, ailments=ailments)
 
     async def until_one_fails(self, endpoints: Sequence[str]) -> None:
@@ -261,31 +266,39 @@ class MemberClient:
     async def step_aside(self, endpoint: str) -> None:
         # The member can't grant a login, so try the certificate alone before the last token.
         has_both = self._tls is not None and self._credentials is not None
-        for caller in (MemberClient(self._tls_directory), self) if has_both else (self,):
+        for caller in (self._as_user(None), self) if has_both else (self,):
             try:
                 async with caller._client([endpoint], _READ_TIMEOUT_S) as client:
                     await client.cluster.step_aside(endpoint)
                 return
             except KvClientError as error:
-                logger.warning("member did not step aside", extra={"endpoint": endpoint, "error": str(error)})
+                if caller is self:
+                    raise MemberError(str(error)) from error
 
     async def _ask(self, client: Client, endpoint: str) -> _Answer:
         """Ask a member over gRPC, or over HTTP while it starts.
 
         A starting member already listens, but lets gRPC connections wait until it can serve clients.
         """
-        grpc_task = asyncio.create_task(self._ask_over_grpc(client, endpoint))
-        try:
-            await asyncio.wait((grpc_task,), timeout=_HTTP_FALLBACK_S)
-            if not grpc_task.done():
-                code, status = await self._status_over_http(endpoint)
-                if code == HTTPStatus.SERVICE_UNAVAILABLE or (
-                    status is not None and status.leader_id is None
-                ):
-                    return _Answer(status=status)
-            return await grpc_task
-        finally:
-            grpc_task.cancel()
+        with ExitStack() as tasks:
+            over_grpc = asyncio.create_task(self._ask_over_grpc(client, endpoint))
+            tasks.callback(over_grpc.cancel)
+            await asyncio.wait((over_grpc,), timeout=_HTTP_FALLBACK_S)
+            if over_grpc.done() and over_grpc.result() != _Answer():
+                return over_grpc.result()
+            # All three wait at the same time, so that a silent member costs one timeout.
+            resolves = asyncio.create_task(_resolves(endpoint))
+            tasks.callback(resolves.cancel)
+            asked_s = time.monotonic()
+            code, status = await self._status_over_http(endpoint)
+            is_silent = not code and time.monotonic() - asked_s > _HTTP_FALLBACK_S
+            is_leaderless = status is not None and status.leader_id is None
+            if code != HTTPStatus.SERVICE_UNAVAILABLE and not is_leaderless:
+                if (answer := await over_grpc) != _Answer():
+                    return answer
+                if status is None and not is_silent:
+                    status = await self._status_by_certificate(endpoint)
+            return _Answer(status=status, is_silent=is_silent, is_unresolved=not (status or await resolves))
 
     async def _ask_over_grpc(self, client: Client, endpoint: str) -> _Answer:
         status = None
@@ -300,11 +313,6 @@ class MemberClient:
             logger.debug("member did not answer", extra={"endpoint": endpoint, "error": str(error)})
             if _is_access_refused(error):
                 return _Answer(status=status, problem=_AUTH_PROBLEM.format(error.text))
-        if status is None:
-            (_, over_http), by_certificate = await asyncio.gather(
-                self._status_over_http(endpoint), self._status_by_certificate(endpoint)
-            )
-            status = over_http or by_certificate
         return _Answer(status=status)
 
     async def _status_by_certificate(self, endpoint: str) -> MemberStatus | None:
@@ -314,7 +322,7 @@ class MemberClient:
         """
         if self._tls is None or self._credentials is None:
             return None
-        async with MemberClient(self._tls_directory)._client([endpoint], _READ_TIMEOUT_S) as client:
+        async with self._as_user(None)._client([endpoint], _READ_TIMEOUT_S) as client:
             try:
                 return _status(await client.maintenance.status(endpoint))
             except KvClientError:
@@ -323,7 +331,8 @@ class MemberClient:
     def _http(self) -> aiohttp.ClientSession:
         context = None if self._tls_directory is None else client_context(self._tls_directory)
         timeout = aiohttp.ClientTimeout(total=_READ_TIMEOUT_S)
-        return aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=context or True), timeout=timeout)
+        connector = aiohttp.TCPConnector(ssl=context or True, resolver=self._addresses)
+        return aiohttp.ClientSession(connector=connector, timeout=timeout)
 
     async def feature_level(self, endpoint: str) -> int | None:
         session = self._http()
@@ -357,9 +366,7 @@ class MemberClient:
     def accounts(
         self, endpoints: Sequence[str], credentials: Credentials | None
     ) -> AbstractAsyncContextManager[AccountsApi]:
-        caller = copy.copy(self)
-        caller._credentials = credentials
-        return accounts_of(caller._client(endpoints, _WRITE_TIMEOUT_S))
+        return accounts_of(self._as_user(credentials)._client(endpoints, _WRITE_TIMEOUT_S))
 
     def following(self, endpoints: Sequence[str]) -> AbstractAsyncContextManager[FollowingApi]:
         return following_of(self._client(endpoints, _WRITE_TIMEOUT_S))

@@ -1,4 +1,4 @@
-"""Finds the zones of the members' nodes. It reads nodes one by one, because there may be thousands."""
+"""Finds the zones and cordons of the members' nodes. It reads them one by one: there may be thousands."""
 
 import asyncio
 from dataclasses import replace
@@ -8,7 +8,7 @@ from kvoperator.clients.kube import KubeReader, ResourceType
 from kvoperator.errors import KubeError, KubeRefusedError
 from kvoperator.model.observed import LABEL_ZONE, Observed
 
-__all__ = ["Zones"]
+__all__ = ["Zones", "with_cordons"]
 
 _NODES: Final = ResourceType("v1", "nodes", "Node")
 _CACHE_TTL_S: Final = 600.0
@@ -48,3 +48,22 @@ class Zones:
             return
         labels = (live and live["metadata"].get("labels")) or {}
         self._known[node] = labels.get(LABEL_ZONE, ""), now_s + _CACHE_TTL_S
+
+
+async def with_cordons(observed: Observed, kube: KubeReader) -> Observed:
+    """Read the nodes of the pods that may be restarted as sick."""
+    if not (observed.ailments or observed.lost_by_leader):
+        return observed
+    nodes = sorted({pod.node for pod in observed.pods if pod.node and pod.is_drained})
+    return replace(observed, cordoned=frozenset([node for node in nodes if await _is_cordoned(node, kube)]))
+
+
+async def _is_cordoned(node: str, kube: KubeReader) -> bool:
+    try:
+        async with asyncio.timeout(_TIMEOUT_S):
+            live = await kube.get(_NODES, "", node)
+    except KubeRefusedError:
+        return False  # or an operator that is limited to some namespaces would never restart a pod
+    except (KubeError, TimeoutError):
+        return True  # until a later pass knows better
+    return bool(live and live.get("spec", {}).get("unschedulable"))

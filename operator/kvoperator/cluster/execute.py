@@ -83,6 +83,7 @@ class Executor:
                 logger.error("the API server refused an action", extra={**log_fields, "error": str(error)})
                 return self._note_refusal(change, error, context)
             self._count(change, "failed")
+            memory.attempts[self.lane].note_failure(change, tools.clock())
             logger.warning(
                 "an action failed; will retry",
                 extra={**log_fields, "action": change.description, "error": str(error)},

@@ -7,6 +7,7 @@ again. It acts only if the second plan has the same action.
 
 import logging
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from math import inf
 from typing import Any, Final
@@ -15,7 +16,8 @@ from kvoperator.base.kind import Tools
 from kvoperator.clients.cache import LiveReader
 from kvoperator.clients.kube import CLUSTERS, KubeReader, Manifest
 from kvoperator.clients.warning_events import WarningReader
-from kvoperator.cluster.act import act_on_cluster
+from kvoperator.clients.zones import with_cordons
+from kvoperator.cluster.act import act, act_on_cluster
 from kvoperator.cluster.deletion import continue_deletion
 from kvoperator.cluster.execute import (
     RETRY_CONFLICT_S,
@@ -37,6 +39,7 @@ from kvoperator.cluster.plan.changes import Change, Proposal, change_of
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.planner import Plan, context_of, plan
 from kvoperator.cluster.plan.report.status import report_invalid
+from kvoperator.cluster.plan.steps.drain import may_return, put_back
 from kvoperator.cluster.status import write_status
 from kvoperator.errors import (
     KubeConflictError,
@@ -84,6 +87,8 @@ class ClusterReconciler:
         tools = self.tools
         with tools.metrics.pass_seconds.time():
             cluster = await tools.cache.get(CLUSTERS, namespace, name)
+            if cluster is None or is_deleted(cluster):
+                tools.sight.forget(namespace, name)
             if cluster is None:
                 tools.metrics.forget(namespace, name)
                 tools.known_auth.pop((namespace, name), None)
@@ -119,10 +124,15 @@ class _Pass:
         try:
             observed, context = await self._observe(self._cluster, self._tools.cache)
         except SpecError as error:
-            return min(await self._report_invalid(str(error)), await self._withdraw_access())
+            self._tools.sight.forget(self._namespace, self._name)
+            delay_s = min(await self._report_invalid(str(error)), await self._withdraw_access())
+            await self._end_drains()
+            return delay_s
         except KubeRefusedError as error:
+            self._tools.sight.forget(self._namespace, self._name)
             await self._executor(SERIAL).warn_once("ReadRefused", str(error))
             raise
+        self._tools.sight.note(observed, context.now_s)
         if self._history.lookout is not None:
             self._history.lookout.cancel()
         self._history.lookout = start_lookout(context, self._tools)
@@ -184,6 +194,7 @@ class _Pass:
             takeovers=takeovers_among(tools.cache.everywhere(CLUSTERS), cluster),
         )
         observed = await tools.zones.add_to(observed, tools.kube, now_s)
+        observed = await with_cordons(observed, tools.kube)
         observed = await with_trial(tools.cache, tools.kube, observed)
         observed = await with_storage_room(tools.kube, observed)
         observed = await self._history.warnings.add_to(observed, spec)
@@ -291,6 +302,24 @@ class _Pass:
             return inf
         return await self._carry_out(USERS_LANE, change, context, select=with_access_fields)
 
+    async def _end_drains(self) -> None:
+        """Put recovered members back into the Service, while the spec is invalid."""
+        tools = self._tools
+        observed = await observe_objects(tools.cache, self._cluster, tools.default_images, tools.clock())
+        pods = [pod for pod in observed.pods if pod.is_drained and pod.is_ready]
+        is_owner = observed.workload is not None and observed.workload.is_owned
+        if not (pods and is_owner) or self._cluster["spec"].get("paused"):
+            return
+        cluster = with_access_fields(self._cluster)
+        cluster["spec"].pop("grants", None)
+        # If the mistake keeps the operator from asking the members, their readiness decides.
+        with suppress(SpecError):
+            _, context = await self._observe(cluster, tools.cache)
+            pods = [pod for pod in context.observed.pods if may_return(context, pod)]
+        for pod in pods:
+            await tools.guard.confirm(is_harmless=True)
+            await act(put_back(pod), observed, tools.cache)
+
     async def _carry_out(
         self, lane: str, change: Change[Any], context: Context, select: _Select = dict
     ) -> float:
@@ -299,8 +328,8 @@ class _Pass:
             if confirmed is None:
                 return RETRY_CONFLICT_S
             context = confirmed
-        act = act_on_cluster if lane == SERIAL else self._lanes[lane].act
-        return await self._executor(lane).execute(act, change, context)
+        actor = act_on_cluster if lane == SERIAL else self._lanes[lane].act
+        return await self._executor(lane).execute(actor, change, context)
 
     async def _recheck(self, lane: str, change: Change[Any], select: _Select) -> Context | None:
         """Plan the lane again from fresh objects. Return the new context if it asks for the same action."""

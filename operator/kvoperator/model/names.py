@@ -161,6 +161,8 @@ ANNOTATION_AUTHORITIES_CHANGED: Final = f"{GROUP}/authorities-changed"
 """On a managed Secret: when its authorities last changed."""
 HAD_CONSENT: Final = f"{GROUP}/had-consent"
 """On a Certificate: its issuer was allowed. Those of 0.2.0 lack this, and are renewed without consent."""
+ANNOTATION_HANDOVERS: Final = f"{GROUP}/handovers"
+"""On the operator's Lease: how often in a row its holders gave it up because they reached no cluster."""
 ANNOTATION_INSTALLED_VERSION: Final = f"{GROUP}/installed-version"
 """On the operator's Lease, which outlives upgrades: the version first installed, if 0.3.0 or later."""
 

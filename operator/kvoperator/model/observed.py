@@ -329,6 +329,8 @@ class Ailment:
     is_catching_up: bool = False
     can_step_aside: bool = False
     """It still takes clients, and would send them away if it knew that others serve."""
+    keeps_clients: bool = False
+    """Its version can't send clients away."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -399,7 +401,9 @@ class Observed:
     ailments: Mapping[int, Ailment] = field(default_factory=dict)
     """What members that can't serve say of themselves, by ordinal."""
     lost_by_leader: frozenset[MemberId] = frozenset()
-    """The members to which the leader has no connection. It is asked only if a member is silent."""
+    """The members that don't answer the leader. It is asked only if a member is silent."""
+    cordoned: frozenset[str] = frozenset()
+    """Those nodes of sick members that take no new pods."""
     member_problem: str = ""
     """Why the members could not be asked or did not answer, such as a missing Secret."""
     lacks_secret: bool = False

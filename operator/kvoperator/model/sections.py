@@ -7,6 +7,7 @@ __all__ = [
     "FollowStatus",
     "QuotasStatus",
     "ReadersStatus",
+    "RestartStatus",
     "RestoreStatus",
     "Sections",
     "StorageStatus",
@@ -42,6 +43,13 @@ class ReadersStatus(TypedDict, total=False):
     """Later passes check only whether this section exists: if so, there may be readers to remove."""
 
 
+class RestartStatus(TypedDict):
+    cause: str
+    count: int
+    podUID: str
+    time: str
+
+
 class RestoreStatus(TypedDict, total=False):
     phase: str
     request: str
@@ -65,6 +73,7 @@ class Sections(TypedDict, total=False):
     follow: FollowStatus
     quotas: QuotasStatus
     readers: ReadersStatus
+    restarts: dict[str, RestartStatus]
     restore: RestoreStatus
     storage: StorageStatus
     tenants: TenantsStatus

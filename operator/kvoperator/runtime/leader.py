@@ -4,6 +4,8 @@ The holder renews the Lease every few seconds. Another operator takes it over if
 whole duration, measured with that operator's own clock, so the clocks need not agree. Before an action that
 could do harm, the operator reads the Lease once more. If it was frozen and has lost the Lease, it finds out
 here.
+
+A blind holder (see `base.sight`) hands the Lease over. The Lease counts that, so the next one waits longer.
 """
 
 import asyncio
@@ -16,9 +18,10 @@ from typing import Final
 
 from kvnode import __version__
 
+from kvoperator.base.sight import Sight
 from kvoperator.clients.kube import LEASES, KubeApi, Manifest
 from kvoperator.errors import KubeConflictError, KubeError, LeadershipLostError
-from kvoperator.model.names import ANNOTATION_INSTALLED_VERSION
+from kvoperator.model.names import ANNOTATION_HANDOVERS, ANNOTATION_INSTALLED_VERSION
 from kvoperator.model.old_releases import is_lease_before_0_3
 
 __all__ = ["Leadership"]
@@ -29,6 +32,10 @@ LEASE_DURATION_S: Final = 15.0
 RENEW_DEADLINE_S: Final = 10.0
 """Shorter than the Lease's duration, so that a holder that can't renew stops before another takes over."""
 RETRY_S: Final = 2.0
+_BLIND_S: Final = 5
+"""A holder hands over after it was blind for this long: three passes, and more than an election."""
+_BLIND_AGAIN_S: Final = 600
+"""The same if the last handover didn't help. It doubles with each further one."""
 
 
 class Leadership:
@@ -53,6 +60,8 @@ class Leadership:
         """The Lease as this process last wrote it, to renew it without a read; None after a failure."""
         self._observed_version: tuple[str, float] | None = None
         """The resourceVersion of another holder's Lease, and when this process first saw it."""
+        self._handovers = 0
+        """How often the Lease was handed over since a holder last reached a cluster."""
 
     @property
     def is_held(self) -> bool:
@@ -85,6 +94,9 @@ class Leadership:
             if live is None:
                 self._written_lease = await self._kube.create(LEASES, self._namespace, self._lease(None))
             elif self._may_take(live):
+                if self._renewed_s is None:
+                    count = (live["metadata"].get("annotations") or {}).get(ANNOTATION_HANDOVERS, "")
+                    self._handovers = int(count) if count.isdecimal() else 0
                 self._written_lease = await self._kube.replace(LEASES, self._lease(live))
             else:
                 return False
@@ -126,16 +138,36 @@ class Leadership:
         if live is None or live["spec"].get("holderIdentity") != self._identity or not self.is_held:
             raise LeadershipLostError("the lease was lost")
 
+    async def until_blind(self, sight: Sight) -> None:
+        """Return when another operator should try."""
+        while sight.blind_for_s < (_BLIND_AGAIN_S << (self._handovers - 1) if self._handovers else _BLIND_S):
+            if sight.reaches_a_quorum:
+                self._handovers = 0
+            await asyncio.sleep(RETRY_S / 4)
+
+    async def hand_over(self) -> None:
+        """Give up the Lease, and leave a standby the time for two attempts to take it."""
+        logger.warning("giving up the lease: no cluster's quorum answers, although the pods are Ready")
+        self._handovers += 1
+        await self.release()
+        await asyncio.sleep(2 * RETRY_S)
+
     async def release(self) -> None:
         """Give up the Lease, so that another operator can take over at once."""
         if not self.is_held:
             return
-        self._renewed_s = None
+        self._renewed_s = self._written_lease = None
         with contextlib.suppress(KubeError):
             live = await self._kube.get(LEASES, self._namespace, self._name)
             if live is not None and live["spec"].get("holderIdentity") == self._identity:
                 live["spec"]["holderIdentity"] = ""
-                await self._kube.replace(LEASES, live)
+                await self._kube.replace(LEASES, {**live, "metadata": self._with_handovers(live["metadata"])})
+
+    def _with_handovers(self, metadata: Manifest) -> Manifest:
+        annotations = {**(metadata.get("annotations") or {}), ANNOTATION_HANDOVERS: str(self._handovers)}
+        if not self._handovers:
+            del annotations[ANNOTATION_HANDOVERS]
+        return {**metadata, "annotations": annotations}
 
     def _may_take(self, live: Manifest) -> bool:
         holder = live["spec"].get("holderIdentity") or ""
@@ -157,7 +189,7 @@ class Leadership:
         before = live["spec"] if live is not None else {}
         is_renewal = before.get("holderIdentity") == self._identity
         metadata = (
-            live["metadata"]
+            self._with_handovers(live["metadata"])
             if live is not None
             else {
                 "name": self._name,

@@ -1,4 +1,7 @@
-"""The operator's process: it waits for the Lease, works while it holds it, and exits when it loses it."""
+"""The operator's process: it waits for the Lease, works while it holds it, and exits when it loses it.
+
+After it has handed the Lease over of its own accord, it waits again.
+"""
 
 import asyncio
 import contextlib
@@ -10,6 +13,7 @@ from typing import Any
 
 from kvoperator.base.kind import Tools
 from kvoperator.base.metrics import Metrics
+from kvoperator.clients.addresses import PodAddresses
 from kvoperator.clients.cache import Cache
 from kvoperator.clients.connect import MemberConnector
 from kvoperator.clients.events import EventRecorder
@@ -18,7 +22,7 @@ from kvoperator.clients.login import log_in
 from kvoperator.runtime import http
 from kvoperator.runtime.kinds import all_kinds
 from kvoperator.runtime.leader import Leadership
-from kvoperator.runtime.loops import Runtime
+from kvoperator.runtime.loops import Key, Runtime
 from kvoperator.runtime.settings import Settings
 from kvoperator.runtime.watches import Watches
 
@@ -52,9 +56,15 @@ async def run(settings: Settings) -> int:
     # With its own connections, the renewal of the Lease never waits for other requests.
     lease_kube = KubeClient(configuration)
 
+    runtime: Runtime | None = None
+
     def object_changed(resource: ResourceType, obj: Manifest) -> None:
-        if leadership.is_held and not stop.is_set():
+        if runtime is not None and leadership.is_held:
             runtime.object_changed(resource, obj)
+
+    def wake_cluster(key: Key) -> None:
+        if runtime is not None:
+            runtime.trigger(CLUSTERS, key)
 
     kinds = all_kinds()
     cache = Cache(
@@ -66,7 +76,7 @@ async def run(settings: Settings) -> int:
         on_change=object_changed,
     )
     watches = Watches(cache, configuration, settings.identity, on_start=lambda: _stop_on_signals(stop))
-    connect = MemberConnector(cache)
+    connect = MemberConnector(cache, addresses=PodAddresses(cache.known_pod))
     metrics = Metrics()
     leadership = Leadership(
         lease_kube,
@@ -74,20 +84,37 @@ async def run(settings: Settings) -> int:
         name=settings.lease_name,
         identity=settings.identity,
     )
-    tools = Tools(
-        cache=cache,
-        kube=kube,
-        connect=connect,
-        events=EventRecorder(kube, settings.identity),
-        guard=leadership,
-        default_images=settings.default_images,
-        operator_namespace=settings.lease_namespace,
-        lease_name=settings.lease_name,
-        metrics=metrics,
-        lane_wait_s=_LANE_WAIT_S,
-    )
-    runtime = Runtime(kinds, tools, concurrency=settings.concurrency, on_lost=_exit_now)
-    tools.wake_cluster = lambda key: None if stop.is_set() else runtime.trigger(CLUSTERS, key)
+
+    async def lead() -> None:
+        """Work until stopped or blind. Each turn starts afresh, because another operator may have acted."""
+        nonlocal runtime
+        tools = Tools(
+            cache=cache,
+            kube=kube,
+            connect=connect,
+            events=EventRecorder(kube, settings.identity),
+            guard=leadership,
+            default_images=settings.default_images,
+            operator_namespace=settings.lease_namespace,
+            lease_name=settings.lease_name,
+            consent=settings.consent(is_upgraded=leadership.is_upgraded),
+            metrics=metrics,
+            wake_cluster=wake_cluster,
+            lane_wait_s=_LANE_WAIT_S,
+        )
+        if not tools.consent.is_enforced:
+            logger.warning("resources can use Secrets and issuers without consent; set consent.mode=Enforce")
+        async with contextlib.AsyncExitStack() as turn:
+            metrics.is_leader.set(1)
+            turn.callback(metrics.stand_by)
+            runtime = Runtime(kinds, tools, concurrency=settings.concurrency, on_lost=_exit_now)
+            turn.push_async_callback(runtime.stop)
+            _keep_running(turn, leadership.renew_until_lost(), "the lease was lost")
+            for kind in kinds:
+                cache.report_all(kind.resource)
+            await _until_stopped(leadership.until_blind(tools.sight), stop)
+            runtime = None
+
     is_serving = False
     async with contextlib.AsyncExitStack() as stack:
         stack.callback(connect.close)
@@ -96,7 +123,7 @@ async def run(settings: Settings) -> int:
         site = await http.serve(
             settings.http_port,
             metrics.registry,
-            is_alive=lambda: not runtime.is_stuck,
+            is_alive=lambda: runtime is None or not runtime.is_stuck,
             # An operator that waits for the Lease counts as ready, since it can take over at any moment.
             is_ready=lambda: is_serving,
         )
@@ -107,18 +134,11 @@ async def run(settings: Settings) -> int:
         if not await _until_stopped(cache.wait_until_filled(), stop):
             return 0
         is_serving = True
-        if not await _until_stopped(leadership.acquire(), stop):
-            return 0
-        tools.consent = settings.consent(is_upgraded=leadership.is_upgraded)
-        if not tools.consent.is_enforced:
-            logger.warning("resources can use Secrets and issuers without consent; set consent.mode=Enforce")
-        metrics.is_leader.set(1)
         stack.push_async_callback(leadership.release)
-        stack.push_async_callback(runtime.stop)
-        _keep_running(stack, leadership.renew_until_lost(), "the lease was lost")
-        for kind in kinds:
-            cache.report_all(kind.resource)
-        await stop.wait()
+        while not stop.is_set() and await _until_stopped(leadership.acquire(), stop):
+            await lead()
+            if not stop.is_set():
+                await _until_stopped(leadership.hand_over(), stop)
     return 0
 
 

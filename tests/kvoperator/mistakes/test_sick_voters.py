@@ -3,12 +3,16 @@
 from itertools import pairwise
 
 import pytest
-from kvoperator.clients.kube import DISRUPTION_BUDGETS, PODS, SERVICES, has_labels
+from kvoperator.clients.kube import DISRUPTION_BUDGETS, PODS, SERVICES, ResourceType, has_labels
+from kvoperator.errors import MemberError
 from kvoperator.model.observed import Ailment
 from kvtest.operator.mistakes import identities, pod_uids, settled, the_cluster, turns
 from kvtest.operator.world import NAME, NAMESPACE
+from kvtest.operator.world.member_api import FakeMembers
 
 CUT_OFF = Ailment(why="it hears from no leader", can_step_aside=True)
+OLD = Ailment(why="as 0.6.0 shows it", keeps_clients=True)
+NODES = ResourceType("v1", "nodes", "Node")
 ALL = {f"{NAME}-{ordinal}" for ordinal in range(3)}
 SICK = f"{NAME}-2"
 
@@ -55,12 +59,12 @@ async def test_it_loses_its_clients_at_once_and_gets_them_back_when_it_has_recov
     assert (serving(world), pod_uids(world), excluded(world)) == (ALL, pods, [])
 
 
-@pytest.mark.parametrize("ailment", [CUT_OFF, Ailment(why="as 0.6.0 shows it"), None])
+@pytest.mark.parametrize("ailment", [CUT_OFF, OLD, None])
 async def test_it_is_restarted_with_growing_pauses_and_keeps_its_volume(ailment):
     world = await settled()
     before, world.ailments[2] = identities(world), ailment
     world.lost_by_leader = set(before.values())
-    await turns(world, 70, seconds=10)
+    await turns(world, 70, seconds=15 if ailment is OLD else 80)
     restarts_s = times_of(world, f"delete pods {SICK}")
     pauses_s = [later - earlier for earlier, later in pairwise(restarts_s)]
     assert len(pauses_s) >= 3
@@ -111,8 +115,119 @@ async def test_a_short_pause_in_catching_up_causes_no_restart():
     world = await settled()
     world.ailments[2] = Ailment(why="slow", is_catching_up=True)
     await turns(world, 40, seconds=4)
-    world.ailments[2] = CUT_OFF
+    world.ailments[2] = OLD
     await turns(world, 2, seconds=2)
     assert not times_of(world, "delete")
     await turns(world, 6, seconds=5)
     assert times_of(world, "delete")
+
+
+@pytest.mark.parametrize("ailment", [CUT_OFF, None], ids=["cut off", "silent"])
+async def test_one_pass_changes_the_label_and_the_budget_even_right_after_a_recovery(ailment):
+    world = await settled()
+    world.lost_by_leader = set(identities(world).values())
+    for _ in range(2):
+        world.ailments[2] = ailment
+        await turns(world, 1)
+        assert (serving(world), excluded(world)) == (ALL - {SICK}, [SICK])
+        world.ailments.clear()
+        await turns(world, 11)
+        assert (serving(world), excluded(world)) == (ALL, [])
+
+
+@pytest.mark.parametrize(
+    ("ailment", "obeys", "wait_s"),
+    [(CUT_OFF, True, 300), (None, True, 300), (OLD, True, 20), (CUT_OFF, False, 20)],
+    ids=["it steps aside", "silent", "0.6.0", "the operator can't log in"],
+)
+async def test_the_restart_is_early_only_if_that_frees_the_clients(monkeypatch, ailment, obeys, wait_s):
+    async def refuse(*_):
+        raise MemberError("invalid auth token")
+
+    if not obeys:
+        monkeypatch.setattr(FakeMembers, "step_aside", refuse)
+    world = await settled()
+    world.now_s += 1000
+    world.ailments[2], world.lost_by_leader = ailment, set(identities(world).values())
+    await turns(world, 2)
+    await turns(world, 1, seconds=wait_s - 3)
+    assert not times_of(world, "delete")
+    await turns(world, 3)
+    assert times_of(world, f"delete pods {SICK}")
+
+
+async def test_it_is_not_restarted_while_its_node_is_cordoned():
+    world = await settled()
+    world.kube.put(NODES, {"metadata": {"name": "n", "namespace": ""}, "spec": {"unschedulable": True}})
+    world.kube.update(
+        PODS, world.kube.find(PODS, NAMESPACE, SICK), lambda pod: pod["spec"].update(nodeName="n")
+    )
+    world.ailments[2] = OLD
+    await turns(world, 10, seconds=100)
+    assert (serving(world), times_of(world, "delete")) == (ALL - {SICK}, [])
+    world.kube.update(NODES, world.kube.find(NODES, "", "n"), lambda node: node["spec"].clear())
+    await turns(world, 1)
+    assert times_of(world, "delete")
+
+
+async def test_no_restart_delays_the_rollback_of_an_upgrade():
+    world = await settled()
+    world.change_spec({"version": "2"})
+    begun_s = world.now_s
+    while world.status().get("upgrade", {}).get("phase") != "RolledBack":
+        assert world.now_s - begun_s < 750
+        world.now_s += 10
+        world.run_controllers()
+        world.ailments = {
+            int(pod["metadata"]["name"][-1]): OLD
+            for pod in world.kube.all(PODS, NAMESPACE)
+            if pod["spec"]["containers"][0]["image"].endswith(":2")
+        }
+        await world.operator_pass()
+    assert len(times_of(world, "delete pods")) == 1
+
+
+async def test_pauses_grow_if_it_relapses_and_the_status_keeps_the_cause_for_a_day():
+    world = await settled()
+    for count in (1, 2, 3):
+        world.ailments[2] = CUT_OFF
+        for _ in range(30):
+            if len(times_of(world, "delete")) < count:
+                await turns(world, 1, seconds=60)
+        world.ailments.clear()
+        await world.operator_pass()
+        assert CUT_OFF.why in world.status()["members"][2]["message"]
+        assert CUT_OFF.why in str(world.status()["conditions"])
+        await world.settle()
+        world.restart_operator()
+        assert world.status()["restarts"][SICK].items() >= {"cause": CUT_OFF.why, "count": count}.items()
+    first_s, second_s, third_s = times_of(world, "delete")
+    assert 600 <= second_s - first_s < 1200 <= third_s - second_s
+    await turns(world, 3, seconds=30000)
+    assert "restarts" not in world.status()
+
+
+@pytest.mark.parametrize("mistake", [{"replicas": 2}, {"grants": 5}, {"auth": 5}], ids=str)
+async def test_it_returns_to_the_service_under_an_invalid_spec(mistake):
+    world = await settled()
+    world.ailments[2] = CUT_OFF
+    await turns(world, 2)
+    world.change_spec(mistake)
+    if "auth" not in mistake:
+        await turns(world, 3, seconds=20)
+    world.change_spec({"paused": True})
+    world.ailments.clear()
+    await turns(world, 2)
+    assert serving(world) == ALL - {SICK}
+    world.change_spec({"paused": False})
+    await turns(world, 1)
+    assert "SpecInvalid" in {one["reason"] for one in world.status()["conditions"]}
+    assert serving(world) == ALL
+
+
+async def test_beside_a_sick_one_of_five_voters_the_budget_still_asks_for_a_quorum():
+    world = await settled(replicas=5)
+    world.ailments[2] = CUT_OFF
+    await turns(world, 1)
+    budget = world.kube.find(DISRUPTION_BUDGETS, NAMESPACE, NAME)["spec"]
+    assert (len(serving(world)), budget["minAvailable"]) == (4, 3)

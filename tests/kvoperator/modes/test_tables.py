@@ -3,7 +3,7 @@
 import ast
 import re
 from pathlib import Path
-from typing import get_origin, get_type_hints
+from typing import get_args, get_origin, get_type_hints
 
 import kvoperator
 import yaml
@@ -64,8 +64,11 @@ def test_the_crd_has_the_sections_and_room_for_all_conditions() -> None:
     assert len(ConditionType) <= status["conditions"]["maxItems"]
     kinds = {str: "string", int: "integer", list: "array", dict: "object"}
     for name, section in get_type_hints(Sections).items():
+        schema = status[name]
+        if get_origin(section) is dict:
+            schema, section = schema["additionalProperties"], get_args(section)[1]
         for key, kind in get_type_hints(section).items():
-            assert status[name]["properties"][key]["type"] == kinds[get_origin(kind) or kind], key
+            assert schema["properties"][key]["type"] == kinds[get_origin(kind) or kind], key
 
 
 def complexity(function: ast.AST) -> int:

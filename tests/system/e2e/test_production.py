@@ -53,7 +53,8 @@ def test_the_manifest_serves_its_application_and_is_backed_up(
 
 
 @pytest.mark.parametrize(
-    "drains", [False, pytest.param(True, marks=[pytest.mark.nightly, pytest.mark.alone])]
+    "drains",
+    [False, pytest.param(True, marks=[pytest.mark.nightly, pytest.mark.alone, pytest.mark.timeout(1200)])],
 )
 def test_a_member_without_its_peers_harms_no_client_and_is_healed(
     prod: Cluster, workload: Kubernetes, environment, faults, timeline, drains: bool
@@ -88,11 +89,9 @@ def test_a_member_without_its_peers_harms_no_client_and_is_healed(
         )
     with timeline.step("... the budget allows no eviction"):
         eventually("the budget", lambda: not workload.get("pdb", "prod")["status"]["disruptionsAllowed"], 60)
-        assert prod.pods()["prod-0"]["metadata"]["uid"] == pods["prod-0"]["metadata"]["uid"], (
-            "before its restart"
-        )
     with timeline.step("... all clients write and watch again"):
         working_clients()
+    assert prod.pods()["prod-0"]["metadata"]["uid"] == pods["prod-0"]["metadata"]["uid"], "without a restart"
     if drains:
         node = pods["prod-1"]["spec"]["nodeName"]
         drain = (
@@ -104,10 +103,14 @@ def test_a_member_without_its_peers_harms_no_client_and_is_healed(
         try:
             with pytest.raises(CommandFailedError, match="disruption budget"):
                 workload.kubectl(*drain, "--timeout=2s")
-            workload.kubectl(*drain, timeout_s=STEP_S)
+            workload.kubectl(*drain, timeout_s=300 + STEP_S)  # it goes on after the operator's restart
+            assert "can't serve" in prod.resource()["status"]["restarts"]["prod-0"]["cause"]
             working_clients()
         finally:
             workload.kubectl("uncordon", node)
+    else:
+        assert "kubectl delete pod prod-0" in str(prod.resource()["status"]["advice"])
+        workload.kubectl("delete", "pod", "prod-0", timeout_s=STEP_S)
     with timeline.step("... and it has a new pod"):
         prod.wait_settled(3, STEP_S)
     assert members()["prod-0"]["id"] == sick_id

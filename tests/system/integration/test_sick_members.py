@@ -6,6 +6,7 @@ import json
 import re
 from contextlib import suppress
 
+import aiohttp
 import grpc
 import pytest
 from kvclient import KvClientError, prefix
@@ -16,6 +17,7 @@ from kvclient.methods import LEASE_KEEP_ALIVE as RENEW
 from kvclient.methods import PUT, WATCH
 from kvnode.pb import rpc_pb2 as pb
 from kvoperator.clients.member import MemberClient
+from kvoperator.errors import MemberError
 from kvtest import faulty_disk
 from kvtest.commands import run_kvctl
 from kvtest.members.relayed import local_url, relayed
@@ -206,7 +208,8 @@ async def test_a_client_with_one_address_and_the_operator_deal_with_an_isolated_
         assert (await archiver.range("k", is_serializable=True)).count
 
     async def has_stepped_aside():
-        await operator.step_aside(sick.client_url)
+        with suppress(MemberError):
+            await operator.step_aside(sick.client_url)
         return "sending clients away" in sick.log_text
 
     await until(has_stepped_aside)
@@ -246,6 +249,32 @@ async def test_a_client_with_one_address_leaves_a_frozen_member_before_any_keepa
                 assert (await asyncio.wait_for(anext(watch), DEADLINE_S)).events
 
 
+async def test_the_operator_waits_once_for_a_frozen_member_and_its_leader_confirms_the_fault(
+    trio, monkeypatch
+):
+    urls, request = [], aiohttp.ClientSession._request
+
+    def record(session, method, url, **options):
+        urls.append(url)
+        return request(session, method, url, **options)
+
+    monkeypatch.setattr(aiohttp.ClientSession, "_request", record)
+    trio.sick.pause()
+
+    async def is_confirmed():
+        urls.clear()
+        report = await MemberClient().observe(dict(enumerate(trio.urls)))
+        assert sum(url.startswith(f"{trio.sick.client_url}/") for url in urls) == 1
+        return report.lost_by_leader == {trio.ids[trio.sick]} and report.statuses.keys() == {1, 2}
+
+    pair = f'Local="{trio.ids[trio.leader]:x}",Remote="{trio.ids[trio.sick]:x}"'
+    try:
+        await until(is_confirmed)
+        assert not await has_metric(trio.leader, f"kvnode_peer_responds{{{pair}}} 1")
+    finally:
+        trio.sick.resume()  # or its relay can't close
+
+
 @pytest.mark.outside
 async def test_the_operator_recognizes_an_isolated_member_of_an_earlier_release(tmp_path):
     async with relayed(tmp_path, released_kvnode("4b48c0ff", tmp_path)) as trio:
@@ -254,7 +283,10 @@ async def test_the_operator_recognizes_an_isolated_member_of_an_earlier_release(
         async def is_cut_off():
             found = (await MemberClient().observe(dict(enumerate(trio.urls)))).ailments.get(0)
             return (
-                found and not found.is_catching_up and f"reach member {trio.ids[trio.other]:x}" in found.why
+                found
+                and found.keeps_clients
+                and not found.is_catching_up
+                and f"reach member {trio.ids[trio.other]:x}" in found.why
             )
 
         await until(is_cut_off)

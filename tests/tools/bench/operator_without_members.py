@@ -92,7 +92,7 @@ def main() -> int:
     members = Members()
 
     class Connector:
-        def __init__(self, _kube: object) -> None: ...
+        def __init__(self, _kube: object, addresses: object) -> None: ...
 
         async def __call__(self, _namespace: str, _spec: object) -> Members:
             return members

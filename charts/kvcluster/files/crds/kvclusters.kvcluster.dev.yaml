@@ -2152,6 +2152,17 @@ spec:
                       message:
                         type: string
                         description: Why the member doesn't serve requests.
+                restarts:
+                  type: object
+                  description: The last restart of each sick member, by the name of its pod. An entry stays for a day.
+                  additionalProperties:
+                    type: object
+                    required: [cause, count, podUID, time]
+                    properties:
+                      cause: {type: string, description: Why the member couldn't serve.}
+                      count: {type: integer, format: int32, minimum: 1, description: Its restarts in a row. Each doubles the pause before the next.}
+                      podUID: {type: string, description: The pod that was sick.}
+                      time: {type: string, format: date-time, description: When the operator decided to delete that pod.}
                 operation:
                   type: object
                   description: The change that the operator is making. It is missing if there is none.

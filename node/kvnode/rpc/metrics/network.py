@@ -54,6 +54,17 @@ def network_metrics(member: Member, rpc: RpcStats) -> Iterator[Family]:
         "Whether a member is connected.",
         [(pair(other_id), stats.is_connected) for other_id, stats in peers.items()],
     )
+    progress = member.consensus.node.status().progress
+    yield labelled(
+        "gauge",
+        "kvnode_peer_responds",
+        "On the leader: whether a member has answered within the last one or two election timeouts.",
+        [
+            (pair(f"{other:x}"), peer.recent_active)
+            for other, peer in progress.items()
+            if other != member.member_id
+        ],
+    )
     yield labelled(
         "counter",
         "etcd_network_disconnected_peers_total",

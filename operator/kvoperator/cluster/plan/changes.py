@@ -89,6 +89,8 @@ class Attempts:
     _last_actions: dict[str, tuple[object, float]] = field(default_factory=dict)
     """The last action on each subject, and when it may be repeated."""
     _cooldown_until_s: dict[str, float] = field(default_factory=dict)
+    failed_to_step_aside: set[str] = field(default_factory=set)
+    """The pods whose last `StepAside` has failed, as it does if the operator can't log in there."""
 
     def is_backing_off(self, change: Change[Any], now_s: float) -> bool:
         last_action, until_s = self._last_actions.get(change.subject, (None, 0.0))
@@ -97,9 +99,16 @@ class Attempts:
         return change.is_optional and now_s < self._cooldown_until_s.get(change.subject, -inf)
 
     def note_success(self, change: Change[Any], now_s: float) -> None:
+        if isinstance(change.action, StepAside):
+            self.failed_to_step_aside.discard(change.action.pod_name)
         # Store -inf for "no delay". With `now_s`, a clock that jumps back would delay the change.
         self.back_off(change, now_s + change.repeat_after_s if change.repeat_after_s else -inf)
         self._cooldown_until_s[change.subject] = now_s + change.cooldown_s if change.cooldown_s else -inf
+
+    def note_failure(self, change: Change[Any], now_s: float) -> None:
+        if isinstance(change.action, StepAside):
+            self.failed_to_step_aside.add(change.action.pod_name)
+            self.back_off(change, now_s + change.repeat_after_s)  # no later step depends on it
 
     def back_off(self, change: Change[Any], until_s: float) -> None:
         self._last_actions[change.subject] = (change.action, until_s)

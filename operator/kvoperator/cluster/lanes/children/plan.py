@@ -7,7 +7,7 @@ from kvoperator.cluster.plan.changes import Change, Proposal, change_of
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.access import awaits_users, is_service_closed
 from kvoperator.cluster.plan.facts.network import has_readers, is_name_taken, wanted_policy
-from kvoperator.cluster.plan.steps.sickness import suspects
+from kvoperator.cluster.plan.steps.sickness import must_leave_service, suspects
 from kvoperator.cluster.plan.steps.workload import correction
 from kvoperator.manifests.access import service_account
 from kvoperator.manifests.disruption import disruption_budget
@@ -39,8 +39,21 @@ def plan_children(context: Context) -> Proposal[ChildAction]:
             change = change_of(action, observed, f"applying {kind}: {action.why}")
             if kind is ChildKind.CLIENT_SERVICE and must_close != is_service_closed(observed):
                 change = replace(change, is_optional=False)
+            if kind is ChildKind.DISRUPTION_BUDGET and _counts_sick_pod(context):
+                change = replace(change, is_optional=False)  # it can't wait for the end of a cooldown
             changes.append(change)
     return Proposal(changes=tuple(changes), waits_for="the check of users" if must_close else "")
+
+
+def _sick_pods(context: Context) -> list[str]:
+    """The budget drops a pod in the same pass as the Service."""
+    return [pod.name for pod in suspects(context) if pod.is_drained or must_leave_service(context, pod)]
+
+
+def _counts_sick_pod(context: Context) -> bool:
+    budget = context.observed.children.get(ChildKind.DISRUPTION_BUDGET, {})
+    terms = budget.get("spec", {}).get("selector", {}).get("matchExpressions", ())
+    return not {name for term in terms for name in term.get("values", ())}.issuperset(_sick_pods(context))
 
 
 def _wanted_children(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
@@ -57,9 +70,13 @@ def _wanted_children(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
     # now asks for.
     if context.view.membership is not None or ChildKind.DISRUPTION_BUDGET not in observed.children:
         voters = max(context.spec.replicas, len(context.view.voter_ids))
-        sick = [pod.name for pod in suspects(context) if pod.is_drained]
         budget = disruption_budget(
-            name, namespace, uid, voters=voters, can_drain=has_serving_labels(observed), sick=sick
+            name,
+            namespace,
+            uid,
+            voters=voters,
+            can_drain=has_serving_labels(observed),
+            sick=_sick_pods(context),
         )
         yield ChildKind.DISRUPTION_BUDGET, budget
     if (policy := wanted_policy(context.spec, observed)) is not None:

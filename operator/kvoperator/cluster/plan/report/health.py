@@ -17,6 +17,7 @@ from kvoperator.cluster.plan.modes.hibernated import HIBERNATION_REASONS
 from kvoperator.cluster.plan.modes.recover_request import explain_lost_quorum
 from kvoperator.cluster.plan.modes.serving.repair import faults
 from kvoperator.cluster.plan.remedies import by_deleting, by_request
+from kvoperator.cluster.plan.report.restarts import with_restart_cause
 from kvoperator.cluster.plan.report.restore import restore_diagnosis
 from kvoperator.cluster.plan.steps.sickness import ailment_of
 from kvoperator.model.advice import Diagnosis, Remedy, advise
@@ -271,6 +272,7 @@ def _failed_voters(context: Context) -> Diagnosis | None:
             continue
         why = observed.obstacle(ordinal)
         why = why or ("its DNS name doesn't resolve" if ordinal in observed.unresolved else "")
+        why = with_restart_cause(context, ordinal, why)
         ailment = ailment_of(context, ordinal)
         health, why = (Health.UNHEALTHY, ailment.why) if ailment else (view.health(member), why)
         problems.append(f"{context.pod_name(ordinal)} is {health}" + (why and f": {why}"))

@@ -15,6 +15,7 @@ from kvoperator.cluster.plan.report import risk
 from kvoperator.cluster.plan.report.certificates import certificate_conditions
 from kvoperator.cluster.plan.report.health import ConditionState, health_of
 from kvoperator.cluster.plan.report.ready import ready_condition
+from kvoperator.cluster.plan.report.restarts import restarts_section, with_restart_cause
 from kvoperator.cluster.plan.report.restore import restore_section, why_empty
 from kvoperator.cluster.plan.report.units import unit_conditions
 from kvoperator.cluster.plan.steps.sickness import ailment_of
@@ -90,6 +91,7 @@ def report(
             **sections,
             "storage": context.storage.record.to_json(),
             "advice": advice or None,
+            "restarts": restarts_section(context, decision) or None,
             "restore": restore_section(context) or None,
         },
         why_empty=why_empty(context, decision),
@@ -205,6 +207,8 @@ def _members(context: Context) -> tuple[MemberSummary, ...]:
         message = pod.message if pod is not None and health is not Health.HEALTHY else ""
         if ailment := ailment_of(context, ordinal):
             health, message = Health.UNHEALTHY, ailment.why
+        elif health is not Health.HEALTHY:
+            message = with_restart_cause(context, ordinal, message)
         summaries.append(
             MemberSummary(
                 name=context.pod_name(ordinal),

@@ -20,7 +20,7 @@ from kvoperator.model.old_releases import has_serving_labels
 from kvoperator.model.serving import DRAIN_S, SERVING
 from kvoperator.model.status import Operation
 
-__all__ = ["drain", "drained_for_s", "end_drains", "end_stuck_drains", "take_out"]
+__all__ = ["drain", "drained_for_s", "end_drains", "end_stuck_drains", "may_return", "put_back", "take_out"]
 
 _MAX_DRAIN_S: Final = 30
 """The timeout of a drain.
@@ -57,6 +57,16 @@ def take_out(context: Context, pod: ObservedPod) -> PatchPod:
     return _label(pod, str(ceil(context.now_s)))
 
 
+def put_back(pod: ObservedPod) -> PatchPod:
+    return _label(pod, SERVING)
+
+
+def may_return(context: Context, pod: ObservedPod) -> bool:
+    is_removed = context.view.membership is not None and pod.ordinal not in context.view.by_ordinal
+    is_waiting = pod.is_drained and pod.is_ready and not pod.is_terminating
+    return is_waiting and not is_removed and pod not in suspects(context)
+
+
 def end_drains(context: Context, after_s: float = 0) -> Decision | None:
     """Put a pod back into the Service if it was drained at least ``after_s`` ago and is still a member.
 
@@ -64,12 +74,8 @@ def end_drains(context: Context, after_s: float = 0) -> Decision | None:
     sick member returns once it is healthy, or once the others have no quorum either.
     """
     for pod in context.observed.pods:
-        is_drained = (
-            pod.is_drained and pod.is_ready and not pod.is_terminating and pod not in suspects(context)
-        )
-        is_removed = context.view.membership is not None and pod.ordinal not in context.view.by_ordinal
-        if is_drained and not is_removed and drained_for_s(context, pod) >= after_s:
-            action = _label(pod, SERVING)
+        if may_return(context, pod) and drained_for_s(context, pod) >= after_s:
+            action = put_back(pod)
             if not context.is_backing_off(action):
                 return act(action, f"putting {pod.name} back into the client Service")
     return None

@@ -7,7 +7,7 @@ from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.cluster.plan.facts.quorum import has_quorum
 from kvoperator.model.observed import Ailment, ObservedPod
 
-__all__ = ["ailment_of", "suspects"]
+__all__ = ["ailment_of", "earlier_restarts", "must_leave_service", "suspects"]
 
 
 def suspects(context: Context) -> list[ObservedPod]:
@@ -34,3 +34,14 @@ def ailment_of(context: Context, ordinal: int) -> Ailment | None:
     if is_silent and context.view.by_ordinal[ordinal].id in observed.lost_by_leader:
         return Ailment(why="it answers neither the leader nor the operator")
     return observed.ailments.get(ordinal)
+
+
+def must_leave_service(context: Context, pod: ObservedPod) -> bool:
+    ailment = ailment_of(context, pod.ordinal)
+    return ailment is not None and (pod.is_ready or not ailment.is_catching_up)
+
+
+def earlier_restarts(context: Context, pod: ObservedPod) -> int:
+    """How many pods of this member were sick before this one. The status counts a restart in advance."""
+    restart = context.observed.status.sections.get("restarts", {}).get(pod.name)
+    return restart["count"] - (restart["podUID"] == pod.uid) if restart else 0

@@ -31,7 +31,7 @@ from kvoperator.model.snapshot import SnapshotPhase
 from kvoperator.model.status import OperationType
 from kvoperator.model.upgrade import Upgrade, UpgradePhase, why_too_old
 
-__all__ = ["conclude", "prepare", "unblock_recovery", "upgrade_conditions", "watch"]
+__all__ = ["conclude", "is_on_trial", "prepare", "unblock_recovery", "upgrade_conditions", "watch"]
 
 
 def watch(context: Context) -> Decision | None:
@@ -39,13 +39,9 @@ def watch(context: Context) -> Decision | None:
     upgrade = context.upgrade
     if upgrade is None:
         return None
-    is_forced = is_upgrade_forced(context.spec, upgrade)
-    if upgrade.phase is UpgradePhase.ROLLING_OUT and upgrade.new_image != upgrade.old_image and not is_forced:
-        for pod in context.observed.pods:
-            if problem := _why_failed(context, pod):
-                return _enter_phase(
-                    context, replace(upgrade, phase=UpgradePhase.ROLLED_BACK, message=problem)
-                )
+    for pod in context.observed.pods:
+        if is_on_trial(context, pod) and (problem := _why_failed(context, pod)):
+            return _enter_phase(context, replace(upgrade, phase=UpgradePhase.ROLLED_BACK, message=problem))
     if context.view.membership is not None:
         # If a learner can't start with the old image, `promote_learner` waits forever, and the later rule
         # `prepare` never runs. So call it from here.
@@ -55,6 +51,17 @@ def watch(context: Context) -> Decision | None:
         stuck = [pod.ordinal for pod in learners if pod is not None and is_broken(pod)]
         return prepare(context) if stuck and not not_serving(context, besides=stuck) else None
     return _roll_out_without_quorum(context, upgrade, context.observed.pods)
+
+
+def is_on_trial(context: Context, pod: ObservedPod) -> bool:
+    """Whether this pod's failure would roll an upgrade back. A new pod would get a new deadline."""
+    upgrade = context.upgrade
+    return (
+        upgrade is not None
+        and upgrade.phase is UpgradePhase.ROLLING_OUT
+        and upgrade.new_image != upgrade.old_image
+        and not (is_upgrade_forced(context.spec, upgrade) or context.is_outdated(pod))
+    )
 
 
 def unblock_recovery(context: Context) -> Decision | None:
@@ -171,7 +178,7 @@ def _why_failed(context: Context, pod: ObservedPod) -> str:
     view = context.view
     age_s = context.now_s - pod.created_s
     member = view.by_ordinal.get(pod.ordinal)
-    if context.is_outdated(pod) or pod.is_terminating or pod.is_node_lost or fault_of(pod) is not None:
+    if pod.is_terminating or pod.is_node_lost or fault_of(pod) is not None:
         return ""
     if view.membership is not None and member is None:
         return ""
