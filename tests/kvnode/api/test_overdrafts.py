@@ -44,7 +44,7 @@ class Member:
         self.log, self.applied, self.sent, self.waiting = log, 0, deque(), {}
         self.local.consensus.divert = self.propose
 
-    def propose(self, kind, payload, done, caller):
+    def propose(self, kind, payload, done, *_):
         name = object()
         self.sent.append((name, kind, payload))
         self.waiting[name] = done
