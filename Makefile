@@ -85,6 +85,9 @@ NIGHTLY := $(BIN)/python -m nightly
 nightly: $(VENV)/.installed ## run the tests and hunts that are too long for CI, for hours; PART=sim or PART=operator/2 runs a part or a slice
 	@$(NIGHTLY) run $(PART) $(if $(SEED),--seed $(SEED))
 
+green: ## run the parts of `make nightly` that make a commit green, together with CI; about two hours
+	@$(MAKE) --no-print-directory nightly PART=green
+
 nightly-due: MINUTES = 60
 nightly-due: $(VENV)/.installed ## run the slices of `make nightly` with the oldest results; MINUTES=60
 	@$(NIGHTLY) due $(PART) --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))

@@ -19,7 +19,7 @@ from nightly.runner import Runner
 #: With one of these variables, a part runs fewer tests, or tests something other than this commit.
 NARROWING = re.compile(
     r"APPS|ARGS|FORMER|KUBECONFIG|KUBE_VERSION|KVNODE_PURE|MARKS|MEMBERS|MYPYC_OPT_LEVEL|ONLY|PYTEST_ADDOPTS"
-    r"|REPLAY|REQUESTS|STORY|YEARS|(E2E|KVOPERATOR|RAFT)_.*|KVTEST_(?!CHROMIUM|NO_SKIPS|THOROUGH).*"
+    r"|REPLAY|REQUESTS|STORY|SUBJECT|YEARS|(E2E|KVOPERATOR|RAFT)_.*|KVTEST_(?!CHROMIUM|NO_SKIPS|THOROUGH).*"
 )
 
 
@@ -65,8 +65,8 @@ def _stop_on_signals(runner: Runner) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m nightly", description=__doc__)
     parser.add_argument("action", choices=["run", "due", "list", "unproven", "matrix", "packages"])
-    parser.add_argument("names", nargs="*", help="parts or slices; the default is all (PART=)")
-    parser.add_argument("--seed", type=int, help="the default is that of the last run (SEED=)")
+    parser.add_argument("names", nargs="*", help="classes, parts or slices; the default is all (PART=)")
+    parser.add_argument("--seed", type=int, help="the default is a new one, or the one that failed (SEED=)")
     parser.add_argument("--minutes", type=float, default=inf, help="the time for all slices (MINUTES=)")
     parser.add_argument("--release", action="store_true", help="only the parts that a release waits for")
     options = parser.parse_args()
@@ -80,7 +80,7 @@ def main() -> int:
         print(*sorted({package for slice_ in slices for package in slice_.part.packages}))
     elif options.action == "list":
         for slice_ in slices:
-            print(f"{slice_.name:22}{results.of(slice_) or 'no recorded run'}")
+            print(f"{slice_.name:22}{slice_.part.kind:10}{results.of(slice_) or 'no recorded run'}")
         minutes = [round(results.seconds(queue) / 60) for queue in queues(slices)]
         print(f"These runs took {sum(minutes)} minutes; the longest queue has {max(minutes, default=0)}.")
     elif options.action == "unproven":

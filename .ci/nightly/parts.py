@@ -1,5 +1,6 @@
 """The parts of parts.toml, and their slices."""
 
+import re
 import tomllib
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -21,9 +22,11 @@ class Part:
 
     name: str
     files: Sequence[str] = ()
+    kind: str = "rotation"
     groups: Sequence[str] = ()
     run: str = ""
     slices: int = 1
+    minutes: float = 20
     prepare: str = ""
     packages: Sequence[str] = ()
     compiled: bool = True
@@ -41,7 +44,7 @@ class Part:
     @property
     def gates_release(self) -> bool:
         """Whether a release waits for the part. What the other hunts find depends on chance."""
-        return self.deterministic or "make hunt " not in self.run
+        return self.deterministic or not re.search("make (hunt|bench) ", self.run)
 
     @property
     def command(self) -> str:
@@ -69,6 +72,11 @@ class Slice(NamedTuple):
     def name(self) -> str:
         return f"{self.part.name}/{self.number}"
 
+    @property
+    def names(self) -> set[str]:
+        """All that select it."""
+        return {self.name, self.part.name, self.part.kind}
+
 
 def read_parts(table: Path) -> list[Part]:
     left = {str(path.relative_to(ROOT)) for path in ROOT.glob("tests/**/test_*.py")}
@@ -83,11 +91,11 @@ def read_parts(table: Path) -> list[Part]:
 
 
 def select(parts: Sequence[Part], names: Sequence[str] = ()) -> list[Slice]:
-    """The slices with these names and those of the parts with these names; without names, all."""
+    """The slices with these names and those of the parts and classes with these names; without names, all."""
     slices = [Slice(part, number + 1) for part in parts for number in range(part.slices)]
-    if unknown := set(names) - {named.name for named in (*parts, *slices)}:
+    if unknown := set(names) - {name for slice_ in slices for name in slice_.names}:
         raise SystemExit(f"there is no part or slice {min(unknown)}: see `make nightly-list`")
-    return [slice_ for slice_ in slices if not names or slice_.name in names or slice_.part.name in names]
+    return [slice_ for slice_ in slices if not names or slice_.names & set(names)]
 
 
 def queues(slices: Sequence[Slice]) -> list[list[Slice]]:

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import random
 import signal
 import subprocess
 import sys
@@ -15,7 +16,8 @@ from math import inf
 from nightly.parts import ROOT, Part, Slice
 from nightly.results import Result, Results
 
-SLICE_LIMIT_S = 20 * 60
+#: Parts multiply a seed by their number of runs, and the product must fit into 32 bits.
+SEEDS = 100_000
 #: How long an interrupted command may take to stop its members or its Kubernetes.
 STOP_S = 120
 LOGS = "build/nightly"
@@ -29,13 +31,11 @@ class Runner:
         results: Results,
         tested_commit: Callable[[], str],
         seed: int | None = None,
-        limit_s: float = SLICE_LIMIT_S,
     ) -> None:
         self._results = results
         self._tested_commit = tested_commit
         self._commit = tested_commit()
         self._seed = seed
-        self._limit_s = limit_s
         #: For each step of a preparation that has run: whether it succeeded.
         self._prepared: dict[str, bool] = {}
         self._done: dict[str, Result] = {}
@@ -77,7 +77,7 @@ class Runner:
         has_lab = False
         try:
             for index, slice_ in enumerate(queue):
-                expected_s = last.seconds if (last := self._results.of(slice_)) else self._limit_s
+                expected_s = last.seconds if (last := self._results.of(slice_)) else 60 * slice_.part.minutes
                 if index and time.monotonic() + expected_s > deadline_s:
                     break
                 if has_lab != slice_.part.is_on_kubernetes:
@@ -100,22 +100,23 @@ class Runner:
         return True
 
     def _run_slice(self, slice_: Slice, to_file: bool) -> Result:
-        # With the last seed, a new failure comes from a change, and no old one vanishes by chance.
-        last_seed = last.seed if (last := self._results.of(slice_)) else 0
-        seed = last_seed if self._seed is None else self._seed
+        # A failure must not vanish by chance, so only its own seed can replace it.
+        failed_seed = last.seed if (last := self._results.of(slice_)) and last.failure else None
+        seed = next(each for each in (self._seed, failed_seed, random.randrange(SEEDS)) if each is not None)
         redirection = f" &> {LOGS}/{slice_.part.name}-{slice_.number}.log" if to_file else ""
         is_prepared = self._prepare(slice_.part)
         begun_s = time.monotonic()
         if is_prepared:
             print(f"=== make nightly PART={slice_.name} SEED={seed}{redirection}", flush=True)
             command = f"exec{redirection}\n{slice_.part.command}"
-            failure = self._shell(command, _variables(slice_, seed), self._limit_s)
+            failure = self._shell(command, _variables(slice_, seed), 60 * slice_.part.minutes)
         else:
             failure = "could not be prepared"
         ended = datetime.now(UTC).isoformat(timespec="seconds")
         if self._commit and self._tested_commit() != self._commit:
             self._commit = ""  # for all later slices too: what was prepared may be outdated
-        result = Result(self._commit, failure, round(time.monotonic() - begun_s), seed, ended)
+        commit = self._commit if failed_seed in (None, seed) else ""
+        result = Result(commit, failure, round(time.monotonic() - begun_s), seed, ended)
         if result.commit:
             self._results.record(slice_, result)
         print(f"=== {slice_.name} {result.outcome}", flush=True)

@@ -40,7 +40,7 @@ jobs:
         part: ${{ fromJSON(needs.list.outputs.parts) }}
     env:
       PART: ${{ matrix.part }}
-      SEED: ${{ !inputs.release && github.run_number || '' }}
+      SEED: ${{ inputs.release && '0' || '' }}
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     # .ci/run needs root on Debian. The lab makes network namespaces, and its overlays can't lie on the container's own.

@@ -54,4 +54,4 @@ hunt-storage-edits: $(VENV)/.installed ## edit, revert and grow the storage of s
 	$(BIN)/python -m kvtest.operator.storage_edits --seeds $(SEEDS) --first $(or $(FIRST),0)
 
 hunt-logs: $(VENV)/.installed ## apply logs of odd commands and random bytes to two state machines; SEEDS=600
-	$(BIN)/python -m kvtest.hunts.any_log $(SEEDS)
+	$(BIN)/python -m kvtest.hunts.any_log $(SEEDS) $(FIRST)

@@ -62,7 +62,7 @@ def test_the_parts_call_every_hunt_and_only_targets_that_exist() -> None:
 def test_a_release_waits_for_no_hunt_that_depends_on_chance() -> None:
     awaited = {each.name for each in PARTS if each.gates_release}
     assert awaited >= {"sim", "mutants", "kube-upgrade", "release"}
-    assert awaited.isdisjoint({"chaos", "fuzz", "careless"})
+    assert awaited.isdisjoint({"chaos", "fuzz", "careless", "comparison"})
 
 
 def test_the_recorded_slices_exist() -> None:
@@ -88,13 +88,30 @@ def test_the_oldest_slices_run_until_the_next_does_not_fit(record, tmp_path):
         assert (tmp_path / "order").read_text().split() == order.split()
 
 
-def test_a_slice_repeats_the_seed_of_its_last_run(record: Results, tmp_path: Path) -> None:
-    parts = [part("hunt", f"echo $SEED >> {tmp_path}/seeds", slices=2)]
-    assert Runner(record, lambda: "a", seed=7).run(select(parts, ["hunt"]))
-    assert Runner(record, lambda: "b").run(select(parts, ["hunt/2"]))
-    assert Runner(record, lambda: "b", seed=0).run(select(parts, ["hunt/2"]))
-    first, second, repeated, given = (tmp_path / "seeds").read_text().split()
-    assert first != second == repeated != given
+def test_each_run_draws_a_new_seed_and_records_it(record, tmp_path):
+    [hunt], recorded = select([part("hunt", f"echo $((SEED - SLICE)) >> {tmp_path}/seeds")]), []
+    for _ in range(4):
+        assert Runner(record, lambda: "a").run([hunt])
+        recorded.append(str(record.of(hunt).seed))
+    assert (tmp_path / "seeds").read_text().split() == recorded
+    assert len(set(recorded)) > 1
+
+
+def test_a_failed_seed_is_repeated_until_it_passes(record, tmp_path):
+    [hunt] = select([part("hunt", f"[ $((SEED - SLICE)) != 7 -o -e {tmp_path}/mended ]")])
+    assert not Runner(record, lambda: "a", seed=7).run([hunt])
+    assert Runner(record, lambda: "a", seed=8).run([hunt])
+    assert not Runner(record, lambda: "a").run([hunt])
+    (tmp_path / "mended").touch()
+    assert Runner(record, lambda: "b").run([hunt])
+    assert (record.of(hunt).seed, record.has_passed(hunt, ["b"])) == (7, True)
+
+
+def test_each_part_has_one_of_three_classes():
+    assert select(PARTS, ["green", "inputs", "rotation"]) == select(PARTS)
+    green = {each.part.name for each in select(PARTS, ["green"])}
+    assert green >= {"sim", "comparison", "access", "kube-upgrade"}
+    assert green.isdisjoint({"aging", "windows"})
 
 
 @pytest.mark.outside
@@ -131,11 +148,11 @@ def test_nothing_is_recorded_once_the_checkout_has_changed(record, tmp_path, cap
 
 def test_a_slice_leaves_no_children(record, tmp_path):
     run = f"exec 9> {tmp_path}/lock; flock 9; sleep 1000 &"
-    assert Runner(record, lambda: "a", limit_s=60).run(select([part("parent", run, slices=2)]))
+    assert Runner(record, lambda: "a").run(select([part("parent", run, minutes=1, slices=2)]))
 
 
 def test_a_slice_that_takes_too_long_fails(record: Results, capsys: pytest.CaptureFixture[str]) -> None:
-    assert not Runner(record, lambda: "a", limit_s=0.1).run(select([part("endless", "exec sleep 1000")]))
+    assert not Runner(record, lambda: "a").run(select([part("endless", "exec sleep 1000", minutes=0.002)]))
     assert "ran past the time limit" in capsys.readouterr().out
 
 
@@ -186,7 +203,7 @@ def test_parts_with_containers_run_beside_the_others_after_all_preparations(reco
         part("plain", "cat meeting >&2"),
         part("late", "false; true", prepare="echo once >> built", slices=2),
     ]
-    assert not Runner(record, lambda: "a", limit_s=60).run(*queues(select(parts)))
+    assert not Runner(record, lambda: "a").run(*queues(select(parts)))
     assert [record.of(each).failure for each in select(parts)] == ["", "", "failed", "failed"]
     assert (tmp_path / "build/nightly/plain-1.log").read_text() == "once\n"
 

@@ -109,8 +109,7 @@ class Hunt:
     def _growth(self, warm_up_samples: int) -> list[str]:
         samples = {name: values[warm_up_samples:] for name, values in self._samples.items()}
         if min(map(len, samples.values())) < 4 * _WARM_UP_S / _SAMPLE_S:
-            print("This run was too short to judge growth.")
-            return []
+            return ["the run was too short to judge growth, which takes 25 minutes at full rate"]
         print("The medians of the four quarters after the warm-up:")
         for name, values in samples.items():
             print(f"{name:40}", *(f"{value:9.2f}" for value in figures.quarters(values)))

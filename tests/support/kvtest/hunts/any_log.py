@@ -246,11 +246,12 @@ def outcome(entries: Sequence[Entry]) -> str:
 
 
 def main() -> None:
-    """Run the given number of seeds. Without a number, read a log from stdin and print its outcome."""
+    """Run COUNT seeds from FIRST on. Without arguments, read a log from stdin and print its outcome."""
     if not sys.argv[1:]:
         print(api_implementation.Type(), outcome([Entry(*each) for each in pickle.load(sys.stdin.buffer)]))
         return
-    for seed in range(int(sys.argv[1])):
+    first = int(sys.argv[2]) if sys.argv[2:] else 0
+    for seed in range(first, first + int(sys.argv[1])):
         print("seed", seed, end="\r", flush=True)
         run(seed)
 
