@@ -18,8 +18,8 @@ bench-twins: compiled ## compare two checkouts as followers of one cluster, and 
 	@tests/tools/need $@ go perf
 	$(BIN)/python tests/tools/bench/twins.py --stages $(if $(FORMER),--checkout $(FORMER))
 
-bench-rows: bench-tools ## run etcd's own benchmark on etcd and kvcluster, with and without TLS; TLS=no or only, ROUNDS=3, ROWS='^put', FORMER=checkout in place of etcd
-	$(BIN)/python tests/tools/bench/vs_etcd.py --rounds $(ROUNDS) --tls $(TLS) --rows '$(ROWS)' \
+bench-rows: bench-tools ## run etcd's own benchmark on etcd and kvcluster, with and without TLS; TLS=no or only, ROUNDS=3, ROWS='^put', FORMER=checkout or RPC=grpcio in place of etcd
+	$(BIN)/python tests/tools/bench/vs_etcd.py --rounds $(ROUNDS) --tls $(TLS) --rows '$(ROWS)' $(if $(RPC),--rpc $(RPC)) \
 	  $(if $(FORMER),--checkout $(FORMER))
 
 bench-cores: bench-tools ## measure how many cores etcd needs to match our leader's main thread; ROWS=put, FORMER=checkout to measure too

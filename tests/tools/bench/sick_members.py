@@ -84,7 +84,7 @@ def rows(name):
         own = clients.values()
         columns = [[sum(each[kind] for kind in (*CALLS, "bulk")) for each in own]]
         columns += [[each[count] for each in own] for count in ("lease", "watch", "late", "recovery_s")]
-        puts = "{early_puts:.0f}, until {until_s:.0f} s".format(**clients["all"])
+        puts = "{put:.0f}, until {until_s:.0f} s".format(**clients["all"])
         cells = [" / ".join(f"{value:.0f}" for value in column) for column in columns]
         yield f"| {DAYS[name].title if server == SUBJECT else ''} | {server} | {puts} | {' | '.join(cells)} |"
 

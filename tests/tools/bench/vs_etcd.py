@@ -242,7 +242,10 @@ def main() -> None:
     parser.add_argument("--scale", type=float, default=1.0, help="factor for the number of requests")
     parser.add_argument("--out", type=Path, default=Path(__file__).parents[3] / "build" / "bench")
     parser.add_argument("--checkout", type=Path, help="measure this checkout's members in place of etcd")
+    parser.add_argument("--rpc", help="measure members with this --rpc in place of etcd")
     given = parser.parse_args()
+    if given.rpc:
+        SERVERS["etcd"] = f"{SERVERS['ours']} --rpc {given.rpc}"
     if given.checkout:
         SERVERS["etcd"] = command_of(given.checkout)
     parts = []

@@ -24,6 +24,7 @@ var (
 	rate      = flag.Int("rate", 3, "calls of each kind in a second")
 	workers   = flag.Int("workers", 30, "puts that bulk keeps under way")
 	total     = flag.Int64("total", 1<<40, "puts after which bulk ends")
+	patience  = flag.Duration("patience", time.Second, "the timeout of a lock")
 	count     atomic.Int64
 )
 
@@ -109,9 +110,9 @@ func main() {
 		case "get":
 			running.Go(func() { repeat(kind, 5*time.Second, get(connect(all...))) })
 		case "stale":
-			running.Go(func() { repeat(kind, 5*time.Second, get(connect(all...), v3.WithSerializable())) })
+			running.Go(func() { repeat(kind, time.Second, get(connect(all...), v3.WithSerializable())) })
 		case "lock":
-			running.Go(func() { repeat(kind, time.Second/2, lock(connect(all...))) })
+			running.Go(func() { repeat(kind, *patience, lock(connect(all...))) })
 		case "hold":
 			for _, first := range all {
 				running.Go(func() { hold(first, all) })

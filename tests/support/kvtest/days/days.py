@@ -28,6 +28,8 @@ class Day(NamedTuple):
     #: The position of the member that the clients with one endpoint use.
     used: int = 1
     has_slow_disks: bool = False
+    #: The timeout of a lock. By default it is shorter than an election.
+    patience: str = "500ms"
 
 
 def _dropping(links, packets=""):
@@ -49,9 +51,9 @@ def _bulk(site):
 
 
 def _catch_up(site):
-    site.members[1].terminate()
+    site.members[1].kill()
     site.narrow(1, inbound=True)
-    _import(site, 10).wait()
+    _import(site, 18).wait()
     site.start()
 
 
@@ -74,15 +76,15 @@ DAYS = {
     "isolated": Day("a follower is cut off from both peers", _dropping("01 10 21 12")),
     "late-link": Day("an import leaves a follower with a thin link late", _late_link),
     "late-disk": Day("a follower's disk hangs", lambda site: site.slow_syncs(1, inf), has_slow_disks=True),
-    "bulk": Day("a bulk load fills a follower's link", _bulk),
+    "bulk": Day("a bulk load fills a follower's link", _bulk, patience="5s"),
     "slow-leader": Day(
         "the leader's syncs take 2.85 s", lambda site: site.slow_syncs(0, 2.85), used=0, has_slow_disks=True
     ),
-    "catch-up": Day("a follower restarts, and catches up for 10 s", _catch_up),
-    "stopped": Day("the leader is stopped", lambda site: site.members[0].terminate(), 6),
-    "killed": Day("the leader is killed", lambda site: site.members[0].kill(), 6),
+    "catch-up": Day("a follower restarts, and catches up for 20 s", _catch_up, 32),
+    "stopped": Day("the leader is stopped", lambda site: site.members[0].terminate(), 8),
+    "killed": Day("the leader is killed", lambda site: site.members[0].kill(), 8),
     "vanished": Day("the leader's host vanishes", _vanish, 15),
-    "no-quorum": Day("two members are down for 6 s", _lose_quorum, 6),
+    "no-quorum": Day("two members are down for 7 s", _lose_quorum, 7),
 }
 
 
@@ -97,6 +99,7 @@ def live(day, site, together):
             range(3) if name == "all" else [day.used],
             is_local=name == "loopback",
             work=work,
+            patience=day.patience,
             prefix=f"seen/{name}/",
         )
         for name in CLIENTS
@@ -131,16 +134,19 @@ def count(records, hurt_s, repaired_s):
     counts = {}
     for client, own in records.items():
         failed = [each for each in own if not each.is_good and each.ended_s > hurt_s]
-        kinds = Counter(each.kind for each in failed if each.begun_s < repaired_s or each.kind not in CALLS)
-        # The repair may still save a later call.
-        puts_s = [
-            each.begun_s for each in failed if each.kind == "put" and each.begun_s < repaired_s - TIMEOUT_S
+        recovery_s = min(_recovery_s(own, repaired_s), RECOVERY_S)
+        # Whether the repair saves a call depends on the time to recover, which has its own count.
+        counted = [
+            each
+            for each in failed
+            if each.kind not in CALLS or not -TIMEOUT_S < each.begun_s - repaired_s < recovery_s
         ]
+        kinds = Counter(each.kind for each in counted)
+        puts_s = [each.begun_s for each in counted if each.kind == "put"]
         counts[client] = {
             **{kind: kinds[kind] for kind in (*CALLS, "bulk", "lease", "watch")},
             "late": sum(seen_s.get(each.key, 0) > each.ended_s + WATCH_DELAY_S for each in failed),
-            "recovery_s": round(min(_recovery_s(own, repaired_s), RECOVERY_S), 1),
-            "early_puts": len(puts_s),
+            "recovery_s": round(recovery_s, 1),
             "until_s": round(max([hurt_s, *puts_s]) - hurt_s, 1),
         }
     return counts

@@ -28,6 +28,7 @@ TRADES = [
         clients="one",
         counts="put get stale lock recovery_s",
     ),
+    Trade("So do its renewals if that member loses the leader", days="mtu", clients="one", counts="lease"),
 ]
 
 
