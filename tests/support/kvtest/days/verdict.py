@@ -28,7 +28,12 @@ TRADES = [
         clients="one",
         counts="put get stale lock recovery_s",
     ),
-    Trade("So do its renewals if that member loses the leader", days="mtu", clients="one", counts="lease"),
+    Trade(
+        "A client that knows only a follower whose large packets get lost",
+        days="mtu",
+        clients="one loopback",
+        counts="lease",
+    ),
 ]
 
 
