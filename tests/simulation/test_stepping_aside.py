@@ -227,6 +227,8 @@ def test_renewals_go_on_only_while_the_leader_answers(world, leader, late, other
     assert (refusal(is_renewal=True), refusal(is_local=True)) == ("", "")
     world.cut((leader, late))
     world.aside_during(3)
+    assert not refusal(is_renewal=True)  # a short cut or an election costs no lease
+    world.aside_during(2)
     assert (refusal(is_renewal=True), refusal(is_local=True)) == (refusal(), "") != ("", "")
 
 

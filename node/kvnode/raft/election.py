@@ -175,6 +175,8 @@ def answer_vote_request(state: RaftState, request: RequestVote) -> None:
         state.vote = request.from_id
         state.election_elapsed_ticks = 0
         state.events.append(VoteCast(state.term, request.from_id))
+    elif not state.config.pre_vote and state.vote == state.leader_id == NO_MEMBER:
+        campaign_soon(state)  # the candidate's log is shorter, and its term has restarted the timeout
     # The vote must be durable before it is sent, or this member could vote twice in one term after a crash
     # (Raft thesis 3.8).
     state.messages_after_persist.append(
@@ -187,7 +189,10 @@ def _meet_rival(state: RaftState, request: RequestVote) -> None:
     if (request.last_term, request.last_index, -request.from_id) < own_rank:
         repeat_pre_vote(state)
     elif request.term > state.term:
+        has_leader_gone = state.repeats_pre_vote
         state.become_follower(state.term, NO_MEMBER)
+        if has_leader_gone:
+            campaign_soon(state)  # the rival may be unable to win
 
 
 def _may_vote_for(state: RaftState, request: RequestVote) -> bool:

@@ -48,8 +48,8 @@ _API_PREFIX = "/v3/"
 _BETA_PREFIX = "/v3beta/"
 
 #: Answered even before the member has joined its cluster, because it shows how much data the member has.
-_RENEWAL_PATH = "/v3/lease/keepalive"
 _STATUS_PATH = "/v3/maintenance/status"
+_RENEWAL_PATH = "/v3/lease/keepalive"
 
 _STARTING = "this member is starting"
 _NOT_STARTED = f"[-]started failed: {_STARTING}\n\n".encode()

@@ -19,8 +19,9 @@ _LIST_PATHS: Final = frozenset(
     [b"/etcdserverpb.KV/" + name for name in (b"Range", b"RangeStream", b"Txn", b"DeleteRange")]
     + [api + name for api in (b"/v3/kv/", b"/v3beta/kv/") for name in (b"range", b"txn", b"deleterange")]
 )
-#: A call that needs no other member, such as a serializable read, ends within this time.
+#: A call that needs no other member ends within the first time, and a large serializable read in the second.
 _PROMPT_S: Final = 0.25
+_RANGE_S: Final = 2.0
 
 
 def is_list(target: bytes) -> bool:
@@ -33,7 +34,8 @@ def is_stuck(path: str, waited_s: float) -> bool:
 
     Maintenance concerns this very member, so no other one could answer it.
     """
-    return waited_s > _PROMPT_S and not path.startswith("/etcdserverpb.Maintenance/")
+    limit_s = _RANGE_S if path == "/etcdserverpb.KV/Range" else _PROMPT_S
+    return waited_s > limit_s and not path.startswith("/etcdserverpb.Maintenance/")
 
 
 class Stopping(Protocol):

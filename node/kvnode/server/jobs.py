@@ -42,6 +42,7 @@ class Jobs:
     def start(self, name: str, job: Job) -> None:
         """Start a job, unless one of that name is running."""
         if not self._is_closed and not self.is_running(name):
+            self._tasks = {other: task for other, task in self._tasks.items() if not task.done()}
             work = supervised(name, job, self._on_fatal)
             self._tasks[name] = asyncio.get_running_loop().create_task(work, name=name)
 

@@ -45,17 +45,17 @@ class HealthService:
         """
         async for payload in call:
             request = parse(HealthCheckRequest, payload)
-            status = HealthCheckResponse.SERVICE_UNKNOWN if request.service else self._status()
+            status = HealthCheckResponse.SERVICE_UNKNOWN if request.service else self._status(call.is_local)
             await call.write(HealthCheckResponse(status=status).SerializeToString())
             while self._gate.member.state.is_reader and not request.service:
                 await asyncio.sleep(CHECK_INTERVAL_S)
-                if status != (status := self._status()):
+                if status != (status := self._status(call.is_local)):
                     await call.write(HealthCheckResponse(status=status).SerializeToString())
             await asyncio.Event().wait()
 
-    def _status(self) -> HealthCheckResponse.ServingStatus.ValueType:
+    def _status(self, is_local: bool = False) -> HealthCheckResponse.ServingStatus.ValueType:
         member = self._gate.member
-        is_leaving = self._gate.is_stopping or member.departure.refusal()
+        is_leaving = self._gate.is_stopping or member.departure.refusal(is_local=is_local)
         if is_leaving or (member.state.is_reader and member.readers.problem):
             return HealthCheckResponse.NOT_SERVING
         return HealthCheckResponse.SERVING

@@ -44,7 +44,8 @@ from kvnode.rpc.http2.stream import Stream
 from kvnode.rpc.listen import serve_on
 from kvnode.rpc.local import is_local
 from kvnode.rpc.stats import RpcStats
-from kvnode.rpc.stopping import drain_connections, finish_calls
+from kvnode.rpc.stopping import drain_connections, finish_calls, is_list
+from kvnode.server.errors import RequestTimeoutError
 from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.server.unexpected import unexpected
 from kvnode.status import StatusCode
@@ -191,6 +192,12 @@ class Http2Server(ConnectionHost):
                     stream.give_up_if_stuck()
                 elif ends_renewals and isinstance(stream, PerMessageStream):
                     stream.give_up()
+                elif (
+                    isinstance(stream, MessageStream)
+                    and is_list(stream.head.path)
+                    and not stream.headers_sent
+                ):
+                    stream.refuse(RequestTimeoutError().message)
 
     async def stop(self, grace_s: float, list_grace_s: float = 0.0) -> None:
         """Take no new calls, let running ones finish, then close all connections.

@@ -11,6 +11,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from enum import IntEnum
+from functools import partial
 from math import inf
 from typing import Final, NamedTuple
 
@@ -33,7 +34,8 @@ _STEADY_S: Final = 3.0
 EVIDENCE_S: Final = 5.0
 #: The first report after a cut may mean that the cut is over.  The member gets this long to recover.
 _CONTACT_S: Final = 2.0
-_TIMEOUT_S: Final = 2.0
+#: Renewals of leases end once the leader has answered no report for this long.  It outlasts an election.
+_TIMEOUT_S: Final = 4.0
 _METHOD: Final = "serving_report"
 _MAX_REPORT_BYTES: Final = 2000
 
@@ -79,8 +81,8 @@ class StepAside:
         self._departure = departure
         self._now_s = asyncio.get_running_loop().time
         self._reported: dict[int, _Reported] = {}
-        #: The members that have answered their last exchange.  Renewals of leases take the same way.
-        self._answering: set[int] = set()
+        #: Renewals of leases take the same way as reports.
+        self._leader_answered_s = -inf
         self._evidence_until_s = self._next_hand_over_s = 0.0
         check.on_recovered = departure.step_back
         calls.serve(_METHOD, self._answer, needs_leader=False)
@@ -90,10 +92,8 @@ class StepAside:
             await asyncio.sleep(align_to_tick(CHECK_S))
             if self._departure.is_aside:
                 self._refuse_clients()
-            partners = self._partners()
-            self._answering.intersection_update(partners)
-            if partners:
-                await asyncio.gather(*map(self._exchange, partners))
+            for partner in self._partners():
+                self._jobs.start(f"exchanging reports with {partner:x}", partial(self._exchange, partner))
 
     def others_serve(self) -> None:
         """Take that as evidence.  A member that can serve ignores it."""
@@ -114,7 +114,7 @@ class StepAside:
         self._refuse_clients()
 
     def _refuse_clients(self) -> None:
-        can_renew = self._node.leader_id in self._answering
+        can_renew = self._now_s() - self._leader_answered_s < _TIMEOUT_S
         self._departure.step_aside(self._check.problem, self._evidence_until_s, can_renew=can_renew)
 
     def problems(self) -> dict[int, str]:
@@ -144,10 +144,10 @@ class StepAside:
             report = await self._transport.call(member_id, _METHOD, self._report(), _TIMEOUT_S)
         except KvError as error:
             if is_unavailable(error):
-                self._answering.discard(member_id)
                 return
             report = b""  # up to 0.6.0, a member answers that it has no such call
-        self._answering.add(member_id)
+        if member_id == self._node.leader_id:
+            self._leader_answered_s = self._now_s()
         self._take(report)
 
     async def _answer(self, report: bytes) -> bytes:

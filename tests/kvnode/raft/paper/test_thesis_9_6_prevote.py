@@ -236,7 +236,7 @@ def test_a_first_survivor_that_cannot_win_only_delays_the_others():
     world.severed |= {(2, 4), (4, 2)}
     for number in (2, 3, 4):
         world[number].report_gone(A)
-    world.run(60)
+    world.run(8)
     assert world.leader() == C
 
 
@@ -248,3 +248,16 @@ def test_without_pre_vote_survivors_stand_one_after_the_other():
         world[number].report_gone(A)
     world.run(2)
     assert (world.leader(), world[2].term) == (B, 3)
+
+
+def test_without_pre_vote_a_first_survivor_with_a_short_log_costs_no_timeout():
+    world = World([1, 2, 3], pre_vote=False)
+    world.elect(1)
+    world.partition([1, 3], [2])
+    world.propose(1, b"x")
+    world.settle()
+    world.partition([1], [2, 3])
+    for number in (2, 3):
+        world[number].report_gone(A)
+    world.run(9)
+    assert world.leader() == C

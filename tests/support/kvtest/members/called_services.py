@@ -77,6 +77,8 @@ class Call:
     async def write(self, payload: bytes, shared: bytes = b"") -> None:
         self.answers.append(payload + shared)
 
+    is_local = True
+
     def try_write(self, payload: bytes, shared: bytes = b"") -> bool:
         self.answers.append(payload + shared)
         return True
