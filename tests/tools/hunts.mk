@@ -53,5 +53,8 @@ hunt-administrator: $(VENV)/.installed ## simulate an administrator who changes 
 hunt-storage-edits: $(VENV)/.installed ## edit, revert and grow the storage of simulated clusters at random; SEEDS=2000
 	$(BIN)/python -m kvtest.operator.storage_edits --seeds $(SEEDS) --first $(or $(FIRST),0)
 
+hunt-access: $(VENV)/.installed ## edit KVUsers, grants and labels of simulated clusters at random, beside obstacles; SEEDS=2000
+	$(BIN)/python -m kvtest.operator.access --seeds $(SEEDS) --first $(or $(FIRST),0)
+
 hunt-logs: $(VENV)/.installed ## apply logs of odd commands and random bytes to two state machines; SEEDS=600
 	$(BIN)/python -m kvtest.hunts.any_log $(SEEDS) $(FIRST)

@@ -9,9 +9,6 @@ Three rules hold after each pass:
 In the end, the edit is done, or the status says why not.
 """
 
-import argparse
-import asyncio
-import logging
 import random
 from typing import Any, Final
 
@@ -20,6 +17,7 @@ from kvoperator.model import names
 from kvoperator.model.quantity import parse_quantity
 from kvtest.operator.cloud import severity
 from kvtest.operator.mistakes import grow_claim, the_cluster
+from kvtest.operator.seeds import hunt
 from kvtest.operator.site import THREE_ZONES, Site
 from kvtest.operator.world import NAME, NAMESPACE, InvariantError, World
 
@@ -201,22 +199,5 @@ async def play(seed: int) -> None:
         ) from error
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description="change the storage of simulated clusters at random")
-    parser.add_argument("--first", type=int, default=0, help="the first seed")
-    parser.add_argument("--seeds", type=int, default=100, help="how many seeds")
-    options = parser.parse_args()
-    logging.disable()
-    failures = 0
-    for seed in range(options.first, options.first + options.seeds):
-        try:
-            asyncio.run(play(seed))
-        except InvariantError as error:
-            failures += 1
-            print(error, flush=True)
-    print(f"{options.seeds} seeds, {failures} failures")
-    return 1 if failures else 0
-
-
 if __name__ == "__main__":
-    raise SystemExit(main())
+    raise SystemExit(hunt(play, "change the storage of simulated clusters at random"))
