@@ -127,6 +127,7 @@ nav:
       - docs/reference/images.md
       - docs/reference/certificates.md
       - docs/reference/permissions.md
+      - docs/reference/access.md
       - docs/reference/load-and-quotas.md
       - docs/reference/sick-members.md
       - docs/reference/storage-changes.md

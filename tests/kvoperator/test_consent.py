@@ -69,11 +69,11 @@ async def test_a_blocked_user_loses_permissions_and_says_what_it_keeps(
     allow_users(world, "theirs", users)
     set_secret(world, "theirs", {"password": password})
     await turns(world, 1)
-    narrow = [{"prefix": "/a/", "access": "Read"}]
+    narrow = [{"prefix": prefix, "access": "Read"} for prefix in ("/shop/a/", "/new/")]
     live = world.kube.find(USERS, NAMESPACE, "shop")
     world.kube.update(USERS, live, lambda one: one["spec"].update(permissions=narrow))
     await turns(world, 1)
-    assert world.accounts.permissions["kvuser:shop"] == {(b"/a/", b"/a0"): "read"}
+    assert world.accounts.permissions["kvuser:shop"] == {(b"/shop/a/", b"/shop/a0"): "read"}
     assert read_secret(world, "shop")["password"] == "old"
     assert user_condition(world)["reason"] == reason
     assert "shop keeps its old login" in user_condition(world)["message"]

@@ -5,12 +5,15 @@ explain the revision, nobody else has changed anything, and all earlier checks s
 """
 
 import asyncio
+from collections import Counter
 from dataclasses import replace
 from math import inf
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.model import auth
+from kvoperator.model.permissions import covers
 from kvoperator.model.users import Identity, identity_of_role
 
 __all__ = ["KnownAuth"]
@@ -20,11 +23,22 @@ class _Stamp:
     """Equals only itself."""
 
 
+class _Claim(NamedTuple):
+    uid: str
+    permissions: auth.Permissions
+    stamp: object
+
+
 class KnownAuth:
     def __init__(self) -> None:
         self.status: auth.AuthStatus | None = None
         self.read_s = -inf
         """When ``status`` was read."""
+        self.unclaimed_s: dict[Identity, float] = {}
+        """Since when each account of a deleted KVUser has waited for its successor."""
+        self.narrowings = Counter[str]()
+        """By role. A KVUser's status waits for these."""
+        self._claims: dict[str, _Claim] = {}
         self._origin: auth.AuthStatus | None = None
         """The status without the operator's own changes."""
         self._begun_changes = self._done_changes = 0
@@ -41,6 +55,25 @@ class KnownAuth:
     def touch(self, account: Identity) -> None:
         """Have the account's KVUser checked again."""
         self._stamps.pop(account.role, None)
+
+    def claim(self, account: Identity, uid: str, permissions: auth.Permissions, stamp: object = None) -> None:
+        """Note whose login the account has, what it counts on, and at which stamp its users were checked."""
+        self._claims[account.role] = _Claim(uid, permissions, stamp)
+
+    def claimant(self, account: Identity) -> str | None:
+        claim = self._claims.get(account.role)
+        return claim.uid if claim else None
+
+    def is_checked(self, account: Identity) -> bool:
+        claim = self._claims.get(account.role)
+        return claim is not None and claim.stamp is self.stamp(account)
+
+    def note_narrowing(self, account: Identity, kept: auth.Permissions) -> None:
+        """The KVUser needs another login only if it has lost something that it counts on."""
+        self.narrowings[account.role] += 1
+        claim = self._claims.get(account.role)
+        if claim is None or not covers(kept, claim.permissions):
+            self.touch(account)
 
     def lock(self, account: Identity) -> asyncio.Lock:
         """Hold it to read and change an account. KVUsers that ask for one user name share it."""
@@ -73,7 +106,30 @@ class KnownAuth:
             raise
         self._done_changes += 1
         if isinstance(change, auth.AddRole | auth.DeleteRole | auth.GrantPermission | auth.RevokePermission):
-            self._unread_roles[change.role] = _Stamp()
+            self._note_role(change)
+
+    def _note_role(
+        self, change: auth.AddRole | auth.DeleteRole | auth.GrantPermission | auth.RevokePermission
+    ) -> None:
+        roles, role = self._roles, change.role
+        if isinstance(change, auth.DeleteRole):
+            self._claims.pop(role, None)
+            del self.narrowings[role]
+        if roles is None or role in self._unread_roles:  # a read in flight may have missed the change
+            self._unread_roles[role] = _Stamp()
+            return
+        present = roles.pop(role, {})
+        match change:
+            case auth.AddRole():
+                roles[role] = {}
+            case auth.GrantPermission(_, keys, access):
+                roles[role] = {**present, keys: access}
+            case auth.RevokePermission(_, keys):
+                roles[role] = {other: access for other, access in present.items() if other != keys}
+
+    def permissions_of(self, account: Identity) -> auth.Permissions | None:
+        """None if the role doesn't exist, or the roles aren't listed yet."""
+        return (self._roles or {}).get(account.role)
 
     @property
     def roles(self) -> dict[str, auth.Permissions] | None:
@@ -81,12 +137,12 @@ class KnownAuth:
         return None if self._unread_roles else self._roles
 
     async def read_roles(self, accounts: AccountsApi) -> dict[str, auth.Permissions]:
-        """All roles, the tenants' with their permissions. After a failure, the next call continues."""
+        """All roles, the accounts' with their permissions. After a failure, the next call continues."""
         roles, listing = self._roles, self._listing
         if roles is None:
             roles = {role: {} for role in await accounts.roles()}
             for role in roles:
-                if (account := identity_of_role("", role)) and account.tenant:
+                if identity_of_role("", role):
                     self._unread_roles[role] = _Stamp()
             if self._listing is listing:
                 self._roles = roles

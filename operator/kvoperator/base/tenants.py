@@ -74,12 +74,19 @@ def candidate_tenants(cache: Cache, grants: Sequence[Grant], home: str) -> set[s
     return requesting.union(grant.namespace for grant in grants if grant.namespace) - {home}
 
 
+async def _list_users(cache: Cache, kube: KubeReader, namespace: str) -> list[Manifest]:
+    # After a failed write of a status, the cache would read that KVUser again, which may fail too. Its spec
+    # comes from the watch anyway.
+    known = cache.known_in(USERS, namespace) if kube is cache else ()
+    return list(known) or await kube.list(USERS, namespace)
+
+
 async def _users_in(cache: Cache, kube: KubeReader, tenant: str) -> list[Manifest] | None:
     """A tenant's KVUsers; None if the operator has no Role there."""
     if not cache.watches(tenant) or (kube is cache and cache.is_refused(USERS, tenant)):
         return None
     try:
-        return await kube.list(USERS, tenant)
+        return await _list_users(cache, kube, tenant)
     except KubeRefusedError as error:
         if not cache.is_limited or error.code != HTTPStatus.FORBIDDEN:
             raise
@@ -91,6 +98,8 @@ async def users_of(cache: Cache, kube: KubeReader, home: str, namespaces: Iterab
     """The KVUsers in ``namespaces`` for clusters in the namespace ``home``."""
     users = []
     for name in namespaces:
-        users += await kube.list(USERS, home) if name == home else await _users_in(cache, kube, name) or []
+        users += (
+            await _list_users(cache, kube, home) if name == home else await _users_in(cache, kube, name) or []
+        )
     undeleted_users = (user for user in users if "deletionTimestamp" not in user["metadata"])
     return [user for user in undeleted_users if cluster_namespace(user) == home]

@@ -47,6 +47,8 @@ class PassHistory:
     """The spec's size, the reason and the time of each volume's last refused resize, by uid of the claim."""
     reported: dict[str, str] = field(default_factory=dict)
     """The last warning that each lane has posted since its last success."""
+    unobserved_since_s: float | None = None
+    """Since when each pass has failed to read the cluster's objects."""
     written_s: float = 0.0
     """When the status was last written."""
     deleting_since_s: float | None = None

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from kvnode.net.tls.files import trusts_any
 
+from kvoperator.base.kind import Tools
 from kvoperator.clients.connect import ConnectMembers
 from kvoperator.clients.kube import (
     CLAIMS,
@@ -28,7 +29,9 @@ from kvoperator.clients.objects import claim_from, mounts_claim, pod_from, workl
 from kvoperator.cluster.observe_readers import observe_readers
 from kvoperator.cluster.observe_tls import observe_tls
 from kvoperator.cluster.observe_upgrade import with_upgrade_facts
+from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.effective import effective_spec
+from kvoperator.cluster.plan.planner import context_of
 from kvoperator.cluster.surroundings import limited_resources, own_account_name
 from kvoperator.errors import KubeRefusedError, OperatorError, SecretMissingError
 from kvoperator.manifests.credentials import content_of
@@ -38,10 +41,10 @@ from kvoperator.model.network import member_labels, policies_for
 from kvoperator.model.observed import ChildKind, Observed, SnapshotSource
 from kvoperator.model.old_releases import has_new_defaults
 from kvoperator.model.readers import reader_labels
-from kvoperator.model.spec import ClusterSpec, EffectiveSpec, TlsSpec, parse_cluster_spec
+from kvoperator.model.spec import ClusterSpec, EffectiveSpec, TlsSpec, parse_cluster_spec, with_access_fields
 from kvoperator.model.status import Images, from_timestamp, parse_previous_status
 
-__all__ = ["observe", "observe_objects", "read_effective_spec"]
+__all__ = ["observe", "observe_access", "observe_objects", "read_effective_spec"]
 
 _CHILDREN: Final[Mapping[ChildKind, tuple[ResourceType, Callable[[str], str]]]] = {
     ChildKind.SERVICE_ACCOUNT: (SERVICE_ACCOUNTS, lambda cluster: cluster),
@@ -186,6 +189,14 @@ async def observe(
         shares_authority=spec.tls is not None and await _shares_authority(kube, observed.namespace, spec.tls),
     )
     return await with_upgrade_facts(kube, connect, spec, observed)
+
+
+async def observe_access(tools: Tools, cluster: Manifest) -> Context:
+    """Only what the lane of users needs. Raises SpecError if one of its fields is invalid."""
+    cluster, now_s = with_access_fields(cluster), tools.clock()
+    spec = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"])
+    observed = await observe(tools.cache, tools.connect, cluster, spec, tools.default_images, now_s)
+    return context_of(spec, observed, now_s)
 
 
 async def _ask_members(connect: ConnectMembers, spec: EffectiveSpec, observed: Observed) -> MemberReport:

@@ -6,7 +6,7 @@ again. It acts only if the second plan has the same action.
 """
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from math import inf
@@ -33,14 +33,14 @@ from kvoperator.cluster.lanes.table import USERS_LANE, Lane, all_lanes
 from kvoperator.cluster.lookout import start_lookout
 from kvoperator.cluster.memory import PassHistory
 from kvoperator.cluster.metadata import is_deleted, update_metadata
-from kvoperator.cluster.observe import observe, observe_objects
+from kvoperator.cluster.observe import observe, observe_access, observe_objects
 from kvoperator.cluster.observe_storage import with_storage_room, with_trial
 from kvoperator.cluster.plan.changes import Change, Proposal, change_of
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.planner import Plan, context_of, plan
 from kvoperator.cluster.plan.report.status import report_invalid
 from kvoperator.cluster.plan.steps.drain import may_return, put_back
-from kvoperator.cluster.status import write_status
+from kvoperator.cluster.status import expire_users_match, write_status
 from kvoperator.errors import (
     KubeConflictError,
     KubeError,
@@ -69,9 +69,8 @@ _RETRY_SLOW_LANE_S: Final = 1.0
 _RETRY_INVALID_S: Final = 10.0
 """A namespace may lose its grant meanwhile, and the operator may have no watch that reports it."""
 _RETRY_BUG_S: Final = 10.0
-
-_Select = Callable[[Manifest], Manifest]
-"""Returns the part of a KVCluster from which a change was planned."""
+_UNOBSERVED_S: Final = 10.0
+"""After reads have failed for this long, a withdrawal no longer waits for a complete pass."""
 
 
 class ClusterReconciler:
@@ -125,13 +124,13 @@ class _Pass:
             observed, context = await self._observe(self._cluster, self._tools.cache)
         except SpecError as error:
             self._tools.sight.forget(self._namespace, self._name)
-            delay_s = min(await self._report_invalid(str(error)), await self._withdraw_access())
+            delay_s = min(await self._run_users_lane(), await self._report_invalid(str(error)))
             await self._end_drains()
             return delay_s
-        except KubeRefusedError as error:
-            self._tools.sight.forget(self._namespace, self._name)
-            await self._executor(SERIAL).warn_once("ReadRefused", str(error))
+        except KubeError as error:
+            await self._handle_failed_read(error)
             raise
+        self._history.unobserved_since_s = None
         self._tools.sight.note(observed, context.now_s)
         if self._history.lookout is not None:
             self._history.lookout.cancel()
@@ -291,16 +290,15 @@ class _Pass:
     def _executor(self, lane: str) -> Executor:
         return Executor(self._tools, self._cluster, self._history, lane)
 
-    async def _withdraw_access(self) -> float:
-        """Run only the lane of users, while the spec is invalid. Return the seconds until it can go on."""
-        try:
-            _, context = await self._observe(with_access_fields(self._cluster), self._tools.cache)
-        except SpecError:
-            return inf
-        proposals = {USERS_LANE: await self._propose(USERS_LANE, context)}
-        if (change := plan(context, proposals, self._history.attempts).changes.get(USERS_LANE)) is None:
-            return inf
-        return await self._carry_out(USERS_LANE, change, context, select=with_access_fields)
+    async def _handle_failed_read(self, error: KubeError) -> None:
+        if isinstance(error, KubeRefusedError):
+            self._tools.sight.forget(self._namespace, self._name)
+            await self._executor(SERIAL).warn_once("ReadRefused", str(error))
+        history, now_s = self._history, self._tools.clock()
+        history.unobserved_since_s = history.unobserved_since_s or now_s
+        if now_s - history.unobserved_since_s >= _UNOBSERVED_S:
+            await self._run_users_lane()
+            await expire_users_match(self._tools, self._cluster, str(error))
 
     async def _end_drains(self) -> None:
         """Put recovered members back into the Service, while the spec is invalid."""
@@ -320,25 +318,40 @@ class _Pass:
             await tools.guard.confirm(is_harmless=True)
             await act(put_back(pod), observed, tools.cache)
 
-    async def _carry_out(
-        self, lane: str, change: Change[Any], context: Context, select: _Select = dict
-    ) -> float:
+    async def _run_users_lane(self) -> float:
+        """Run this lane alone, while the others lack their input. Return the seconds until it can go on."""
+        try:
+            context = await observe_access(self._tools, self._cluster)
+        except (SpecError, KubeError):
+            return inf
+        results = await self._history.proposals.gather(
+            [USERS_LANE], self._propose, context, self._tools.lane_wait_s
+        )
+        if USERS_LANE not in results:
+            return _RETRY_SLOW_LANE_S
+        proposal = results[USERS_LANE].proposal
+        if change := plan(context, {USERS_LANE: proposal}, self._history.attempts).changes.get(USERS_LANE):
+            return await self._carry_out(USERS_LANE, change, context)
+        # Its shortest delays expect that a status is written in between.
+        return max(proposal.requeue_after_s, _RETRY_SLOW_LANE_S)
+
+    async def _carry_out(self, lane: str, change: Change[Any], context: Context) -> float:
         if change.needs_recheck:
-            confirmed = await self._recheck(lane, change, select)
+            confirmed = await self._recheck(lane, change)
             if confirmed is None:
                 return RETRY_CONFLICT_S
             context = confirmed
         actor = act_on_cluster if lane == SERIAL else self._lanes[lane].act
         return await self._executor(lane).execute(actor, change, context)
 
-    async def _recheck(self, lane: str, change: Change[Any], select: _Select) -> Context | None:
+    async def _recheck(self, lane: str, change: Change[Any]) -> Context | None:
         """Plan the lane again from fresh objects. Return the new context if it asks for the same action."""
         live_reader = LiveReader(self._tools.cache, self._tools.kube)
         cluster = await live_reader.get(CLUSTERS, self._namespace, self._name)
         if cluster is None or cluster["metadata"]["uid"] != self._history.uid or is_deleted(cluster):
             return None
         try:
-            _, context = await self._observe(select(cluster), live_reader)
+            _, context = await self._observe(cluster, live_reader)
         except SpecError:
             return None
         if lane == SERIAL:

@@ -7,11 +7,18 @@ from kvoperator.base.kind import Tools
 from kvoperator.base.patch import merge_patch
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import CLUSTERS, Manifest
-from kvoperator.model.conditions import Condition, ConditionType, Reason, Trait, parse_conditions
-from kvoperator.model.risk import STATUS_REFRESH_S
+from kvoperator.model.conditions import (
+    Condition,
+    ConditionType,
+    Reason,
+    Trait,
+    merge_conditions,
+    parse_conditions,
+)
+from kvoperator.model.risk import STATUS_REFRESH_S, unchecked
 from kvoperator.model.status import ClusterStatus, from_timestamp, to_timestamp
 
-__all__ = ["write_status"]
+__all__ = ["expire_users_match", "write_status"]
 
 _ALWAYS_REPORTED: Final = (Reason.SHARED_NODE, Reason.SHARED_ZONE)
 """Reasons that get an Event even though their conditions have `Trait.QUIET`.
@@ -39,6 +46,24 @@ async def write_status(tools: Tools, cluster: Manifest, status: ClusterStatus) -
             patch |= {"checkTime": to_timestamp(status.checked_s), "operatorLease": lease}
     if not patch:
         return
+    await _patch_status(tools, cluster, patch)
+    for event in _condition_events(before, status):
+        await tools.events.post(cluster, event)
+    if status.why_empty:
+        message = f"autoRestore has restored nothing: {status.why_empty}"
+        await tools.events.post(cluster, Event(reason="NoArchiveFound", message=message))
+
+
+async def expire_users_match(tools: Tools, cluster: Manifest, why: str) -> None:
+    """Stop claiming that withdrawn access has ended, when no pass gets as far as a new status."""
+    old = parse_conditions((cluster.get("status") or {}).get("conditions") or ())
+    new = [unchecked([one], why)[0] if one.type == ConditionType.USERS_MATCH else one for one in old]
+    if new != list(old):
+        merged = merge_conditions(old, new, now_text=to_timestamp(tools.clock()))
+        await _patch_status(tools, cluster, {"conditions": [one.to_json() for one in merged]})
+
+
+async def _patch_status(tools: Tools, cluster: Manifest, patch: Manifest) -> None:
     metadata = cluster["metadata"]
     await tools.cache.patch(
         CLUSTERS,
@@ -48,11 +73,6 @@ async def write_status(tools: Tools, cluster: Manifest, status: ClusterStatus) -
         resource_version=metadata["resourceVersion"],
         subresource="status",
     )
-    for event in _condition_events(before, status):
-        await tools.events.post(cluster, event)
-    if status.why_empty:
-        message = f"autoRestore has restored nothing: {status.why_empty}"
-        await tools.events.post(cluster, Event(reason="NoArchiveFound", message=message))
 
 
 def _condition_events(before: dict[str, Any], status: ClusterStatus) -> Iterator[Event]:

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from kvoperator.model.auth import Access, Permissions, add_permission, range_of_prefix, read_login_secret
+from kvoperator.model.auth import Permissions, range_of_prefix, read_login_secret
 from kvoperator.model.network import as_stored, selects
 from kvoperator.model.quotas import GRANT_OWNER, QuotaRule, read_limits
 from kvoperator.model.reading import Reader, SpecError
@@ -26,18 +26,9 @@ class Grant:
     prefix: str
     quota: QuotaRule | None
 
-    def confine(self, permissions: Permissions) -> Permissions:
-        """The part of ``permissions`` that lies within the prefix."""
-        low, high = range_of_prefix(self.prefix)
-        confined: dict[tuple[bytes, bytes], Access] = {}
-        for (start, end), access in permissions.items():
-            if end:
-                keys = max(start, low), high if end == b"\0" else min(end, high)
-                if keys[0] < keys[1]:
-                    add_permission(confined, keys, access)
-            elif low <= start < high:
-                confined[start, end] = access
-        return confined
+    @property
+    def permissions(self) -> Permissions:
+        return {range_of_prefix(self.prefix): "readwrite"}
 
 
 def find_grant(grants: Sequence[Grant], namespace: str, labels: Mapping[str, str] | None) -> Grant | None:

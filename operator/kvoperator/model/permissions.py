@@ -1,10 +1,17 @@
-"""Compares and intersects the permissions of roles."""
+"""Compares, intersects and changes the permissions of roles."""
 
 from typing import Final
 
-from kvoperator.model.auth import Access, Permissions, add_permission
+from kvoperator.model.auth import (
+    Access,
+    AuthChange,
+    GrantPermission,
+    Permissions,
+    RevokePermission,
+    add_permission,
+)
 
-__all__ = ["covers", "narrowed"]
+__all__ = ["covers", "narrowed", "plan_permissions"]
 
 _Keys = tuple[bytes, bytes]
 _USES: Final[tuple[Access, ...]] = ("read", "write")
@@ -23,6 +30,8 @@ def covers(outer: Permissions, inner: Permissions) -> bool:
 
 def narrowed(permissions: Permissions, limit: Permissions) -> Permissions:
     """The part of ``permissions`` that ``limit`` allows too, in the same order."""
+    if permissions.items() <= limit.items():
+        return permissions
     kept: dict[_Keys, Access] = {}
     for keys, access in permissions.items():
         if covers(limit, {keys: access}):
@@ -33,6 +42,21 @@ def narrowed(permissions: Permissions, limit: Permissions) -> Permissions:
                 if use in access and use in allowed and (common := _common_keys(keys, other)):
                     add_permission(kept, common, use)
     return kept
+
+
+def plan_permissions(role: str, present: Permissions, wanted: Permissions) -> list[AuthChange]:
+    """Give before taking, so that what both allow is never refused in between.
+
+    A grant replaces the access to its range, so it can take away too.
+    """
+    both = dict(present)
+    for keys, access in wanted.items():
+        add_permission(both, keys, access)
+    return [
+        *(GrantPermission(role, keys, both[keys]) for keys in wanted if both[keys] != present.get(keys)),
+        *(GrantPermission(role, keys, wanted[keys]) for keys in wanted if both[keys] != wanted[keys]),
+        *(RevokePermission(role, keys) for keys in present if keys not in wanted),
+    ]
 
 
 def _common_keys(one: _Keys, other: _Keys) -> _Keys | None:

@@ -1,4 +1,4 @@
-"""The user and role names of a KVUser. They distinguish the operator's accounts from hand-made ones.
+"""A KVUser's permissions and names. The names distinguish the operator's accounts from hand-made ones.
 
 A tenant is another namespace to which the cluster's `spec.grants` gives a key prefix. The names of its
 KVUsers begin with NAMESPACE/. No KVUser can choose a name with a slash, so none can take over an account of
@@ -11,18 +11,20 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kvoperator.model.auth import ROOT
+from kvoperator.model.auth import ROOT, Access, Permissions, add_permission, range_of_prefix
 from kvoperator.model.reading import Reader, SpecError
 
 __all__ = [
     "AWAITED_ROLE_PREFIX",
     "AWAITED_ROLE_VARIABLE",
     "Identity",
+    "asked_permissions",
     "cluster_namespace",
     "identity_of",
     "identity_of_role",
     "is_new",
     "qualified_name",
+    "secret_name_of",
     "tenant_of",
 ]
 
@@ -33,6 +35,7 @@ A KVUser may be deleted while all members are stopped. After they restart, the o
 first, and only then creates the role. See `cluster.plan.facts.access`.
 """
 AWAITED_ROLE_PREFIX: Final = "kvusers-checked:"
+_ACCESS: Final[dict[str, Access]] = {"Read": "read", "Write": "write", "ReadWrite": "readwrite"}
 _USERNAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
 _MAX_NAME_LENGTH: Final = 64
 """The limit of a certificate's common name."""
@@ -74,6 +77,27 @@ def tenant_of(kvuser: Mapping[str, Any]) -> str:
 def is_new(kvuser: Mapping[str, Any]) -> bool:
     """Whether the KVUser's status records no account."""
     return "clusterID" not in (kvuser.get("status") or {})
+
+
+def asked_permissions(kvuser: Mapping[str, Any]) -> Permissions:
+    """The most that the KVUser may have, whatever its grant is. Raises SpecError."""
+    reader = Reader(kvuser.get("spec") or {}, "spec")
+    if tenant_of(kvuser) and not reader.has("permissions"):
+        return {range_of_prefix(""): "readwrite"}
+    permissions: dict[tuple[bytes, bytes], Access] = {}
+    for entry in reader.sections("permissions"):
+        if entry.has("prefix") == bool(entry.text("key")):
+            raise SpecError(entry.path(""), None, "set to exactly one of prefix and key")
+        if entry.has("prefix"):
+            keys = range_of_prefix(entry.text("prefix") or "")
+        else:
+            keys = (entry.required_text("key").encode(), b"")
+        add_permission(permissions, keys, _ACCESS[entry.choice("access", _ACCESS, "")])
+    return permissions
+
+
+def secret_name_of(kvuser: Mapping[str, Any]) -> str:
+    return str(Reader(kvuser["spec"], "spec").section("secret").text("name") or kvuser["metadata"]["name"])
 
 
 def qualified_name(kvuser: Mapping[str, Any]) -> str:

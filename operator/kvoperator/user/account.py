@@ -8,7 +8,7 @@ from typing import Final
 from kvoperator.base.kind import Tools
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import SERVICES
-from kvoperator.model.auth import AuthChange, AuthStatus, Permissions
+from kvoperator.model.auth import AuthChange, AuthStatus
 from kvoperator.model.conditions import Reason
 from kvoperator.user.cluster import UserCluster
 from kvoperator.user.secret import SecretNotes
@@ -29,20 +29,15 @@ class Checked:
 
     stamp: object = None
     """See `KnownAuth.stamp`."""
-    permissions: Permissions | None = None
-    """None if there is no account."""
     spec: UserSpec | None = None
-    """None if its users were not checked."""
     login: tuple[str, SecretNotes] | None = None
-    """The password's digest, and the state of its rotation. None if no password was checked."""
+    """The password's digest, and the state of its rotation."""
 
 
 @dataclass(slots=True)
 class UserState:
     uid: str
     checked: Checked = field(default_factory=Checked)
-    has_account: bool = False
-    """A pass has made the account this KVUser's, even if it then failed to say so in the status."""
     new_password: str = field(default="", repr=False)
     """Kept until the Secret has it, so that a pass which fails halfway is continued and not begun again."""
     renewed_s: float = 0.0

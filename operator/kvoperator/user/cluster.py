@@ -116,8 +116,7 @@ class Clusters:
         """Raises SpecError."""
         if abs(self._tools.clock() - self._cleared_s) >= _MAX_AGE_S:
             self._recent, self._cleared_s = {}, self._tools.clock()
-        # `with_access_fields` gives the same resource version with fewer fields.
-        version = cluster["metadata"]["uid"], cluster["metadata"]["resourceVersion"], *cluster["spec"]
+        version = cluster["metadata"]["uid"], cluster["metadata"]["resourceVersion"]
         if version not in self._recent:
             self._recent[version] = await _read_cluster(self._tools, cluster)
         return self._recent[version]

@@ -13,9 +13,10 @@ an environment variable.
 from dataclasses import dataclass
 
 from kvoperator.model import auth
+from kvoperator.model.permissions import covers, plan_permissions
 from kvoperator.user.spec import UserSpec
 
-__all__ = ["Account", "Accounts", "covers", "is_foreign", "narrowed", "plan_accounts", "plan_permissions"]
+__all__ = ["Account", "Accounts", "is_foreign", "plan_accounts"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,39 +45,15 @@ def is_foreign(existing: Accounts, *, was_created: bool) -> bool:
     )
 
 
-def covers(present: auth.Permissions, wanted: auth.Permissions) -> bool:
-    """Whether each wanted permission is part of a present one."""
-    return all(
-        any(held in (access, "readwrite") and _contains(outer, keys) for outer, held in present.items())
-        for keys, access in wanted.items()
-    )
-
-
-def narrowed(present: auth.Permissions, wanted: auth.Permissions) -> auth.Permissions:
-    """What both allow. Of two prefixes or keys that overlap, one always contains the other."""
+def _widened(present: auth.Permissions, wanted: auth.Permissions) -> auth.Permissions:
+    """What either allows. Only `cluster.lanes.users` takes access away."""
     if covers(wanted, present):
-        return present
-    common: dict[tuple[bytes, bytes], auth.Access] = {}
-    for keys in (*present, *wanted):
-        for access in ("read", "write"):
-            if covers(present, {keys: access}) and covers(wanted, {keys: access}):
-                auth.add_permission(common, keys, access)
-    return common
-
-
-def _contains(outer: tuple[bytes, bytes], inner: tuple[bytes, bytes]) -> bool:
-    # An empty end stands for one key, and a NUL for no upper bound.
-    outer_end, inner_end = (end or start + b"\0" for start, end in (outer, inner))
-    return outer[0] <= inner[0] and (outer_end == b"\0" or b"\0" < inner_end <= outer_end)
-
-
-def plan_permissions(role: str, present: auth.Permissions, wanted: auth.Permissions) -> list[auth.AuthChange]:
-    """Grant before revoking, so that keys in both the old and the new permissions are never refused."""
-    changed = (keys for keys in wanted if present.get(keys) != wanted[keys])
-    return [
-        *(auth.GrantPermission(role, keys, wanted[keys]) for keys in changed),
-        *(auth.RevokePermission(role, keys) for keys in present if keys not in wanted),
-    ]
+        return wanted
+    both = dict(present)
+    for keys, access in wanted.items():
+        if not covers(present, {keys: access}):
+            auth.add_permission(both, keys, access)
+    return both
 
 
 def plan_accounts(
@@ -91,7 +68,8 @@ def plan_accounts(
     identity = spec.identity
     role = identity.role
     changes: list[auth.AuthChange] = [auth.AddRole(role)] if existing.permissions is None else []
-    changes += plan_permissions(role, existing.permissions or {}, spec.permissions)
+    present = existing.permissions or {}
+    changes += plan_permissions(role, present, _widened(present, spec.permissions))
     users = {identity.user: existing.user}
     if keeps_old_password or existing.stand_in is not None:
         users[identity.stand_in] = existing.stand_in

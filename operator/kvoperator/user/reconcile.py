@@ -1,4 +1,4 @@
-"""Reconciles one KVUser. After a KVUser is deleted, `cluster.lanes.users` removes its account."""
+"""Reconciles one KVUser. This only gives access; `cluster.lanes.users` takes it away."""
 
 import random
 from collections.abc import Hashable
@@ -9,7 +9,6 @@ from kvoperator.base.kind import Tools
 from kvoperator.clients.kube import USERS, Manifest
 from kvoperator.errors import (
     KubeConflictError,
-    KubeError,
     KubeNotFoundError,
     KubeRefusedError,
     KubeUnavailableError,
@@ -26,7 +25,6 @@ from kvoperator.user.spec import parse_user_spec, within_grant
 from kvoperator.user.status import BlockedError, write_status
 from kvoperator.user.sync import UserSync
 from kvoperator.user.wakeups import Wakeups
-from kvoperator.user.withdrawal import withdraw
 
 __all__ = ["UserReconciler"]
 
@@ -36,8 +34,6 @@ _REST_S: Final = 600.0
 """For the others, which events and `Wakeups` wake. Only their certificates age."""
 _RETRY_S: Final = 2.0
 _RETRY_CONFLICT_S: Final = 0.2
-_WITHOUT_CLUSTER: Final = (Reason.NOT_GRANTED, Reason.CLUSTER_MISSING)
-"""If such a KVUser has an account anywhere, that cluster's own pass removes it."""
 
 
 class UserReconciler:
@@ -48,7 +44,7 @@ class UserReconciler:
         self.outdated = Wakeups(tools, self._clusters).outdated
 
     async def queue_of(self, namespace: str, name: str) -> Hashable:
-        """Each cluster has queues for new KVUsers, for edits, which may withdraw access, and for the rest."""
+        """Each cluster has queues for new KVUsers, for edited ones, and for the rest."""
         if (user := await self._tools.cache.get(USERS, namespace, name)) is None:
             return None
         return (
@@ -77,7 +73,10 @@ class UserReconciler:
         tools = self._tools
         retry_s = _POLL_S
         try:
-            return await self._sync_or_withdraw(user, state)
+            identity = identity_of(user)
+            cluster = await self._clusters.find(user, identity)
+            async with tools.known_auth[cluster.key].lock(identity):
+                return await self._sync_with(cluster, user, state)
         except SpecError as error:
             reason, message = Reason.SPEC_INVALID, str(error)
         except BlockedError as error:
@@ -96,19 +95,6 @@ class UserReconciler:
         await write_status(tools, user, reason, message)
         return retry_s
 
-    async def _sync_or_withdraw(self, user: Manifest, state: UserState) -> float:
-        identity = identity_of(user)
-        try:
-            cluster = await self._clusters.find(user, identity)
-            async with self._tools.known_auth[cluster.key].lock(identity):
-                return await self._sync_with(cluster, user, state)
-        except (SpecError, BlockedError, KubeError, MemberError) as error:
-            if not (isinstance(error, BlockedError) and error.reason in _WITHOUT_CLUSTER):
-                # After the members' error, the account may be this KVUser's own, and half made.
-                ends_login = is_new(user) and not (state.has_account or isinstance(error, MemberError))
-                await withdraw(self._tools, self._clusters, user, identity, state, ends_login=ends_login)
-            raise
-
     async def _sync_with(self, cluster: UserCluster, user: Manifest, state: UserState) -> float:
         tools = self._tools
         spec = parse_user_spec(user)
@@ -124,7 +110,7 @@ class UserReconciler:
                 tools, user, Reason.CLUSTER_NOT_READY, f"KVCluster {cluster.name} {cluster.obstacle}"
             )
         elif cluster.is_closed and is_new(user):
-            # The cluster would take a new account for a deleted KVUser's, and stay closed to remove it.
+            # The cluster must first remove any account that a deleted KVUser of this name has left.
             raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {cluster.name} is checking its users")
         elif not await sync.run():
             return _POLL_S

@@ -4,12 +4,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from kvoperator.model.auth import Access, Permissions, add_permission, range_of_prefix
+from kvoperator.model.auth import Permissions
 from kvoperator.model.grants import Grant
+from kvoperator.model.permissions import narrowed
 from kvoperator.model.reading import Reader, SpecError
-from kvoperator.model.users import Identity, identity_of, tenant_of
+from kvoperator.model.users import Identity, asked_permissions, identity_of, secret_name_of
 
-__all__ = ["DEFAULT_KEYS", "UserSpec", "asked_permissions", "parse_user_spec", "within_grant"]
+__all__ = ["DEFAULT_KEYS", "UserSpec", "parse_user_spec", "within_grant"]
 
 DEFAULT_KEYS: Final = {
     "endpoints": "endpoints",
@@ -19,7 +20,6 @@ DEFAULT_KEYS: Final = {
     "certificate": "tls.crt",
     "privateKey": "tls.key",
 }
-_ACCESS: Final[dict[str, Access]] = {"Read": "read", "Write": "write", "ReadWrite": "readwrite"}
 _DEFAULT_GRACE_S: Final = 150
 """The kubelet updates a mounted Secret within 90 s, or two minutes if it doesn't watch Secrets."""
 
@@ -47,12 +47,11 @@ class UserSpec:
 
 def parse_user_spec(user: Mapping[str, Any]) -> UserSpec:
     """Raises SpecError, which names the field."""
-    name = user["metadata"]["name"]
     reader = Reader(user.get("spec") or {}, "spec")
     secret, source = reader.section("secret"), reader.section("passwordSecretRef")
     spec = UserSpec(
         identity=identity_of(user),
-        permissions=_permissions(reader),
+        permissions=asked_permissions(user),
         prefix=(reader.text("prefix") or "") if reader.has("prefix") else None,
         has_password=reader.choice("login", ("Password", "Certificate"), "Password") == "Password",
         password_source=(
@@ -63,7 +62,7 @@ def parse_user_spec(user: Mapping[str, Any]) -> UserSpec:
         certificate_source=reader.section("certificateSecretRef").text("name"),
         is_certificate_anonymous=reader.boolean("anonymousCertificate", False),
         grace_s=reader.integer("passwordGracePeriodSeconds", _DEFAULT_GRACE_S),
-        secret_name=secret.text("name") or name,
+        secret_name=secret_name_of(user),
         keys=_keys(secret.section("keys")),
         mount_path=(secret.text("mountPath") or "/etc/kvcluster/client").rstrip("/"),
     )
@@ -87,8 +86,8 @@ def parse_user_spec(user: Mapping[str, Any]) -> UserSpec:
 def within_grant(user: Mapping[str, Any], spec: UserSpec, grant: Grant) -> UserSpec:
     """Limit a KVUser from another namespace to its granted prefix. By default, it gets the whole prefix."""
     if user["spec"].get("permissions") is None:
-        return replace(spec, permissions={range_of_prefix(grant.prefix): "readwrite"})
-    confined = grant.confine(spec.permissions)
+        return replace(spec, permissions=grant.permissions)
+    confined = narrowed(spec.permissions, grant.permissions)
     return replace(spec, permissions=confined, exceeds_grant=confined != spec.permissions)
 
 
@@ -99,24 +98,3 @@ def _keys(reader: Reader) -> dict[str, str]:
         if reader.has(field) and (list(keys.values()).count(key) > 1 or key.startswith("ETCDCTL_")):
             raise SpecError(reader.path(field), key, "unlike the other keys, and not begin with ETCDCTL_")
     return keys
-
-
-def asked_permissions(user: Mapping[str, Any]) -> Permissions:
-    """The most that the KVUser may have, whatever its grant is. Raises SpecError."""
-    reader = Reader(user.get("spec") or {}, "spec")
-    if tenant_of(user) and not reader.has("permissions"):
-        return {range_of_prefix(""): "readwrite"}
-    return _permissions(reader)
-
-
-def _permissions(reader: Reader) -> Permissions:
-    permissions: dict[tuple[bytes, bytes], Access] = {}
-    for entry in reader.sections("permissions"):
-        if entry.has("prefix") == bool(entry.text("key")):
-            raise SpecError(entry.path(""), None, "set to exactly one of prefix and key")
-        if entry.has("prefix"):
-            keys = range_of_prefix(entry.text("prefix") or "")
-        else:
-            keys = (entry.required_text("key").encode(), b"")
-        add_permission(permissions, keys, _ACCESS[entry.choice("access", _ACCESS, "")])
-    return permissions

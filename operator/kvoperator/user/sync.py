@@ -15,16 +15,17 @@ from kvoperator.base.kind import Tools
 from kvoperator.base.passwords import new_password
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import Manifest
-from kvoperator.errors import KubeError, KubeRefusedError, KubeUnavailableError
-from kvoperator.model.auth import AuthChange, AuthStatus, SetPassword, password_problem
+from kvoperator.errors import KubeRefusedError, KubeUnavailableError
+from kvoperator.model.auth import AuthChange, AuthStatus, Permissions, SetPassword, password_problem
 from kvoperator.model.common_metadata import CommonMetadata
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import hex_id
+from kvoperator.model.permissions import covers
 from kvoperator.model.status import from_timestamp, to_timestamp
 from kvoperator.model.users import is_new
 from kvoperator.user.account import Checked, UserState, apply_changes, auth_status
 from kvoperator.user.cluster import UserCluster, read_accounts
-from kvoperator.user.plan import Account, Accounts, covers, is_foreign, plan_accounts
+from kvoperator.user.plan import Account, Accounts, is_foreign, plan_accounts
 from kvoperator.user.pods import refresh_mounts
 from kvoperator.user.prefixes import STATUS_FIELDS, has_keys_under, prefix_of_manifest
 from kvoperator.user.quotas import is_rule_set, quota_problem, shown_usage
@@ -69,39 +70,13 @@ class UserSync:
             return await self._sync()
         except (BlockedError, KubeRefusedError) as error:
             reason = error.reason if isinstance(error, BlockedError) else Reason.REFUSED
-            if reason in _WAITING_FOR_CLUSTER or not await self._sync_permissions():
+            if reason in _WAITING_FOR_CLUSTER or is_new(self.user) or self._known_permissions() is None:
                 raise
             message = f"{self.spec.identity.user} keeps its old login until the KVUser is mended or deleted"
             raise BlockedError(reason, f"{message}: {error}") from error
-        except KubeError:
-            await self._sync_permissions()
-            raise
 
-    async def _sync_permissions(self) -> bool:
-        """Update only the permissions. Return whether the KVUser has an account.
-
-        This runs when the full sync is blocked, for example by an invalid Secret. Such an error must not keep
-        a permission that was removed from the spec from being revoked.
-        """
-        recorded_id = (self.user.get("status") or {}).get("clusterID")
-        if recorded_id is None or recorded_id != hex_id(
-            (await auth_status(self.tools, self.cluster)).cluster_id
-        ):
-            return False
-        wanted = self._wanted()
-        # A full check counts too. Otherwise a busy API server would cost a login for each KVUser.
-        if replace(self.state.checked, login=None) != wanted:
-            async with await self.cluster.accounts(self.tools) as accounts:
-                await auth_status(self.tools, self.cluster, accounts)
-                existing = await read_accounts(accounts, self.spec.identity)
-                if existing.user is None:
-                    return False
-                changes = plan_accounts(
-                    self.spec, existing, None, keeps_old_password=False, is_takeover=False
-                )
-                await self._apply_changes(accounts, existing, changes)
-            self.state.checked = wanted
-        return True
+    def _known_permissions(self) -> Permissions | None:
+        return self.tools.known_auth[self.cluster.key].permissions_of(self.spec.identity)
 
     async def _sync(self) -> bool:
         tools, spec, cluster = self.tools, self.spec, self.cluster
@@ -154,6 +129,8 @@ class UserSync:
         self.state.new_password = ""
         if self._is_moving:
             await refresh_mounts(tools, secret)
+        if not covers(spec.permissions, self._known_permissions() or {}):
+            return False  # the status describes this spec only after the cluster has narrowed the role
         reason = await self._report(secret, status, notes, tls.problem)
         return self._may_rest(reason, notes)
 
@@ -218,7 +195,7 @@ class UserSync:
 
     def _wanted(self) -> Checked:
         stamp = self.tools.known_auth[self.cluster.key].stamp(self.spec.identity)
-        return Checked(stamp, self.spec.permissions, self.spec)
+        return Checked(stamp, self.spec)
 
     async def _sync_accounts(
         self,
@@ -283,11 +260,15 @@ class UserSync:
             notes = replace(notes, pending=digest, pending_until_s=until_s)
         else:
             notes = SecretNotes(keys=notes.keys, applied=digest)
-        self.state.has_account = True
+        self._claim(wanted.stamp)
         # Check a new password in the next pass: a user that was made without one ignores it.
         if not any(isinstance(change, SetPassword) for change in changes):
             self.state.checked = replace(wanted, login=(digest, notes))
         return notes
+
+    def _claim(self, stamp: object = None) -> None:
+        known = self.tools.known_auth[self.cluster.key]
+        known.claim(self.spec.identity, self.user["metadata"]["uid"], self.spec.permissions, stamp)
 
     async def _apply_changes(
         self, accounts: AccountsApi, existing: Accounts, changes: list[AuthChange]
@@ -298,6 +279,8 @@ class UserSync:
             message = f'KVCluster {self.cluster.name} has not set the quota for "{quota.prefix}" yet'
             raise BlockedError(Reason.QUOTA_PENDING, message)
         self.state.checked = Checked()
+        if existing.permissions is None and existing.user is None and existing.stand_in is None:
+            self._claim()  # a half-made account must not look like a deleted KVUser's
         await apply_changes(self.tools, self.cluster, accounts, self.spec.identity.user, changes)
 
     async def _report(

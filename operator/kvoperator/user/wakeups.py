@@ -68,5 +68,6 @@ class Wakeups:
             shown_usage(self._tools, user, cluster, prefix),
             cluster.user_quotas.get(user["metadata"]["uid"]),
             self._tools.known_auth[cluster.key].stamp(identity),
+            self._tools.known_auth[cluster.key].narrowings[identity.role],
             self._tools.cache.watches_secrets(user["metadata"]["namespace"]),
         )

@@ -15,6 +15,7 @@ from kvoperator.model import auth
 from kvoperator.model.common_metadata import CommonMetadata
 from kvoperator.model.grants import Grant
 from kvoperator.model.names import ALLOW_USERS, LABEL_USER
+from kvoperator.model.permissions import narrowed
 from kvoperator.model.users import identity_of, identity_of_role
 from kvtest.operator.accounts import add_user, allow_users, pods_that_admit_users, set_secret
 from kvtest.operator.mistakes import pod_uids, settled, turns
@@ -139,8 +140,8 @@ def test_a_tenant_gets_exactly_what_is_both_asked_and_granted(asked: auth.Permis
 
     asked = {keys: kind for keys, kind in asked.items() if keys[0]}
     grant = Grant(namespace="a", selector={}, prefix="/a/", quota=None)
-    confined = grant.confine(asked)
-    assert grant.confine(confined) == confined
+    confined = narrowed(asked, grant.permissions)
+    assert narrowed(confined, grant.permissions) == confined
     for use in ("read", "write"):
         assert allows(confined, use) == (allows(asked, use) and key.startswith(b"/a/"))
 

@@ -148,7 +148,7 @@ async def test_an_arrival_and_a_withdrawal_concern_no_other_tenant(teams):
     teams.withdraw("a")
     counts = await teams.run()
     assert (teams.reason("new"), teams.reason("a")) == ("AllGood", "NotGranted")
-    assert [counts[name] for name in ("accepts", "pass b", "change", "permissions_of")] == [0, 0, 4 + 2, 3]
+    assert [counts[name] for name in ("accepts", "pass b", "change", "permissions_of")] == [0, 0, 4 + 2, 1]
 
 
 async def test_resting_tenants_follow_their_cluster_and_undo_changes_by_hand(teams):
@@ -309,7 +309,7 @@ async def test_a_failing_api_call_ends_a_deleted_login_and_no_other(teams, call,
     teams.use_cache()
     teams.delete("a")
     teams.add("a", permissions=NARROW)
-    assert (await teams.run())["change"] == 2
+    assert (await teams.run())["change"] == 2 + 2  # narrowed at once, and removed when nobody has claimed it
     assert (accounts.roles.keys(), teams.reason("a")) == ({"root", "b/web", "c/web"}, "Refused")
     assert str(error) in teams.status("a")["conditions"][0]["message"]
     teams.refused.clear()
@@ -382,7 +382,7 @@ async def test_a_mistake_in_the_clusters_spec_keeps_no_access_and_changes_nothin
     teams.add("a")
     teams.delete("b")
     teams.withdraw("c")
-    assert ((await teams.run(1))["change"], accounts.roles.keys()) == (6, {"root", "stays/web"})
+    assert ((await teams.run(2))["change"], accounts.roles.keys()) == (6, {"root", "stays/web"})
     world.change_spec({"grants": [GRANT | {"prefix": "/{namespace}/x/"}]})
     await teams.run(1)
     assert list(accounts.permissions["kvuser:stays/web"]) == [(b"/stays/x/", b"/stays/x0")]
@@ -438,6 +438,61 @@ async def test_a_timeout_takes_no_more_than_a_blocked_tenant_gives_up(teams):
     recover()
     await teams.run(1)
     assert teams.world.accounts.permissions["kvuser:a/web"] == {(b"/a/x/", b"/a/x0"): "read"}
+
+
+async def test_a_timeout_takes_no_more_than_a_narrowed_grant(teams):
+    recover = teams.fail(auth.GrantPermission, MemberError("timeout"))
+    teams.world.change_spec({"grants": [GRANT | {"prefix": "/{namespace}/x/"}]})
+    await teams.run(2)
+    assert all(teams.world.accounts.permissions[f"kvuser:{team}/web"] for team in "abc")
+    assert teams.world.condition("UsersMatch")["message"].endswith("a/web, b/web, c/web (timeout)")
+    recover()
+    await teams.run(1)
+    assert list(teams.world.accounts.permissions["kvuser:c/web"]) == [(b"/c/x/", b"/c/x0")]
+
+
+async def test_a_login_ends_while_the_clusters_status_cant_be_written(teams):
+    teams.world.forbidden["patchstatus", CLUSTERS.plural] = 400
+    teams.delete("a")
+    await teams.run(1)
+    assert teams.world.accounts.roles.keys() == {"root", "b/web", "c/web"}
+
+
+async def test_a_kvuser_confirms_a_narrowing_only_when_it_is_in_effect(teams):
+    teams.ask_for("a", NARROW)
+    await teams.world.fill_cache()
+    await teams.world.users.run_pass("a", "web")
+    assert teams.status("a")["observedGeneration"] == 1
+    teams.due_s.clear()
+    counts = await teams.run(1)
+    assert (teams.status("a")["observedGeneration"], counts["change"], counts["accepts"]) == (2, 2, 0)
+
+
+async def test_a_blocked_tenant_loses_a_role_that_was_given_by_hand(teams):
+    teams.refused = {("create", SECRETS, "a")}
+    teams.delete("a", SECRETS)
+    await teams.run(1)
+    teams.world.accounts.change(auth.GrantRole("a/web", "root"))
+    await teams.run(1)
+    assert teams.world.accounts.roles["a/web"] == {"kvuser:a/web"}
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+async def test_a_successor_with_the_same_secret_takes_over_without_a_gap(teams, is_paused):
+    revision = teams.world.accounts.revision
+    teams.delete("a", USERS)
+    teams.add("a")
+    for state in (is_paused, False):
+        teams.world.change_spec({"paused": state})
+        await teams.run()
+    assert (teams.reason("a"), teams.world.accounts.revision) == ("AllGood", revision)
+
+
+async def test_a_kvuser_whose_status_was_never_written_keeps_its_account(teams):
+    teams.kube.update(USERS, teams.kube.find(USERS, "a", "web"), lambda user: user.pop("status"))
+    teams.world.restart_operator()
+    await turns(teams.world, 3, seconds=10)
+    assert "a/web" in teams.world.accounts.roles
 
 
 async def test_a_tenant_whose_secret_cant_be_written_keeps_its_login_and_is_told(teams):

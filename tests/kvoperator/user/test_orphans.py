@@ -229,6 +229,30 @@ async def test_a_promoted_standby_has_only_the_users_whose_kvusers_name_it(world
     assert ("annotations" in shop, "annotations" in other) == (True, False)
 
 
+@pytest.mark.parametrize("is_recreated", [False, True])
+async def test_a_blocked_kvuser_inherits_its_account_at_the_promotion(is_recreated: bool) -> None:
+    world = await settled(1, follow=dict(FOLLOW), tls={"managed": True})
+    add_account(world, "shop", "kvuser:shop")
+    add_user(world, passwordSecretRef={"name": "missing"})
+    world.follower.change(world, promote="Switch")
+    await turns(world, 8, seconds=10)
+    if is_recreated:
+        delete_user(world)
+        add_user(world, passwordSecretRef={"name": "missing"})
+    world.change_spec({"follow": None})
+    world.restart_operator()
+    await turns(world, 3, seconds=600)
+    assert world.accounts.accepts("shop", "old") != is_recreated
+
+
+async def test_users_no_longer_count_as_matching_while_no_pass_can_read_the_cluster(world: World) -> None:
+    world.forbidden["get", SECRETS.plural] = 503
+    world.restart_operator()
+    for status in ("True", "Unknown"):
+        await turns(world, 1, seconds=10)
+        assert world.condition("UsersMatch")["status"] == status
+
+
 async def test_users_that_can_not_be_checked_no_longer_count_as_matching(world: World) -> None:
     async def hang(*_: object) -> None:
         await asyncio.Event().wait()

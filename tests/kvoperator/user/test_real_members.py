@@ -142,7 +142,7 @@ async def test_logins_end_while_the_clusters_spec_is_invalid(endpoint: str) -> N
     add_user(world, "again")
     narrowed = world.kube.find(USERS, NAMESPACE, "narrowed")
     world.kube.update(USERS, narrowed, lambda user: user["spec"]["permissions"][0].update(access="Read"))
-    await turns(world, 3)
+    await turns(world, 3, seconds=5)
     assert world.condition("Ready")["reason"] == "SpecInvalid"
     await write("stays")
     for name in ("deleted", "again"):

@@ -43,7 +43,10 @@ class Lane(Generic[_A]):
     propose: Callable[[Context, KubeReader], Awaitable[Proposal[_A]]] | None = None
     """Read what the context lacks, and call the lane's pure planner."""
     propose_live: Callable[[Context, Tools], Awaitable[Proposal[_A]]] | None = None
-    """Instead of ``propose``, for a lane that asks the members or the API server itself."""
+    """Instead of ``propose``, for a lane that asks the members or the API server itself.
+
+    The lane of users also withdraws access here, because ``act`` waits for the status to be written.
+    """
     act: Callable[[_A, Context, Tools], Awaitable[Sequence[Event]]]
     """Carry out one action, which must be safe to repeat. Return the Events to post."""
     conditions: tuple[StrEnum, ...] = ()

@@ -39,7 +39,7 @@ from kvoperator.model.observed import Observed
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import ClusterStatus
 
-__all__ = ["Plan", "context_of", "plan"]
+__all__ = ["Plan", "context_of", "lets_lanes_act", "plan"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -110,6 +110,11 @@ def plan(
             ]
         ),
     )
+
+
+def lets_lanes_act(context: Context) -> bool:
+    """False while the cluster is paused, or a gate of its mode holds it."""
+    return _decide(context).lets_other_lanes_act
 
 
 def _choose_changes(

@@ -1,1 +1,1 @@
-"""The lane that removes the accounts whose KVUsers are gone."""
+"""The lane that takes access away. A KVUser's own pass only gives it."""

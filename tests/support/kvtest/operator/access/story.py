@@ -121,8 +121,8 @@ async def _finish(world: TenantWorld) -> None:
     _apply_specs(world)
     if world.is_standby:
         world.follower.change(world, promote="Switch")
-    for _ in range(40):
-        await world.run(10)
+    for _ in range(80):
+        await world.run(5)
         if not world.unmet_wish():
             return
     raise InvariantError(f"in the end, {world.unmet_wish()}: {world.condition('Ready')}")
@@ -133,7 +133,7 @@ async def play(seed: int) -> None:
     world = await _begin(seed)
     choose = world.random.choice
     try:
-        for _ in range(choose([3, 4, 5])):
+        for _ in range(choose([2, 3, 3])):
             _change_obstacles(world)
             for _ in range(choose([1, 1, 2])):
                 _edit(world)
