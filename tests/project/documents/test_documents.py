@@ -46,10 +46,6 @@ ON_KUBERNETES = (
     "kubectl wait kvcluster/demo --for=condition=BackupReady --timeout=5m",
     "kubectl annotate kvcluster demo --overwrite kvcluster.dev/backup-now=before-upgrade",
     "kubectl wait kvcluster/demo --for=condition=Ready --timeout=10m",
-    # users.md, which tests/system/e2e/test_users.py runs
-    "kubectl wait kvuser/shop --for=condition=Ready --timeout=5m",
-    'kubectl patch secret shop -p "{\\"stringData\\": {\\"password\\": \\"$(openssl rand -hex 20)\\"}}"',
-    "kubectl get secret demo-root -o jsonpath='{.data.password}' | base64 -d | wc -c",
     # tls.md, which tests/system/e2e/test_tls_guide.py runs
     "kubectl get secret demo-server-tls -o jsonpath='{.data.ca\\.crt}' | base64 -d > ca.crt",
     'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"tls": {"authorityGeneration": 1}}}\'',
@@ -78,6 +74,7 @@ NOT_RUN = {
 #: Documents whose commands need other servers, and the tests that run them.
 RUN_ELSEWHERE = {
     "docs/guides/readers.md": "tests/project/documents/test_readers_guide.py",
+    "docs/guides/users.md": "tests/system/e2e/test_users.py",
     "docs/guides/kubectl-kv.md": "tests/system/e2e/test_plugin.py",
     # tests/kvnode/etcd_files/test_instructions.py and tests/system/e2e/test_follow.py run their other
     # sections.

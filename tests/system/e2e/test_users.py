@@ -2,6 +2,7 @@
 
 import base64
 import json
+import re
 
 import pytest
 import yaml
@@ -47,9 +48,14 @@ def guide(language: str) -> list[str]:
     return [one.text.replace("demo", "store") for one in found]
 
 
-def shell(workload: Kubernetes, text: str) -> str:
-    text = text.replace("kubectl ", f"kubectl -n {workload.namespace} ")
-    return run(("bash", "-eo", "pipefail", "-c", text), timeout_s=310)
+def follow_guide(kubernetes: Kubernetes, beginning: str) -> None:
+    """Run the block that begins like this, and compare its output with the guide's, apart from ages."""
+    pairs = zip(guide("sh"), guide("text"), strict=True)
+    ((command, shown),) = (pair for pair in pairs if pair[0].startswith(f"kubectl {beginning}"))
+    command = command.replace("kubectl ", f"kubectl -n {kubernetes.namespace} ")
+    printed = run(("bash", "-eo", "pipefail", "-c", command), timeout_s=310)
+    age = re.compile(r"\b(\d+[ms])+\b")
+    assert age.sub("", printed).split() == age.sub("", shown).split()
 
 
 def secret(workload: Kubernetes, name: str) -> dict[str, str]:
@@ -75,7 +81,7 @@ def pod(name: str, image: str, command: list[str] | None) -> JsonObject:
 def test_a_pod_writes_with_nothing_but_the_secret(workload: Kubernetes, environment, timeline: Timeline):
     with timeline.step("KVCluster with TLS and authentication, KVUser, and a pod's first write"):
         workload.apply(*yaml.safe_load_all(guide("yaml")[0]))
-        shell(workload, guide("sh")[0])
+        follow_guide(workload, "wait")
         application = pod("shop", environment.node_image, ["python", "-c", APPLICATION])
         del application["spec"]["containers"][0]["envFrom"]
         workload.apply(application, pod("shop-etcdctl", environment.tools_image, None))
@@ -87,7 +93,8 @@ def test_a_pod_writes_with_nothing_but_the_secret(workload: Kubernetes, environm
         assert workload.execute(name, program, "put", f"/shop/{program}", "1").strip() == "OK"
         with pytest.raises(CommandFailedError, match="permission denied"):
             workload.execute(name, program, "put", "/other", "1")
-    assert shell(workload, guide("sh")[2]).strip() == "40"
+    follow_guide(workload, "exec")
+    follow_guide(workload, "get secret")
     assert "members answer" in workload.execute("store-0", "kvctl", "status")
     assert workload.execute("store-0", "kvctl", "put", "/other", "1").strip() == "OK"
 
@@ -95,7 +102,7 @@ def test_a_pod_writes_with_nothing_but_the_secret(workload: Kubernetes, environm
 def test_a_new_password_fails_no_request(workload: Kubernetes, timeline: Timeline):
     old = secret(workload, "shop")["password"]
     with timeline.step("a new password is in the cluster"):
-        shell(workload, guide("sh")[1])
+        follow_guide(workload, "patch secret")
         new = secret(workload, "shop")["password"]
         eventually(
             "the operator has acted", lambda: secret(workload, "shop")["ETCDCTL_USER"].endswith(new), 60
@@ -140,6 +147,7 @@ def test_a_team_in_another_namespace_helps_itself(workload: Kubernetes, environm
         workload.apply(yaml.safe_load(cluster))
         eventually("the team may apply", lambda: team.kubectl("--as=team", "apply", "-f-", stdin=user), 60)
         team.kubectl("wait", "kvuser/web", "--for=condition=Ready", "--timeout=120s", timeout_s=130)
+        follow_guide(team, "get kvuser web")
         program = APPLICATION.replace("/shop/", "/billing/")
         application = pod("shop", environment.node_image, ["python", "-c", program])
         del application["spec"]["containers"][0]["envFrom"]
@@ -153,9 +161,18 @@ def test_a_team_in_another_namespace_helps_itself(workload: Kubernetes, environm
     team.kubectl("delete", "namespace", team.namespace, "--wait=false")
 
 
+def test_a_narrowed_user_still_reads(workload: Kubernetes):
+    follow_guide(workload, "patch kvuser")
+    workload.kubectl("wait", "kvuser/shop", "--for=jsonpath={.status.observedGeneration}=2", "--timeout=50s")
+    assert "hello" in workload.execute("shop", "kvctl", "get", "/shop/greeting")
+    with pytest.raises(CommandFailedError, match="permission denied"):
+        workload.execute("shop", "kvctl", "put", "/shop/greeting", "bye")
+
+
 def test_deletion_takes_the_secret_along(workload: Kubernetes):
     workload.kubectl("delete", "pod", "shop", "shop-etcdctl")
-    workload.kubectl("delete", "kvuser", "shop", "apiserver", "--timeout=50s")
+    follow_guide(workload, "delete")
+    workload.kubectl("delete", "kvuser", "apiserver", "--timeout=50s")
     eventually("the Secret is gone", lambda: workload.find("secret", "shop") is None, 60)
     eventually(
         "the user is gone", lambda: "shop has lost the access" in workload.kubectl("get", "events"), 60
