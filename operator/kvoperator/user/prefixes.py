@@ -14,7 +14,7 @@ from kvoperator.model.auth import range_of_prefix
 from kvoperator.model.permissions import covers, narrowed
 from kvoperator.user.spec import UserSpec
 
-__all__ = ["STATUS_FIELDS", "choose_prefixes", "has_keys_under", "prefix_of_manifest"]
+__all__ = ["STATUS_FIELDS", "choose_prefixes", "has_keys_under", "prefix_advice"]
 
 STATUS_FIELDS: Final = {PREFIX_ENTRY: "prefix", RECEIPTS_ENTRY: "receiptsUnder"}
 """The status repeats these entries, so that they outlive the Secret."""
@@ -33,7 +33,7 @@ def choose_prefixes(
 
     chosen = {PREFIX_ENTRY: spec.prefix}
     if spec.prefix is None:
-        chosen[PREFIX_ENTRY] = keep(PREFIX_ENTRY, has_keys_under, prefix_of_manifest(spec))
+        chosen[PREFIX_ENTRY] = keep(PREFIX_ENTRY, has_keys_under, _prefix_of_manifest(spec))
     if spec.identity.tenant:  # it may not write to kvclient's default place for receipts
         writable = (key for (key, end), access in spec.permissions.items() if end and access == "readwrite")
         chosen[RECEIPTS_ENTRY] = keep(
@@ -43,7 +43,17 @@ def choose_prefixes(
     return {entry: prefix for entry, prefix in chosen.items() if prefix is not None and "\0" not in prefix}
 
 
-def prefix_of_manifest(spec: UserSpec) -> str | None:
+def prefix_advice(spec: UserSpec, prefix: str | None) -> str:
+    """A sentence for the end of the status message, if the spec alone would give another prefix.
+
+    A reason of its own would make Argo CD and Flux report a harmless edit as a failure.
+    """
+    if prefix in (None, _prefix_of_manifest(spec)):
+        return ""
+    return f'. Set spec.prefix to "{prefix}", or the prefix changes if this KVUser is created again'
+
+
+def _prefix_of_manifest(spec: UserSpec) -> str | None:
     """The prefix that a new KVUser with this spec would get."""
     if spec.prefix is not None:
         return spec.prefix

@@ -52,7 +52,7 @@ def parse_user_spec(user: Mapping[str, Any]) -> UserSpec:
     spec = UserSpec(
         identity=identity_of(user),
         permissions=asked_permissions(user),
-        prefix=(reader.text("prefix") or "") if reader.has("prefix") else None,
+        prefix=_prefix(reader),
         has_password=reader.choice("login", ("Password", "Certificate"), "Password") == "Password",
         password_source=(
             (source.required_text("name"), source.text("key") or "password")
@@ -66,8 +66,6 @@ def parse_user_spec(user: Mapping[str, Any]) -> UserSpec:
         keys=_keys(secret.section("keys")),
         mount_path=(secret.text("mountPath") or "/etc/kvcluster/client").rstrip("/"),
     )
-    if "\0" in (spec.prefix or ""):
-        raise SpecError("spec.prefix", spec.prefix, "free of NUL characters")
     if spec.password_source is not None and not spec.has_password:
         raise SpecError("spec.passwordSecretRef", None, "removed, because spec.login is Certificate")
     if spec.is_certificate_anonymous and (spec.certificate_source or not spec.has_password):
@@ -89,6 +87,13 @@ def within_grant(user: Mapping[str, Any], spec: UserSpec, grant: Grant) -> UserS
         return replace(spec, permissions=grant.permissions)
     confined = narrowed(spec.permissions, grant.permissions)
     return replace(spec, permissions=confined, exceeds_grant=confined != spec.permissions)
+
+
+def _prefix(reader: Reader) -> str | None:
+    prefix = reader.text("prefix") or ""
+    if "\0" in prefix:
+        raise SpecError(reader.path("prefix"), prefix, "free of NUL characters")
+    return prefix if reader.has("prefix") else None
 
 
 def _keys(reader: Reader) -> dict[str, str]:

@@ -27,7 +27,7 @@ from kvoperator.user.account import Checked, UserState, apply_changes, auth_stat
 from kvoperator.user.cluster import UserCluster, read_accounts
 from kvoperator.user.plan import Account, Accounts, is_foreign, plan_accounts
 from kvoperator.user.pods import refresh_mounts
-from kvoperator.user.prefixes import STATUS_FIELDS, has_keys_under, prefix_of_manifest
+from kvoperator.user.prefixes import STATUS_FIELDS, has_keys_under, prefix_advice
 from kvoperator.user.quotas import is_rule_set, quota_problem, shown_usage
 from kvoperator.user.secret import (
     SecretNotes,
@@ -283,6 +283,18 @@ class UserSync:
             self._claim()  # a half-made account must not look like a deleted KVUser's
         await apply_changes(self.tools, self.cluster, accounts, self.spec.identity.user, changes)
 
+    def _unallowed_keys(self) -> str:
+        """Why the user doesn't get keys that its spec names, or ""."""
+        spec, grant, user = self.spec, self.cluster.grant, self.spec.identity.user
+        if grant and spec.exceeds_grant:
+            return (
+                f'{user} gets no keys outside "{grant.prefix}". Keep spec.permissions within that prefix, or '
+                f"ask the owner of KVCluster {self.cluster.namespace}/{self.cluster.name} for another"
+            )
+        if spec.prefix is not None and not has_keys_under(spec, spec.prefix):
+            return f'{user} may use no key under "{spec.prefix}". Correct spec.prefix or spec.permissions'
+        return ""
+
     async def _report(
         self, secret: Manifest, status: AuthStatus, notes: SecretNotes, tls_problem: str
     ) -> Reason:
@@ -308,15 +320,8 @@ class UserSync:
         elif not status.is_enabled:
             reason = Reason.AUTHENTICATION_OFF
             message += f", but KVCluster {self.cluster.name} lets anybody in. Set its spec.auth.managed"
-        elif grant and spec.exceeds_grant:
-            reason = Reason.NOT_ALLOWED
-            message = (
-                f'{user} gets no keys outside "{grant.prefix}". Keep spec.permissions within that prefix, or '
-                f"ask the owner of KVCluster {self.cluster.namespace}/{self.cluster.name} for another"
-            )
-        elif spec.prefix is not None and not has_keys_under(spec, spec.prefix):
-            reason = Reason.NOT_ALLOWED
-            message = f'{user} may use no key under "{spec.prefix}". Correct spec.prefix or spec.permissions'
+        elif refusal := self._unallowed_keys():
+            reason, message = Reason.NOT_ALLOWED, refusal
         elif problem := quota_problem(self.user, self.cluster):
             reason, message = problem
         elif notes.pending:
@@ -339,10 +344,6 @@ class UserSync:
                 f" for KVCluster {self.cluster.name}, until {spec.identity.cluster} is created or promoted"
             )
             message += f", with a grant for {grant.namespace}" if grant else ""
-        if (prefix := fields.get("prefix")) not in (None, prefix_of_manifest(spec)):
-            # A reason of its own would make Argo CD and Flux report a harmless edit as a failure.
-            message += (
-                f'. Set spec.prefix to "{prefix}", or the prefix changes if this KVUser is created again'
-            )
+        message += prefix_advice(spec, fields.get("prefix"))
         await write_status(self.tools, self.user, reason, message, fields)
         return reason

@@ -122,10 +122,7 @@ def plan_without_members(context: Context, *, has_kvusers: bool) -> Proposal[Adm
 def plan_users(context: Context, roles: Roles, wishes: Wishes, outcome: Outcome) -> Proposal[AdmitUsers]:
     observed, accounts = context.observed, outcome.accounts
     if unread := unread_tenants(wishes, outcome):
-        names = unread[0] + (f" and {len(unread) - 1} more" if len(unread) > 1 else "")
-        error = wishes.unread[unread[0]]
-        message = f"the operator can't read namespace {names}, whose users stay as they are: {error}"
-        return Proposal(conditions=_conditions(context, Reason.USERS_NOT_CHECKED, message))
+        return _report_unread(context, wishes, unread)
     if is_following(context.spec.follow, observed.status):
         return Proposal(conditions=_standby_conditions(context, accounts, wishes) if accounts else ())
     if outcome.orphans or outcome.too_wide:
@@ -205,6 +202,13 @@ def plan_removal(role: str, users: Mapping[str, frozenset[str] | None]) -> list[
     """
     own_users = (name for name, roles in users.items() if roles is not None and (role in roles or not roles))
     return [*map(auth.DeleteUser, own_users), auth.DeleteRole(role)]
+
+
+def _report_unread(context: Context, wishes: Wishes, unread: list[str]) -> Proposal[AdmitUsers]:
+    names = unread[0] + (f" and {len(unread) - 1} more" if len(unread) > 1 else "")
+    error = wishes.unread[unread[0]]
+    message = f"the operator can't read namespace {names}, whose users stay as they are: {error}"
+    return Proposal(conditions=_conditions(context, Reason.USERS_NOT_CHECKED, message))
 
 
 def _report_excess(context: Context, outcome: Outcome) -> Proposal[AdmitUsers]:

@@ -73,6 +73,9 @@ class Withdrawal:
             except (MemberError, KubeError) as error:
                 self._note_failure(error)
             await self._announce(excess)
+        return self._outcome(excess, wishes)
+
+    def _outcome(self, excess: dict[Identity, auth.Permissions | None], wishes: Wishes) -> plan.Outcome:
         left = {account: limit for account, limit in excess.items() if account not in self._done}
         return plan.Outcome(
             accounts=tuple(account for account in self._present if account not in self._removed),
@@ -83,7 +86,7 @@ class Withdrawal:
             is_cache_behind=bool(self._done) and not self._has_acted,
             awaits_successors=any(
                 self._is_unclaimed(account, wishes)
-                for account in known.unclaimed_s
+                for account in self._known.unclaimed_s
                 if account not in self._removed
             ),
         )
