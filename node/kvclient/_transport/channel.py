@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from math import inf
@@ -13,8 +13,9 @@ import grpc
 from grpc import aio
 from kvnode.pb import rpc_pb2
 
-from kvclient._base.real_time import may_be_faked
-from kvclient._base.tasks import in_background, result_of
+from kvclient._base.real_time import may_be_faked, monotonic
+from kvclient._base.tasks import first_of, in_background, result_of
+from kvclient._transport.addresses import Addresses
 from kvclient._transport.endpoints import Endpoint, Tunnel
 from kvclient._transport.forking import FORKS, check_real_threads, prepare_for_uwsgi
 from kvclient._transport.forking.gate import DropStream, Gate
@@ -35,6 +36,13 @@ _PROBE_S: Final = 0.5
 # while a call is open.
 _KEEPALIVE_S: Final = 10.0
 _KEEPALIVE_TIMEOUT_S: Final = 5.0
+# TCP's acknowledgements come from the member's kernel, so they need less patience than pings.  In a local
+# network, Linux resends a packet as often within 3 s as within 5 s.  See `make bench NAME=timeouts`.
+_UNACKNOWLEDGED_S: Final = 3.0
+
+# A Service goes on sending a third of all dials to a silent node.  All six dials reach it once in 729 times.
+_RIVAL_DIALS: Final = 5
+_RIVAL_AFTER_S: Final = 0.5
 
 _READY: Final = grpc.ChannelConnectivity.READY
 
@@ -53,7 +61,11 @@ class ConnectionOptions:
     keepalive_s: float = _KEEPALIVE_S
     """The interval between pings on a connection with an open call."""
     keepalive_timeout_s: float = _KEEPALIVE_TIMEOUT_S
-    """The connection is closed if a ping gets no answer within this time, or a longer dial timeout."""
+    """The connection is closed if a ping gets no answer within this time, or a longer dial timeout.
+
+    On Linux, it is also closed if TCP gets no acknowledgement for this long.  With the default, that limit
+    is 3 s.
+    """
     max_send_bytes: int = 0
     """Maximum size of a request.  0 means that only the servers limit it."""
     max_receive_bytes: int = 0
@@ -89,6 +101,11 @@ class Connection:
         #: Counts the attempts to connect.  After each one, another process may be behind the endpoint.
         self.dials = 0
         self._examination: asyncio.Task[None] | None = None
+        #: Whether the next dial gets rivals if it is slow.  Without cause, they would burden a busy member.
+        self.may_dial_silent_node = False
+        self._addresses = Addresses(endpoint.target)
+        #: When the addresses are outdated that the newest channel has in place of the endpoint's name.
+        self._look_up_again_s = inf
 
     @property
     def is_ready(self) -> bool:
@@ -140,7 +157,7 @@ class Connection:
                 async with asyncio.timeout_at(deadline_s):
                     channel = await self._current_channel()
             except TimeoutError:
-                reason = "it sent no certificate in time"
+                reason = "no connection in time" if self.dials else "it sent no certificate in time"
                 raise ConnectionFailedError([(self.endpoint.text, reason)]) from None
             # Count this use before the first await, so that no other call replaces the channel.
             self._users[channel] = self._users.get(channel, 0) + 1
@@ -249,20 +266,47 @@ class Connection:
 
     async def _current_channel(self) -> aio.Channel:
         async with self._channel_lock:
-            channel = self._channel
-            if channel is not None:
-                if not self._should_replace(channel):
-                    return channel
-                self._channel = None
-                self._stubs.clear()
-                if channel not in self._users:
-                    await _close(channel)
-            check_real_threads()
-            prepare_for_uwsgi()
-            hide_spurious_wakeups()
-            self.tls_stamp = _tls_files_stamp(self._tls)
-            channel = self._channel = await self._open_channel()
+            channel = await self._usable_channel()
+            if self.may_dial_silent_node and channel.get_state() is not _READY:
+                self.may_dial_silent_node = False
+                return await self._race(channel)
             return channel
+
+    async def _usable_channel(self) -> aio.Channel:
+        channel = self._channel
+        if channel is not None:
+            if not self._should_replace(channel):
+                return channel
+            self._channel = None
+            self._stubs.clear()
+            if channel not in self._users:
+                await _close(channel)
+        check_real_threads()
+        prepare_for_uwsgi()
+        hide_spurious_wakeups()
+        self.tls_stamp = _tls_files_stamp(self._tls)
+        channel = self._channel = await self._open_channel()
+        return channel
+
+    async def _race(self, channel: aio.Channel) -> aio.Channel:
+        """Open more and more channels.  Keep the first that connects, or else the newest."""
+        self.dials += 1
+        rivals: list[aio.Channel] = []
+        async with AsyncExitStack() as stack:
+            stack.callback(self._raise_if_closed)
+            for _ in range(_RIVAL_DIALS):
+                rivals.append(channel)
+                self._users[channel] = self._users.get(channel, 0) + 1
+                stack.push_async_callback(self._release, channel)
+                if winner := await first_of(*map(_connected, rivals), asyncio.sleep(_RIVAL_AFTER_S)):
+                    channel = winner
+                    break
+                channel = await self._open_channel()
+            former, self._channel = self._channel, channel
+            self._stubs.clear()
+            if former not in self._users:  # `replace_if` has found one meanwhile.
+                await _close(former)
+        return channel
 
     async def _open_channel(self) -> aio.Channel:
         channel = await self._new_channel()
@@ -279,8 +323,10 @@ class Connection:
         state = channel.get_state()
         if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
             return True  # It waits for its backoff before it connects again; a new one connects at once.
-        # grpc would connect again with the old certificates.
-        return state is not _READY and self.has_newer_files(self.tls_stamp)
+        # grpc would connect again with the old certificates or addresses.
+        return state is not _READY and (
+            self.has_newer_files(self.tls_stamp) or monotonic() > self._look_up_again_s
+        )
 
     async def _new_channel(self) -> aio.Channel:
         settings = self._options
@@ -288,8 +334,8 @@ class Connection:
             ("grpc.max_receive_message_length", settings.max_receive_bytes or -1),
             ("grpc.max_send_message_length", settings.max_send_bytes or -1),
             ("grpc.keepalive_time_ms", _option_ms(settings.keepalive_s)),
-            ("grpc.keepalive_timeout_ms", _option_ms(settings.keepalive_timeout_s)),
-            # Newer versions of grpc use this instead, by default a minute.
+            ("grpc.keepalive_timeout_ms", _option_ms(_unacknowledged_s(settings))),
+            # Newer versions of grpc apply that only to TCP, and this to pings, by default a minute.
             (
                 "grpc.http2.ping_timeout_ms",
                 _option_ms(max(settings.keepalive_timeout_s, self._dial_timeout_s)),
@@ -308,9 +354,13 @@ class Connection:
         ]
         direct_target = self.endpoint.target
         target = (settings.tunnel and settings.tunnel.local_address(direct_target)) or direct_target
+        addresses = None if settings.tunnel else await self._addresses.target()
+        self._look_up_again_s = monotonic() + self._dial_timeout_s if addresses else inf
+        authority = ("grpc.default_authority", direct_target)  # a service mesh routes by it
         if not self.endpoint.is_secure:
+            target = addresses or target
             if target != direct_target:
-                options.append(("grpc.default_authority", direct_target))  # a service mesh routes by it
+                options.append(authority)
             self.open_blocking = partial(grpc.insecure_channel, target, options)
             return aio.insecure_channel(target, options=options)
         tls = self._tls or TlsConfig()
@@ -321,6 +371,8 @@ class Connection:
             raise ConnectionFailedError([(self.endpoint.text, str(error))]) from None
         if target != direct_target and not names:
             names = [("grpc.ssl_target_name_override", direct_target.rpartition(":")[0])]
+        if addresses:
+            target, names = addresses, names or [authority]
         self.open_blocking = lambda: grpc.secure_channel(
             target, credentials if tls.skips_verification else tls.credentials(), [*options, *names]
         )
@@ -435,6 +487,18 @@ async def _invoke(
     except BaseException:
         call.cancel()
         raise
+
+
+async def _connected(channel: aio.Channel) -> aio.Channel | None:
+    await channel.channel_ready()
+    return channel
+
+
+def _unacknowledged_s(options: ConnectionOptions) -> float:
+    """Return TCP's timeout.  A program that has asked for more patience keeps it."""
+    if options.keepalive_timeout_s != _KEEPALIVE_TIMEOUT_S:
+        return options.keepalive_timeout_s
+    return min(max(_UNACKNOWLEDGED_S, options.dial_timeout_s), _KEEPALIVE_TIMEOUT_S)
 
 
 async def _close(channel: aio.Channel | None) -> None:

@@ -28,7 +28,7 @@ from kvclient._transport.channel import Connection, ConnectionOptions, is_cancel
 from kvclient._transport.endpoints import Endpoint, parse_endpoint
 from kvclient._transport.environment import FollowedSecret
 from kvclient._transport.forking.gate import DropStream, Gate
-from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc
+from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc, went_silent
 from kvclient._transport.hedge import HedgeTimer
 from kvclient._transport.namespace import absolute, relative
 from kvclient._transport.redial import Redials, leave_if_sick
@@ -423,6 +423,8 @@ class Connections:
             raise
         except aio.AioRpcError as rpc_error:
             error = error_from_rpc(rpc_error, text, is_write=not is_read)
+            if went_silent(error) and self._connections == [connection]:
+                connection.may_dial_silent_node = True
             if blames_endpoint(error):
                 self.avoid(text)
             raise error from None

@@ -19,6 +19,7 @@ __all__ = [
     "may_be_starting",
     "tls_advice",
     "was_sent_away",
+    "went_silent",
 ]
 
 # grpc's reason if nobody listens at an endpoint.
@@ -28,6 +29,9 @@ _REFUSED: Final = "Connection refused"
 _TIMED_OUT: Final = re.compile(r"timed out|Timeout occurred|Deadline Exceeded|\(Endpoint closing\)")
 
 _CLOSED: Final = re.compile(r"Socket closed|reset by peer|Broken pipe|End of TCP stream")
+
+# The kernel's reasons if TCP has got no acknowledgement in time.
+_SILENT: Final = re.compile(r"(Connection|Operation) timed out|No route to host|Host is unreachable")
 
 # After these codes it is unknown whether a request that was sent has been applied.
 _UNKNOWN_OUTCOME_CODES: Final = frozenset(
@@ -71,6 +75,11 @@ def was_sent_away(failure: KvClientError) -> bool:
     return isinstance(failure, ConnectionFailedError) and any(
         _CLOSED.search(reason) for _, reason in failure.failures
     )
+
+
+def went_silent(error: KvClientError) -> bool:
+    """Whether the member's machine has stopped answering, as it does without power."""
+    return error.code is StatusCode.UNAVAILABLE and _SILENT.search(error.text) is not None
 
 
 def is_dial_timeout(details: str) -> bool:
