@@ -37,6 +37,34 @@ class Faults:
         self._run("node-start", name)
 
     @contextmanager
+    def power_off(self, node: str) -> Iterator[None]:
+        self.stop_node(node)
+        try:
+            yield
+        finally:
+            self.start_node(node)
+
+    @contextmanager
+    def broken_pod_network(self, node: str) -> Iterator[None]:
+        """Cut a node's pods off from all members. They still reach the API server, and pass their probes."""
+        self._run("node-cut", node, "2379:2381")
+        try:
+            yield
+        finally:
+            self._run("node-cut", node)
+
+    @contextmanager
+    def usual_kubernetes(self, *name_server_nodes: str) -> Iterator[None]:
+        """Do without the lab's shortcuts: a silent node is ready for 50 s, and name servers are on nodes."""
+        try:
+            self._run("node-grace", "usual")
+            self._run("name-servers", *name_server_nodes)
+            yield
+        finally:
+            self._run("name-servers")
+            self._run("node-grace", "short")
+
+    @contextmanager
     def frozen_api_server(self) -> Iterator[None]:
         """Freeze the API server for the time of the block: connections stay open, but get no answers."""
         pid = self._pid_of("kube-apiserver")

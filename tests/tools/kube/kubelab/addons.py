@@ -8,33 +8,80 @@ from kubelab.control_plane import kubectl
 from kubelab.shell import start
 
 KUBECONFIG = layout.STATE / "addons.kubeconfig"
+_DNS_LABELS = {"k8s-app": "kube-dns"}
 
 
 def start_addons() -> None:
     layout.VOLUMES.mkdir(exist_ok=True)
-    objects = [_storage_class(), _provisioner_config(), *_dns_service()]
-    kubectl(*("apply", "-f", "-"), stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
+    _apply([_storage_class(), _provisioner_config(), *_dns_service()])
     _start_dns()
     _start_provisioner()
 
 
+def move_name_servers(nodes: list[str]) -> None:
+    """Let a pod on each of these nodes answer for names. Without nodes, the control plane does again."""
+    system = ("--namespace", "kube-system")
+    _apply(_dns_service())
+    selector = json.dumps({"spec": {"selector": _DNS_LABELS if nodes else None}})
+    kubectl(*system, "patch", "service", "kube-dns", "-p", selector)
+    kubectl(*system, "delete", "pods", "-l", "k8s-app=kube-dns", "--force")
+    if nodes:
+        (layout.STATE / "Corefile.pods").write_text(_corefile("0.0.0.0"))
+        _apply([_dns_pod(node) for node in nodes])
+        kubectl(*system, "wait", "pods", "-l", "k8s-app=kube-dns", "--for=condition=Ready", "--timeout=100s")
+        kubectl(*system, "delete", "endpointslice", "kube-dns")
+    else:
+        # Kubernetes leaves what it made for a selector.
+        kubectl(*system, "delete", "endpoints", "kube-dns", "--ignore-not-found")
+        made = "kubernetes.io/service-name=kube-dns,endpointslice.kubernetes.io/managed-by"
+        kubectl(*system, "delete", "endpointslices", "-l", made, "--ignore-not-found")
+
+
+def _apply(objects: list[dict[str, object]]) -> None:
+    kubectl("apply", "-f", "-", stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
+
+
 def _start_dns() -> None:
     corefile = layout.STATE / "Corefile"
-    corefile.write_text(
-        textwrap.dedent(f"""\
-            .:53 {{
-                bind {layout.CONTROL_ADDRESS}
-                errors
-                kubernetes cluster.local in-addr.arpa {{
-                    kubeconfig {KUBECONFIG} lab
-                    pods insecure
-                    ttl 5
-                }}
-                reload
-            }}
-            """)
-    )
+    corefile.write_text(_corefile(layout.CONTROL_ADDRESS))
     start("coredns", layout.BIN / "coredns", "-conf", corefile)
+
+
+def _corefile(address: str) -> str:
+    return textwrap.dedent(f"""\
+        .:53 {{
+            bind {address}
+            errors
+            kubernetes cluster.local in-addr.arpa {{
+                kubeconfig {KUBECONFIG} lab
+                pods insecure
+                ttl 5
+            }}
+            reload
+        }}
+        """)
+
+
+def _dns_pod(node: str) -> dict[str, object]:
+    """Return a pod that runs the machine's CoreDNS."""
+    program, corefile = (layout.BIN / "coredns").resolve(), layout.STATE / "Corefile.pods"
+    paths = [str(path) for path in (program, corefile, KUBECONFIG, layout.PKI)]
+    container = {
+        "name": "coredns",
+        "image": layout.BUSYBOX_IMAGE,
+        "command": [str(program), "-conf", str(corefile)],
+        "readinessProbe": {"tcpSocket": {"port": 53}, "periodSeconds": 2},
+        "volumeMounts": [
+            {"name": f"v{number}", "mountPath": path, "readOnly": True} for number, path in enumerate(paths)
+        ],
+    }
+    volumes = [{"name": f"v{number}", "hostPath": {"path": path}} for number, path in enumerate(paths)]
+    return {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": f"coredns-{node}", "namespace": "kube-system", "labels": _DNS_LABELS},
+        "spec": {"nodeName": node, "containers": [container], "volumes": volumes},
+    }
 
 
 def _dns_service() -> list[dict[str, object]]:

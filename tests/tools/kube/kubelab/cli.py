@@ -19,8 +19,14 @@
     kube load ARCHIVE TAG    load a release's OCI archive into every node as TAG
     kube build-flags         print the flags with which buildah uses the lab's base images
     kube exec CMD...         run CMD in the control plane's network namespace, KUBECONFIG set
-    kube node-stop NAME      cut a node's power: its kubelet and containers are gone
+    kube node-stop NAME      cut a node's power: it goes silent, and its kubelet and containers are gone
     kube node-start NAME     bring it back
+    kube node-cut NAME [PORTS]
+                             drop its pods' packets from and to PORTS, such as 2379:2381; or no longer
+    kube node-grace usual | short
+                             find a silent node lost after Kubernetes' 50 s, or after 16 s as at first
+    kube name-servers [NODE...]
+                             run CoreDNS in pods on these nodes; or on no node, as at first
     kube pod-kill UID        kill the processes of a pod's containers (SIGKILL); its kubelet restarts them
     kube pod-throttle UID RATE
                              limit how fast a pod can send, for example to 4mbit
@@ -210,6 +216,21 @@ def _parser() -> argparse.ArgumentParser:
         command = commands.add_parser(name)
         command.add_argument("name")
         command.set_defaults(run=lambda given, action=action: action(given.name))
+
+    command = commands.add_parser("node-cut")
+    command.add_argument("name")
+    command.add_argument("ports", nargs="?")
+    command.set_defaults(run=lambda given: network.drop_pod_ports(given.name, given.ports))
+
+    command = commands.add_parser("node-grace")
+    command.add_argument("length", choices=["usual", "short"])
+    command.set_defaults(
+        run=lambda given: control_plane.start_controllers(is_hurried=given.length == "short")
+    )
+
+    command = commands.add_parser("name-servers")
+    command.add_argument("nodes", nargs="*")
+    command.set_defaults(run=lambda given: addons.move_name_servers(given.nodes))
 
     command = commands.add_parser("pod-kill")
     command.add_argument("uid")

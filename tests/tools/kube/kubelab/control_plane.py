@@ -10,10 +10,12 @@ import subprocess
 
 from kubelab import layout
 from kubelab.layout import BIN, PKI, STATE
-from kubelab.shell import LabError, inside, start, wait
+from kubelab.shell import LabError, inside, start, stop, wait
 
 DEFAULT_STORE = f"{BIN}/etcd --unsafe-no-fsync --log-level warn"
 """Without fsync, because the lab's state doesn't have to survive a power failure, and the disk is shared."""
+_HURRIED = ("--node-monitor-period", "2s", "--node-monitor-grace-period", "16s")
+"""A stopped node counts as lost after 16 s instead of 50 s, to make tests faster."""
 
 
 def start_control_plane(store_command: str | None, store_members: int, compaction_interval: str) -> None:
@@ -24,19 +26,24 @@ def start_control_plane(store_command: str | None, store_members: int, compactio
         start_store_member(index)
     _start_api_server(compaction_interval)
     wait("the API server", lambda: kubectl("get", "--raw", "/readyz", check=False).startswith("ok"))
+    start_controllers(is_hurried=True)
+    start(
+        "kube-scheduler",
+        *(BIN / "kube-scheduler", "--kubeconfig", STATE / "scheduler.kubeconfig"),
+        *("--leader-elect=false", "--bind-address", "127.0.0.1"),
+    )
+
+
+def start_controllers(*, is_hurried: bool) -> None:
+    """Start the controller manager, in place of the one that runs."""
+    stop("kube-controller-manager")
     start(
         "kube-controller-manager",
         *(BIN / "kube-controller-manager", "--kubeconfig", STATE / "controller-manager.kubeconfig"),
         *("--service-account-private-key-file", PKI / "sa.key", "--root-ca-file", PKI / "ca.crt"),
         *("--cluster-signing-cert-file", PKI / "ca.crt", "--cluster-signing-key-file", PKI / "ca.key"),
         *("--use-service-account-credentials", "--leader-elect=false", "--bind-address", "127.0.0.1"),
-        # Treat a stopped node as lost after 16 s (four missed reports) instead of 40 s, to make tests faster.
-        *("--node-monitor-period", "2s", "--node-monitor-grace-period", "16s"),
-    )
-    start(
-        "kube-scheduler",
-        *(BIN / "kube-scheduler", "--kubeconfig", STATE / "scheduler.kubeconfig"),
-        *("--leader-elect=false", "--bind-address", "127.0.0.1"),
+        *(_HURRIED if is_hurried else ()),
     )
 
 

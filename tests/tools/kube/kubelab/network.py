@@ -57,5 +57,13 @@ def plug(node: str, *, connected: bool) -> None:
     _ip(layout.CONTROL_NETNS, f"link set l{node} {'up' if connected else 'down'}")
 
 
+def drop_pod_ports(node: str, ports: str | None) -> None:
+    """Drop the packets of a node's pods from and to these ports, such as ``2379:2381``. None ends that."""
+    iptables = ("ip", "netns", "exec", node, "iptables", "-w", "-t", "mangle")
+    run(*iptables, "-F", "FORWARD")
+    for side in ("--sport", "--dport") if ports else ():
+        run(*iptables, "-A", "FORWARD", "-p", "tcp", side, ports, "-j", "DROP")
+
+
 def _ip(netns: str, arguments: str) -> None:
     run("ip", "-n", netns, *arguments.split())

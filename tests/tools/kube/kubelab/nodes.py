@@ -65,11 +65,11 @@ def _with_own_files(home: Path) -> list[str]:
 
 
 def stop_node(name: str) -> None:
-    """Stop a node as a power failure would: kill its processes without warning and cut its network."""
+    """Stop a node as a power failure would: it goes silent first, so nobody learns that its sockets close."""
+    network.plug(name, connected=False)
     for part in ("kubelet", "proxy", "containerd"):
         stop(f"{name}-{part}")
     kill_containers(name)
-    network.plug(name, connected=False)
 
 
 def write_proxy_config() -> None:
