@@ -32,14 +32,17 @@ class OneAddress(socketserver.ThreadingTCPServer):
 
     def finish_request(self, request, client_address) -> None:
         with suppress(OSError), socket.create_connection(("127.0.0.1", self.next_port())) as server:
-            threading.Thread(target=_copy, args=(request, server), daemon=True).start()
-            _copy(server, request)
+            threading.Thread(target=self._copy, args=(request, server, False), daemon=True).start()
+            self._copy(server, request, True)
 
+    def passes(self, data: bytes, *, is_answer: bool) -> bool:
+        """Whether to pass these bytes on. Otherwise the connection is closed."""
+        return True
 
-def _copy(source: socket.socket, target: socket.socket) -> None:
-    with suppress(OSError):
-        target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        while data := source.recv(65536):
-            target.sendall(data)
-    with suppress(OSError):
-        target.shutdown(socket.SHUT_RDWR)
+    def _copy(self, source: socket.socket, target: socket.socket, is_answer: bool) -> None:
+        with suppress(OSError):
+            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while (data := source.recv(65536)) and self.passes(data, is_answer=is_answer):
+                target.sendall(data)
+        with suppress(OSError):
+            target.shutdown(socket.SHUT_RDWR)

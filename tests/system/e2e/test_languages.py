@@ -3,13 +3,11 @@
 import re
 import subprocess
 import time
-from pathlib import Path
 from urllib.request import HTTPCookieProcessor, build_opener
 
 import pytest
 import yaml
-from kvtest.compat.examples import build_examples
-from kvtest.compat.foreign import CACHE
+from kvtest.compat.examples import build_examples, runtime_folders
 from kvtest.e2e.application import SECURED, own_namespace
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import Kubernetes, eventually
@@ -80,8 +78,7 @@ def test_no_language_loses_its_watch_or_lock(cluster, team, environment, tmp_pat
     tmp_path.chmod(0o755)
     commands = build_examples(tmp_path)
     for name, command in commands.items():
-        runtime = [] if name == "go" else [Path(command[0]).parents[1], *Path("/etc").glob("java*")]
-        team.start(name, environment.node_image, command, ["/usr", CACHE, tmp_path, *runtime])
+        team.start(name, environment.node_image, command, [tmp_path, *runtime_folders()])
     team.start("python", environment.node_image, ["python", "-uc", PYTHON])
     pods, steps = [*commands, "python"], []
 
