@@ -48,6 +48,15 @@ bench-sick: bench-tools ## fail if clients fare worse on a bad day than on etcd 
 bench-failover: bench-tools ## measure how long writes pause when the leader is killed, also between zones; ROUNDS=40; needs root
 	$(BIN)/python tests/tools/bench/failover.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS))
 
+bench-power: $(VENV)/.installed ## measure the gaps of clients in four languages when a node fails; needs what `make e2e` does, Java and Node
+	$(BIN)/python -m kvtest.compat.foreign
+	E2E_TESTS=tests/system/e2e/test_lost_node.py tests/system/e2e/run
+	@cat build/bench/lost_node.md
+
+bench-timeouts: $(VENV)/.installed ## count the calls that clients' timeouts fail on a live member; FORMER=checkout to compare with, ROUNDS=3; needs root, Go, Java and Node
+	$(BIN)/python -m kvtest.compat.foreign
+	$(BIN)/python tests/tools/bench/timeouts.py $(or $(FORMER),.) $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS))
+
 bench-growth: bench-tools ## measure both with ever more keys, clients, watchers ...; SWEEPS=keys: only keys, AT=1000000: one row
 	$(BIN)/python tests/tools/bench/bench.py $(if $(filter full,$(BENCH)),--full) \
 	  $(if $(SWEEPS),--sweeps $(SWEEPS) --keep --no-profile) $(if $(AT),--at $(AT))
