@@ -4,8 +4,7 @@
 
 Timeouts that find a lost node sooner must not mistake a bad network or a busy member for one. One member has
 TLS and users. The clients of both checkouts run at the same time; `kvtest.compat.probes` says what they do.
-In the storm they take turns, because there the load that they cause matters. It prints the medians, and
-writes them to timeouts.md. It needs root, iptables, Go, Java and Node.
+It prints the sums of all rounds, and writes them to timeouts.md. It needs root, iptables, Go, Java and Node.
 """
 
 import argparse
@@ -13,7 +12,6 @@ import asyncio
 import fcntl
 import os
 import select
-import statistics
 import struct
 import subprocess
 import sys
@@ -37,8 +35,8 @@ from kvtest.waiting import wait_until
 OUT = ROOT / "build/bench/timeouts.md"
 LANGUAGES = ("python", "go", "java", "node")
 #: Clients for each language, and their pause in milliseconds.
-USUAL, STORM = (10, 400), (100, 4000)
-DELETED_KEYS = 500_000
+USUAL, STORM = (10, 400), (30, 4000)
+DELETED_KEYS = 300_000
 #: The clients dial FAR. `Link` turns their packets around, so that they come from FAR and go to NEAR.
 NEAR, FAR = "10.78.0.1", "10.78.0.2"
 _TUNSETIFF, _TUN_WITHOUT_HEADER = 0x400454CA, 0x1001
@@ -84,9 +82,12 @@ def loss(team: Team, link: Link) -> Iterator[None]:
 def distance(team: Team, link: Link) -> Iterator[None]:
     link.round_trip_s = 0.3
     # The clients must dial over this distance too.
-    shell(f"iptables -A INPUT -i far -p tcp --dport {team.cluster.members[0].port} -j REJECT --reject-with tcp-reset")
+    shell(
+        f"iptables -A INPUT -i far -p tcp --dport {team.cluster.members[0].port} -j REJECT --reject-with tcp-reset"
+    )
     time.sleep(1)
     shell("iptables -F INPUT")
+    time.sleep(link.round_trip_s)  # The last resets are still on their way.
     yield
     link.round_trip_s = 0
 
@@ -154,23 +155,25 @@ def measure(commands: Commands, link: Link, title: str, seconds: int) -> dict[tu
             }
     for name, own in events.items():
         failures = Counter(f"{one.kind} {one.detail[:90]}" for one in own if one.kind in ("failed", "lost"))
-        print(title, *name, sum(one.kind == "ok" for one in own), failures.total(), failures.most_common(2), file=sys.stderr)
+        print(
+            title,
+            *name,
+            sum(one.kind == "ok" for one in own),
+            failures.total(),
+            failures.most_common(2),
+            file=sys.stderr,
+        )
     return {name: Counter(event.kind for event in own) for name, own in events.items()}
 
 
-def row(sides: list[Commands], link: Link, title: str, rounds: int, seconds: int) -> str:
-    found = defaultdict(list)
-    for commands in (sides if CONDITIONS[title] is storm else [sides[0] | sides[1]]) * rounds:
+def row(commands: Commands, link: Link, title: str, rounds: int, seconds: int) -> str:
+    """Add the rounds up, because a median would hide rare failures."""
+    sums: dict[tuple[str, str], Counter[str]] = defaultdict(Counter)
+    for _ in range(rounds):
         for name, counts in measure(commands, link, title, seconds).items():
-            found[name].append((counts["failed"], counts["failed"] + counts["ok"]))
-    cell = {
-        name: "{:.0f} of {:.0f}".format(*map(statistics.median, zip(*own, strict=True)))
-        for name, own in found.items()
-    }
-    return (
-        " | ".join([f"| {title}", *(f"{cell['now', one]} ({cell['former', one]})" for one in LANGUAGES)])
-        + " |"
-    )
+            sums[name] += counts
+    cell = {name: f"{own['failed']} of {own['failed'] + own['ok']}" for name, own in sums.items()}
+    return f"| {title} |" + "".join(f" {cell['now', one]} ({cell['former', one]}) |" for one in LANGUAGES)
 
 
 def commands_of(side: str, checkout: Path, folder: Path) -> Commands:
@@ -185,7 +188,7 @@ def main() -> int:
     )
     parser.add_argument("checkout", type=Path)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=int, default=25, help="duration of each condition")
+    parser.add_argument("--seconds", type=int, default=20, help="duration of each condition")
     parser.add_argument("--only", default="", help="a word of the condition")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     given = parser.parse_args()
@@ -198,10 +201,10 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "hosts").write_text(f"127.0.0.1 localhost\n{FAR} far\n")
         shell(f"mount --bind {folder}/hosts /etc/hosts")
-        checkouts = {"now": ROOT, "former": given.checkout.absolute()}
-        sides = [commands_of(side, checkout, Path(folder)) for side, checkout in checkouts.items()]
+        commands = commands_of("now", ROOT, Path(folder))
+        commands |= commands_of("former", given.checkout.absolute(), Path(folder))
         lines += [
-            row(sides, link, one, given.rounds, given.seconds) for one in CONDITIONS if given.only in one
+            row(commands, link, one, given.rounds, given.seconds) for one in CONDITIONS if given.only in one
         ]
     print(*lines, sep="\n")
     OUT.parent.mkdir(parents=True, exist_ok=True)
