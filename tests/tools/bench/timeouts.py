@@ -82,9 +82,8 @@ def loss(team: Team, link: Link) -> Iterator[None]:
 def distance(team: Team, link: Link) -> Iterator[None]:
     link.round_trip_s = 0.3
     # The clients must dial over this distance too.
-    shell(
-        f"iptables -A INPUT -i far -p tcp --dport {team.cluster.members[0].port} -j REJECT --reject-with tcp-reset"
-    )
+    (member,) = team.cluster
+    shell(f"iptables -A INPUT -i far -p tcp --dport {member.port} -j REJECT --reject-with tcp-reset")
     time.sleep(1)
     shell("iptables -F INPUT")
     time.sleep(link.round_trip_s)  # The last resets are still on their way.

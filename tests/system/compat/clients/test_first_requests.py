@@ -17,7 +17,7 @@ from kvtest.processes import ClusterProcesses
 @pytest.mark.parametrize("language", ["Go", "Java", "Node"])
 def test_a_first_program_puts_gets_and_watches(tmp_path: Path, language: str) -> None:
     section = (ROOT / "docs/guides/languages.md").read_text().split(f"\n## {language}\n")[1].split("\n## ")[0]
-    (script,) = re.findall(r"```sh\n(.*?)```", section, re.S)
+    (script,) = re.findall(r"```bash\n(.*?)```", section, re.S)
     *installation, start = script.splitlines()
     with ClusterProcesses(tmp_path) as (member,), Client(member.client_url) as kv:
         for name, text in re.findall(r"Save this as `(.*?)`.*?```\w+\n(.*?)```", section, re.S):
@@ -35,7 +35,7 @@ def test_a_first_program_puts_gets_and_watches(tmp_path: Path, language: str) ->
 
 
 def test_a_first_request_reads_its_write(tmp_path: Path) -> None:
-    (text,) = guide_blocks("languages.md", "bash")
+    text = guide_blocks("languages.md", "bash")[-1]
     with ClusterProcesses(tmp_path) as (member,):
         script = text.replace("http://127.0.0.1:2379", member.client_url)
         assert '"value":"d29ybGQ="' in subprocess.check_output(["bash", "-ec", script], text=True)
