@@ -48,7 +48,7 @@ extra_css: [docs/site.css]
 
 markdown_extensions:
   - toc: {permalink: true}
-  - pymdownx.highlight
+  - pymdownx.highlight: {pygments_lang_class: true}
   - pymdownx.superfences
 
 validation:
@@ -74,6 +74,7 @@ nav:
       - README.md
       - docs/why.md
       - docs/guides/install.md
+      - docs/tutorial-kubernetes.md
       - docs/tutorial.md
       - docs/concepts.md
   - Build:

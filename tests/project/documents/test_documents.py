@@ -22,6 +22,11 @@ from kvtools.local.ports import release_port
 
 #: The first lines of the blocks in docs/guides that need Kubernetes.
 ON_KUBERNETES = (
+    # README.md, which tests/system/e2e/test_tutorial.py runs
+    "helm install kvcluster charts/kvcluster -n kvcluster-system --create-namespace -f kvcluster-values.yaml"
+    " --wait",  # as in the tutorial
+    "kubectl get kvcluster",
+    "kubectl exec demo-0 -- kvctl --endpoints demo:2379 put hello world",
     # backup.md and restore.md
     "kubectl create secret generic backup --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=...",  # noqa: E501
     "kubectl kv status demo",
@@ -66,13 +71,11 @@ NOT_RUN = {
     "docker build --target node -t registry.example.com/kvcluster-node:0.8.0 .": (
         "it needs Docker; `make e2e` builds both images"
     ),
-    "make local-cluster   # builds the images, installs the operator and starts three members": (
-        "it needs Kubernetes; the nightly part `kube-risks` runs it"
-    ),
     **dict.fromkeys(ON_KUBERNETES, "it needs Kubernetes with the operator"),
 }
 #: Documents whose commands need other servers, and the tests that run them.
 RUN_ELSEWHERE = {
+    "docs/tutorial-kubernetes.md": "tests/system/e2e/test_tutorial.py",
     "docs/guides/readers.md": "tests/project/documents/test_readers_guide.py",
     "docs/guides/users.md": "tests/system/e2e/test_users.py",
     "docs/guides/kubectl-kv.md": "tests/system/e2e/test_plugin.py",

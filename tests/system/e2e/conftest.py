@@ -23,6 +23,7 @@ from kvtest.e2e.s3 import running_s3
 from kvtest.e2e.sharing import Sharing
 from kvtest.e2e.store import Store
 from kvtest.e2e.timeline import Step, Timeline
+from kvtest.e2e.tutorial import install_operator
 from kvtest.e2e.writer import Writer, start_writer
 from kvtest.released.checkouts import RELEASES, unpack
 from xdist.workermanage import WorkerController
@@ -30,7 +31,8 @@ from xdist.workermanage import WorkerController
 OPERATOR = Kubernetes(namespace="kvcluster-system")
 WORKLOAD = Kubernetes(namespace=f"e2e-{os.environ.get('PYTEST_XDIST_WORKER', 'main')}")
 CI_GROUPS = (
-    "members operators namespaced own_store,bad_input causes mistakes rollouts snapshot_pods snapshots"
+    "tutorial members operators namespaced own_store,"
+    "bad_input causes mistakes rollouts snapshot_pods snapshots"
 )
 GROUPS = [group.split() for group in os.environ.get("E2E_GROUPS", CI_GROUPS).split(",")]
 """The files that one process runs, in their order. A further process runs all others, by name."""
@@ -149,7 +151,12 @@ def tools_image(environment: Environment) -> str:
 
 
 @pytest.fixture(scope="session")
-def release(environment: Environment, timeline: Timeline, pytestconfig: pytest.Config) -> Release:
+def release(
+    environment: Environment,
+    timeline: Timeline,
+    pytestconfig: pytest.Config,
+    tmp_path_factory: pytest.TempPathFactory,
+) -> Release:
     """Remove the remains of earlier runs and install the operator with helm."""
     release = Release(
         kubernetes=OPERATOR, operator_image=environment.operator_image, node_image=environment.node_image
@@ -161,7 +168,7 @@ def release(environment: Environment, timeline: Timeline, pytestconfig: pytest.C
         release.remove()
         _create_namespace(OPERATOR.namespace)
         with timeline.step("helm install, two operators ready"):
-            release.install()
+            install_operator(release, tmp_path_factory.mktemp("install"))
 
     pytestconfig.stash[_SHARING].once(install)
     WORKLOAD.kubectl("delete", "namespace", WORKLOAD.namespace, "--ignore-not-found", timeout_s=200)

@@ -128,6 +128,7 @@ def test_a_rolling_restart_replaces_all_pods_but_no_member(
     assert demo.member_ids() == members
 
 
+@pytest.mark.nightly  # the tutorial does this too, without a writer
 def test_a_member_without_its_volume_is_replaced_by_a_new_one(
     demo: Cluster, writer: Writer, checked: None, timeline: Timeline
 ):

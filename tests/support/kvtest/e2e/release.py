@@ -37,7 +37,7 @@ class Release:
             values += [f"{field}.repository={repository}", f"{field}.tag={tag}"]
         options = [word for value in (*values, *settings) for word in ("--set", value)]
         self._helm("upgrade", "--install", NAME, str(self.chart), "--wait", "--timeout", "120s", *options)
-        self._wait_rolled_out()  # helm doesn't wait for the last old operator to stop acting
+        self.wait_rolled_out()  # helm doesn't wait for the last old operator to stop acting
 
     def watches_all_namespaces(self) -> bool:
         return bool(self.kubernetes.list("clusterrole", "app.kubernetes.io/part-of=kvcluster"))
@@ -140,13 +140,13 @@ class Release:
     def restart(self) -> None:
         """Replace all operator pods, as an upgrade does."""
         self.kubernetes.kubectl("rollout", "restart", f"deployment/{NAME}")
-        self._wait_rolled_out()
+        self.wait_rolled_out()
 
     def logs(self) -> str:
         """Return the logs of the present operators. One that an upgrade stops may have lost its rights."""
         return "".join(self.kubernetes.kubectl("logs", name) for name in self.operators())
 
-    def _wait_rolled_out(self) -> None:
+    def wait_rolled_out(self) -> None:
         self.kubernetes.kubectl("rollout", "status", f"deployment/{NAME}", "--timeout=180s", timeout_s=190)
 
     def _helm(self, *arguments: str) -> None:
