@@ -23,8 +23,10 @@ from kvtools.local.ports import release_port
 #: The first lines of the blocks in docs/guides that need Kubernetes.
 ON_KUBERNETES = (
     # README.md, which tests/system/e2e/test_tutorial.py runs
-    "helm install kvcluster charts/kvcluster -n kvcluster-system --create-namespace -f kvcluster-values.yaml"
-    " --wait",  # as in the tutorial
+    (
+        "helm install kvcluster charts/kvcluster -n kvcluster-system --create-namespace"
+        " -f kvcluster-values.yaml --wait"
+    ),  # as in the tutorial
     "kubectl get kvcluster",
     "kubectl exec demo-0 -- kvctl --endpoints demo:2379 put hello world",
     # backup.md and restore.md
