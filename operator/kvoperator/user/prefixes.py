@@ -48,9 +48,15 @@ def prefix_advice(spec: UserSpec, prefix: str | None) -> str:
 
     A reason of its own would make Argo CD and Flux report a harmless edit as a failure.
     """
-    if prefix in (None, _prefix_of_manifest(spec)):
+    other = _prefix_of_manifest(spec)
+    if prefix in (None, other):
         return ""
-    return f'. Set spec.prefix to "{prefix}", or the prefix changes if this KVUser is created again'
+    # After a mistaken edit is undone, the keys are under the other one.
+    instead = "no prefix" if other is None else f'"{other}"'
+    return (
+        f'. Set spec.prefix to "{prefix}" if the keys are there. The Secret has that prefix, but would get '
+        f"{instead} if this KVUser were created again"
+    )
 
 
 def _prefix_of_manifest(spec: UserSpec) -> str | None:

@@ -79,3 +79,10 @@ async def test_the_prefix_outlasts_a_time_without_permissions(team):
     await team.apply(ORDERS)
     await team.apply()
     assert await team.apply(LOCKS, ORDERS) == (ORDERS, ORDERS)
+
+
+async def test_after_a_mistake_is_undone_the_status_also_names_the_former_prefix(team):
+    await team.apply(ORDERS, LOCKS)
+    await team.apply(LOCKS)
+    assert await team.apply(ORDERS, LOCKS) == (LOCKS, LOCKS)
+    assert f'"{ORDERS}"' in team.ready["message"]
