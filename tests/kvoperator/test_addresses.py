@@ -83,3 +83,9 @@ async def test_the_address_follows_the_pod():
     assert await target_after("status", podIP="fd00::1") == "[fd00::1]:2379"
     assert await target_after("status", phase="Failed") is None, "another pod may have its address"
     assert addresses.local_address(f"other-{HOST}:2379") is None
+
+
+async def test_of_two_addresses_it_takes_one_at_which_the_member_listens():
+    pod = (await settled(1)).kube.find(PODS, NAMESPACE, f"{NAME}-0")  # its Service has only IPv4
+    pod["status"].update(podIP="fd00::1", podIPs=[{"ip": "fd00::1"}, {"ip": "10.0.0.1"}])
+    assert PodAddresses(lambda *_: pod).local_address(f"{HOST}:2379") == "10.0.0.1:2379"

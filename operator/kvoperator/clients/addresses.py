@@ -15,6 +15,17 @@ from kvoperator.model.names import LABEL_ROLE
 __all__ = ["PodAddresses"]
 
 
+def _listening_address(pod: Manifest) -> str | None:
+    """A member listens only in its Service's address families, which may lack that of the pod's first IP."""
+    for entry in pod["status"].get("podIPs") or ():
+        address: str = entry["ip"]
+        wildcard = "//[::]:" if ":" in address else "//0.0.0.0:"
+        args = (arg for container in pod["spec"]["containers"] for arg in container.get("args") or ())
+        if any(arg.startswith("--listen-client-urls=") and wildcard in arg for arg in args):
+            return address
+    return None
+
+
 class PodAddresses(AbstractResolver):
     """A resolver for aiohttp, and a `Tunnel` for kvclient. ``find_pod`` takes a namespace and a name."""
 
@@ -27,7 +38,7 @@ class PodAddresses(AbstractResolver):
                 status = pod.get("status") or {}
                 # The role marks a known member. A founder must be found by its name, as its peers will do.
                 if LABEL_ROLE in pod["metadata"].get("labels", ()) and status.get("phase") == "Running":
-                    return status.get("podIP")
+                    return _listening_address(pod) or status.get("podIP")
         return None
 
     def local_address(self, target: str) -> str | None:
