@@ -165,6 +165,7 @@ async def test_it_is_not_restarted_while_its_node_is_cordoned():
     world.ailments[2] = OLD
     await turns(world, 10, seconds=100)
     assert (serving(world), times_of(world, "delete")) == (ALL - {SICK}, [])
+    assert "delete pod" not in str(world.status())
     world.kube.update(NODES, world.kube.find(NODES, "", "n"), lambda node: node["spec"].clear())
     await turns(world, 1)
     assert times_of(world, "delete")
@@ -184,6 +185,8 @@ async def test_no_restart_delays_the_rollback_of_an_upgrade():
             if pod["spec"]["containers"][0]["image"].endswith(":2")
         }
         await world.operator_pass()
+        if world.status().get("upgrade", {}).get("phase") == "RollingOut":
+            assert "delete pod" not in str(world.status())
     assert len(times_of(world, "delete pods")) == 1
 
 

@@ -7,7 +7,6 @@ from typing import NamedTuple
 
 from kvoperator.cluster.plan.decision import START_S, Context, Decision
 from kvoperator.cluster.plan.facts.access import is_service_closed
-from kvoperator.cluster.plan.facts.faults import holds_deleted_volume
 from kvoperator.cluster.plan.facts.mode import Mode, pod_to_keep
 from kvoperator.cluster.plan.facts.network import network_hint, network_remedies
 from kvoperator.cluster.plan.facts.quorum import quorum_of
@@ -16,6 +15,7 @@ from kvoperator.cluster.plan.modes.founding import is_founder_unresponsive
 from kvoperator.cluster.plan.modes.hibernated import HIBERNATION_REASONS
 from kvoperator.cluster.plan.modes.recover_request import explain_lost_quorum
 from kvoperator.cluster.plan.modes.serving.repair import faults
+from kvoperator.cluster.plan.modes.serving.sick_members import must_keep_pod
 from kvoperator.cluster.plan.remedies import by_deleting, by_request
 from kvoperator.cluster.plan.report.restarts import with_restart_cause
 from kvoperator.cluster.plan.report.restore import restore_diagnosis
@@ -281,10 +281,10 @@ def _failed_voters(context: Context) -> Diagnosis | None:
 
 
 def _voter_remedies(context: Context, ordinal: int, why: str) -> list[Remedy]:
-    observed, view = context.observed, context.view
+    observed = context.observed
     pod, ailment = observed.pod(ordinal), ailment_of(context, ordinal)
     remedies = []
-    if ailment and not ailment.is_catching_up and pod and not holds_deleted_volume(observed, view, pod):
+    if ailment and not ailment.is_catching_up and pod and not must_keep_pod(context, pod):
         remedies.append(by_deleting(observed, "To give it a new pod and network now", f"pod {pod.name}"))
     # Kubernetes says that no other node can mount the volume.
     if (pod is not None and pod.is_node_lost) or re.search("[vV]olume('s)? node affinity", why):

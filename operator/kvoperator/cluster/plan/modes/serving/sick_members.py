@@ -17,7 +17,7 @@ from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import Ailment, ObservedPod
 from kvoperator.model.spec import RepairMode
 
-__all__ = ["treat_sick_members"]
+__all__ = ["must_keep_pod", "treat_sick_members"]
 
 _RESTART_AFTER_S: Final = 300.0
 _EARLY_RESTART_S: Final = 20.0
@@ -50,13 +50,20 @@ def _treatments(context: Context, pod: ObservedPod, ailment: Ailment) -> list[Ac
     return actions
 
 
+def must_keep_pod(context: Context, pod: ObservedPod) -> bool:
+    """Whether deleting the sick pod could do harm, even if a person does it."""
+    return (
+        is_on_trial(context, pod)
+        or pod.node in context.observed.cordoned  # its volume may allow no other node
+        or holds_deleted_volume(context.observed, context.view, pod)
+    )
+
+
 def _may_restart(context: Context, pod: ObservedPod) -> bool:
     certificates = context.observed.certificates
     return not (
         context.spec.repair_mode is RepairMode.MANUAL
-        or is_on_trial(context, pod)
-        or pod.node in context.observed.cordoned  # its volume may allow no other node
-        or holds_deleted_volume(context.observed, context.view, pod)
+        or must_keep_pod(context, pod)
         or (certificates is not None and (certificates.faults or certificates.awaited))
     )
 
