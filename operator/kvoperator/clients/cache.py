@@ -155,6 +155,10 @@ class Cache:
         """Whether the operator has lost its rights in this one namespace, so that its copies are outdated."""
         return (resource, namespace) in self._all_feeds and self._all_feeds[resource, namespace].is_refused
 
+    def is_outdated(self, resource: ResourceType, namespace: str) -> bool:
+        """Whether the API server refuses the list behind these copies, be it of one namespace or of all."""
+        return self._feed(resource, namespace).is_refused
+
     def report_all(self, resource: ResourceType) -> None:
         """Report each object of this type as changed."""
         for (kind, _), feed in self._all_feeds.items():

@@ -558,3 +558,17 @@ async def test_an_edit_overtakes_arrivals_and_the_runtime_wakes_whom_it_concerns
     await until(lambda: "a" in started and started.count(NAMESPACE) == 3)
     await runtime.stop()
     assert len(started) == 3 + 4 + 1
+
+
+async def test_users_match_does_not_rest_on_kvusers_that_can_no_longer_be_listed(teams):
+    world, feed = teams.world, teams.world.cache.feeds[USERS, None]
+    teams.refused = {("list_all", USERS, None)}
+    with pytest.raises(KubeRefusedError):
+        await feed.relist()
+    teams.delete("a")
+    await world.reconciler.run_pass(NAMESPACE, NAME)
+    assert world.condition("UsersMatch")["reason"] == "UsersNotChecked"
+    teams.refused.clear()
+    await teams.run()
+    assert world.condition("UsersMatch")["status"] == "True"
+    assert world.accounts.roles.keys() == {"root", "b/web", "c/web"}

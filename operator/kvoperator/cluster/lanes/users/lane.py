@@ -10,6 +10,7 @@ from kvoperator.base.kind import Tools
 from kvoperator.base.known_auth import KnownAuth
 from kvoperator.base.tenants import candidate_tenants
 from kvoperator.clients.events import Event
+from kvoperator.clients.kube import USERS
 from kvoperator.cluster.act import cluster_accounts, healthy_endpoints
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.lanes.users import plan
@@ -47,11 +48,13 @@ async def _withdraw_and_propose(context: Context, tools: Tools) -> Proposal[plan
     try:
         roles = await _roles(context, tools)
     except (MemberError, KubeError) as error:
-        return plan.plan_unchecked(context, str(error))
+        return plan.plan_unchecked(context, f"the roles: {error}")
     if is_following(spec.follow, observed.status):
         outcome = plan.Outcome(accounts=plan.accounts_among(context, roles))
     else:
         outcome = await Withdrawal(context, tools, roles).run(wishes)
+    if outcome.accounts and cache.is_outdated(USERS, observed.namespace):
+        return plan.plan_unchecked(context, "the KVUsers: the API server refuses it")
     proposal = plan.plan_users(context, roles, wishes, outcome)
     delay_s = min(proposal.requeue_after_s, outcome.requeue_after_s, _TENANTS_POLL_S if spec.grants else inf)
     if outcome.orphans or outcome.too_wide or plan.unread_tenants(wishes, outcome):

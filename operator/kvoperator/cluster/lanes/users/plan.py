@@ -188,8 +188,8 @@ def _standby_conditions(context: Context, accounts: Iterable[Identity], wishes: 
     return _conditions(context, Reason.USERS_MATCH, _ALL_MATCH)
 
 
-def plan_unchecked(context: Context, error: str) -> Proposal[AdmitUsers]:
-    conditions = _conditions(context, Reason.USERS_NOT_CHECKED, f"the operator can't list the roles: {error}")
+def plan_unchecked(context: Context, what: str) -> Proposal[AdmitUsers]:
+    conditions = _conditions(context, Reason.USERS_NOT_CHECKED, f"the operator can't list {what}")
     return Proposal(conditions=conditions, requeue_after_s=_RETRY_S)
 
 
