@@ -106,6 +106,9 @@ async def test_stepping_aside_ends_stuck_calls_and_spares_local_clients(tmp_path
         trio.isolate(sick)
         await until(lambda: has_metric(sick, "kvnode_can_serve 0"))
         async with grpc.aio.insecure_channel(f"127.0.0.1:{sick.port}") as other:
+            moved = other.stream_stream(WATCH.path, WATCH.serialize, WATCH.deserialize)()
+            await moved.write(pb.WatchRequest(create_request={"key": b"quiet", "progress_notify": True}))
+            assert (await moved.read()).created
             put = other.unary_unary(PUT.path, PUT.serialize)(pb.PutRequest(key=b"k", value=b"stuck"))
             post = asyncio.ensure_future(
                 asyncio.to_thread(sick._request, sick.port, "/v3/kv/put", b'{"key": "aw=="}', DEADLINE_S)
@@ -114,6 +117,8 @@ async def test_stepping_aside_ends_stuck_calls_and_spares_local_clients(tmp_path
             await MemberClient().step_aside(local_url(sick))
             with pytest.raises(grpc.RpcError) as failure:
                 await put
+            assert (await moved.read()).header.revision == 2
+            assert await moved.code() is grpc.StatusCode.UNAVAILABLE
         assert error_from_rpc(failure.value, "", is_write=True).is_maybe_applied
         assert "request timed out" in (await post)[1]
         assert await has_metric(sick, "etcd_server_proposals_failed_total 0")  # they didn't time out
