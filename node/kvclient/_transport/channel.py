@@ -323,10 +323,10 @@ class Connection:
         state = channel.get_state()
         if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
             return True  # It waits for its backoff before it connects again; a new one connects at once.
-        # grpc would connect again with the old certificates or addresses.
-        return state is not _READY and (
-            self.has_newer_files(self.tls_stamp) or monotonic() > self._look_up_again_s
-        )
+        if state is grpc.ChannelConnectivity.IDLE and monotonic() > self._look_up_again_s:
+            return True  # grpc would connect again to the old addresses.
+        # grpc would connect again with the old certificates.
+        return state is not _READY and self.has_newer_files(self.tls_stamp)
 
     async def _new_channel(self) -> aio.Channel:
         settings = self._options
