@@ -16,7 +16,7 @@ _WAIT_S = 240
 _READ_BACK = """
 import sys
 from kvclient.sync import Client
-with Client.from_env(prefix=True, timeout_s=60, dial_timeout_s=30) as kv:
+with Client.from_env(prefix=True, timeout_s=60) as kv:
     for pair in kv.get_prefix(sys.argv[1]):
         print(pair.key, pair.version)
 """
