@@ -4,9 +4,11 @@ import json
 import time
 
 import pytest
+from kvtest.compat.probes import python_probe
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.faults import Faults
 from kvtest.e2e.kubernetes import eventually
+from kvtest.e2e.probe_pods import ProbePods
 from kvtest.e2e.release import Release
 from kvtest.e2e.timeline import Timeline
 from kvtest.e2e.writer import Writer
@@ -178,6 +180,26 @@ def test_a_stateful_set_that_was_scaled_by_hand_is_restored(
         demo.wait_settled(3, REPAIR_TIMEOUT_S)
         step_notes.append(notes(writer))
     assert demo.member_ids() == members
+
+
+@pytest.mark.alone
+def test_clients_leave_a_node_without_power(
+    demo: Cluster, faults: Faults, environment, safe_node: str, checked: None, timeline: Timeline
+):
+    node, victim = _node_to_stop(demo, safe_node)
+    demo.move_leader(victim)
+    probes = ProbePods(demo, victim, {"python": python_probe("python")})
+    with timeline.step("a short loss of power at the leader") as step_notes:
+        with probes.running(environment.node_image, safe_node):
+            begun_s = time.time()
+            with faults.power_off(node):
+                probes.wait_until_all_work()
+            step_notes += [
+                f"{name} paused {max(gaps):.1f} s" for name, gaps in probes.gaps_s(begun_s).items()
+            ]
+            probes.assert_no_harm()
+        _assert_equal_hashes(demo)
+        demo.wait_settled(3, REPAIR_TIMEOUT_S)
 
 
 @pytest.mark.nightly
