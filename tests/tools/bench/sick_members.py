@@ -8,6 +8,7 @@ build/bench/days. It needs root, iptables and Go.
 
 import argparse
 import json
+import os
 import shlex
 import shutil
 import statistics
@@ -91,11 +92,11 @@ def rows(name):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, choices=range(1, 6), default=3)
+    parser.add_argument("--rounds", type=int, choices=range(1, 6), default=1)
     parser.add_argument("--only", nargs="+", choices=DAYS, default=list(DAYS))
     parser.add_argument("--former", nargs="+", default=RELEASES[-1:], help="commits or checkouts")
     parser.add_argument("--subject", default="ours", help="a commit or checkout to judge instead of this one")
-    parser.add_argument("--jobs", type=int, default=2, help="days at the same time")
+    parser.add_argument("--jobs", type=int, default=max(os.cpu_count() // 2, 1), help="days at once")
     parser.add_argument("--inside", nargs=3, help=argparse.SUPPRESS)
     given = parser.parse_args()
     if missing := missing_tools():
@@ -103,7 +104,9 @@ def main():
     if given.inside:
         name, directory, commands = given.inside
         return run_inside(name, Path(directory), json.loads(commands))
-    shutil.rmtree(OUT, ignore_errors=True)
+    for name in given.only:
+        for earlier in OUT.glob(f"{name}.*"):
+            shutil.rmtree(earlier)
     build_clients()
     with tempfile.TemporaryDirectory() as folder:
         servers = {SUBJECT: given.subject, "etcd": "etcd"} | {

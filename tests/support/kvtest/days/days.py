@@ -10,7 +10,9 @@ from kvtest.days.site import Site
 from kvtest.waiting import wait_until
 
 CALLS = ("put", "get", "stale", "lock")
-CLIENTS = ("all", "one", "loopback")
+#: Calls of each kind in a second. Each client sends a member one.
+RATES = {"all": 3, "one": 1, "loopback": 1}
+CLIENTS = tuple(RATES)
 #: Members open their control connections after a second, and vouch for each other after three.
 WARM_UP_S = 4
 TIMEOUT_S = 5
@@ -99,6 +101,7 @@ def live(day, site, together):
             range(3) if name == "all" else [day.used],
             is_local=name == "loopback",
             work=work,
+            rate=RATES[name],
             patience=day.patience,
             prefix=f"seen/{name}/",
         )

@@ -7,9 +7,9 @@ from kvtest.documents import ROOT
 
 #: A count is clearly worse if it exceeds the other one times this factor, plus its margin.
 FACTOR = 1.2
-#: Six calls are two seconds, by which the random timeouts of two elections can differ. After a cut of 25 s,
-#: the backoffs of TCP and gRPC differ by several seconds.
-MARGINS = {**dict.fromkeys(CALLS, 6), "bulk": 0, "lease": 0, "watch": 0, "late": 3, "recovery_s": 4}
+#: A member gets four calls in four seconds, which a split election can take. After a cut of 25 s, the
+#: backoffs of TCP and gRPC differ by as much.
+MARGINS = {**dict.fromkeys(CALLS, 4), "bulk": 0, "lease": 0, "watch": 0, "late": 3, "recovery_s": 4}
 
 
 class Trade(NamedTuple):
@@ -33,6 +33,12 @@ TRADES = [
         days="mtu",
         clients="one loopback",
         counts="lease",
+    ),
+    Trade(
+        "A client that knows only a follower whose peer connections can be opened in one direction",
+        days="closed mute",
+        clients="one loopback",
+        counts="put get lock lease",
     ),
 ]
 
