@@ -34,7 +34,8 @@ def warm_up(kv):
 def fault_at_next_call(single, moment, instead=None, **options):
     with (
         FaultyRelay(single[0].port, -1, moment, instead) as relay,
-        Client([relay.endpoint, *single.endpoints], **options) as kv,
+        # On a busy machine, a slow read moves the client to the second endpoint. So that is the relay too.
+        Client([relay.endpoint, relay.endpoint.replace("127.0.0.1", "localhost")], **options) as kv,
     ):
         warm_up(kv)
         relay._number = next(relay._numbers) + 1
