@@ -40,6 +40,12 @@ TRADES = [
         clients="one loopback",
         counts="put get lock lease",
     ),
+    Trade(
+        "Every client, while a quorum starts again",
+        days="no-quorum",
+        clients="all one loopback",
+        counts="lease recovery_s",
+    ),
 ]
 
 
