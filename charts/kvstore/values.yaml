@@ -21,6 +21,7 @@ auth:
 # Users by name, each with the spec of a KVUser without clusterRef. A user's Secret is called NAME-USER.
 users: {}
 #  shop:
+#    prefix: /shop/
 #    permissions: [{prefix: /shop/, access: ReadWrite}]
 #    quotas: [{prefix: /shop/, maxBytes: 100Mi}]
 
