@@ -297,3 +297,13 @@ def test_reads_and_renewals_go_on_after_a_leader_stops_beside_a_late_follower(wo
     world.processes[other].call(lambda: world.member(other).leases.renew(7, ttls.append))
     world.advance(1)
     assert (read.result(), ttls) == (None, [60])
+
+
+@story
+def test_a_member_that_stays_too_slow_to_recover_takes_late_evidence(world, leader, slow, other):
+    waits_s = iter([6])
+    world.member(slow).self_check._send_large_ping = lambda: asyncio.sleep(next(waits_s, 3))
+    world.member(slow).step_aside._is_allowed = lambda: False
+    world.aside_during(10)
+    world.member(slow).step_aside._is_allowed = lambda: True
+    assert world.aside_during(4) == {slow}

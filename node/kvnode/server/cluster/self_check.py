@@ -139,9 +139,10 @@ class SelfCheck:
 
     @property
     def is_failing(self) -> bool:
-        """Whether nothing has succeeded lately.  It ends before ``can_serve`` returns, which needs speed."""
+        """Whether the check is late, and no writes succeed.  A member that has just caught up isn't."""
+        is_late = self.waited_s >= (self._limit_s if self.can_serve else QUICK_S)
         write_age_s = self._now_s() - self._consensus.proposals.succeeded_s
-        return min(self.waited_s, write_age_s) >= self._limit_s
+        return is_late and write_age_s >= self._limit_s
 
     @property
     def is_catching_up(self) -> bool:
