@@ -261,8 +261,11 @@ def test_a_member_that_has_just_caught_up_keeps_its_clients(world, leader, late,
 @story
 def test_a_slow_leader_hands_over_before_it_steps_aside(world, leader, *followers):
     world.member(leader).self_check._send_large_ping = lambda: asyncio.sleep(60)
+    member = world.member(leader)
     for _ in range(100):
+        world.processes[leader].call(member.step_aside.others_serve)
         world.advance(0.1)
+        assert not member.departure.refusal(is_renewal=True)
         assert not any(
             each.consensus.node.is_leader and each.member.departure.is_aside for each in world.up()
         )
