@@ -9,7 +9,15 @@ from kvtest.documents import ROOT
 FACTOR = 1.2
 #: A member gets four calls in four seconds, which a split election can take. After a cut of 25 s, the
 #: backoffs of TCP and gRPC differ by as much.
-MARGINS = {**dict.fromkeys(CALLS, 4), "bulk": 0, "lease": 0, "watch": 0, "late": 3, "recovery_s": 4}
+MARGINS = {
+    **dict.fromkeys(CALLS, 4),
+    "calls": 8,
+    "bulk": 0,
+    "lease": 0,
+    "watch": 0,
+    "late": 3,
+    "recovery_s": 4,
+}
 
 
 class Trade(NamedTuple):
@@ -26,7 +34,7 @@ TRADES = [
         "A client on another host that knows only the sick member",
         days="cut closed mute mtu late-link late-disk slow-leader",
         clients="one",
-        counts="put get stale lock recovery_s",
+        counts="put get stale lock calls recovery_s",
     ),
     Trade(
         "A client that knows only a follower whose large packets get lost",
@@ -38,7 +46,7 @@ TRADES = [
         "A client that knows only a follower whose peer connections can be opened in one direction",
         days="closed mute",
         clients="one loopback",
-        counts="put get lock lease",
+        counts="put get lock calls lease",
     ),
     Trade(
         "Every client, while a quorum starts again",
@@ -62,6 +70,10 @@ def is_traded(day, client, count):
 
 def findings(day, medians, subject):
     """``medians`` has the counts by server and client."""
+    medians = {
+        server: {client: own | {"calls": sum(map(own.get, CALLS))} for client, own in clients.items()}
+        for server, clients in medians.items()
+    }
     return [
         f"{day}, client {client}: {count} is {own[count]:g}, and {others[client][count]:g} on {server}"
         for server, others in medians.items()
