@@ -45,7 +45,7 @@ if TYPE_CHECKING:  # PyInstaller follows these imports too.
     from kvclient._services.pinned import ConnectionLostError
     from kvclient._services.quotas import NoQuotasError
     from kvclient._services.watch import WatchBatch, Watcher
-    from kvclient._transport.channel import ConnectionOptions
+    from kvclient._transport.options import ConnectionOptions
     from kvclient.errors import (
         AuthenticationFailedError,
         ClientClosedError,
@@ -130,7 +130,7 @@ _MODULES = {
     "Change": "records",
     "Client": "_compat.either",
     "ConnectionLostError": "_services.pinned",
-    "ConnectionOptions": "_transport.channel",
+    "ConnectionOptions": "_transport.options",
     "Credentials": "tokens",
     "Election": "_recipes.election",
     "KeyRange": "keys",

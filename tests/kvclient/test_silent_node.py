@@ -8,7 +8,7 @@ import threading
 import pytest
 from kvclient import ClientClosedError, ConnectionFailedError, TlsConfig
 from kvclient._transport.addresses import Addresses
-from kvclient._transport.channel import ConnectionOptions, _unacknowledged_s
+from kvclient._transport.options import ConnectionOptions, grpc_options
 from kvclient.aio import Client
 from kvtest.certificates import TestAuthority
 from kvtest.one_address import OneAddress
@@ -127,7 +127,13 @@ async def test_only_an_answer_replaces_the_last_address(names, answer, target):
 
 
 @pytest.mark.parametrize(
-    ("options", "limit_s"), [({}, 3), ({"keepalive_timeout_s": 20}, 20), ({"dial_timeout_s": 10}, 5)]
+    ("options", "limit_s"),
+    [
+        ({}, 3),
+        ({"keepalive_timeout_s": 5.0}, 5),
+        ({"keepalive_timeout_s": 20}, 20),
+        ({"dial_timeout_s": 10}, 5),
+    ],
 )
 def test_only_the_defaults_shorten_the_wait_for_tcp(options, limit_s):
-    assert _unacknowledged_s(ConnectionOptions(**options)) == limit_s
+    assert dict(grpc_options(ConnectionOptions(**options)))["grpc.keepalive_timeout_ms"] == 1000 * limit_s

@@ -4,7 +4,6 @@ import asyncio
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -16,11 +15,12 @@ from kvnode.pb import rpc_pb2
 from kvclient._base.real_time import may_be_faked, monotonic
 from kvclient._base.tasks import first_of, in_background, result_of
 from kvclient._transport.addresses import Addresses
-from kvclient._transport.endpoints import Endpoint, Tunnel
+from kvclient._transport.endpoints import Endpoint
 from kvclient._transport.forking import FORKS, check_real_threads, prepare_for_uwsgi
 from kvclient._transport.forking.gate import DropStream, Gate
 from kvclient._transport.grpc_errors import connect_reason, is_dial_timeout, tls_advice
 from kvclient._transport.grpc_noise import hide_spurious_wakeups
+from kvclient._transport.options import ConnectionOptions, grpc_options
 from kvclient.errors import ClientClosedError, ConnectionFailedError
 from kvclient.methods import STATUS, Method, Req, Resp
 from kvclient.tls import TlsConfig, channel_security
@@ -32,46 +32,11 @@ __all__ = ["Connection", "ConnectionOptions", "call_once", "is_cancelled"]
 # whose time runs out while it connects ends up to this much late.
 _PROBE_S: Final = 0.5
 
-# Servers allow one ping every 5 s (etcd --grpc-keepalive-min-time), so 10 s is safe.  Pings are only sent
-# while a call is open.
-_KEEPALIVE_S: Final = 10.0
-_KEEPALIVE_TIMEOUT_S: Final = 5.0
-# TCP's acknowledgements come from the member's kernel, so they need less patience than pings.  In a local
-# network, Linux resends a packet as often within 3 s as within 5 s.  See `make bench NAME=timeouts`.
-_UNACKNOWLEDGED_S: Final = 3.0
-
 # A Service goes on sending a third of all dials to a silent node.  All six dials reach it once in 729 times.
 _RIVAL_DIALS: Final = 5
 _RIVAL_AFTER_S: Final = 0.5
 
 _READY: Final = grpc.ChannelConnectivity.READY
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ConnectionOptions:
-    """Timeouts and limits of connections."""
-
-    dial_timeout_s: float = 2.0
-    """Timeout for connecting to one endpoint."""
-    waits_for_start: bool = False
-    """If all endpoints refuse connections, try again for ``dial_timeout_s``: a member may be starting.
-
-    The pauses don't count towards the timeout of a call.
-    """
-    keepalive_s: float = _KEEPALIVE_S
-    """The interval between pings on a connection with an open call."""
-    keepalive_timeout_s: float = _KEEPALIVE_TIMEOUT_S
-    """The connection is closed if a ping gets no answer within this time, or a longer dial timeout.
-
-    On Linux, it is also closed if TCP gets no acknowledgement for this long.  With the default, that limit
-    is 3 s.
-    """
-    max_send_bytes: int = 0
-    """Maximum size of a request.  0 means that only the servers limit it."""
-    max_receive_bytes: int = 0
-    """Maximum size of a response.  0 means no limit."""
-    tunnel: Tunnel | None = None
-    """Reaches members through local addresses.  Certificates are still checked for the endpoint's host."""
 
 
 class Connection:
@@ -330,28 +295,7 @@ class Connection:
 
     async def _new_channel(self) -> aio.Channel:
         settings = self._options
-        options: list[tuple[str, str | int]] = [
-            ("grpc.max_receive_message_length", settings.max_receive_bytes or -1),
-            ("grpc.max_send_message_length", settings.max_send_bytes or -1),
-            ("grpc.keepalive_time_ms", _option_ms(settings.keepalive_s)),
-            ("grpc.keepalive_timeout_ms", _option_ms(_unacknowledged_s(settings))),
-            # Newer versions of grpc apply that only to TCP, and this to pings, by default a minute.
-            (
-                "grpc.http2.ping_timeout_ms",
-                _option_ms(max(settings.keepalive_timeout_s, self._dial_timeout_s)),
-            ),
-            # By default, grpc sends only one ping a minute after two pings without data, as on a quiet watch.
-            # 0 lifts that limit.  Keep it for intervals so short that the server would close the connection.
-            ("grpc.http2.max_pings_without_data", 0 if settings.keepalive_s >= _KEEPALIVE_S else 2),
-            # grpc's minimum time for a connection attempt, by default 20 s.
-            ("grpc.min_reconnect_backoff_ms", _option_ms(self._dial_timeout_s)),
-            ("grpc.initial_reconnect_backoff_ms", 100),
-            ("grpc.max_reconnect_backoff_ms", 1000),
-            # Otherwise a new channel to the same address would inherit the old one's backoff.
-            ("grpc.use_local_subchannel_pool", 1),
-            # Members are reached directly, never through an HTTP proxy from the environment.
-            ("grpc.enable_http_proxy", 0),
-        ]
+        options = grpc_options(settings)
         direct_target = self.endpoint.target
         target = (settings.tunnel and settings.tunnel.local_address(direct_target)) or direct_target
         addresses = None if settings.tunnel else await self._addresses.target()
@@ -494,13 +438,6 @@ async def _connected(channel: aio.Channel) -> aio.Channel | None:
     return channel
 
 
-def _unacknowledged_s(options: ConnectionOptions) -> float:
-    """Return TCP's timeout.  A program that has asked for more patience keeps it."""
-    if options.keepalive_timeout_s != _KEEPALIVE_TIMEOUT_S:
-        return options.keepalive_timeout_s
-    return min(max(_UNACKNOWLEDGED_S, options.dial_timeout_s), _KEEPALIVE_TIMEOUT_S)
-
-
 async def _close(channel: aio.Channel | None) -> None:
     if channel is not None and not FORKS.is_broken:
         FORKS.unguarded.discard(channel)
@@ -521,8 +458,3 @@ def is_cancelled() -> bool:
     """Return whether somebody cancels the running task.  grpc raises CancelledError in other cases too."""
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0
-
-
-def _option_ms(seconds: float) -> int:
-    """Convert to milliseconds, capped to fit grpc's 32-bit options."""
-    return int(min(seconds * 1000, 2**31 - 1))

@@ -24,13 +24,14 @@ from kvnode.status import StatusCode
 
 from kvclient._base.receipt_keys import NESTED_RECEIPTS
 from kvclient._base.tasks import Releases
-from kvclient._transport.channel import Connection, ConnectionOptions, is_cancelled
+from kvclient._transport.channel import Connection, is_cancelled
 from kvclient._transport.endpoints import Endpoint, parse_endpoint
 from kvclient._transport.environment import FollowedSecret
 from kvclient._transport.forking.gate import DropStream, Gate
 from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc, went_silent
 from kvclient._transport.hedge import HedgeTimer
 from kvclient._transport.namespace import absolute, relative
+from kvclient._transport.options import ConnectionOptions
 from kvclient._transport.redial import Redials, leave_if_sick
 from kvclient._transport.refusals import DENIED, Denials, certificate_user, login_advice
 from kvclient._transport.relocation import LOOK_S, StreamMover, is_fenced

@@ -14,8 +14,9 @@ from typing import Final
 from grpc import aio
 from kvnode.pb import rpc_pb2
 
-from kvclient._transport.channel import Connection, ConnectionOptions, call_once
+from kvclient._transport.channel import Connection, call_once
 from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc, may_be_starting, was_sent_away
+from kvclient._transport.options import ConnectionOptions
 from kvclient.errors import ClientClosedError, ConnectionFailedError, KvClientError
 from kvclient.methods import MEMBER_LIST
 

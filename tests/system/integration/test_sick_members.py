@@ -10,8 +10,8 @@ import aiohttp
 import grpc
 import pytest
 from kvclient import KvClientError, prefix
-from kvclient._transport.channel import ConnectionOptions
 from kvclient._transport.grpc_errors import error_from_rpc
+from kvclient._transport.options import ConnectionOptions
 from kvclient.aio import Client
 from kvclient.methods import LEASE_KEEP_ALIVE as RENEW
 from kvclient.methods import PUT, WATCH
