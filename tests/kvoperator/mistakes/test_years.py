@@ -1,9 +1,8 @@
 """Months of ordinary life. `make administrator` runs whole years."""
 
-from copy import deepcopy
-
 import pytest
 from kvoperator.clients.kube import USERS
+from kvoperator.errors import MemberError
 from kvtest.operator import years
 from kvtest.operator.growth import outgrown, sizes
 from kvtest.operator.world import NAMESPACE, InvariantError
@@ -35,14 +34,17 @@ async def test_a_year_with_all_chores():
     await years.spend_seasons(0)
 
 
-async def test_a_deleted_user_that_keeps_its_access_is_still_reported():
+async def test_a_deleted_user_that_keeps_its_access_is_still_reported(monkeypatch):
     calendar = years.Calendar(0, {"auth": {"managed": True}})
     await calendar.found()
     world = calendar.world
     world.kube.remove(USERS, world.kube.find(USERS, NAMESPACE, "shop"))
-    accounts = deepcopy(world.accounts)
+
+    def time_out(change):
+        raise MemberError("timeout")
+
+    monkeypatch.setattr(world.accounts, "change", time_out)
     await calendar.turn()
     assert world.condition("UsersMatch") == {}
-    world.accounts = accounts  # as if the removal had failed
     await calendar.turn()
     assert world.condition("UsersMatch")["reason"] == "UsersWithoutKVUser"
