@@ -69,6 +69,11 @@ class TlsConfig:
         return credentials
 
 
+def reads_certificate_first(tls: TlsConfig, target: str) -> bool:
+    """Whether `channel_security` connects to ``target``."""
+    return tls.skips_verification or _TWO_LABELS.fullmatch(target) is not None
+
+
 async def channel_security(
     tls: TlsConfig, target: str, timeout_s: float
 ) -> tuple["grpc.ChannelCredentials", list[tuple[str, str]]]:

@@ -115,6 +115,27 @@ async def test_a_name_with_both_families_reaches_a_member_with_one(names, single
         assert await client.get(space) is None
 
 
+@pytest.mark.parametrize("answer", [["127.0.0.2"], ["127.0.0.1"], socket.EAI_AGAIN, socket.EAI_NONAME])
+async def test_a_channel_stays_until_its_name_has_another_address(names, answer):
+    async with Client(f"{NAME}:1") as client:
+        connection = client._connections.current
+        await learn(connection._addresses)
+        first = await connection._current_channel()
+        names.answer = answer
+        await learn(connection._addresses)
+        assert (await connection._current_channel() is not first) == (answer == ["127.0.0.2"])
+
+
+@pytest.mark.parametrize(("name", "skips"), [("etcd-0.test", False), (NAME, True)])
+async def test_no_address_is_dialled_without_the_certificate_that_decides_the_settings(names, name, skips):
+    """Such a channel would connect, and then refuse every call."""
+    async with Client(f"https://{name}:1", tls=TlsConfig(skips_verification=skips)) as client:
+        connection = client._connections.current
+        await learn(connection._addresses)
+        names.answer = socket.EAI_AGAIN
+        assert await connection._current_channel() not in connection._pinned
+
+
 @pytest.mark.parametrize(
     ("answer", "target"),
     [(["127.0.0.2"], "ipv4:127.0.0.2:1"), (socket.EAI_AGAIN, "ipv4:127.0.0.1:1"), (socket.EAI_NONAME, None)],

@@ -7,12 +7,13 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from math import inf
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 import grpc
 from grpc import aio
 from kvnode.pb import rpc_pb2
 
-from kvclient._base.real_time import may_be_faked, monotonic
+from kvclient._base.real_time import may_be_faked
 from kvclient._base.tasks import first_of, in_background, result_of
 from kvclient._transport.addresses import Addresses
 from kvclient._transport.endpoints import Endpoint
@@ -23,7 +24,7 @@ from kvclient._transport.grpc_noise import hide_spurious_wakeups
 from kvclient._transport.options import ConnectionOptions, grpc_options
 from kvclient.errors import ClientClosedError, ConnectionFailedError
 from kvclient.methods import STATUS, Method, Req, Resp
-from kvclient.tls import TlsConfig, channel_security
+from kvclient.tls import TlsConfig, channel_security, reads_certificate_first
 from kvclient.tokens import token_metadata
 
 __all__ = ["Connection", "ConnectionOptions", "call_once", "is_cancelled"]
@@ -69,8 +70,8 @@ class Connection:
         #: Whether the next dial gets rivals if it is slow.  Without cause, they would burden a busy member.
         self.may_dial_silent_node = False
         self._addresses = Addresses(endpoint.target)
-        #: When the addresses are outdated that the newest channel has in place of the endpoint's name.
-        self._look_up_again_s = inf
+        #: The addresses that a channel has in place of the endpoint's name.
+        self._pinned = WeakKeyDictionary[aio.Channel, str]()
 
     @property
     def is_ready(self) -> bool:
@@ -238,9 +239,10 @@ class Connection:
             return channel
 
     async def _usable_channel(self) -> aio.Channel:
+        has_moved = self._channel is not None and await self._has_moved(self._channel)
         channel = self._channel
         if channel is not None:
-            if not self._should_replace(channel):
+            if not (has_moved or self._should_replace(channel)):
                 return channel
             self._channel = None
             self._stubs.clear()
@@ -274,7 +276,15 @@ class Connection:
         return channel
 
     async def _open_channel(self) -> aio.Channel:
-        channel = await self._new_channel()
+        # With a tunnel, the name may lead nowhere.  A certificate that must be read first is found by name.
+        needs_name = self._options.tunnel or (
+            self.endpoint.is_secure
+            and reads_certificate_first(self._tls or TlsConfig(), self.endpoint.target)
+        )
+        addresses = None if needs_name else await self._addresses.target()
+        channel = await self._new_channel(addresses)
+        if addresses:
+            self._pinned[channel] = addresses
         FORKS.has_connected = True
         if self.is_closed:
             await channel.close()
@@ -284,22 +294,24 @@ class Connection:
             FORKS.unguarded.add(channel)
         return channel
 
+    async def _has_moved(self, channel: aio.Channel) -> bool:
+        """Whether grpc would connect again to addresses that the name server has replaced."""
+        if channel not in self._pinned or channel.get_state() is not grpc.ChannelConnectivity.IDLE:
+            return False
+        return await self._addresses.target() not in (None, self._pinned[channel])
+
     def _should_replace(self, channel: aio.Channel) -> bool:
         state = channel.get_state()
         if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
             return True  # It waits for its backoff before it connects again; a new one connects at once.
-        if state is grpc.ChannelConnectivity.IDLE and monotonic() > self._look_up_again_s:
-            return True  # grpc would connect again to the old addresses.
         # grpc would connect again with the old certificates.
         return state is not _READY and self.has_newer_files(self.tls_stamp)
 
-    async def _new_channel(self) -> aio.Channel:
+    async def _new_channel(self, addresses: str | None) -> aio.Channel:
         settings = self._options
         options = grpc_options(settings)
         direct_target = self.endpoint.target
         target = (settings.tunnel and settings.tunnel.local_address(direct_target)) or direct_target
-        addresses = None if settings.tunnel else await self._addresses.target()
-        self._look_up_again_s = monotonic() + self._dial_timeout_s if addresses else inf
         authority = ("grpc.default_authority", direct_target)  # a service mesh routes by it
         if not self.endpoint.is_secure:
             target = addresses or target
@@ -316,7 +328,7 @@ class Connection:
         if target != direct_target and not names:
             names = [("grpc.ssl_target_name_override", direct_target.rpartition(":")[0])]
         if addresses:
-            target, names = addresses, names or [authority]
+            target, names = addresses, [authority]
         self.open_blocking = lambda: grpc.secure_channel(
             target, credentials if tls.skips_verification else tls.credentials(), [*options, *names]
         )
