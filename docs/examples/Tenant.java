@@ -2,6 +2,7 @@
 //
 //   KVCTL_ENDPOINTS=127.0.0.1:2379 java -cp 'target/dependency/*' Tenant.java
 import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.SECONDS;
 
 import io.etcd.jetcd.ByteSequence;
@@ -15,6 +16,8 @@ import java.io.File;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
@@ -23,20 +26,13 @@ import java.util.concurrent.atomic.AtomicLong;
 public class Tenant {
   static final long TTL = 60, MARGIN = 5; // seconds
   static final String SECRET = System.getenv().getOrDefault("KVCLUSTER_CREDENTIALS", "/etc/kvcluster/client");
-  static final ScheduledExecutorService TIMER = Executors.newScheduledThreadPool(2);
+  static final ScheduledExecutorService TIMER = Executors.newScheduledThreadPool(3);
 
   public static void main(String[] args) throws Exception {
     Thread.currentThread().setUncaughtExceptionHandler((thread, error) -> fail(error));
     var kv = connect();
-    long revision = kv.getKVClient().get(bytes("settings/")).get().getHeader().getRevision();
-    kv.getWatchClient().watch(
-        bytes("settings/"),
-        // Progress keeps a quiet watch's revision fresh. Otherwise it is compacted when the watch reconnects.
-        WatchOption.builder().isPrefix(true).withRevision(revision + 1).withProgressNotify(true).build(),
-        batch -> batch.getEvents().forEach(
-            event -> System.out.println(event.getKeyValue().getKey() + " = " + event.getKeyValue().getValue())),
-        error -> System.err.println("watch: " + error), // jetcd also reports the errors after which it reconnects
-        () -> fail("the watch has ended"));
+    var seen = new AtomicLong(kv.getKVClient().get(bytes("settings/")).get().getHeader().getRevision());
+    TIMER.scheduleWithFixedDelay(() -> watchUntilCut(kv, seen), 0, 250, MILLISECONDS);
 
     long lease = keptLease(kv);
     while (!lock(kv, lease)) {
@@ -44,6 +40,32 @@ public class Tenant {
     }
     System.out.println("locked");
     Thread.currentThread().join(); // do the work here
+  }
+
+  // jetcd would resume by itself, but it skips changes if its connection breaks again while it catches up.
+  static void watchUntilCut(Client kv, AtomicLong seen) {
+    var end = new CompletableFuture<Object>();
+    var watch = kv.getWatchClient().watch(
+        bytes("settings/"),
+        // Progress keeps a quiet watch's revision fresh. Otherwise it is compacted when the watch reconnects.
+        WatchOption.builder().isPrefix(true).withRevision(seen.get() + 1).withProgressNotify(true).build(),
+        batch -> {
+          for (var event : batch.getEvents()) {
+            System.out.println(event.getKeyValue().getKey() + " = " + event.getKeyValue().getValue());
+            seen.set(event.getKeyValue().getModRevision());
+          }
+          if (batch.isProgressNotify()) {
+            seen.accumulateAndGet(batch.getHeader().getRevision(), Math::max);
+          }
+        },
+        end::complete,
+        () -> end.complete("closed by the member"));
+    System.err.println("watch: " + end.join());
+    var passing = Set.of(ErrorCode.UNAVAILABLE, ErrorCode.INTERNAL);
+    if (!(end.join() instanceof EtcdException error && passing.contains(error.getErrorCode()))) {
+      fail("the watch has ended");
+    }
+    watch.close();
   }
 
   // Waiting can fail in a rollout. Another attempt is safe, because the key is named after the lease.
@@ -110,6 +132,6 @@ public class Tenant {
 
   static void fail(Object reason) {
     System.err.println(reason);
-    System.exit(1);
+    Runtime.getRuntime().halt(1); // System.exit lets the work go on until all shutdown hooks have ended
   }
 }

@@ -18,11 +18,19 @@ async function main() {
   const kv = await connect();
   const watch = await kv.watch().prefix("settings/").create();
   watch.on("put", ({ key, value }) => console.log(`${key} = ${value}`)).on("error", fail);
+  resumeAfterLastChange(watch);
 
   // kv.lock() neither waits nor reports a loss, so this takes the same key with a lease of its own.
   const lease = await keptLease(kv);
   while (!(await tryLock(kv, "locks/node", lease))) await sleep(1000);
   console.log("locked"); // do the work here
+}
+
+// By itself, etcd3 skips changes if its connection breaks again while it catches up.
+function resumeAfterLastChange(watch) {
+  let next = BigInt(watch.request.start_revision);
+  watch.on("data", ({ events, header }) => (next = BigInt(events.at(-1)?.kv.mod_revision ?? header.revision) + 1n));
+  watch.on("connecting", (request) => (request.start_revision = String(next)));
 }
 
 async function tryLock(kv, key, lease) {
@@ -69,7 +77,7 @@ async function connect() {
     credentials = grpc.experimental.createCertificateProviderChannelCredentials(files, files);
     prefix ??= read("KVCLUSTER_PREFIX");
   }
-  const target = hosts.length === 1 ? hosts[0] : `ipv4:${await Promise.all(hosts.map(resolve))}`;
+  const target = hosts.length === 1 ? hosts[0] : `ipv4:${(await Promise.all(hosts.map(resolve))).flat()}`;
   const client = new grpc.Client(target, credentials, {
     "grpc.keepalive_time_ms": 6000, // without these two, the client waits 15 minutes for a lost node
     "grpc.keepalive_timeout_ms": 5000,
@@ -124,9 +132,10 @@ function leaveLostNodes(client, hosts) {
   };
 }
 
-async function resolve(host) {
+// grpc-js takes one name, or several addresses.
+function resolve(host) {
   const [name, port] = host.split(":");
-  return `${(await lookup(name, 4)).address}:${port}`;
+  return lookup(name, 4).then(({ address }) => `${address}:${port}`, () => []);
 }
 
 function fail(error) {

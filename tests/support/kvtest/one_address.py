@@ -15,6 +15,7 @@ class OneAddress(socketserver.ThreadingTCPServer):
     """Gives each new connection to the next of these members."""
 
     daemon_threads = True
+    chunk_bytes = 65536
 
     def __init__(self, *members: Member) -> None:
         super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
@@ -42,7 +43,7 @@ class OneAddress(socketserver.ThreadingTCPServer):
     def _copy(self, source: socket.socket, target: socket.socket, is_answer: bool) -> None:
         with suppress(OSError):
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while (data := source.recv(65536)) and self.passes(data, is_answer=is_answer):
+            while (data := source.recv(self.chunk_bytes)) and self.passes(data, is_answer=is_answer):
                 target.sendall(data)
         with suppress(OSError):
             target.shutdown(socket.SHUT_RDWR)

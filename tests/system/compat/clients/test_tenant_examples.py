@@ -72,6 +72,24 @@ class LosesOneAnswer(OneAddress):
         return True
 
 
+class CutsTwice(OneAddress):
+    """Closes a connection in the middle of the event for ``key``: when it happens, and when it is resent."""
+
+    chunk_bytes = 1
+
+    def __init__(self, member, key):
+        self._key, self._answers, self.cuts = key.encode(), bytearray(), 0
+        super().__init__(member)
+
+    def passes(self, data, *, is_answer):
+        if is_answer and self.cuts < 2:
+            self._answers += data
+            if self._answers.endswith(self._key):
+                self.cuts += 1
+                return False
+        return True
+
+
 @pytest.fixture(scope="module")
 def probes(tmp_path_factory):
     return build_probes(tmp_path_factory.mktemp("probes"))
@@ -153,6 +171,22 @@ def test_a_lost_answer_repeats_no_write_and_blocks_no_lock(start, commands, prob
             copies = start({"KVCTL_ENDPOINTS": service.url}, "ok 9\n", {language: sender})
             assert not copies.printed("ok 2\n")
             assert kv.get("puts/0/2").version == 1
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_a_watch_that_is_cut_while_it_resumes_misses_nothing(start, commands, tmp_path, language):
+    with (
+        ClusterProcesses(tmp_path) as (member,),
+        Client(member.client_url) as kv,
+        CutsTwice(member, "settings/a") as service,
+    ):
+        copies = start({"KVCTL_ENDPOINTS": service.url}, commands={language: commands[language]})
+        kv.put("settings/a", "1")
+        kv.put("others", "x")
+        wait_until(lambda: service.cuts == 2)
+        kv.put("settings/b", "2")
+        copies.wait_for("settings/b = 2\n")
+        assert copies.logs[language].read_text().count("settings/a = 1\n") == 1
 
 
 def test_tenants_keep_watch_and_lock_through_a_renewal_and_a_rollout(start, tmp_path):
