@@ -149,6 +149,7 @@ def test_a_valid_cluster_is_accepted(api_server: ApiServer, spec: dict[str, Any]
 @pytest.mark.outside
 def test_a_manifest_in_the_documents_is_accepted(api_server: ApiServer, resource: dict[str, Any]) -> None:
     path = CLUSTERS.replace("kvclusters", f"{resource['kind'].lower()}s")
+    resource["metadata"].pop("namespace", None)
     code, answer = api_server.request("POST", f"{path}?dryRun=All&fieldValidation=Strict", resource)
     assert code == 201, answer
     if resource["kind"] == "KVCluster":

@@ -79,7 +79,7 @@ class Denials:
             if not _is_covered(part, access, granted or ())
         ]
         if granted is None:
-            return f"{who} tried to {_listed(lacking) or 'use a lease'}; check that it exists, and its roles"
+            return f"{who} tried to {_listed(lacking) or 'use a lease'}; check the user and its roles"
         allowed = _listed([f"{_VERBS[each.permType]} {_named(each.key, each.range_end)}" for each in granted])
         if lacking:
             cause = f"may not {_listed(lacking)}"

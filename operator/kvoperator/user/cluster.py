@@ -110,7 +110,10 @@ class Clusters:
                 "that one operator may read both namespaces"
             )
             raise BlockedError(Reason.NOT_GRANTED, message)
-        raise BlockedError(Reason.CLUSTER_MISSING, f"namespace {namespace} has no KVCluster {name}")
+        raise BlockedError(
+            Reason.CLUSTER_MISSING,
+            f"namespace {namespace} has no KVCluster {name}; check clusterRef's name and namespace",
+        )
 
     async def read(self, cluster: Manifest) -> UserCluster:
         """Raises SpecError."""

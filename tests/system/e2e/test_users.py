@@ -146,8 +146,7 @@ def test_a_team_in_another_namespace_helps_itself(workload: Kubernetes, environm
         cluster, user = (text.replace("databases", workload.namespace) for text in guide("yaml")[3:5])
         workload.apply(yaml.safe_load(cluster))
         eventually("the team may apply", lambda: team.kubectl("--as=team", "apply", "-f-", stdin=user), 60)
-        team.kubectl("wait", "kvuser/web", "--for=condition=Ready", "--timeout=120s", timeout_s=130)
-        follow_guide(team, "get kvuser web")
+        follow_guide(team, "-n billing wait")
         program = APPLICATION.replace("/shop/", "/billing/")
         application = pod("shop", environment.node_image, ["python", "-c", program])
         del application["spec"]["containers"][0]["envFrom"]
