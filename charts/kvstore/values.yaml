@@ -22,6 +22,7 @@ auth:
 users: {}
 #  shop:
 #    prefix: /shop/
+#    prefix: /shop/
 #    permissions: [{prefix: /shop/, access: ReadWrite}]
 #    quotas: [{prefix: /shop/, maxBytes: 100Mi}]
 

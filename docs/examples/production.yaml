@@ -33,8 +33,9 @@ spec:
 ---
 apiVersion: kvcluster.dev/v1beta1
 kind: KVUser
-metadata: {name: orders} # CHANGE, and its prefix too
+metadata: {name: orders} # CHANGE, and its prefixes too
 spec:
   clusterRef: {name: prod}
+  prefix: /orders/
   permissions: [{prefix: /orders/, access: ReadWrite}]
   quotas: [{prefix: /orders/, maxKeys: 3000000, maxBytes: 3Gi}]

@@ -19,6 +19,9 @@ def install_production(kubernetes: Kubernetes, bucket: JsonObject, folder: Path,
     place = {name: bucket[name] for name in ("bucket", "endpoint", "region", "addressingStyle")}
     cluster["spec"]["backup"]["target"]["s3"] |= place
     cluster["spec"]["storage"] |= storage
+    version = kubernetes.get("crd", "kvusers.kvcluster.dev")["spec"]["versions"][-1]
+    if "prefix" not in version["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]:
+        del user["spec"]["prefix"]  # up to 0.7.0
     (folder / "production.yaml").write_text(yaml.safe_dump_all([cluster, user]))
     (folder / "backup.key").write_text(Key.generate().text)
     script = (
