@@ -9,7 +9,7 @@ everything that those import.  They are used only while these files are unchange
 import os
 import sys
 from collections.abc import Sequence
-from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder
+from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec, PathFinder
 from importlib.util import find_spec, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
@@ -68,6 +68,8 @@ def use_compiled() -> None:
         import json  # imported late, because every client imports this module
 
         manifest = json.loads(text)
+        if any(file[file.index(".") :] not in EXTENSION_SUFFIXES for file in manifest["files"].values()):
+            return  # another system has compiled them, such as WSL or a container that shares the checkout
         stamps = manifest.get("stamps", {})
         if not all(
             _is_unchanged(name, digest, stamps.get(name)) for name, digest in manifest["sources"].items()

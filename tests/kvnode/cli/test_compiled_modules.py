@@ -68,6 +68,14 @@ def test_a_changed_source_is_used_instead_of_its_compiled_module(checkout: Path,
     assert import_in(checkout).stdout.strip() == str(source)
 
 
+def test_modules_for_another_system_are_not_used(checkout: Path) -> None:
+    listing = next(checkout.glob("build/compiled/*/sources.json"))
+    foreign = f"counting.{sys.implementation.cache_tag}-s390x-linux-gnu.so"
+    listing.with_name("counting.so").rename(listing.with_name(foreign))
+    listing.write_text(listing.read_text().replace("counting.so", foreign))
+    assert import_in(checkout).stdout.strip().endswith("counting.py")
+
+
 def test_a_source_with_unchanged_time_and_size_is_not_read(checkout: Path) -> None:
     source = checkout / "node" / "kvnode" / "base" / "counting.py"
     listing = next((checkout / "build" / "compiled").iterdir()) / "sources.json"
