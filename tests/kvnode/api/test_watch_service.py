@@ -9,8 +9,7 @@ from kvnode.api import streams
 from kvnode.api.port import StreamMethod
 from kvnode.api.server import Services
 from kvnode.api.services import watch
-from kvnode.base.scheduler import MIN_S
-from kvnode.base.turn import CANCEL_S
+from kvnode.base.turn import CANCEL_S, TURN_S
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.kv_pb2 import Event, KeyValue
 from kvtest.hunts.request_maker import Request
@@ -491,7 +490,8 @@ async def test_each_of_many_quiet_watches_gets_progress_reports() -> None:
 @pytest.mark.parametrize("streams", [1, 10])
 async def test_many_watches_are_reported_and_ended_in_several_turns(streams: int) -> None:
     """Otherwise 100,000 watches would keep the member busy for longer than some heartbeat intervals."""
-    count_time_by_looks(MIN_S / 10)
+    # The last progress reports can raise the next turn's budget, but not beyond TURN_S.
+    count_time_by_looks(TURN_S / 40)
     member = LocalMember(local_config(watch_progress_notify_interval_s=0.1))
     path = "/etcdserverpb.Watch/Watch"
     (method,) = (one for one in Services(member).methods if one.path == path)
