@@ -1,14 +1,9 @@
 """An upgrade of the last release's operator, with all features on, restarts no member."""
 
+from unittest.mock import ANY
+
 import pytest
-from kvtest.e2e.application import (
-    SECURED,
-    Application,
-    create_standby,
-    create_user,
-    own_namespace,
-    upgraded_secret,
-)
+from kvtest.e2e.application import SECURED, Application, create_standby, create_user, own_namespace
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import eventually
 from kvtest.e2e.release import Release
@@ -30,7 +25,7 @@ def test_no_member_restarts(release: Release, released: Release, bucket, timelin
             (pod["metadata"]["uid"], pod["status"]["containerStatuses"][0]["restartCount"]) for pod in pods
         ]
 
-    def user_and_secret() -> list[object]:
+    def user_and_secret() -> list[dict]:
         return [kubernetes.get(kind, "shop") for kind in ("kvuser", "secret")]
 
     def wait_for_all() -> None:
@@ -61,10 +56,13 @@ def test_no_member_restarts(release: Release, released: Release, bucket, timelin
             for cluster in (main, standby):
                 kubernetes.patch("kvcluster", cluster.name, {"spec": {"progressDeadlineSeconds": 601}})
             wait_for_all()
-            eventually("the KVUser has had a pass", lambda: user_and_secret()[1] != secret, 60)
+            eventually("the KVUser has had a pass", lambda: "prefix" in user_and_secret()[0]["status"], 60)
             found = application.check(notes)
         assert processes() == before
-        assert (found["failed"], user_and_secret()) == (0, [user, upgraded_secret(secret, "/shop/")])
+        # The status gains a copy of the Secret's prefix, and nothing else changes.
+        user["metadata"]["resourceVersion"] = ANY
+        user["status"]["prefix"] = "/shop/"
+        assert (found["failed"], user_and_secret()) == (0, [user, secret])
 
 
 @pytest.mark.timeout(2400)
