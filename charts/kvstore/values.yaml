@@ -22,7 +22,6 @@ auth:
 users: {}
 #  shop:
 #    prefix: /shop/
-#    prefix: /shop/
 #    permissions: [{prefix: /shop/, access: ReadWrite}]
 #    quotas: [{prefix: /shop/, maxBytes: 100Mi}]
 
