@@ -73,8 +73,10 @@ class Hunt:
         program = build_go_client(self._directory / "churn", Path(__file__).with_name("churn.go"))
         scaled = [f"{kind}={float(count) * rate}" for kind, count in rates.items()]
         churn = self._start("churn", program, self._urls, self._directory, minutes * 60, *scaled)
-        for _ in range(minutes * 60 // _SAMPLE_S):
-            time.sleep(_SAMPLE_S)
+        begun_s = time.monotonic()
+        # Taking a sample takes time, and the last one must not fall after the end of the churn.
+        for due_s in range(_SAMPLE_S, minutes * 60 + 1, _SAMPLE_S):
+            time.sleep(max(0, begun_s + due_s - time.monotonic()))
             if problems := self._failures():
                 return problems
             self._sample()
