@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from kvtest.days.days import CALLS
+from kvtest.days.days import CALLS, RECOVERY_S
 from kvtest.documents import ROOT
 
 #: A count is clearly worse if it exceeds the other one times this factor, plus its margin.
@@ -27,6 +27,8 @@ class Trade(NamedTuple):
     days: str
     clients: str
     counts: str
+    #: Every release has paid the same, so it excuses nothing beside one of them.
+    is_only_beside_etcd: bool = False
 
 
 TRADES = [
@@ -47,23 +49,26 @@ TRADES = [
         days="closed mute",
         clients="one loopback",
         counts="put get lock calls lease",
+        is_only_beside_etcd=True,
     ),
     Trade(
         "Every client, while a quorum starts again",
         days="no-quorum",
         clients="all one loopback",
         counts="lease recovery_s",
+        is_only_beside_etcd=True,
     ),
 ]
 
 
-def is_traded(day, client, count):
+def is_traded(day, client, count, server):
     text = " ".join((ROOT / "docs/differences.md").read_text().split())
     return any(
         trade.sentence in text
         and day in trade.days.split()
         and client in trade.clients.split()
         and count in trade.counts.split()
+        and (server == "etcd" or not trade.is_only_beside_etcd)
         for trade in TRADES
     )
 
@@ -74,10 +79,15 @@ def findings(day, medians, subject):
         server: {client: own | {"calls": sum(map(own.get, CALLS))} for client, own in clients.items()}
         for server, clients in medians.items()
     }
-    return [
+    stuck = [
+        f"{day}, client {client}: it hasn't recovered after {RECOVERY_S} s"
+        for client, own in medians[subject].items()
+        if own["recovery_s"] >= RECOVERY_S
+    ]
+    return stuck + [
         f"{day}, client {client}: {count} is {own[count]:g}, and {others[client][count]:g} on {server}"
         for server, others in medians.items()
         for client, own in medians[subject].items()
         for count, margin in MARGINS.items()
-        if own[count] > FACTOR * others[client][count] + margin and not is_traded(day, client, count)
+        if own[count] > FACTOR * others[client][count] + margin and not is_traded(day, client, count, server)
     ]
