@@ -30,13 +30,14 @@ def _git(*arguments: str) -> str:
 
 def _tested_commit() -> str:
     """Return the last commit, or "" if this run tests less than all of it, or something else."""
+    tested_files = ":!.ci/nightly/results.json"  # so results can be committed during a run
     differences = sorted(name for name, value in os.environ.items() if value and NARROWING.fullmatch(name))
-    if _git("status", "--porcelain", ":!.ci/nightly/results.json"):
+    if _git("status", "--porcelain", tested_files):
         differences.append("uncommitted changes")
     if differences:
         print(f"A run with {', '.join(differences)} is not recorded.", file=sys.stderr)
         return ""
-    return _git("log", "-1", "--format=%H")[:8]
+    return _git("log", "-1", "--format=%H", "--", tested_files)[:8]
 
 
 def _print_unproven(slices: Sequence[Slice], results: Results) -> None:

@@ -11,7 +11,7 @@ from nightly.parts import Slice
 
 
 class Result(NamedTuple):
-    #: Empty if the run didn't test exactly one commit, or passed over a failed seed. It isn't recorded then.
+    #: Empty if the run says nothing about a commit, or passed over a failed seed. It isn't recorded then.
     commit: str
     #: Why the slice failed; empty if it passed.
     failure: str

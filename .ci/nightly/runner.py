@@ -103,6 +103,7 @@ class Runner:
         # A failure must not vanish by chance, so only its own seed can replace it.
         failed_seed = last.seed if (last := self._results.of(slice_)) and last.failure else None
         seed = next(each for each in (self._seed, failed_seed, random.randrange(SEEDS)) if each is not None)
+        commit = self._commit if failed_seed in (None, seed) else ""
         redirection = f" &> {LOGS}/{slice_.part.name}-{slice_.number}.log" if to_file else ""
         is_prepared = self._prepare(slice_.part)
         begun_s = time.monotonic()
@@ -115,7 +116,8 @@ class Runner:
         ended = datetime.now(UTC).isoformat(timespec="seconds")
         if self._commit and self._tested_commit() != self._commit:
             self._commit = ""  # for all later slices too: what was prepared may be outdated
-        commit = self._commit if failed_seed in (None, seed) else ""
+        if not (self._commit or failure):
+            commit = ""  # an edit cancels a pass, but must not hide a failure
         result = Result(commit, failure, round(time.monotonic() - begun_s), seed, ended)
         if result.commit:
             self._results.record(slice_, result)

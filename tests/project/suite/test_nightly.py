@@ -116,7 +116,7 @@ def test_each_part_has_one_of_three_classes():
 
 @pytest.mark.outside
 def test_only_a_whole_run_of_a_commit_counts_for_a_release(tmp_path):
-    folder = copy_runner(tmp_path, '[quick]\nrun = "true"\ncompiled = false\nslices = 2')
+    folder = copy_runner(tmp_path, '[quick]\nrun = "$MEANWHILE"\ncompiled = false\nslices = 2')
 
     def run(command, **variables):
         done = subprocess.run(
@@ -131,11 +131,15 @@ def test_only_a_whole_run_of_a_commit_counts_for_a_release(tmp_path):
     assert "Without the git history" in run(f"{nightly} unproven")
     commit = "git -c user.name=test -c user.email=test@localhost commit --all -m text"
     run(f"{commit} && git tag {RELEASES[-1]} && {nightly} run && {commit}")
+    run(f"echo >> nightly/parts.toml && {commit}")
     for name in "ONLY", "FORMER", "RAFT_SEEDS", "KVTEST_OBJECTS":
         assert f"with {name} is not recorded" in run(f"{nightly} run", **{name: "1"})
     assert run(f"{nightly} unproven").endswith(": quick/1 quick/2\n")
     run(f"{nightly} due --minutes 0")
     assert run(f"{nightly} unproven").endswith(": quick/2\n")
+    recorded = run(f"{nightly} run quick/2", MEANWHILE=commit)  # only the results have changed
+    assert recorded.endswith(": passed\n")
+    assert run(f"{nightly} unproven") == ""
 
 
 def test_nothing_is_recorded_once_the_checkout_has_changed(record, tmp_path, capsys):
@@ -144,6 +148,14 @@ def test_nothing_is_recorded_once_the_checkout_has_changed(record, tmp_path, cap
     assert Runner(record, head.read_text).run(slices)
     assert [bool(record.of(each)) for each in slices] == [True, False, False]
     assert capsys.readouterr().out.endswith("passed (not recorded)\n")
+
+
+def test_a_change_of_the_checkout_hides_no_failure_of_a_running_slice(record, tmp_path):
+    (head := tmp_path / "head").write_text("a")
+    running, later = select([part("hunt", f"printf b > {head}; false", slices=2)])
+    assert not Runner(record, head.read_text, seed=7).run([running, later])
+    assert (record.of(running).failure, record.of(running).seed) == ("failed", 7)
+    assert record.of(later) is None
 
 
 def test_a_slice_leaves_no_children(record, tmp_path):
