@@ -12,6 +12,7 @@ __all__ = [
     "AuthNotEnabledError",
     "AuthRevisionOldError",
     "CertificateOnlyError",
+    "ClientHashError",
     "InvalidManagementError",
     "InvalidTokenError",
     "LoginNeededError",
@@ -112,6 +113,13 @@ class CertificateOnlyError(AuthError):
 
     code = StatusCode.FAILED_PRECONDITION
     text = "the user was added without a password and can't get one; delete the user and add it again"
+
+
+class ClientHashError(AuthError):
+    """A client's own hash of a password could take years to compare. etcd stores it."""
+
+    code = StatusCode.INVALID_ARGUMENT
+    text = "hashedPassword is not accepted; send the password itself"
 
 
 class LoginNeededError(AuthError):

@@ -224,13 +224,13 @@ async def test_the_log_holds_no_password(member: SecuredMember) -> None:
     assert not any(secret.encode() in data for data in seen)
 
 
-async def test_hashes_from_clients_are_ignored(member: SecuredMember) -> None:
-    """A client's own hash could take years to compare."""
-    change = pb.AuthUserChangePasswordRequest(name="both", hashedPassword="bm90IGEgaGFzaA==")
+async def test_a_hash_from_a_client_neither_sets_nor_erases_a_password(member: SecuredMember) -> None:
+    change = pb.AuthUserChangePasswordRequest(name="both", password="new", hashedPassword="bm90IGEgaGFzaA==")
     await member.administer("UserChangePassword", change)
-    user = member.member.applier.auth.user("both")
-    assert user is not None
-    assert user.password_hash == b""
+    change.password = ""
+    with pytest.raises(grpc.aio.AioRpcError, match="send the password itself"):
+        await member.administer("UserChangePassword", change)
+    assert await member.login("both", "new")
 
 
 async def test_passwords_are_hashed_with_the_configured_cost(member: SecuredMember) -> None:

@@ -29,6 +29,7 @@ from kvnode.auth.errors import (
     AuthFailedError,
     AuthNotEnabledError,
     CertificateOnlyError,
+    ClientHashError,
     NoPasswordUserError,
     RoleNotFoundError,
     UserNotFoundError,
@@ -165,6 +166,8 @@ class AuthService:
     async def user_change_password(self, request: pb.AuthUserChangePasswordRequest, call: Call) -> Message:
         """Change a user's password; with an empty one, the user can no longer log in."""
         password = request.password
+        if request.hashedPassword and not password:
+            raise ClientHashError
         request.password = request.hashedPassword = ""
         if password:
             request.hashedPassword = await self._hashed(password, call)
