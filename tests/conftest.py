@@ -89,6 +89,12 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     )
 
 
+@pytest.fixture
+def seed_offset() -> int:
+    """What a test adds to its seeds, so that each `make nightly` tries others. It is 0 in all other runs."""
+    return 1000 * (int(SEED) - 1)
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_call(item: pytest.Item) -> None:
     random.seed(f"{SEED} {item.name}")

@@ -39,7 +39,8 @@ async def run_with_faults(world: World, steps: int, sizes: list[int]) -> None:
 @pytest.mark.parametrize("seed", sampled(range(SEEDS), every=1 if "KVOPERATOR_SEEDS" in os.environ else 14))
 @pytest.mark.slow
 @pytest.mark.costly
-async def test_no_rule_is_broken_and_the_cluster_settles(seed: int) -> None:
+async def test_no_rule_is_broken_and_the_cluster_settles(seed: int, seed_offset: int) -> None:
+    seed += seed_offset
     world = World(seed, replicas=3)
     world.fault_rate = 0.03
     try:

@@ -24,10 +24,11 @@ FIRST_SEED = int(os.environ.get("RAFT_FIRST_SEED", "0"))
 @pytest.mark.parametrize("plan", PLANS.values(), ids=PLANS.keys())
 @pytest.mark.parametrize("seeds", [SAMPLE, pytest.param(SEEDS, marks=pytest.mark.nightly)])
 @pytest.mark.costly
-def test_random_faults_break_no_invariant(plan: FuzzPlan, seeds: int) -> None:
+def test_random_faults_break_no_invariant(plan: FuzzPlan, seeds: int, seed_offset: int) -> None:
     """Checks the properties of figure 3 of the Raft paper after every step."""
     total: Counter[str] = Counter()
-    for seed in range(FIRST_SEED, FIRST_SEED + seeds):
+    first = FIRST_SEED + seed_offset
+    for seed in range(first, first + seeds):
         fuzz = RaftFuzz(seed, plan)
         try:
             fuzz.run()

@@ -2,13 +2,15 @@
 
 Valid and invalid requests are made from the descriptors of the API, with only a few different keys. At the
 end, watches of every kind read the whole history. A failure names its seed, and KVTEST_SEED repeats it.
+
+That holds for the fixed seeds. Others meet documented differences, so the test with new seeds compares less.
 """
 
 import os
 import re
 import zlib
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,7 +19,7 @@ from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 from kvnode.auth.errors import CertificateOnlyError
 from kvnode.pb import rpc_pb2 as pb
-from kvnode.pb.election_pb2 import ProclaimRequest
+from kvnode.pb.election_pb2 import ProclaimRequest, ResignRequest
 from kvtest.hunts.request_maker import Request, RequestMaker
 from kvtest.hunts.request_report import Session
 from kvtest.members.asked_members import ENDLESS, AskedMember
@@ -28,6 +30,7 @@ pytestmark = pytest.mark.outside
 
 GOLDEN: Final = Path(__file__).parent / "golden" / "etcd_answers.txt"
 STEPS: Final = 1000
+MAX_REQUEST_BYTES: Final = 1536 * 1024
 SEEDS: Final = [int(os.environ["KVTEST_SEED"])] if "KVTEST_SEED" in os.environ else [1, 2, 3, 4]
 
 #: Methods that are not called, and why.
@@ -134,6 +137,11 @@ class Side:
             return self.ask(Request(request.path, (change.SerializeToString(),)))
         return answers[0]
 
+    def log_in(self) -> None:
+        """Start a new session. After different refusals, the two sides would log in at different times."""
+        self._session = Session()
+        self.ask(Session.LOGIN)
+
     def call(self, method: str, request: Message) -> Any:
         """Make a call that must succeed."""
         answer = self.ask(Request(f"/etcdserverpb.{method}", (request.SerializeToString(),)))
@@ -173,7 +181,7 @@ class Side:
 Sides = tuple[Side, Side]
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def etcd_and_kvnode(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sides]:
     etcd = program("etcd")  # of the version that kvnode reports
     if etcd is None:
@@ -184,14 +192,19 @@ def etcd_and_kvnode(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sides]
         side.close()
 
 
+def decoded(request: Request) -> Any:
+    """Return the first message, or None if it is malformed."""
+    try:
+        return GetMessageClass(request.method.input_type).FromString(b"".join(request.payloads[:1]))
+    except DecodeError:
+        return None
+
+
 def ends_the_comparison(request: Request) -> bool:
     """Return whether a request would crash etcd, block a server, or cause lasting differences."""
     if any(payload.endswith(READ_OTHERWISE) for payload in request.payloads):
         return True
-    try:
-        message: Any = GetMessageClass(request.method.input_type).FromString(b"".join(request.payloads[:1]))
-    except DecodeError:
-        return False
+    message = decoded(request)
     if isinstance(message, pb.AlarmRequest):
         # An unknown action crashes etcd. It accepts unknown alarms, which kvnode refuses.
         is_known = message.action in pb.AlarmRequest.AlarmAction.values()
@@ -216,14 +229,14 @@ def is_known(request: Request, theirs: object, ours: object) -> bool:
 
 
 def asked(
-    sides: Sequence[Side], seed: int, steps: int
+    sides: Sequence[Side], seed: int, steps: int, is_left_out: Callable[[Request], bool] = lambda _: False
 ) -> Iterator[tuple[Request, list[str | list[Message]]]]:
     """Send the same requests to all servers. Yields each request with the answers."""
     maker = RequestMaker(seed, [1])
     (maker.revision,) = {side.clear() for side in sides}
     for _ in range(steps):
         request = maker.next()
-        if request.path in NOT_ASKED or ends_the_comparison(request):
+        if request.path in NOT_ASKED or ends_the_comparison(request) or is_left_out(request):
             continue
         answers = [side.ask(request) for side in sides]
         yield request, answers
@@ -263,6 +276,31 @@ def test_random_requests_are_answered_like_etcd(etcd_and_kvnode: Sides, seed: in
         hashing = pb.HashKVRequest(revision=revision)
         expected = theirs.call("Maintenance/HashKV", hashing)
         assert ours.call("Maintenance/HashKV", hashing) == expected, f"seed {seed}: hash at {revision}"
+
+
+def may_differ(request: Request) -> bool:
+    """Return whether docs/reference/compatibility.md, or timing, lets the servers answer differently."""
+    message = decoded(request)
+    if isinstance(message, pb.AuthUserChangePasswordRequest) and message.hashedPassword:
+        return True
+    if isinstance(message, ResignRequest) and message.leader.lease == 0:
+        return True
+    is_at_the_limit = any(0 <= MAX_REQUEST_BYTES - len(payload) < 100 for payload in request.payloads)
+    return is_at_the_limit or request.method.name in ("AuthStatus", "HashKV", "RoleGet", "Watch")
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("seed", SEEDS)
+def test_new_requests_succeed_like_on_etcd(etcd_and_kvnode: Sides, seed: int, seed_offset: int) -> None:
+    """Errors aren't compared: if a request has two faults, the servers may name different ones."""
+    seed += seed_offset
+    theirs, ours = etcd_and_kvnode
+    for request, (expected, actual) in asked(etcd_and_kvnode, seed, STEPS, may_differ):
+        both_refuse = isinstance(expected, str) and isinstance(actual, str)
+        assert both_refuse or actual == expected, f"seed {seed}: {request}\n{expected}\n{actual}"
+        if actual != expected:
+            theirs.log_in()
+            ours.log_in()
 
 
 def summary(requests: Iterator[tuple[Request, list[str | list[Message]]]]) -> str:
