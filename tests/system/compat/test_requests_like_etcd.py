@@ -149,7 +149,7 @@ class Side:
         return answer[0]
 
     def clear(self) -> int:
-        """Remove the data of the previous seed and return the revision."""
+        """Remove what earlier requests have left, and return the revision."""
         for auth in ("Auth/Authenticate", "Auth/AuthDisable"):
             self.ask(Session.LOGIN if "Authenticate" in auth else Request(f"/etcdserverpb.{auth}", (b"",)))
         for alarm in self.call("Maintenance/Alarm", pb.AlarmRequest()).alarms:
