@@ -1,7 +1,5 @@
 """An upgrade of the last release's operator, with all features on, restarts no member."""
 
-from unittest.mock import ANY
-
 import pytest
 from kvtest.e2e.application import SECURED, Application, create_standby, create_user, own_namespace
 from kvtest.e2e.cluster import Cluster
@@ -56,12 +54,8 @@ def test_no_member_restarts(release: Release, released: Release, bucket, timelin
             for cluster in (main, standby):
                 kubernetes.patch("kvcluster", cluster.name, {"spec": {"progressDeadlineSeconds": 601}})
             wait_for_all()
-            eventually("the KVUser has had a pass", lambda: "prefix" in user_and_secret()[0]["status"], 60)
             found = application.check(notes)
         assert processes() == before
-        # The status gains a copy of the Secret's prefix, and nothing else changes.
-        user["metadata"]["resourceVersion"] = ANY
-        user["status"]["prefix"] = "/shop/"
         assert (found["failed"], user_and_secret()) == (0, [user, secret])
 
 
