@@ -1413,7 +1413,9 @@ spec:
                             pattern: '^[0-9]+([.][0-9]+)?([KMGTPE]i|[mkMGTPE]|[eE][0-9]+)?$'
                     podTemplate:
                       type: object
-                      description: Additions to the archiver's pod.
+                      description: >-
+                        The archiver's service account, labels and annotations. Snapshots and restores that use the same
+                        bucket or volume get them too.
                       properties:
                         metadata:
                           type: object
@@ -1797,7 +1799,22 @@ spec:
                           maxLength: 253
                           description: >-
                             Service account of the pod that restores, for example one with a role in the cloud.
-                            The first member keeps it until its next restart. The default is the cluster's own.
+                            The first member is restarted without it afterwards. The default is the members' own, or the
+                            archiver's if the source is in the bucket of spec.backup.
+                        podMetadata:
+                          type: object
+                          description: Labels and annotations that the pod has only while it restores.
+                          properties:
+                            labels:
+                              type: object
+                              maxProperties: 64
+                              description: More labels for the pod, such as the one for Azure's Workload Identity.
+                              additionalProperties: {type: string}
+                            annotations:
+                              type: object
+                              maxProperties: 64
+                              description: More annotations for the pod.
+                              additionalProperties: {type: string}
                 repair:
                   type: object
                   default: {}

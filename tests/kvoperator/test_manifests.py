@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 import yaml
 from kvoperator.manifests.access import service_account
-from kvoperator.manifests.agent import storage_of
 from kvoperator.manifests.disruption import disruption_budget
 from kvoperator.manifests.metadata import drift, with_applied_hash
 from kvoperator.manifests.network import network_policy
@@ -56,7 +55,7 @@ def workload(
             quota_bytes=None,
             claim_size=spec.storage_size,
             storage_class=spec.storage_class,
-            restore=storage_of(source, is_read_only=True) if source is not None else None,
+            restore=source,
             restore_sha256=spec.restore.sha256 if spec.restore is not None else None,
         )
     )

@@ -71,9 +71,7 @@ def with_additions(
         ]
         member["volumeMounts"] = [*member["volumeMounts"], *extras.mounts]
         pod["volumes"] = [*pod["volumes"], *extras.volumes]
-        # A pod that restores a snapshot keeps the service account that has access to the backup store.
-        is_restoring = spec.restore is not None and spec.restore.service_account == pod["serviceAccountName"]
-        if extras.service_account is not None and not is_restoring:
+        if extras.service_account is not None:
             pod["serviceAccountName"] = extras.service_account
             # Let the user's ServiceAccount decide whether its token is mounted.
             del pod["automountServiceAccountToken"]

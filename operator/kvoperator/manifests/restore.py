@@ -9,7 +9,7 @@ second, the agent swaps the restored data in.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kvoperator.manifests.agent import AgentStorage, agent_container, secret_env, storage_of
@@ -17,8 +17,10 @@ from kvoperator.manifests.metadata import Manifest
 from kvoperator.model import names, restore
 from kvoperator.model.backup import BackupSpec
 from kvoperator.model.backup_status import MAX_REVISION
+from kvoperator.model.bucket_access import restore_identity
+from kvoperator.model.identity import Identity
 from kvoperator.model.old_releases import max_revision
-from kvoperator.model.places import RestoreSpec, below
+from kvoperator.model.places import RestoreSpec, S3Object, VolumeFile, below
 from kvoperator.model.restore import Access, Phase, Progress, parse_request
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.standbys import Takeover, source_digest
@@ -39,8 +41,8 @@ class RestorePodParts:
 
     containers: Sequence[Manifest] = ()
     volumes: Sequence[Manifest] = ()
-    identity: BackupSpec | None = None
-    """If set, the pod uses the archiver's service account, labels and annotations to reach the backups."""
+    identity: Identity = field(default_factory=Identity)
+    """What the pod borrows to reach the backups. The operator restarts it afterwards."""
     step: Phase | None = None
 
     def finish(self, template: Manifest) -> Manifest:
@@ -48,10 +50,12 @@ class RestorePodParts:
         pod = dict(template["spec"])
         labels = template["metadata"]["labels"]
         annotations = dict(template["metadata"]["annotations"])
-        if (backup := self.identity) and (backup.service_account or backup.labels or backup.annotations):
-            pod["serviceAccountName"] = backup.service_account or pod["serviceAccountName"]
-            labels = {**backup.labels, **labels}
-            annotations = {**backup.annotations, **annotations, names.ANNOTATION_BORROWS_IDENTITY: "true"}
+        identity = self.identity
+        account = identity.service_account or pod["serviceAccountName"]
+        if account != pod["serviceAccountName"] or identity.labels or identity.annotations:
+            pod["serviceAccountName"] = account
+            labels = {**identity.labels, **labels}
+            annotations = {**identity.annotations, **annotations, names.ANNOTATION_BORROWS_IDENTITY: "true"}
         if self.step is not None:
             annotations[names.ANNOTATION_RESTORE_STEP] = self.step.value
         if self.step is Phase.PREPARING:
@@ -78,15 +82,16 @@ class RestoreBuilder:
     member_image: str = ""
 
     def from_bootstrap(
-        self, wanted: RestoreSpec, storage: AgentStorage, sha256: str | None
+        self, wanted: RestoreSpec, source: S3Object | VolumeFile, sha256: str | None
     ) -> RestorePodParts:
+        storage = storage_of(source, is_read_only=True)
         args = _flags(bump_revision=wanted.bump_revision)
         if (archive := wanted.archive) is not None:
             args += _flags(archive=True, time=archive.time, revision=archive.revision)
             args += _flags(allow_earlier_users=archive.allows_earlier_users)
-        return RestorePodParts(
-            [self._restore_container(storage, args + _flags(sha256=sha256))], storage.volumes
-        )
+        container = self._restore_container(storage, args + _flags(sha256=sha256))
+        identity = restore_identity(self.spec, source, wanted.identity)
+        return RestorePodParts([container], storage.volumes, identity)
 
     def from_newest(self, backup: BackupSpec, *, had_data: bool) -> RestorePodParts:
         place = below(backup.target, self.folder)
@@ -94,9 +99,8 @@ class RestoreBuilder:
         # variables of a read-only restore, which mark the Secrets as optional. Otherwise the pod couldn't
         # restart once those Secrets are deleted.
         storage = replace(storage_of(place, is_read_only=False), env=storage_of(place, is_read_only=True).env)
-        return RestorePodParts(
-            [self._restore_container(storage, self._newest_flags(backup, had_data))], storage.volumes, backup
-        )
+        container = self._restore_container(storage, self._newest_flags(backup, had_data))
+        return RestorePodParts([container], storage.volumes, self._identity(backup))
 
     def in_place(self, progress: Progress) -> RestorePodParts:
         if progress.phase is Phase.SWAPPING:
@@ -122,7 +126,10 @@ class RestoreBuilder:
         prepare["args"].append("--in-place=$(POD_NAME)")
         # The hold container blocks the member's start: no member may run on the old data once it is archived.
         hold = {**self._container(restore.HOLD_CONTAINER, "", ["3650d"]), "command": ["sleep"]}
-        return RestorePodParts([prepare, hold], storage.volumes, backup, progress.phase)
+        return RestorePodParts([prepare, hold], storage.volumes, self._identity(backup), progress.phase)
+
+    def _identity(self, backup: BackupSpec) -> Identity:
+        return restore_identity(self.spec, backup.target, Identity(backup.service_account))
 
     def _newest_flags(self, backup: BackupSpec, had_data: bool) -> list[str]:
         return [

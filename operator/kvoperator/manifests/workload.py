@@ -17,7 +17,7 @@ from typing import Final
 
 from kvoperator.manifests import tls
 from kvoperator.manifests.additions import hashed_additions, quota_annotations, with_additions
-from kvoperator.manifests.agent import AgentStorage, agent_container, with_archiver_affinity
+from kvoperator.manifests.agent import agent_container, with_archiver_affinity
 from kvoperator.manifests.kvctl import DEFAULT_CONTAINER, add_kvctl_access
 from kvoperator.manifests.metadata import (
     Manifest,
@@ -36,6 +36,7 @@ from kvoperator.model.images import node_image
 from kvoperator.model.names import LABEL_SERVING
 from kvoperator.model.observed import LABEL_ZONE, Role
 from kvoperator.model.old_releases import defaults_annotations
+from kvoperator.model.places import S3Object, VolumeFile
 from kvoperator.model.restore import Progress
 from kvoperator.model.serving import DRAIN_S, SERVING
 from kvoperator.model.spec import AntiAffinity, EffectiveSpec
@@ -98,7 +99,7 @@ class WorkloadInputs:
     """When the recovery began. A member uses this to ignore a restored template of an earlier recovery."""
     detached_member: str = ""
     """While a copied cluster is detached: the member whose data is kept. No other member may start."""
-    restore: AgentStorage | None = None
+    restore: S3Object | VolumeFile | None = None
     restore_sha256: str | None = None
     in_place: Progress | None = None
     takeovers: tuple[Takeover, ...] = ()
@@ -266,8 +267,6 @@ def _pod_spec(inputs: WorkloadInputs, restorer: RestorePodParts) -> Manifest:
     if restorer.containers:
         pod["initContainers"] = list(restorer.containers)
         pod["volumes"].extend(restorer.volumes)
-        if spec.restore is not None and spec.restore.service_account and inputs.in_place is None:
-            pod["serviceAccountName"] = spec.restore.service_account
     if inputs.detached_member:
         pod["initContainers"] = [_detach_container(inputs)]
     if spec.image.pull_secrets:

@@ -19,6 +19,10 @@ class AgentsSpec:
     pod: Mapping[str, str] = field(default_factory=dict)
     container: Mapping[str, object] = field(default_factory=dict)
 
+    @property
+    def service_account(self) -> str | None:
+        return self.pod.get("serviceAccountName")
+
 
 def read_agents(reader: Reader) -> AgentsSpec:
     agents = AgentsSpec(

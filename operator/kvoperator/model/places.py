@@ -1,10 +1,11 @@
 """Backup locations (on a volume or in a bucket), and `spec.bootstrap.restore`, which reads from one."""
 
 import re
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Final
 
+from kvoperator.model.identity import Identity, read_pod_metadata
 from kvoperator.model.reading import Reader, SpecError
 
 __all__ = [
@@ -83,7 +84,7 @@ class RestoreSpec:
     archive: ArchiveSource | None = None
     sha256: str | None = None
     bump_revision: int = 0
-    service_account: str | None = None
+    identity: Identity = field(default_factory=Identity)
 
 
 def kind_of(place: Reader) -> str:
@@ -153,7 +154,9 @@ def read_restore(bootstrap: Reader) -> RestoreSpec | None:
         archive=_read_archive(reader),
         sha256=source.text("sha256"),
         bump_revision=bump,
-        service_account=reader.text("serviceAccountName"),
+        identity=Identity(
+            reader.text("serviceAccountName"), *read_pod_metadata(reader.section("podMetadata"))
+        ),
     )
 
 

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from kvoperator.model.identity import Identity
 from kvoperator.model.places import (
     SCHEMES,
     S3Bucket,
@@ -14,7 +15,7 @@ from kvoperator.model.places import (
     read_s3_bucket,
 )
 from kvoperator.model.reading import Reader, SpecError
-from kvoperator.model.spec import PodAdditions, read_pod, read_resources
+from kvoperator.model.spec import read_pod, read_resources
 from kvoperator.model.units import refuse_tiny_limits
 
 __all__ = [
@@ -45,9 +46,7 @@ class SnapshotSpec:
     s3: S3Bucket | None = None
     is_compressed: bool = False
     key_secret: str | None = None
-    service_account: str | None = None
-    pod: PodAdditions = field(default_factory=PodAdditions)
-    """Only its labels and annotations count."""
+    identity: Identity = field(default_factory=Identity)
     resources: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
 
     def file(self, namespace: str, name: str, uid: str) -> VolumeFile | S3Object:
@@ -115,6 +114,8 @@ def parse_snapshot_spec(spec: Mapping[str, object]) -> SnapshotSpec:
     folder = place.text("path" if kind == "pvc" else "prefix") or ""
     if ".." in folder.split("/"):
         raise SpecError(place.path("path" if kind == "pvc" else "prefix"), folder, "a path without '..'")
+    template = reader.section("podTemplate")
+    pod = read_pod(template)
     return SnapshotSpec(
         cluster_name=reader.section("clusterRef").required_text("name"),
         active_deadline_s=reader.integer("activeDeadlineSeconds", 3600),
@@ -123,7 +124,6 @@ def parse_snapshot_spec(spec: Mapping[str, object]) -> SnapshotSpec:
         folder=folder,
         is_compressed=target.choice("compression", ("None", "Zstd"), "None") == "Zstd",
         key_secret=key_secret_of(target),
-        service_account=reader.section("podTemplate").section("spec").text("serviceAccountName"),
-        pod=read_pod(reader.section("podTemplate")),
+        identity=Identity(template.section("spec").text("serviceAccountName"), pod.labels, pod.annotations),
         resources=refuse_tiny_limits(read_resources(reader.section("resources"))),
     )

@@ -18,6 +18,7 @@ from kvoperator.model.common_metadata import CommonMetadata, read_common_metadat
 from kvoperator.model.follow import FollowSpec, read_follow
 from kvoperator.model.grants import Grant, read_grants
 from kvoperator.model.history import QuotaCompaction, read_quota_compaction
+from kvoperator.model.identity import read_pod_metadata
 from kvoperator.model.network import AllowList, read_allow_list
 from kvoperator.model.places import RestoreSpec, S3Bucket, S3Object, VolumeFile, read_restore, read_s3_bucket
 from kvoperator.model.pod_extras import PodExtras, read_pod_extras
@@ -321,12 +322,7 @@ def read_resources(reader: Reader) -> Mapping[str, Mapping[str, str]]:
 def read_pod(reader: Reader) -> PodAdditions:
     metadata, spec = reader.section("metadata"), reader.section("spec")
     reader.reject_unknown_fields()
-    labels, annotations = metadata.text_map("labels"), metadata.text_map("annotations")
-    for name, values in (("labels", labels), ("annotations", annotations)):
-        for key in values:
-            is_reserved_label = name == "labels" and key.startswith("app.kubernetes.io/")
-            if is_reserved_label or key.startswith("kvcluster.dev/"):
-                raise SpecError(metadata.path(name), key, "a key outside the operator's own prefixes")
+    labels, annotations = read_pod_metadata(metadata)
     security = spec.value("securityContext")
     if security is not None and not isinstance(security, Mapping):
         raise SpecError(spec.path("securityContext"), security, "an object")

@@ -17,6 +17,7 @@ from kvoperator.plugin.in_place import restore_in_place
 from kvoperator.plugin.kubectl import CLUSTERS, SNAPSHOTS, Json, Kubectl, KubectlError, at
 from kvoperator.plugin.options import completing_names
 from kvoperator.plugin.places import with_place
+from kvoperator.plugin.restore_identity import identity_fields
 from kvoperator.plugin.restore_point import check_point, planned_archive, point_of, with_age
 from kvoperator.plugin.session import ClusterSession, plugin_session
 from kvoperator.plugin.waiting import YES, WaitOptions, note, waits
@@ -129,6 +130,7 @@ def restore(
             restore_spec["archive"]["folder"] = (
                 _folder_containing(source, point) or restore_spec["archive"]["folder"]
             )
+    restore_spec |= identity_fields(kubectl, source, restore_spec)
     if bump_revision:
         restore_spec["bumpRevision"] = bump_revision
     else:
@@ -161,7 +163,8 @@ def _create(kubectl: Kubectl, new: str, spec: Json, wait: WaitOptions, *, dry_ru
     if dry_run:
         click.echo(yaml.safe_dump(manifest, sort_keys=False), nl=False)
         return
-    created = Cluster(kubectl, kubectl.create(manifest))
+    # Up to 0.8.0, the CRD lacks `podMetadata`.
+    created = Cluster(kubectl, kubectl.create(manifest, "--validate=warn"))
     note(f"Created KVCluster {created}.")
     if done := wait.for_cluster(created, _RestoreWatcher().is_restored):
         if moment := done.status("restore", "time"):
@@ -188,7 +191,7 @@ def _default_restore_spec(source: Cluster, point: Json) -> Json:
     if backup := source.spec.get("backup"):
         folder = source.status("backup", "folder") or str(source)
         archive = {name: value for name, value in backup["target"].items() if name != "compression"}
-        return {"archive": {**archive, "folder": folder}, **point, **_account(backup)}
+        return {"archive": {**archive, "folder": folder}, **point}
     if point:
         raise CommandFailedError(f"--time and --revision need an archive, and {source} has no spec.backup")
     for snapshot in reversed(source.own(SNAPSHOTS)):
@@ -205,13 +208,7 @@ def _snapshot_ref(snapshot: Json) -> Json:
     name = snapshot["metadata"]["name"]
     taken = at(snapshot, "status", "completionTime")
     note(f"Using KVSnapshot {name}{f' of {with_age(taken)}' if taken else ''}.")
-    return {"snapshotRef": {"name": name}, **_account(snapshot["spec"])}
-
-
-def _account(spec: Json) -> Json:
-    """Reuse the service account that wrote the backup, since it can probably read it too."""
-    name = at(spec, "podTemplate", "spec", "serviceAccountName")
-    return {"serviceAccountName": name} if name else {}
+    return {"snapshotRef": {"name": name}}
 
 
 def _inherited_spec(source: Cluster | None) -> Json:

@@ -13,6 +13,7 @@ from kvoperator.manifests.agent import (
 )
 from kvoperator.manifests.metadata import Manifest, owner_reference, with_common
 from kvoperator.model import names
+from kvoperator.model.bucket_access import snapshot_identity
 from kvoperator.model.snapshot import SnapshotSpec
 from kvoperator.model.spec import EffectiveSpec
 
@@ -35,7 +36,9 @@ def snapshot_job(
     Args:
         bounded: The resources for which a LimitRange sets a minimum or a ratio.
     """
-    storage = storage_of(snapshot.file(namespace, name, uid), is_read_only=False)
+    file = snapshot.file(namespace, name, uid)
+    storage = storage_of(file, is_read_only=False)
+    identity = snapshot_identity(cluster, file, snapshot.identity)
     cluster_name = snapshot.cluster_name
     args = [
         f"--endpoint={names.service_url(cluster_name, namespace, has_tls=cluster.has_tls)}",
@@ -58,10 +61,10 @@ def snapshot_job(
         pull_policy=cluster.image.pull_policy,
         resources=dict(snapshot.resources) or agent_resources(cluster.resources, bounded),
     )
-    pod = {"restartPolicy": "Never", **agent_pod(cluster, container, volumes, snapshot.service_account)}
-    metadata: Manifest = {"labels": {**snapshot.pod.labels, **labels} if snapshot.pod.labels else labels}
-    if snapshot.pod.annotations:
-        metadata["annotations"] = dict(snapshot.pod.annotations)
+    pod = {"restartPolicy": "Never", **agent_pod(cluster, container, volumes, identity.service_account)}
+    metadata: Manifest = {"labels": {**identity.labels, **labels} if identity.labels else labels}
+    if identity.annotations:
+        metadata["annotations"] = dict(identity.annotations)
     job = {
         "apiVersion": "batch/v1",
         "kind": "Job",

@@ -308,6 +308,18 @@ def test_a_backup_becomes_a_cluster_with_the_old_settings(apps: Namespace) -> No
     assert spec["bootstrap"]["restore"] == {"snapshotRef": {"name": "monday"}, "bumpRevision": 1000}
 
 
+@pytest.mark.parametrize("source", ["", "--from s3://backups/kv --folder old/demo"])
+def test_a_restore_gets_the_identity_of_the_archiver(apps: Namespace, source: str) -> None:
+    metadata = {"labels": {"azure.workload.identity/use": "true"}, "annotations": {"role": "backups"}}
+    backup = {"target": {"s3": {"bucket": "backups"}}, "podTemplate": {"metadata": metadata}}
+    apps.cluster(backup=backup, agents={"serviceAccountName": "agents"})
+    apps.succeeds(f"restore second -c demo {source}", lambda: apps.report("second"))
+    spec = apps.live("second")["spec"]
+    restore = spec["bootstrap"]["restore"]
+    assert (restore["serviceAccountName"], restore["podMetadata"]) == ("agents", metadata)
+    assert "podTemplate" not in spec, "the members don't keep the access"
+
+
 def test_the_archive_of_a_lost_cluster_is_restored_to_a_time(apps: Namespace) -> None:
     source = "--from pvc://files/kv --folder old/demo --encryption-secret key"
     text = apps.fails(

@@ -8,7 +8,6 @@ from kvoperator.cluster.plan.facts import past
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.cluster.plan.modes import copy, recovering, restoring
 from kvoperator.cluster.plan.modes.storage.spare import place_of_spare
-from kvoperator.manifests.agent import storage_of
 from kvoperator.manifests.metadata import Manifest
 from kvoperator.manifests.workload import STATE_EXISTING, STATE_NEW, WorkloadInputs, stateful_set
 from kvoperator.model import names
@@ -64,7 +63,7 @@ def wanted_workload(
         awaited_role=awaited_role,
         forced_member=recovering.forced_member(observed),
         recovery_started_s=int(observed.status.operation.started_s) if observed.status.operation else 0,
-        restore=None if source is None else storage_of(source, is_read_only=True),
+        restore=source,
         restore_sha256=sha256,
         takeovers=observed.takeovers,
         ignored_standbys=tuple(ignored_standbys(observed.annotations)),

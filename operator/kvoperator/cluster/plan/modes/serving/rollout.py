@@ -62,7 +62,7 @@ def roll_out(context: Context) -> Decision | None:
             return replace(leader_transfer, reason=Reason.ROLLING_OUT)
     why = "a restart was requested" if pod.spec_hash == context.wanted_hash else "its spec has changed"
     if pod.has_backup_access:
-        why = "it still holds the volume with the snapshot"
+        why = "it still has access to the backups"
     action = DeletePod(name=pod.name, uid=pod.uid, why=why)
     return act(action, f"restarting {pod.name}", reason=Reason.ROLLING_OUT, operation=operation)
 
