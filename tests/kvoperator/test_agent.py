@@ -9,13 +9,17 @@ import signal
 import ssl
 import subprocess
 import sys
+import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import boto3
 import pytest
 from grpc import aio
+from kvclient import ConnectionFailedError
+from kvclient._services.cluster import ClusterCalls
 from kvnode.pb import rpc_pb2
 from kvnode.raft.types import ConfState, MemberId, SnapshotMetadata
 from kvnode.storage.directory.data_dir import DataDirectory
@@ -23,7 +27,7 @@ from kvnode.storage.engines import DiskEngines
 from kvnode.storage.snapshots import SnapshotHeader, SnapshotWriter, verify
 from kvoperator.__main__ import main
 from kvoperator.agent.errors import AgentError
-from kvoperator.agent.main import add_commands
+from kvoperator.agent.main import _store_options, add_commands
 from kvoperator.agent.places import Place, place_of
 from kvoperator.agent.restore import RestoreArguments, restore_snapshot
 from kvoperator.agent.snapshot import take_snapshot
@@ -36,6 +40,7 @@ from kvtest.members.memory_engine import MemoryEngine
 from kvtest.ports import free_port
 from kvtest.waiting import DEADLINE_S, wait_until
 from kvtools.stores import Key, StoreError, StoreOptions, open_store
+from kvtools.stores import bucket as bucket_module
 from moto.server import ThreadedMotoServer
 
 CLUSTER_ID = 0xC0FFEE
@@ -48,6 +53,9 @@ HEADER = SnapshotHeader(
 )
 URL = "http://demo-0.demo-peers.apps.svc:2380"
 BUCKET = "snapshots"
+RESTORE_FLAGS = (
+    "--data-dir=d --name=n --initial-cluster=c --initial-cluster-token=t --initial-advertise-peer-urls=u"
+)
 
 
 def stream(records: int = 2000) -> list[bytes]:
@@ -60,7 +68,9 @@ def stream(records: int = 2000) -> list[bytes]:
 
 
 @asynccontextmanager
-async def serving(chunks: list[bytes], *, has_digest: bool = True, hangs: bool = False) -> AsyncIterator[str]:
+async def serving(
+    chunks: list[bytes], *, has_digest: bool = True, hangs: bool = False, port: int = 0
+) -> AsyncIterator[str]:
     """A member that serves only Maintenance.Snapshot."""
 
     async def snapshot(
@@ -85,7 +95,7 @@ async def serving(chunks: list[bytes], *, has_digest: bool = True, hangs: bool =
     )
     generic = grpc.method_handlers_generic_handler("etcdserverpb.Maintenance", {"Snapshot": handler})
     server.add_generic_rpc_handlers((generic,))
-    port = server.add_insecure_port("127.0.0.1:0")
+    port = server.add_insecure_port(f"127.0.0.1:{port}")
     await server.start()
     try:
         yield f"http://127.0.0.1:{port}"
@@ -210,6 +220,59 @@ async def test_a_snapshot_of_another_cluster_is_refused(tmp_path: Path) -> None:
 async def test_an_endpoint_without_a_member_is_reported(tmp_path: Path) -> None:
     with pytest.raises(AgentError, match="the members didn't send a snapshot"):
         await take_snapshot(f"http://127.0.0.1:{free_port()}", on_volume(tmp_path / "s"))
+
+
+async def test_a_snapshot_waits_for_members_that_refuse_at_first(tmp_path: Path, monkeypatch) -> None:
+    port, refusals, list_members = free_port(), [], ClusterCalls.list_members
+
+    async def counted(*arguments, **options):
+        try:
+            return await list_members(*arguments, **options)
+        except ConnectionFailedError as error:
+            refusals.append(error)
+            raise
+
+    monkeypatch.setattr(ClusterCalls, "list_members", counted)
+    place, patience = on_volume(tmp_path / "s"), time.monotonic() + DEADLINE_S
+    taking = asyncio.create_task(take_snapshot(f"http://127.0.0.1:{port}", place, patient_until_s=patience))
+    await asyncio.to_thread(wait_until, lambda: len(refusals) > 3 or taking.done(), "four refusals")
+    async with serving(stream(), port=port):
+        assert (await taking).revision == HEADER.revision
+
+
+def test_a_bucket_that_refuses_at_first_is_waited_for(monkeypatch) -> None:
+    port, pauses = free_port(), []
+    server = ThreadedMotoServer(ip_address="127.0.0.1", port=port, verbose=False)
+    endpoint = f"http://127.0.0.1:{port}"
+
+    def pause(seconds: float) -> None:
+        pauses.append(seconds)
+        if len(pauses) == 3:
+            server.start()
+            boto3.client("s3", endpoint_url=endpoint, region_name="us-east-1").create_bucket(Bucket=BUCKET)
+
+    monkeypatch.setattr(bucket_module, "time", SimpleNamespace(monotonic=time.monotonic, sleep=pause))
+    options = StoreOptions(endpoint=endpoint, retries=0, patient_until_s=time.monotonic() + DEADLINE_S)
+    store = open_store(f"s3://{BUCKET}", options)
+    store.put("late", b"data")
+    try:
+        assert store.read("late") == b"data"
+        # An answer is final, however early it comes.
+        with pytest.raises(StoreError, match="NoSuchBucket"):
+            open_store("s3://nowhere", options).put("late", b"data")
+        assert len(pauses) == 3
+    finally:
+        server.stop()
+
+
+@pytest.mark.parametrize(
+    "command", ["snapshot --endpoint=e --target=t", f"restore --source=s {RESTORE_FLAGS}"]
+)
+def test_new_pods_wait_half_a_minute_for_their_network(command: str) -> None:
+    add_commands(parser := argparse.ArgumentParser())
+    before_s = time.monotonic()
+    patient_until_s = _store_options(parser.parse_args(command.split())).patient_until_s
+    assert before_s + 30 <= patient_until_s <= time.monotonic() + 30
 
 
 @pytest.mark.costly
@@ -356,9 +419,8 @@ def test_the_termination_message_is_one_json_object(
     log = tmp_path / "termination-log"
     log.touch()
     monkeypatch.setenv("KVOPERATOR_TERMINATION_LOG", str(log))
-    code = main(
-        ["agent", "snapshot", f"--endpoint=http://127.0.0.1:{free_port()}", f"--target=file://{tmp_path}/s"]
-    )
+    places = f"--endpoint=http://127.0.0.1:{free_port()}", f"--target=file://{tmp_path}/s"
+    code = main(["agent", "snapshot", "--network-wait=1", *places])
     assert code == 1
     assert "the members didn't send a snapshot" in json.loads(log.read_text())["error"]
     assert json.loads(capsys.readouterr().err) == json.loads(log.read_text())

@@ -3,6 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +23,8 @@ class StoreOptions:
     ca_file: Path | None = None
     """More CAs to trust. Default: the PEM text in $KV_STORE_CA, or the file $AWS_CA_BUNDLE."""
     retries: int = 5
+    patient_until_s: float = -inf
+    """Until this time of `time.monotonic`, a connection that fails is tried again, however often."""
 
 
 @dataclass(frozen=True, slots=True)

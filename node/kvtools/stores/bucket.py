@@ -26,6 +26,7 @@ _PLANNED_PARTS: Final = 5000
 """The part size is chosen for this many parts. S3 allows twice as many, which leaves room for a ``size_hint``
 that is too low. Later parts can't be made larger, because Cloudflare R2 requires equal sizes."""
 _PARALLEL_PARTS: Final = 3
+_RECONNECT_S: Final = 0.5
 
 
 class Bucket(Store):
@@ -161,6 +162,10 @@ class Bucket(Store):
             try:
                 return call(client)
             except _FAILURES as error:
+                is_early = time.monotonic() < self._options.patient_until_s
+                if is_early and _is_unconnected(error) and can_repeat():
+                    time.sleep(_RECONNECT_S)
+                    continue
                 if not (
                     retries_left
                     and can_repeat()
@@ -216,6 +221,11 @@ class _Body:
             if not self.is_repeatable:
                 self._buffered.clear()
         return piece
+
+
+def _is_unconnected(error: Exception) -> bool:
+    """Whether the name didn't resolve or nobody took the connection. obstore has no exception for that."""
+    return re.search(r'"(tcp connect|dns) error"|\bConnect,\s*TimedOut', str(error)) is not None
 
 
 def _as_store_error(url: str, verb: str, error: Exception) -> StoreError:

@@ -40,6 +40,8 @@ _Commands: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
 _QUIET_S = 35.0
 """An archive that doesn't grow for this long has no running cluster. Even the archiver of an idle cluster
 adds a file at least every 28 s."""
+_NETWORK_WAIT_S = 30.0
+"""Some network plugins refuse a new pod's connections until its NetworkPolicies are in place."""
 _MAX_ERROR_LENGTH = 1000
 """Maximum length of an error's text. The operator reads 1024 characters of a termination message."""
 
@@ -92,6 +94,10 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         )
         command.add_argument("--revision", type=int, help="revision in the archive, instead of a time")
         command.add_argument("--history", help="with --cluster-id: the archive to restore from")
+    for command in (snapshot, restore):  # the archiver never gives up
+        command.add_argument(
+            "--network-wait", type=float, default=_NETWORK_WAIT_S, help="seconds to retry failed connections"
+        )
     for command in (snapshot, archive, restore, plan):
         _add_store_flags(command)
     _add_volume_commands(commands)
@@ -164,7 +170,10 @@ def _add_store_flags(command: argparse.ArgumentParser) -> None:
 
 def _store_options(args: argparse.Namespace) -> StoreOptions:
     return StoreOptions(
-        endpoint=args.s3_endpoint, region=args.s3_region, addressing_style=args.s3_addressing_style
+        endpoint=args.s3_endpoint,
+        region=args.s3_region,
+        addressing_style=args.s3_addressing_style,
+        patient_until_s=time.monotonic() + getattr(args, "network_wait", 0),
     )
 
 
@@ -197,15 +206,17 @@ def _until_stopped(work: Coroutine[None, None, _T], code: int) -> _T:
 def _snapshot(args: argparse.Namespace) -> dict[str, Any]:
     from kvoperator.agent.snapshot import take_snapshot
 
+    options = _store_options(args)
     with client_tls(args.tls_dir, os.environ.get(MORE_AUTHORITIES, "")) as tls:
         work = take_snapshot(
             args.endpoint,
-            place_of(args.target, _store_options(args)),
+            place_of(args.target, options),
             cluster_id=int(args.cluster_id, 16) if args.cluster_id else None,
             tls=tls,
             credentials=_credentials(),
             key=_key(),
             compress=args.compress,
+            patient_until_s=options.patient_until_s,
         )
         return _until_stopped(work, 128 + signal.SIGTERM).to_json()
 

@@ -6,13 +6,15 @@ format, so a snapshot that it reports as taken can be restored.
 
 import asyncio
 import queue
+import time
 from collections.abc import AsyncGenerator, Iterator
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import dataclass
 from itertools import chain
+from math import inf
 from typing import Final
 
-from kvclient import KvClientError, TlsConfig
+from kvclient import ConnectionFailedError, KvClientError, TlsConfig
 from kvclient._services.maintenance import SnapshotChunk
 from kvclient.aio import Client
 from kvclient.tokens import Credentials
@@ -25,6 +27,7 @@ __all__ = ["SnapshotResult", "take_snapshot"]
 
 _MAX_QUEUED_CHUNKS: Final = 8
 _TIMEOUT_S: Final = 10.0
+_RECONNECT_S: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,11 +57,13 @@ async def take_snapshot(
     credentials: Credentials | None = None,
     key: Key | None = None,
     compress: bool = False,
+    patient_until_s: float = -inf,
 ) -> SnapshotResult:
     """Take a snapshot and store it at ``place``.
 
     Args:
         cluster_id: ID that the cluster must have. None accepts any cluster.
+        patient_until_s: Until this time of `time.monotonic`, a connection that fails is tried again.
     Raises:
         AgentError: the members failed, or another cluster answered.
         StoreError: the snapshot can't be written to ``place``.
@@ -75,7 +80,7 @@ async def take_snapshot(
                 Client([endpoint], tls=tls, credentials=credentials, timeout_s=_TIMEOUT_S) as client,
                 aclosing(client.maintenance.snapshot()) as chunks,
             ):
-                await _reach_current_member(client)
+                await _reach_current_member(client, patient_until_s)
                 async for chunk in chunks:
                     reader.feed(chunk.data)
                     yield chunk
@@ -94,15 +99,21 @@ async def take_snapshot(
     )
 
 
-async def _reach_current_member(client: Client) -> None:
+async def _reach_current_member(client: Client, patient_until_s: float) -> None:
     """A member that is cut off has old data. After a failed read, the client looks for another one.
 
     Without a quorum, any member's data is worth saving.
     """
-    for _ in range(3):
-        with suppress(KvClientError):
+    reads_left = 3
+    while reads_left:
+        try:
             await client.cluster.list_members(timeout_s=3)
             return
+        except KvClientError as error:
+            if isinstance(error, ConnectionFailedError) and time.monotonic() < patient_until_s:
+                await asyncio.sleep(_RECONNECT_S)
+            else:
+                reads_left -= 1
 
 
 async def _write(

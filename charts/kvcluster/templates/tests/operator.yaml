@@ -30,7 +30,14 @@ spec:
         - python
         - -c
         - |
-          import json, pathlib, ssl, urllib.request
+          import json, pathlib, socket, ssl, time, urllib.request
+          deadline = time.monotonic() + 30  # some network plugins refuse a new pod at first
+          while time.monotonic() < deadline:
+              try:
+                  socket.create_connection(("kubernetes.default.svc", 443), 3).close()
+                  break
+              except OSError:
+                  time.sleep(0.5)
           home = pathlib.Path("/var/run/secrets/kubernetes.io/serviceaccount")
           trust = ssl.create_default_context(cafile=home / "ca.crt")
           trust.verify_flags &= ~ssl.VERIFY_X509_STRICT  # it would refuse the CAs of many clusters
