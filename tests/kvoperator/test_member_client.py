@@ -17,7 +17,7 @@ from kvoperator.errors import MemberError, MemberNotReadyError, MemberRefusedErr
 from kvoperator.model.observed import MemberId
 from kvtest.certificates import TestAuthority
 from kvtest.ports import free_port
-from kvtest.processes import ClusterProcesses
+from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtest.waiting import DEADLINE_S
 
 
@@ -97,6 +97,23 @@ async def test_a_member_that_waits_to_be_added_does_not_delay_the_report(
     report = await MemberClient().observe({**endpoints, 3: newcomer.client_url})
     assert sorted(report.statuses) == [0, 1, 2]
     newcomer.kill()
+
+
+async def test_a_new_member_that_reaches_no_other_says_why(tmp_path: Path) -> None:
+    other = f"http://127.0.0.1:{free_port()}"
+    lonely = MemberProcess("lonely", tmp_path)
+    lonely.flags |= {
+        "initial-cluster": f"other={other},lonely={lonely.peer_url}",
+        "initial-cluster-state": "existing",
+    }
+    lonely.start()
+    try:
+        async with asyncio.timeout(DEADLINE_S):
+            while not (ailments := (await MemberClient().observe({1: lonely.client_url})).ailments):
+                await asyncio.sleep(0.1)
+    finally:
+        lonely.kill()
+    assert ailments[1].why.startswith(f"lonely can't reach any other member; {other}: ")
 
 
 async def test_leadership_moves_to_the_chosen_member(endpoints: dict[int, str]) -> None:

@@ -101,7 +101,7 @@ async def run_node(
         # Listen before opening the data: a port in use is the most common mistake, and failing now is
         # harmless.
         await _listen(config, http, grpc)
-        member = await _unless_stopped(start_member(config, memory, scripts), stop)
+        member = await _unless_stopped(start_member(config, memory, scripts, http), stop)
         if member is None:
             return
         keep_freed_memory()
@@ -121,15 +121,19 @@ async def run_node(
             audit.close()
 
 
-async def start_member(config: NodeConfig, memory: MemoryBudget, scripts: EtcdScripts) -> Member:
+async def start_member(
+    config: NodeConfig, memory: MemoryBudget, scripts: EtcdScripts, http: HttpServer
+) -> Member:
     """Open the data, form or join the cluster, and take part in it."""
     # Imported only now, so that the member's port is open sooner.
     from kvnode.server.member import Member
     from kvnode.transport.peers import TcpNetwork
 
     logger.info("clients may use %d of %d MiB of memory", memory.total_bytes >> 20, memory.plan.limit >> 20)
+    network = TcpNetwork(config)
+    http.start_problem = network.join_problem
     with scripts.explaining_errors():
-        return await Member.start(config, TcpNetwork(config), memory, before_open=scripts.check)
+        return await Member.start(config, network, memory, before_open=scripts.check)
 
 
 def _audit_log(config: NodeConfig) -> AuditLog | None:

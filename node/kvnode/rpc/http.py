@@ -52,7 +52,6 @@ _STATUS_PATH = "/v3/maintenance/status"
 _RENEWAL_PATH = "/v3/lease/keepalive"
 
 _STARTING = "this member is starting"
-_NOT_STARTED = f"[-]started failed: {_STARTING}\n\n".encode()
 
 
 class _Answer(NamedTuple):
@@ -109,6 +108,8 @@ class HttpServer:
         self._opened = dict(opened or {})
         self._access = access if access is not None else AccessRules()
         self._reuse_port = reuse_port
+        #: Says why the member's start makes no progress, or returns "".
+        self.start_problem: Callable[[], str] = lambda: ""
         self._probes: Probes | None = None
         self._metrics: _SharedMetrics | None = None
         self._serve_api: Callable[[Exchange, str], Awaitable[None]] | None = None
@@ -281,7 +282,9 @@ class HttpServer:
         if self._probes is None:
             # Report live while starting, or a member that is slow to start would be restarted again and
             # again.
-            return _Answer(200, b"ok\n") if group == "livez" else _Answer(503, _NOT_STARTED)
+            if group == "livez":
+                return _Answer(200, b"ok\n")
+            return _Answer(503, f"[-]started failed: {self.start_problem() or _STARTING}\n\n".encode())
         groups = {"livez": self._probes.live_checks, "readyz": self._probes.ready_checks}
         checks: Mapping[str, Check] | None = groups.get(group)
         if checks is None or len(rest) > 1:

@@ -35,10 +35,11 @@ async def ailment_of(session: aiohttp.ClientSession, endpoint: str) -> Ailment |
     code, text = await _get(session, f"{endpoint}/readyz/can_serve")
     if code == HTTPStatus.NOT_FOUND:
         return await _ailment_of_old_member(session, endpoint)
+    why = text.partition(" failed: ")[2].partition(" [reason=")[0]
     if (facts := ReasonCode.CANNOT_SERVE.numbers_in(text)) is None:
-        return None
+        return None if ReasonCode.NOT_ADDED.numbers_in(text) is None else Ailment(why=why)
     return Ailment(
-        why=text.partition(" failed: ")[2].partition(" [reason=")[0],
+        why=why,
         is_catching_up=bool(facts["catching_up"]),
         can_step_aside=not facts["aside"],
     )

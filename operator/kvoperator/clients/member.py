@@ -241,7 +241,7 @@ class MemberClient:
             problem=next((answer.problem for answer in answers if answer.problem), ""),
         )
         silent = {n for n, answer in by_ordinal.items() if answer.is_silent}
-        return await self._with_ailments(report, endpoints, silent) if report.membership else report
+        return await self._with_ailments(report, endpoints, silent)
 
     async def _with_ailments(
         self, report: MemberReport, endpoints: Mapping[int, str], silent: set[int]

@@ -450,10 +450,12 @@ class Observed:
         return last if last is not None and last.is_active else None
 
     def obstacle(self, ordinal: int) -> str:
-        """Why the pod doesn't run, according to Kubernetes; empty if it gives no reason."""
+        """Why the pod doesn't run, according to Kubernetes, or else why its member can't serve; or ""."""
         pod, claim = self.pod(ordinal), self.claim(ordinal)
         if claim is not None and claim.phase == "Pending" and claim.warning:
             return f"volume claim {claim.name}: {claim.warning}"
         if pod is None:
             return self.workload.warning if self.workload is not None else ""
-        return "its node doesn't report" if pod.is_node_lost else pod.message
+        if pod.is_node_lost:
+            return "its node doesn't report"
+        return pod.message or (self.ailments[ordinal].why if ordinal in self.ailments else "")

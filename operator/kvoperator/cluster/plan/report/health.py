@@ -190,7 +190,7 @@ def _availability_without_quorum(context: Context) -> ConditionState:
 
 
 def _why_stopped(context: Context) -> str:
-    """Why members aren't running. Lost nodes come first, because a long message is truncated."""
+    """Why members don't run or can't serve. Lost nodes come first, because a long message is truncated."""
     observed = context.observed
     lost = []
     others = []
@@ -199,7 +199,7 @@ def _why_stopped(context: Context) -> str:
         name = context.pod_name(ordinal)
         if pod is not None and pod.is_node_lost:
             lost.append(f"; the node of {name} is unreachable")
-        elif (pod is None or not pod.is_running) and (obstacle := observed.obstacle(ordinal)):
+        elif obstacle := observed.obstacle(ordinal):
             others.append(f"; {name}: {obstacle.rstrip('.')}")
     return textwrap.shorten("".join(lost + others), _MAX_CAUSES_LENGTH, placeholder=" ...")
 
