@@ -1,4 +1,4 @@
-"""What clouds do differently: proxies and Istio."""
+"""What clouds do differently: proxies and meshes."""
 
 import asyncio
 import os
@@ -14,12 +14,14 @@ from kvtest.ports import free_port
 from kvtest.waiting import DEADLINE_S
 
 
-def test_the_archivers_policy_admits_the_ambient_tunnel_and_probes():
+def test_the_archivers_policy_admits_the_tunnels_and_probes_of_meshes():
     spec = settled_spec({"backup": BACKUP})
     names = {"cluster": "demo", "namespace": "apps", "uid": "uid", "image": "operator"}
     policy = Archiver(**names, cluster_id=1, spec=spec, backup=spec.backup).network_policy("system")
-    report, *others = ((one["from"], one["ports"][0]["port"]) for one in policy["spec"]["ingress"])
-    assert others == [(report[0], 15008), ([{"ipBlock": {"cidr": "169.254.7.127/32"}}], 2382)]
+    report, *others = (
+        (one["from"], [port["port"] for port in one["ports"]]) for one in policy["spec"]["ingress"]
+    )
+    assert others == [(report[0], [15008, 4143]), ([{"ipBlock": {"cidr": "169.254.7.127/32"}}], [2382])]
 
 
 @pytest.mark.slow

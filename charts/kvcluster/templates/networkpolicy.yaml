@@ -17,6 +17,7 @@ spec:
         - port: http
         # Istio's ambient mode tunnels connections to this port, and gives probes the address below.
         - port: 15008
+        - port: 4143 # Linkerd's tunnel
       {{- with .Values.networkPolicy.metricsFrom }}
       from:
         {{- toYaml . | nindent 8 }}

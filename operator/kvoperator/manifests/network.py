@@ -14,7 +14,8 @@ from kvoperator.model.readers import all_members_selector
 
 __all__ = ["allow_list_policy", "marked", "mesh_rules", "network_policy", "operator_pods"]
 
-_TUNNEL_PORT: Final = 15008
+_TUNNEL_PORTS: Final = (15008, 4143)
+"""Istio's ambient mode and Linkerd carry connections to all ports of a pod through one of these."""
 _PROBE_SOURCE: Final = "169.254.7.127/32"
 """The source address of the kubelet's probes in Istio's ambient mode.
 
@@ -23,11 +24,11 @@ Istio also has an IPv6 address for them, but some network plugins reject a whole
 
 
 def mesh_rules(trusted: Sequence[Manifest], probe_port: int) -> list[Manifest]:
-    """Ingress rules for Istio's ambient mode, which tunnels connections and rewrites the probes' source.
+    """Ingress rules for meshes that tunnel connections. Istio's also rewrites the probes' source.
 
-    The tunnel leads to every port of the pod, the peer port included. So clients are never ``trusted``.
+    A tunnel leads to every port of the pod, the peer port included. So clients are never ``trusted``.
     """
-    return [_rule(trusted, _TUNNEL_PORT), _rule([{"ipBlock": {"cidr": _PROBE_SOURCE}}], probe_port)]
+    return [_rule(trusted, *_TUNNEL_PORTS), _rule([{"ipBlock": {"cidr": _PROBE_SOURCE}}], probe_port)]
 
 
 def network_policy(cluster: str, namespace: str, uid: str, *, has_readers: bool = False) -> Manifest:
@@ -86,8 +87,8 @@ def _members(cluster: str, has_readers: bool) -> Manifest:
     return _pods(all_members_selector(cluster) if has_readers else names.selector_labels(cluster))
 
 
-def _rule(sources: Sequence[object], port: int) -> Manifest:
-    return {"from": list(sources), "ports": [{"port": port, "protocol": "TCP"}]}
+def _rule(sources: Sequence[object], *ports: int) -> Manifest:
+    return {"from": list(sources), "ports": [{"port": port, "protocol": "TCP"} for port in ports]}
 
 
 def _policy(cluster: str, namespace: str, uid: str, has_readers: bool, rules: list[Manifest]) -> Manifest:
