@@ -9,7 +9,7 @@ from kvoperator.clients.events import EventRecorder
 from kvoperator.clients.kube import CLUSTERS, EVENTS, JOBS, LIMIT_RANGES, PODS, SNAPSHOTS
 from kvoperator.errors import KubeError, KubeRefusedError, KubeUnavailableError
 from kvoperator.model.consent import ConsentPolicy
-from kvoperator.model.names import ALLOW_SNAPSHOTS
+from kvoperator.model.names import ALLOW_SNAPSHOTS, LABEL_SNAPSHOT
 from kvoperator.model.status import Images
 from kvoperator.snapshot.reconcile import SnapshotReconciler
 from kvtest.operator.fake_kube import FakeKube
@@ -113,6 +113,28 @@ class Stage:
 
 
 RESULT = json.dumps({"bytes": 4096, "sha256": "ab" * 32, "revision": 12, "clusterID": "c0ffee"})
+
+
+@pytest.mark.parametrize(("cluster", "is_kept"), [("demo", False), ("other", True)])
+async def test_a_failed_job_stays_until_a_snapshot_of_its_cluster_succeeds(
+    cluster: str, is_kept: bool
+) -> None:
+    stage = Stage()
+    stage.add_cluster()
+    await stage.run()
+    stage.finish(message=RESULT, condition="Complete")
+    status = {"phase": "Failed", "job": "kvs-before", "message": "NoSuchBucket"}
+    failed = {
+        "metadata": {"name": "before", "namespace": NAMESPACE},
+        "spec": {"clusterRef": {"name": cluster}},
+    }
+    stage.kube.put(SNAPSHOTS, failed | {"status": status})
+    metadata = {"name": "kvs-before", "namespace": NAMESPACE, "labels": {LABEL_SNAPSHOT: "before"}}
+    stage.kube.put(JOBS, {"metadata": metadata})
+    await stage.run()
+    assert stage.status()["phase"] == "Succeeded"
+    assert [job["metadata"]["name"] for job in stage.jobs()] == ["kvs-before"] * is_kept + ["kvs-daily"]
+    assert stage.kube.find(SNAPSHOTS, NAMESPACE, "before")["status"] == status
 
 
 async def test_a_quota_that_refuses_the_agents_pod_is_named() -> None:

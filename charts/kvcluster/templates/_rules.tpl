@@ -1,6 +1,6 @@
 {{/*
-The operator's rights in each namespace that it serves. It has only those that it needs: for example, it may not delete
-Services, because Kubernetes deletes them together with their owner. It deletes a Job only if a sidecar keeps it running.
+The operator's rights in each namespace that it serves. It has only those that it needs. It deletes no Service,
+ServiceAccount or PodDisruptionBudget. But on OpenShift it needs that right to become their owner again after a restore.
 */}}
 {{- define "kvcluster.rules" -}}
 - apiGroups: [kvcluster.dev]
@@ -21,7 +21,7 @@ Services, because Kubernetes deletes them together with their owner. It deletes 
   verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [""]
   resources: [services, serviceaccounts]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 # The default requests of members must not break them.
 - apiGroups: [""]
   resources: [limitranges]
@@ -32,7 +32,7 @@ Services, because Kubernetes deletes them together with their owner. It deletes 
   verbs: [get]
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]
   verbs: [get, list, watch, create, patch, delete]

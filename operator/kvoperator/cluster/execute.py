@@ -34,6 +34,7 @@ RETRY_UNAVAILABLE_S: Final = 2.0
 _RETRY_NOT_READY_S: Final = 0.5
 _RETRY_REFUSED_S: Final = 10.0
 _RETRY_RESIZE_S: Final = 30.0
+_RETRY_BEST_EFFORT_S: Final = 60.0
 
 _Act = Callable[[Any, Context, Tools], Awaitable[Sequence[Event]]]
 
@@ -78,12 +79,14 @@ class Executor:
             )
             return RETRY_CONFLICT_S
         except (MemberError, KubeError) as error:
+            memory.attempts[self.lane].note_failure(change, tools.clock())
             if isinstance(error, KubeError) and is_refusal(error):
                 self._count(change, "refused")
+                if change.is_best_effort:
+                    return await self._do_without(change, error)
                 logger.error("the API server refused an action", extra={**log_fields, "error": str(error)})
                 return self._note_refusal(change, error, context)
             self._count(change, "failed")
-            memory.attempts[self.lane].note_failure(change, tools.clock())
             logger.warning(
                 "an action failed; will retry",
                 extra={**log_fields, "action": change.description, "error": str(error)},
@@ -104,15 +107,24 @@ class Executor:
             await tools.events.post(self.cluster, event)
         return REQUEUE_ACTED_S
 
-    async def warn_once(self, reason: str, message: str) -> None:
-        """Post a warning Event, unless it is the same as the lane's previous warning.
+    async def warn_once(self, reason: str, message: str, subject: str = "") -> None:
+        """Post a warning Event, unless it is the same as the previous warning of the subject, or the lane.
 
         Members refuse changes for some seconds after every restart, and each retry would otherwise post an
         Event.
         """
-        if self.memory.reported.get(self.lane) != message:
-            self.memory.reported[self.lane] = message
+        if self.memory.reported.get(subject or self.lane) != message:
+            self.memory.reported[subject or self.lane] = message
             await self.tools.events.post(self.cluster, Event(reason=reason, message=message, is_warning=True))
+
+    async def _do_without(self, change: Change[Any], error: KubeError) -> float:
+        self.memory.attempts[self.lane].back_off(change, self.tools.clock() + _RETRY_BEST_EFFORT_S)
+        message = f"{change.description}: {error}"
+        logger.warning(
+            "the API server refused an action", extra={"cluster": key_of(self.cluster), "error": message}
+        )
+        await self.warn_once("Refused", message, change.subject)
+        return REQUEUE_ACTED_S
 
     def _note_refusal(self, change: Change[Any], error: KubeError, context: Context) -> float:
         """Record that the API server has refused the change. Return the seconds until the lane can go on."""

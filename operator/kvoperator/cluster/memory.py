@@ -46,7 +46,7 @@ class PassHistory:
     refused_resizes: dict[str, tuple[str, str, float]] = field(default_factory=dict)
     """The spec's size, the reason and the time of each volume's last refused resize, by uid of the claim."""
     reported: dict[str, str] = field(default_factory=dict)
-    """The last warning that each lane has posted since its last success."""
+    """The last warning of each lane since its last success, and that of each best-effort subject."""
     unobserved_since_s: float | None = None
     """Since when each pass has failed to read the cluster's objects."""
     written_s: float = 0.0

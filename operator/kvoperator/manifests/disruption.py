@@ -7,7 +7,12 @@ from kvoperator.model import names
 from kvoperator.model.observed import Role
 from kvoperator.model.serving import SERVING
 
-__all__ = ["disruption_budget"]
+__all__ = ["disruption_budget", "min_available"]
+
+
+def min_available(voters: int) -> int:
+    """A quorum. A single member gets 0, because it would otherwise block a node drain forever."""
+    return voters // 2 + 1 if voters > 1 else 0
 
 
 def disruption_budget(
@@ -20,8 +25,6 @@ def disruption_budget(
     sick: Sequence[str] = (),
 ) -> Manifest:
     """A budget that keeps a quorum of ``voters`` running.
-
-    A single-member cluster gets minAvailable 0, because it would otherwise block a node drain forever.
 
     ``can_drain`` means that all pods have the serving label, which the operator changes shortly before it
     removes a member. The budget then selects on that label, so a voter that is about to be removed doesn't
@@ -37,7 +40,7 @@ def disruption_budget(
             "kind": "PodDisruptionBudget",
             "metadata": owned(cluster, namespace, uid),
             "spec": {
-                "minAvailable": voters // 2 + 1 if voters > 1 else 0,
+                "minAvailable": min_available(voters),
                 "selector": {
                     "matchLabels": {
                         **names.selector_labels(cluster),

@@ -99,6 +99,8 @@ class SnapshotReconciler:
         if planned.job is None and not merge_patch(snapshot.get("status"), dict(planned.status)):
             return planned.requeue_after_s
         await self._guard.confirm()
+        if planned.phase is SnapshotPhase.SUCCEEDED:
+            await self._delete_failed_jobs(snapshot)
         try:
             written = await self._write_status(snapshot, planned)
             if planned.requeue_after_s is None:
@@ -146,6 +148,22 @@ class SnapshotReconciler:
         await self._guard.confirm()
         with contextlib.suppress(KubeConflictError, KubeNotFoundError):
             await self._cache.delete(resource, namespace, name, uid=uid)
+
+    async def _delete_failed_jobs(self, succeeded: Manifest) -> None:
+        """Delete the Jobs of the cluster's failed snapshots, whose logs were kept until now.
+
+        The usual alert for a failed Job lasts as long as the Job. The KVSnapshots keep the causes.
+        """
+        namespace, cluster = succeeded["metadata"]["namespace"], succeeded["spec"]["clusterRef"]["name"]
+        for other in await self._cache.list(SNAPSHOTS, namespace):
+            status = other.get("status") or {}
+            has_failed = status.get("phase") == SnapshotPhase.FAILED and "job" in status
+            if has_failed and other["spec"]["clusterRef"]["name"] == cluster:
+                with contextlib.suppress(KubeError):  # the next snapshot tries again
+                    labels = {names.LABEL_SNAPSHOT: other["metadata"]["name"]}
+                    for job in await self._cache.list(JOBS, namespace, labels=labels):
+                        metadata = job["metadata"]
+                        await self._cache.delete(JOBS, namespace, metadata["name"], uid=metadata["uid"])
 
     async def _bounded_resources(self, namespace: str) -> frozenset[str]:
         """The resources for which a LimitRange sets a minimum or a ratio."""

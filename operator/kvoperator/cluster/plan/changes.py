@@ -61,6 +61,8 @@ class Change(Generic[_A_co]):
     """The cluster can do without the change for a while."""
     is_routine: bool = False
     """The cluster stays Ready while the change is due."""
+    is_best_effort: bool = False
+    """No client depends on the change, so its refusal causes only a warning Event."""
     repeat_after_s: float = 0.0
     """After a success, the same action isn't repeated for this long."""
     cooldown_s: float = 0.0
@@ -89,6 +91,8 @@ class Attempts:
     _last_actions: dict[str, tuple[object, float]] = field(default_factory=dict)
     """The last action on each subject, and when it may be repeated."""
     _cooldown_until_s: dict[str, float] = field(default_factory=dict)
+    _failed_s: dict[str, float] = field(default_factory=dict)
+    """When the last attempt on a subject failed, unless one has succeeded since."""
     failed_to_step_aside: set[str] = field(default_factory=set)
     """The pods whose last `StepAside` has failed, as it does if the operator can't log in there."""
 
@@ -98,7 +102,11 @@ class Attempts:
             return now_s < until_s
         return change.is_optional and now_s < self._cooldown_until_s.get(change.subject, -inf)
 
+    def last_failure_s(self, change: Change[Any]) -> float:
+        return self._failed_s.get(change.subject, -inf)
+
     def note_success(self, change: Change[Any], now_s: float) -> None:
+        self._failed_s.pop(change.subject, None)
         if isinstance(change.action, StepAside):
             self.failed_to_step_aside.discard(change.action.pod_name)
         # Store -inf for "no delay". With `now_s`, a clock that jumps back would delay the change.
@@ -106,6 +114,7 @@ class Attempts:
         self._cooldown_until_s[change.subject] = now_s + change.cooldown_s if change.cooldown_s else -inf
 
     def note_failure(self, change: Change[Any], now_s: float) -> None:
+        self._failed_s[change.subject] = now_s
         if isinstance(change.action, StepAside):
             self.failed_to_step_aside.add(change.action.pod_name)
             self.back_off(change, now_s + change.repeat_after_s)  # no later step depends on it

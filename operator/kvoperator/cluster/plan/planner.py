@@ -120,19 +120,23 @@ def lets_lanes_act(context: Context) -> bool:
 def _choose_changes(
     context: Context, proposals: Mapping[str, Proposal[Any]], attempts: Mapping[str, Attempts]
 ) -> tuple[dict[str, Change[Any]], list[str]]:
-    """Pick each lane's first change that isn't in backoff.
+    """Pick each lane's first change that isn't in backoff. Those that fail come last, and take turns.
 
     Also return descriptions of the pending work that keeps the cluster from being Ready.
     """
     changes = dict[str, Change[Any]]()
     pending_work = []
     for lane, proposal in proposals.items():
+        tried = attempts.get(lane) or Attempts()
+        due = []
         for change in proposal.changes:
-            is_backing_off = lane in attempts and attempts[lane].is_backing_off(change, context.now_s)
+            is_backing_off = tried.is_backing_off(change, context.now_s)
             if not is_backing_off:
-                changes.setdefault(lane, change)
+                due.append(change)
             if not (change.is_routine or (is_backing_off and change.is_optional)):
                 pending_work.append(change.message or change.description)
+        if due:
+            changes[lane] = min(due, key=tried.last_failure_s)
         if proposal.waits_for:
             pending_work.append(f"waiting for {proposal.waits_for}")
     return changes, pending_work

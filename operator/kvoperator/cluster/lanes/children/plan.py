@@ -6,12 +6,13 @@ from dataclasses import replace
 from kvoperator.cluster.plan.changes import Change, Proposal, change_of
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.access import awaits_users, is_service_closed
+from kvoperator.cluster.plan.facts.budget import is_budget_too_low, protected_voters
 from kvoperator.cluster.plan.facts.network import has_readers, is_name_taken, wanted_policy
 from kvoperator.cluster.plan.steps.sickness import must_leave_service, suspects
 from kvoperator.cluster.plan.steps.workload import correction
 from kvoperator.manifests.access import service_account
 from kvoperator.manifests.disruption import disruption_budget
-from kvoperator.manifests.metadata import Manifest, with_common
+from kvoperator.manifests.metadata import Manifest, is_owned_by, with_common
 from kvoperator.manifests.services import client_service, headless_service
 from kvoperator.manifests.workload import STATE_EXISTING
 from kvoperator.model.actions import ApplyChild, DeleteObject
@@ -27,22 +28,44 @@ ChildAction = ApplyChild | DeleteObject
 
 
 def plan_children(context: Context) -> Proposal[ChildAction]:
-    # Delete an unwanted NetworkPolicy first. Policies are additive, so while it exists, it allows connections
-    # that the namespace's own policies are meant to block.
-    changes = list(_delete_network_policy(context))
     observed = context.observed
+    changes: list[Change[ChildAction]] = []
+    adoptions: list[Change[ChildAction]] = []
     # Keep clients out until the accounts of deleted KVUsers are removed; see `facts.access`.
     must_close = awaits_users(context.observed)
     for kind, manifest in _wanted_children(context):
         wanted = with_common(manifest, context.spec.common_metadata)
+        if (live := observed.children.get(kind)) is not None and not is_owned_by(live, observed.uid):
+            adoptions += _adoption(kind, wanted, observed)
+            wanted = {**wanted, "metadata": dict(wanted["metadata"])}
+            del wanted["metadata"]["ownerReferences"]
         if (action := correction(kind, wanted, observed)) is not None:
             change = change_of(action, observed, f"applying {kind}: {action.why}")
             if kind is ChildKind.CLIENT_SERVICE and must_close != is_service_closed(observed):
                 change = replace(change, is_optional=False)
-            if kind is ChildKind.DISRUPTION_BUDGET and _counts_sick_pod(context):
+            if kind is ChildKind.DISRUPTION_BUDGET and (
+                _counts_sick_pod(context) or is_budget_too_low(context)
+            ):
                 change = replace(change, is_optional=False)  # it can't wait for the end of a cooldown
             changes.append(change)
-    return Proposal(changes=tuple(changes), waits_for="the check of users" if must_close else "")
+    # Policies add up. An unwanted one allows what the namespace's own are meant to block, so it is urgent.
+    changes += _delete_network_policy(context)
+    changes.sort(key=_urgency)
+    return Proposal(changes=(*changes, *adoptions), waits_for="the check of users" if must_close else "")
+
+
+def _urgency(change: Change[ChildAction]) -> tuple[bool, bool]:
+    return change.subject != ChildKind.DISRUPTION_BUDGET, not isinstance(change.action, DeleteObject)
+
+
+def _adoption(kind: ChildKind, wanted: Manifest, observed: Observed) -> Iterator[Change[ChildAction]]:
+    """Give an object its owner again, which a backup tool has dropped.
+
+    This is a change of its own, because OpenShift refuses it unless the operator may delete the object.
+    """
+    if (action := correction(kind, wanted, observed)) is not None:
+        change = change_of(replace(action, why="it has no owner"), observed)
+        yield replace(change, subject=f"owner of {kind}", is_routine=True, is_best_effort=True)
 
 
 def _sick_pods(context: Context) -> list[str]:
@@ -66,10 +89,7 @@ def _wanted_children(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
         ChildKind.HEADLESS_SERVICE,
         headless_service(name, namespace, uid, spec, has_readers=selects_readers),
     )
-    # While the number of voters is unknown, keep an existing budget: there may be more voters than the spec
-    # now asks for.
-    if context.view.membership is not None or ChildKind.DISRUPTION_BUDGET not in observed.children:
-        voters = max(context.spec.replicas, len(context.view.voter_ids))
+    if (voters := protected_voters(context)) is not None:
         budget = disruption_budget(
             name,
             namespace,

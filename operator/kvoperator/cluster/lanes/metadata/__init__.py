@@ -1,1 +1,1 @@
-"""Applies `spec.commonMetadata` to the pods and volume claims that exist, without a restart."""
+"""Updates the labels and annotations of the pods and volume claims that exist, without a restart."""

@@ -5,10 +5,10 @@ from typing import Final
 
 from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
-from kvoperator.clients.kube import CLAIMS, PODS, KubeReader, Manifest, resource_of, stem_of
-from kvoperator.cluster.lanes.metadata.plan import Relabel, plan_metadata
+from kvoperator.clients.kube import CLAIMS, PODS, STATEFUL_SETS, KubeReader, resource_of, stem_of
+from kvoperator.cluster.lanes.metadata.plan import Relabel, common_changes, revision_changes
 from kvoperator.cluster.lanes.table import Lane
-from kvoperator.cluster.plan.changes import Proposal
+from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.manifests import archiver, follower
 from kvoperator.model import names, readers
@@ -20,7 +20,8 @@ __all__ = ["LANE"]
 
 async def _propose(context: Context, kube: KubeReader) -> Proposal[Relabel]:
     spec, name, namespace = context.spec, context.observed.name, context.observed.namespace
-    objects: list[tuple[Manifest, Manifest]] = []
+    outdated = {pod.name for pod in context.observed.pods if context.is_outdated(pod)}
+    changes: list[Change[Relabel]] = []
     for stem, selector, template in (
         (name, names.selector_labels(name), spec.pod),
         (readers.workload_name(name), readers.reader_selector(name), spec.pod),
@@ -29,13 +30,15 @@ async def _propose(context: Context, kube: KubeReader) -> Proposal[Relabel]:
     ):
         if template is not None:
             template_metadata = {"labels": template.labels, "annotations": template.annotations}
-            objects += (
-                (pod, template_metadata)
-                for pod in await kube.list(PODS, namespace, labels=selector, stem=stem)
-            )
+            pods = await kube.list(PODS, namespace, labels=selector, stem=stem)
+            changes += common_changes(spec.common_metadata, pods, template_metadata)
+            if pods and (workload := await kube.get(STATEFUL_SETS, namespace, stem)) is not None:
+                changes += revision_changes(
+                    workload, (pod for pod in pods if pod["metadata"]["name"] not in outdated)
+                )
     labels = {**names.selector_labels(name), names.LABEL_CLUSTER_UID: context.observed.uid}
     claims = await kube.list(CLAIMS, namespace, labels=labels, stem=stem_of(names.claim_name(name, 0)))
-    return plan_metadata(spec.common_metadata, [*objects, *((claim, {}) for claim in claims)])
+    return Proposal(changes=(*changes, *common_changes(spec.common_metadata, claims, {})))
 
 
 async def _act(action: Relabel, context: Context, tools: Tools) -> Sequence[Event]:

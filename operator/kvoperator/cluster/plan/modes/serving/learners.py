@@ -4,6 +4,7 @@ from dataclasses import replace
 from typing import Final
 
 from kvoperator.cluster.plan.decision import Context, Decision, act, continue_operation, wait
+from kvoperator.cluster.plan.facts.budget import is_budget_too_low
 from kvoperator.cluster.plan.facts.claims import Content
 from kvoperator.cluster.plan.facts.faults import fault_of
 from kvoperator.cluster.plan.facts.quorum import can_promote, can_remove, has_quorum
@@ -22,6 +23,7 @@ __all__ = [
     "is_unused_ordinal",
     "next_ordinal",
     "promote_learner",
+    "wait_for_budget",
     "wait_to_add",
 ]
 
@@ -55,6 +57,16 @@ def wait_to_add(context: Context) -> Decision | None:
     if problem is not None or has_quorum(context.view.voter_ids, context.view.healthy_ids):
         return problem
     message = f"{context.pod_name(ordinal)} can't be added: too few voters are healthy"
+    return wait(message, reason=Reason.SCALING_OUT)
+
+
+def wait_for_budget(context: Context) -> Decision | None:
+    """Hold up a scale-out while drains could take the quorum of the larger cluster."""
+    if not is_budget_too_low(context):
+        return None
+    message = (
+        f"no member is added before minAvailable of PodDisruptionBudget {context.observed.name} is raised"
+    )
     return wait(message, reason=Reason.SCALING_OUT)
 
 
@@ -159,6 +171,8 @@ def _promote(context: Context, ordinal: int, member: MemberView) -> Decision:
     # The step stays CATCH_UP and keeps its deadline: the members decide whether the learner has caught up.
     if not can_promote(member.id, view.voter_ids, view.healthy_ids):
         return wait(f"{name} has caught up, but too few voters are healthy")
+    if not is_replacing(context, ordinal) and (waiting := wait_for_budget(context)):
+        return waiting
     promotion = PromoteMember(member_id=member.id, pod_name=name)
     return act(promotion, f"promoting {name} as soon as it has caught up")
 

@@ -91,6 +91,7 @@ def start_pods_ahead(context: Context) -> Decision | None:
         workload is None
         or not context.wanted_members.can_start_ahead
         or foreign_member_problem(context)
+        or learners.wait_for_budget(context)
         or not has_quorum(view.voter_ids, view.healthy_ids)
     ):
         return None
@@ -214,6 +215,8 @@ def grow(context: Context) -> Decision | None:
     ordinal, workload = learners.next_ordinal(context), context.observed.workload
     if ordinal is None or workload is None:
         return None
+    if waiting := learners.wait_for_budget(context):
+        return waiting
     operation = continue_operation(context, OperationType.SCALE_OUT, ordinal, Step.ADD_LEARNER)
     blocked = _remove_old_volume(context, ordinal, operation) if ordinal >= workload.replicas else None
     return blocked or learners.add_learner(context, operation, Reason.SCALING_OUT)
