@@ -46,6 +46,9 @@ def _package(release: Release, name: str) -> Path:
     values.write_text(
         _OWN_REPOSITORY.sub(lambda old: old[1] + release.repository(old[2]), values.read_text())
     )
+    if release.project_url:  # Artifact Hub links to these
+        with (copy / "Chart.yaml").open("a") as about:
+            yaml.safe_dump({"home": release.project_url, "sources": [release.project_url]}, about)
     run(program("helm"), "package", copy, "--destination", work)
     package = work / f"{name}-{release.version}.tgz"
     if not package.exists():
@@ -61,7 +64,7 @@ def _write_oci_archive(release: Release, name: str, package: Path) -> None:
     """Write what ``helm push`` would upload, as an OCI layout."""
     folder = emptied(release.work / "oci")
     shutil.copy(package, folder)
-    metadata = yaml.safe_load((ROOT / "charts" / name / "Chart.yaml").read_text())
+    metadata = yaml.safe_load(run(program("helm"), "show", "chart", package))
     (folder / "config.json").write_text(json.dumps(metadata))
     run(
         *(program("oras"), "push", "--oci-layout", f"layout:{release.version}"),
