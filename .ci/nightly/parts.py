@@ -57,6 +57,7 @@ class Part:
         steps = [
             "tests/tools/kube/kube build" if self.files else "",
             "tests/tools/kube/kube build etcd37" if self.files and not self.is_on_kubernetes else "",
+            "tests/tools/kube/kube build firewall" if self.is_on_kubernetes else "",
             _COMPILE if self.compiled else "",
             "tests/system/e2e/run images" if self.is_on_kubernetes else "",
             self.prepare,

@@ -154,6 +154,7 @@ def _stop_lab() -> None:
 
 def _variables(slice_: Slice, seed: int) -> dict[str, str]:
     return {
+        "E2E_FIREWALL": "1",
         "E2E_GROUPS": ",".join(slice_.part.groups),
         "E2E_KEEP": "1",
         # Beside a busy lab, a test can take three times as long.

@@ -47,7 +47,7 @@ ON_KUBERNETES = (
     "age-keygen -o backup.key",
     "kubectl apply -f production.yaml",
     "kubectl kv restore drill -c prod",  # in tests/system/e2e/test_year.py
-    # network.md; the lab enforces no policies
+    # network.md; tests/system/e2e/test_firewall.py makes this check
     "kubectl run outsider --rm -i --restart=Never --image=busybox -- \\",
     # the blocks of backup.md and restore.md that tests/system/e2e/test_backups.py runs
     "kubectl wait kvcluster/demo --for=condition=BackupReady --timeout=5m",

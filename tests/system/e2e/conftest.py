@@ -241,6 +241,12 @@ def faults(environment: Environment) -> Faults:
 
 
 @pytest.fixture(scope="session")
+def firewall() -> None:
+    if not os.environ.get("E2E_FIREWALL"):
+        pytest.skip("NetworkPolicies are enforced only with E2E_FIREWALL=1")
+
+
+@pytest.fixture(scope="session")
 def safe_node(environment: Environment) -> str:
     return SAFE_NODE
 

@@ -48,6 +48,17 @@ def test_an_edited_selector_is_restored(cluster: Cluster, workload: Kubernetes):
     eventually("the selector is back", lambda: workload.get("service", "demo")["spec"] == before, 90)
 
 
+def test_objects_that_a_backup_tool_has_orphaned_are_adopted(cluster: Cluster, workload: Kubernetes):
+    objects = [("service", "demo"), ("service", "demo-peers"), ("serviceaccount", "demo"), ("pdb", "demo")]
+    for kind, name in objects:
+        workload.patch(kind, name, {"metadata": {"ownerReferences": None}})
+    eventually(
+        "all have their owner",
+        lambda: all(workload.get(*one)["metadata"].get("ownerReferences") for one in objects),
+        90,
+    )
+
+
 def test_a_pod_gets_its_label_back(cluster: Cluster, workload: Kubernetes):
     before = cluster.pod_uids()
     workload.kubectl("label", "pod", "demo-1", "kvcluster.dev/cluster-")

@@ -12,11 +12,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from kvtest.e2e.application import POD, Application, own_namespace, upgraded_secret
+from kvtest.e2e.application import POD, Application, own_namespace
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import eventually
-from kvtest.e2e.production import drill_commands, install_production
+from kvtest.e2e.production import backup_target, drill_commands, install_production, plugin_in
 from kvtest.e2e.release import Release
+from kvtest.e2e.snapshots import assert_no_job_pod_failed, finished_status, request_snapshot
 from kvtest.e2e.timeline import Timeline
 from kvtest.plugin import Plugin
 
@@ -25,6 +26,7 @@ pytestmark = [pytest.mark.nightly, pytest.mark.alone]
 NAMESPACE = "e2e-year"
 STEP_S = 500
 MEMBERS = ("prod-0", "prod-1", "prod-2")
+SNAPSHOTS = 20
 STOCK = 340
 """So many values of 100 KiB are a third of the quota that 300Mi give."""
 FILL = f"""
@@ -104,6 +106,15 @@ class Year:
         eventually("the pod has it", lambda: password in kubernetes.execute(POD, *mounted), STEP_S)
         assert self.application.kvctl("--user", kubernetes.execute(POD, *mounted), "put", "/orders/new", "1")
 
+    def take_snapshots(self) -> None:
+        kubernetes = self.prod.kubernetes
+        for number in range(SNAPSHOTS):
+            request_snapshot(kubernetes, f"daily-{number}", cluster="prod", target=backup_target(self.prod))
+            status = finished_status(kubernetes, f"daily-{number}", STEP_S)
+            assert status["phase"] == "Succeeded", status
+        assert len(kubernetes.list("jobs")) == SNAPSHOTS + 1, "with that of the upgrade"
+        assert_no_job_pod_failed(kubernetes)
+
     def drill(self, plugin: Plugin) -> None:
         done = plugin.shell(drill_commands())
         assert (done.code, done.text.count("/orders/stock/")) == (0, STOCK), done
@@ -116,10 +127,7 @@ def test_a_year(release: Release, released: Release, bucket, timeline: Timeline,
     with own_namespace(NAMESPACE, bucket) as kubernetes:
         kubernetes.kubectl("label", "namespace", NAMESPACE, "pod-security.kubernetes.io/enforce=restricted")
         kubernetes.apply(kubernetes.get("storageclass", "local-path") | {"metadata": {"name": "ssd"}})
-        config = json.loads(kubernetes.kubectl("config", "view", "--minify", "--flatten", "-o", "json"))
-        config["contexts"][0]["context"]["namespace"] = NAMESPACE
-        (tmp_path / "kubeconfig").write_text(json.dumps(config))
-        plugin = Plugin(tmp_path, tmp_path / "kubeconfig")
+        plugin = plugin_in(kubernetes, tmp_path)
         application = Application(kubernetes, released.node_image, user="orders")
         year = Year(Cluster(kubernetes=kubernetes, name="prod"), application, timeline)
         nodes = [node["metadata"]["name"] for node in kubernetes.list("nodes")]
@@ -130,13 +138,16 @@ def test_a_year(release: Release, released: Release, bucket, timeline: Timeline,
             install_production(kubernetes, bucket, tmp_path, size="300Mi")
             application.start()
             kubernetes.execute(POD, "python", "-c", FILL, timeout_s=STEP_S)
-        spec, secret = year.user()
+        user = year.user()
         with year.step("upgrade the operator and the members"):
             release.upgrade()
-            year.edit(version=release.node_image.rpartition(":")[2])
+            version, target = release.node_image.rpartition(":")[2], backup_target(year.prod)
+            year.edit(version=version, upgrade={"snapshotTarget": target})
         images = {kubernetes.get("pod", name)["spec"]["containers"][0]["image"] for name in MEMBERS}
         assert images == {release.node_image}
-        assert year.user() == (spec, upgraded_secret(secret, "/orders/"))
+        assert year.user() == user
+        with year.step(f"{SNAPSHOTS} snapshots in a row"):
+            year.take_snapshots()
         year.change_storage()
         for node in nodes:
             with year.step(f"drain {node}"):

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from unittest.mock import ANY
 
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import JsonObject, Kubernetes, eventually
@@ -25,7 +24,8 @@ class Application:
     """Without one, it uses the Secret of the KVUser ``user``."""
     user: str = "shop"
 
-    def start(self) -> None:
+    def start(self, prefix: str = "") -> None:
+        """It writes below ``prefix``, by default below the user's name."""
         self.stop()
         command = ["python", "-c", Path(__file__).with_name("application_program.py").read_text()]
         pod = restricted_pod(POD, image=self.image, command=command, node=None)
@@ -38,7 +38,7 @@ class Application:
         else:
             container["volumeMounts"] = [{"name": "kv", "mountPath": "/etc/kvcluster/client"}]
             pod["spec"]["volumes"] = [{"name": "kv", "secret": {"secretName": self.user}}]
-            container["env"] = [{"name": "APPLICATION", "value": self.user}]
+            container["env"] = [{"name": "APPLICATION", "value": prefix.strip("/") or self.user}]
             pod["metadata"]["labels"] = {"app": self.user}
         self.kubernetes.apply(pod)
         eventually("the application has written", lambda: self._progress().get("written"), 180)
@@ -82,14 +82,6 @@ def create_user(cluster: Cluster, name: str) -> str:
     )
     kubernetes.kubectl("wait", f"kvuser/{name}", "--for=condition=Ready", "--timeout=180s", timeout_s=190)
     return base64.b64decode(kubernetes.get("secret", name)["data"]["ETCDCTL_USER"]).decode()
-
-
-def upgraded_secret(secret: JsonObject, prefix: str) -> JsonObject:
-    """What a KVUser's Secret must equal after the operator's upgrade: it gains only the prefix."""
-    return secret | {
-        "data": secret["data"] | {"KVCLUSTER_PREFIX": base64.b64encode(prefix.encode()).decode()},
-        "metadata": secret["metadata"] | {"resourceVersion": ANY},
-    }
 
 
 def create_standby(source: Cluster) -> Cluster:

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from kvtest.e2e.kubernetes import JsonObject, Kubernetes, condition, eventually
+from kvtest.e2e.standard_checks import assert_kubernetes_agrees
 
 TOOLS_POD = "tools"
 
@@ -77,12 +78,16 @@ class Cluster:
         )
 
     def wait_settled(self, replicas: int, timeout_s: float) -> None:
-        """Wait until this many voters exist, all pods are ready, and no operation is in progress."""
+        """Wait until this many voters exist, all pods are ready, and no operation is in progress.
+
+        Kubernetes must then find the cluster healthy too.
+        """
         eventually(
             f"{self.name} has {replicas} ready voters and nothing in flight",
             lambda: self._is_settled(replicas),
             timeout_s,
         )
+        assert_kubernetes_agrees(self.kubernetes, self.name)
 
     def _is_settled(self, replicas: int) -> bool:
         resource = self.resource()

@@ -1,13 +1,17 @@
 """The manifest for production, and the commands of its guide."""
 
+import json
 import shlex
 from pathlib import Path
 
 import yaml
 from kvtest.documents import ROOT
+from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import JsonObject, Kubernetes, run
 from kvtest.e2e.s3 import ACCESS_KEY, SECRET_KEY
+from kvtest.e2e.standard_checks import assert_kubernetes_agrees
 from kvtest.helm import guide_blocks
+from kvtest.plugin import Plugin
 from kvtools.stores import Key
 
 _TIMEOUT_S = 600
@@ -19,9 +23,6 @@ def install_production(kubernetes: Kubernetes, bucket: JsonObject, folder: Path,
     place = {name: bucket[name] for name in ("bucket", "endpoint", "region", "addressingStyle")}
     cluster["spec"]["backup"]["target"]["s3"] |= place
     cluster["spec"]["storage"] |= storage
-    version = kubernetes.get("crd", "kvusers.kvcluster.dev")["spec"]["versions"][-1]
-    if "prefix" not in version["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]:
-        del user["spec"]["prefix"]  # up to 0.7.0
     (folder / "production.yaml").write_text(yaml.safe_dump_all([cluster, user]))
     (folder / "backup.key").write_text(Key.generate().text)
     script = (
@@ -32,6 +33,19 @@ def install_production(kubernetes: Kubernetes, bucket: JsonObject, folder: Path,
         .replace("kubectl ", f"kubectl -n {kubernetes.namespace} ")
     )
     run(("bash", "-ec", script), timeout_s=_TIMEOUT_S)
+    assert_kubernetes_agrees(kubernetes, "prod")
+
+
+def backup_target(cluster: Cluster) -> JsonObject:
+    return cluster.resource()["spec"]["backup"]["target"]
+
+
+def plugin_in(kubernetes: Kubernetes, folder: Path) -> Plugin:
+    """`kubectl kv`, with this namespace as its default."""
+    config = json.loads(kubernetes.kubectl("config", "view", "--minify", "--flatten", "-o", "json"))
+    config["contexts"][0]["context"]["namespace"] = kubernetes.namespace
+    (folder / "kubeconfig").write_text(json.dumps(config))
+    return Plugin(folder, folder / "kubeconfig")
 
 
 def drill_commands() -> str:

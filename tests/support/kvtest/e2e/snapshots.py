@@ -29,3 +29,9 @@ def finished_status(kubernetes: Kubernetes, name: str, timeout_s: float = 120) -
         return status if status.get("phase") in ("Succeeded", "Failed") else None
 
     return eventually(f"snapshot {name} is finished", probe, timeout_s)
+
+
+def assert_no_job_pod_failed(kubernetes: Kubernetes) -> None:
+    jobs = kubernetes.list("jobs")
+    assert jobs
+    assert not [job["metadata"]["name"] for job in jobs if job["status"].get("failed")]

@@ -51,13 +51,17 @@ def steps(document: str = PAGE) -> list[Step]:
     ]
 
 
-def install_operator(release: Release, folder: Path) -> None:
-    """The first step. All tests share its operator."""
+def image_values(release: Release) -> dict[str, dict[str, str]]:
     values = {}
     for field, image in (("image", release.operator_image), ("defaultImage", release.node_image)):
         repository, _, tag = image.rpartition(":")
         values[field] = {"repository": repository, "tag": tag}
-    (folder / "kvcluster-values.yaml").write_text(json.dumps(values))
+    return values
+
+
+def install_operator(release: Release, folder: Path) -> None:
+    """The first step. All tests share its operator."""
+    (folder / "kvcluster-values.yaml").write_text(json.dumps(image_values(release)))
     (folder / "charts").symlink_to(ROOT / "charts")
     steps()[0].check(f"cd '{folder}'")
     release.wait_rolled_out()

@@ -5,6 +5,7 @@ first one waits for it.
 """
 
 import shutil
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -20,6 +21,7 @@ DEBIAN_PACKAGES = (
     "containernetworking-plugins",
     "debootstrap",
     "iproute2",
+    "ipset",
     "iptables",
     "openssl",
     "python3-pip",
@@ -32,12 +34,19 @@ PACKAGED_PROGRAMS = (
 )
 #: Without optimisation and debug data, the compiler needs much less time.
 QUICK_BUILD = "-gcflags=all=-N -l -dwarf=false"
+_PROMETHEUS_OPERATOR = "github.com/prometheus-operator/prometheus-operator"
 ETCD_PROGRAMS = (
     "go.etcd.io/etcd/server/v3",
     "go.etcd.io/etcd/etcdctl/v3",
     "go.etcd.io/etcd/etcdutl/v3",
     "go.etcd.io/etcd/v3/tools/benchmark",
 )
+FIREWALL_PROGRAMS = {"firewall": "./firewall"}
+MONITORING_PROGRAMS = {
+    "prometheus-operator": f"{_PROMETHEUS_OPERATOR}/cmd/operator",
+    "prometheus-config-reloader": f"{_PROMETHEUS_OPERATOR}/cmd/prometheus-config-reloader",
+    "kube-state-metrics": "k8s.io/kube-state-metrics/v2",
+}
 
 
 def missing_packages() -> list[str]:
@@ -63,17 +72,30 @@ def install_packaged() -> None:
     installed, wanted = layout.PACKAGED / "installed", " ".join(layout.CONDA_PACKAGES)
     if installed.exists() and installed.read_text() == wanted:
         return
-    if shutil.which("micromamba") is None:
-        raise LabError("micromamba is missing; the lab needs it to fetch Kubernetes from conda-forge")
-    say(f"fetching {wanted}")
-    shutil.rmtree(layout.PACKAGED, ignore_errors=True)
-    options = ("--yes", "--no-deps", "--prefix", layout.PACKAGED, "--channel", "conda-forge")
-    run("micromamba", "create", *options, *layout.CONDA_PACKAGES)
-    layout.BIN.mkdir(exist_ok=True)
+    _install_from_conda(layout.PACKAGED, *layout.CONDA_PACKAGES)
     for name in PACKAGED_PROGRAMS:
         (layout.BIN / name).unlink(missing_ok=True)
         (layout.BIN / name).symlink_to(layout.PACKAGED / "bin" / name)
     installed.write_text(wanted)
+
+
+def _install_from_conda(prefix: Path, *packages: str) -> None:
+    if shutil.which("micromamba") is None:
+        raise LabError(f"micromamba is missing; the lab needs it to fetch {packages[0]} from conda-forge")
+    say(f"fetching {' '.join(packages)}")
+    shutil.rmtree(prefix, ignore_errors=True)
+    run(
+        "micromamba",
+        "create",
+        "--yes",
+        "--no-deps",
+        "--prefix",
+        prefix,
+        "--channel",
+        "conda-forge",
+        *packages,
+    )
+    layout.BIN.mkdir(exist_ok=True)
 
 
 def build_etcd() -> None:
@@ -89,14 +111,44 @@ def build_cert_manager() -> None:
             return
         say("compiling cert-manager (minutes, once)")
         sources, go = layout.SOURCES / "cert-manager", _go_environment()
-        module = "github.com/cert-manager/cert-manager"
-        run("go", "mod", "download", module, cwd=sources, env=go)
-        folder = Path(run("go", "list", "-m", "-f", "{{.Dir}}", module, cwd=sources, env=go).strip())
-        crds = (path.read_text() for path in sorted((folder / "deploy" / "crds").glob("*.yaml")))
-        layout.BIN.mkdir(exist_ok=True)
-        (layout.BIN / "cert-manager-crds.yaml").write_text("\n---\n".join(crds))
+        _save_crds("cert-manager", sources, "github.com/cert-manager/cert-manager", "deploy/crds")
         program = layout.BIN / "cert-manager"
         run("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", program, ".", cwd=sources, env=go)
+
+
+def build_firewall() -> None:
+    """Build the program that enforces NetworkPolicies. Only the nightly tests need it."""
+    _build_platform(FIREWALL_PROGRAMS)
+
+
+def build_monitoring() -> None:
+    """Build the Prometheus operator and kube-state-metrics, and fetch Prometheus and the CRDs."""
+    # Debian's Prometheus can't discover pods.
+    if not (prometheus := layout.BIN / "prometheus-for-kubernetes").exists():
+        _install_from_conda(layout.ROOT / "prometheus", layout.PROMETHEUS)
+        prometheus.unlink(missing_ok=True)
+        prometheus.symlink_to(layout.ROOT / "prometheus/bin/prometheus")
+    _build_platform(MONITORING_PROGRAMS)
+    crds = "example/prometheus-operator-crd"
+    _save_crds("prometheus-operator", layout.SOURCES / "platform", _PROMETHEUS_OPERATOR, crds)
+
+
+def _build_platform(packages: Mapping[str, str]) -> None:
+    with locked("platform"):
+        for name, package in packages.items():
+            if not (layout.BIN / name).exists():
+                say(f"compiling {name} (minutes, once)")
+                flags = (QUICK_BUILD, "-ldflags", "-s -w", "-o", layout.BIN / name)
+                run("go", "build", *flags, package, cwd=layout.SOURCES / "platform", env=_go_environment())
+
+
+def _save_crds(name: str, sources: Path, module: str, folder: str) -> None:
+    go = _go_environment()
+    run("go", "mod", "download", module, cwd=sources, env=go)
+    top = Path(run("go", "list", "-m", "-f", "{{.Dir}}", module, cwd=sources, env=go).strip())
+    crds = (path.read_text() for path in sorted((top / folder).glob("*.yaml")))
+    layout.BIN.mkdir(exist_ok=True)
+    (layout.BIN / f"{name}-crds.yaml").write_text("\n---\n".join(crds))
 
 
 def build_etcd37() -> None:

@@ -5,15 +5,15 @@
     kube build [etcd]        fetch or compile the lab's programs; or etcd alone
     kube build etcd37        compile the server of etcd 3.7, which some tests and the benchmarks need
     kube build cert-manager  compile cert-manager's controllers, which only a nightly test needs
-    kube build newest-api-server | docker | kind
+    kube build firewall | monitoring | newest-api-server | docker | kind
                              compile or fetch what these nightly tests need
     kube system DIR SUITE PACKAGE...
                              make a file system of Debian with these packages, unless DIR exists
     kube with-docker CMD...  run CMD in the network of a Docker engine of its own, DOCKER_HOST set
-    kube up [--nodes N] [--etcd-command CMD --etcd-members N] [--compaction-interval D]
+    kube up [--nodes N] [--etcd-command CMD --etcd-members N] [--compaction-interval D] [--firewall]
                              boot it and wait until every node is Ready; CMD stands in
                              for etcd and is started with etcd's flags; D is how often the
-                             API server compacts it
+                             API server compacts it; --firewall enforces NetworkPolicies
     kube image DIR TAG [--target T] [--build-arg NAME=VALUE] [--volume FROM:TO] [--no-load]
                              build DIR/Dockerfile and load it into every node as TAG
     kube load ARCHIVE TAG    load a release's OCI archive into every node as TAG
@@ -56,6 +56,8 @@ from kubelab.binaries import (
     build_cert_manager,
     build_etcd,
     build_etcd37,
+    build_firewall,
+    build_monitoring,
     build_newest_api_server,
     missing_packages,
 )
@@ -84,7 +86,12 @@ def check() -> None:
 
 
 def up(
-    node_count: int, store_command: str | None, store_members: int, compaction_interval: str = "5m"
+    node_count: int,
+    store_command: str | None,
+    store_members: int,
+    compaction_interval: str = "5m",
+    *,
+    has_firewall: bool = False,
 ) -> None:
     """Start the lab. If it already runs, stop it first."""
     check()
@@ -93,6 +100,9 @@ def up(
         down()
     for directory in (layout.LOGS, layout.PIDS, layout.NODES):
         directory.mkdir(parents=True)
+    if has_firewall:
+        build_firewall()
+        layout.HAS_FIREWALL.touch()
     keys.make_keys()
     images.make_own_images()
     names = [f"node-{index}" for index in range(1, node_count + 1)]
@@ -103,7 +113,7 @@ def up(
     shell.wait("the nodes", lambda: _ready_nodes() == node_count)
     nodes.write_proxy_config()
     for name in names:
-        nodes.start_proxy(name, node=name, netns=name)
+        _start_networking(name)
     nodes.start_proxy("control", node=names[0], netns=layout.CONTROL_NETNS)
     addons.start_addons()
     say(f"ready; KUBECONFIG is {layout.ADMIN_KUBECONFIG}; use `kube exec`")
@@ -139,7 +149,12 @@ def _unmount_below(directory: Path) -> None:
 
 def _start_node(name: str) -> None:
     nodes.start_node(name)
+    _start_networking(name)
+
+
+def _start_networking(name: str) -> None:
     nodes.start_proxy(name, node=name, netns=name)
+    nodes.start_firewall(name)
 
 
 def _build_image(arguments: argparse.Namespace) -> None:
@@ -167,6 +182,7 @@ def _parser() -> argparse.ArgumentParser:
     command = commands.add_parser("build")
     builds = {None: build, "etcd": build_etcd, "etcd37": build_etcd37, "cert-manager": build_cert_manager}
     builds |= {"newest-api-server": build_newest_api_server, "docker": docker.build, "kind": kind.build}
+    builds |= {"firewall": build_firewall, "monitoring": build_monitoring}
     command.add_argument("only", nargs="?", choices=[name for name in builds if name])
     command.set_defaults(run=lambda arguments: builds[arguments.only]())
 
@@ -181,8 +197,15 @@ def _parser() -> argparse.ArgumentParser:
     command.add_argument("--etcd-command")
     command.add_argument("--etcd-members", type=int, default=1)
     command.add_argument("--compaction-interval", default="5m")
+    command.add_argument("--firewall", action="store_true")
     command.set_defaults(
-        run=lambda given: up(given.nodes, given.etcd_command, given.etcd_members, given.compaction_interval)
+        run=lambda given: up(
+            given.nodes,
+            given.etcd_command,
+            given.etcd_members,
+            given.compaction_interval,
+            has_firewall=given.firewall,
+        )
     )
 
     command = commands.add_parser("image")

@@ -85,7 +85,9 @@ def _start_api_server(compaction_interval: str) -> None:
         *("--service-account-signing-key-file", PKI / "sa.key"),
         *("--service-account-issuer", "https://kubernetes.default.svc"),
         *("--service-cluster-ip-range", layout.SERVICE_CIDR, "--authorization-mode", "Node,RBAC"),
-        *("--enable-admission-plugins", "NodeRestriction", "--allow-privileged=true"),
+        # OpenShift enables the second one.
+        *("--enable-admission-plugins", "NodeRestriction,OwnerReferencesPermissionEnforcement"),
+        "--allow-privileged=true",
         *("--kubelet-client-certificate", PKI / "admin.crt", "--kubelet-client-key", PKI / "admin.key"),
         *("--kubelet-preferred-address-types", "InternalIP"),
         *("--requestheader-client-ca-file", PKI / "ca.crt", "--requestheader-allowed-names", "front-proxy"),

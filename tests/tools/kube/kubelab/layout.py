@@ -22,6 +22,8 @@ PIDS = STATE / "run"
 NODES = STATE / "nodes"
 VOLUMES = STATE / "volumes"
 ADMIN_KUBECONFIG = STATE / "admin.kubeconfig"
+HAS_FIREWALL = STATE / "has-firewall"
+"""This file exists if the nodes enforce NetworkPolicies."""
 
 KUBERNETES_VERSION = os.environ.get("KUBE_VERSION", "1.34.3")
 """By default, the newest that conda-forge has. Use another ``KUBE_DIR`` to keep both."""
@@ -30,6 +32,7 @@ CONDA_PACKAGES = (
     "kubernetes-helm=3.19.0",
     "coredns=1.8.4",
 )
+PROMETHEUS = "prometheus=2.34.0"
 PROVISIONER = "github.com/rancher/local-path-provisioner@v0.0.30"
 _PYTHON = ("python3-pip",)
 _COMPILER = ("g++", "python3-dev")

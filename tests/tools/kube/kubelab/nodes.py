@@ -67,7 +67,7 @@ def _with_own_files(home: Path) -> list[str]:
 def stop_node(name: str) -> None:
     """Stop a node as a power failure would: it goes silent first, so nobody learns that its sockets close."""
     network.plug(name, connected=False)
-    for part in ("kubelet", "proxy", "containerd"):
+    for part in ("kubelet", "proxy", "firewall", "containerd"):
         stop(f"{name}-{part}")
     kill_containers(name)
 
@@ -96,6 +96,13 @@ def start_proxy(name: str, *, node: str, netns: str) -> None:
         *(layout.BIN / "kube-proxy", "--config", layout.STATE / "proxy.json", "--hostname-override", node),
         netns=netns,
     )
+
+
+def start_firewall(name: str) -> None:
+    """Enforce NetworkPolicies on a node, if the lab does. The node must be registered."""
+    if layout.HAS_FIREWALL.exists():
+        command = (layout.BIN / "firewall", name, layout.SERVICE_CIDR)
+        start(f"{name}-firewall", *command, netns=name, env={"KUBECONFIG": str(layout.ADMIN_KUBECONFIG)})
 
 
 def kill_containers(name: str) -> None:
