@@ -15,6 +15,7 @@ spec:
     autoCompaction: {retentionSeconds: 3600} # older values are in the backups
   podTemplate:
     spec:
+      # securityContext: {} # on OpenShift, which chooses the user itself
       env: [{name: ETCD_METRICS, value: extensive}] # for the alert on slow requests
   tls: {managed: true}
   auth: {managed: true}
