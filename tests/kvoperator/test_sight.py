@@ -25,7 +25,7 @@ LEADERLESS = MemberStatus(
 )
 
 
-def cluster(name="one", *, answering=0, ready=3, problem=""):
+def cluster(name="one", *, answering=0, ready=3, problem="", nodes="abc"):
     return Observed(
         name=name,
         namespace="apps",
@@ -33,13 +33,18 @@ def cluster(name="one", *, answering=0, ready=3, problem=""):
         generation=1,
         resource_version="1",
         default_images=Images(node="node", agent="agent"),
-        status=PreviousStatus(member_ids=dict.fromkeys(range(3))),
+        status=PreviousStatus(member_ids=dict.fromkeys(range(len(nodes)))),
         pods=tuple(
-            ObservedPod(name="", uid="", ordinal=n, phase="Running", is_ready=n < ready) for n in range(3)
+            ObservedPod(name="", uid="", ordinal=n, phase="Running", is_ready=n < ready, node=node)
+            for n, node in enumerate(nodes)
         ),
         statuses=dict.fromkeys(range(answering), LEADERLESS),
         member_problem=problem,
     )
+
+
+def small(node):
+    return cluster(f"on {node}", answering=1, nodes=node)
 
 
 def seen_for(seconds, *clusters):
@@ -67,6 +72,15 @@ async def gives_up(holder, sight):
         pytest.param(seen_for(6, cluster()), True, id="nobody answers"),
         pytest.param(seen_for(6, cluster(answering=1)), True, id="only its own node answers"),
         pytest.param(seen_for(6, cluster(), cluster("asleep", ready=0)), True, id="beside a stopped cluster"),
+        pytest.param(seen_for(6, cluster(answering=1), small("a")), True, id="beside a one-member cluster"),
+        pytest.param(
+            seen_for(6, cluster(), cluster("two", answering=2, nodes="aab")),
+            True,
+            id="beside a quorum on one node",
+        ),
+        pytest.param(seen_for(9999, cluster(), small("a"), small("b")), False, id="two nodes answer"),
+        pytest.param(seen_for(9999, cluster(nodes="aaa"), small("a")), False, id="there is only one node"),
+        pytest.param(seen_for(9999, small("a")), False, id="there is only a one-member cluster"),
         pytest.param(seen_for(3, cluster()), False, id="for a moment"),
         pytest.param(seen_for(9999, cluster(), cluster("two", answering=2)), False, id="beside a good one"),
         pytest.param(seen_for(9999, cluster(answering=3)), False, id="the members have no leader"),
@@ -102,6 +116,18 @@ async def test_two_blind_operators_wait_ever_longer_until_one_sees(monkeypatch):
     assert ANNOTATION_HANDOVERS not in kube.find(LEASES, "default", "lease")["metadata"]["annotations"]
 
 
+async def test_answers_from_one_node_end_the_backoff_only_once_every_cluster_has_had_its_turn(monkeypatch):
+    monkeypatch.setattr(leader, "RETRY_S", 0)
+    holder = operator(FakeKube(time.time), "a")
+    assert await gives_up(holder, seen_for(5, cluster(), small("a")))
+    await holder.hand_over()
+    for sight in seen_for(2, small("a")), seen_for(599, small("a"), cluster()):
+        assert not await gives_up(holder, sight)
+        assert not await gives_up(holder, seen_for(5, cluster()))
+    assert not await gives_up(holder, seen_for(60, small("a")))
+    assert await gives_up(holder, seen_for(5, cluster()))
+
+
 async def test_passes_report_what_they_see():
     world = await settled()
     sight = world.reconciler.tools.sight
@@ -110,7 +136,9 @@ async def test_passes_report_what_they_see():
     assert sight.blind_for_s == 6
     world.ailments.clear()
     await turns(world, 1)
-    assert (sight.blind_for_s, sight.reaches_a_quorum) == (0, True)
+    assert sight.blind_for_s == 0
+    await turns(world, 2, seconds=60)  # its pods share one node
+    assert sight.reaches_a_quorum
     world.change_spec({"replicas": 2})
     await turns(world, 1)
     assert not sight.reaches_a_quorum

@@ -147,7 +147,9 @@ class Leadership:
 
     async def hand_over(self) -> None:
         """Give up the Lease, and leave a standby the time for two attempts to take it."""
-        logger.warning("giving up the lease: no cluster's quorum answers, although the pods are Ready")
+        logger.warning(
+            "giving up the lease: a quorum of Ready pods doesn't answer, and this node's network may be down"
+        )
         self._handovers += 1
         await self.release()
         await asyncio.sleep(2 * RETRY_S)
