@@ -5,12 +5,13 @@ their data, and would take other locks than the old pods. So each prefix stays a
 """
 
 from collections.abc import Callable, Mapping
+from itertools import takewhile
 from typing import Final
 
 from kvclient._base.receipt_keys import NESTED_RECEIPTS
 from kvclient._base.secret_entries import PREFIX_ENTRY, RECEIPTS_ENTRY
 
-from kvoperator.model.auth import range_of_prefix
+from kvoperator.model.auth import Access, range_of_prefix
 from kvoperator.model.permissions import covers, narrowed
 from kvoperator.user.spec import UserSpec
 
@@ -18,6 +19,7 @@ __all__ = ["STATUS_FIELDS", "choose_prefixes", "has_keys_under", "prefix_advice"
 
 STATUS_FIELDS: Final = {PREFIX_ENTRY: "prefix", RECEIPTS_ENTRY: "receiptsUnder"}
 """The status repeats these entries, so that they outlive the Secret."""
+_USES: Final[tuple[Access, ...]] = ("read", "write")
 
 
 def choose_prefixes(
@@ -44,10 +46,15 @@ def choose_prefixes(
 
 
 def prefix_advice(spec: UserSpec, prefix: str | None) -> str:
-    """A sentence for the end of the status message, if the spec alone would give another prefix.
+    """A sentence for the end of the status message, if the prefix may not be the intended one.
 
     A reason of its own would make Argo CD and Flux report a harmless edit as a failure.
     """
+    if spec.prefix and (longer := _longer_prefix(spec, spec.prefix)):
+        return (
+            f'. Check spec.prefix: clients put "{spec.prefix}" in front of each key, but the permissions are '
+            f'for "{longer}". Set spec.prefix to that, unless the program adds the rest itself'
+        )
     other = _prefix_of_manifest(spec)
     if prefix in (None, other):
         return ""
@@ -57,6 +64,25 @@ def prefix_advice(spec: UserSpec, prefix: str | None) -> str:
         f'. Set spec.prefix to "{prefix}" if the keys are there. The Secret has that prefix, but would get '
         f"{instead} if this KVUser were created again"
     )
+
+
+def _longer_prefix(spec: UserSpec, prefix: str) -> str | None:
+    """What the permissions have in common beyond ``prefix``, such as a last slash.
+
+    A prefix above several permitted folders is no mistake: the program names the folder in each key.
+    """
+
+    def allows(start: str, access: Access) -> bool:
+        return covers(spec.permissions, {range_of_prefix(start): access})
+
+    if any(allows(f"{prefix}/", use) and not allows(prefix, use) for use in _USES):
+        return f"{prefix}/"
+    starts = [key for key, _ in narrowed(spec.permissions, {range_of_prefix(prefix): "readwrite"})]
+    shared = bytes(map(min, takewhile(lambda column: len(set(column)) == 1, zip(*starts, strict=False))))
+    longer = shared.decode(errors="ignore")
+    if not any(allows(longer, use) for use in _USES):
+        longer = longer[: longer.rfind("/") + 1]
+    return longer if len(longer) > len(prefix) else None
 
 
 def _prefix_of_manifest(spec: UserSpec) -> str | None:

@@ -86,3 +86,33 @@ async def test_after_a_mistake_is_undone_the_status_also_names_the_former_prefix
     await team.apply(LOCKS)
     assert await team.apply(ORDERS, LOCKS) == (LOCKS, LOCKS)
     assert f'"{ORDERS}"' in team.ready["message"]
+
+
+@pytest.mark.parametrize(
+    ("prefix", "permitted", "intended"),
+    [
+        ("/shop", [ALL], ALL),
+        ("/", [ALL], ALL),
+        (ALL, [ORDERS], ORDERS),
+        ("/shop", [LOCKS, ORDERS], ALL),
+        ("/shop/orders", [ORDERS, "/shop/orders-old/"], ORDERS),
+        ("/shop/app", ["/shop/app:"], "/shop/app:"),
+    ],
+)
+async def test_the_status_names_a_prefix_that_leads_outside_the_permissions(
+    team, prefix, permitted, intended
+):
+    assert (await team.apply(*permitted, prefix=prefix))[0] == prefix
+    assert (team.ready["status"], team.ready["reason"]) == ("True", "AllGood")
+    assert "spec.prefix" in team.ready["message"]
+    assert f'are for "{intended}"' in team.ready["message"]
+    await team.apply(*permitted, prefix=intended)
+    assert "spec.prefix" not in team.ready["message"]
+
+
+@pytest.mark.parametrize(
+    ("prefix", "permitted"), [("", [ALL]), ("/shop/app-", [ALL]), (ALL, [ORDERS, "/shop/offers/"])]
+)
+async def test_a_deliberate_prefix_gets_no_advice(team, prefix, permitted):
+    await team.apply(*permitted, prefix=prefix)
+    assert "spec.prefix" not in team.ready["message"]
