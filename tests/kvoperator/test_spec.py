@@ -15,6 +15,7 @@ from kvoperator.model.spec import parse_cluster_spec
     ("spec", "field", "bound"),
     [
         pytest.param({"replicas": 2}, "spec.replicas", "1, 3, 5 or 7", id="replicas"),
+        pytest.param({"replicas": 0}, "spec.replicas", "spec.hibernated", id="no-replicas"),
         pytest.param({"replicas": "3"}, "spec.replicas", "a whole number", id="replicas-text"),
         pytest.param({"storage": {"size": "0"}}, "spec.storage.size", "a quantity above 0", id="size"),
         pytest.param(

@@ -204,7 +204,8 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
     repair = reader.section("repair")
     replicas = reader.integer("replicas", 3)
     if replicas not in ALLOWED_REPLICAS:
-        raise SpecError("spec.replicas", replicas, "1, 3, 5 or 7")
+        hint = ". To stop all members, set spec.hibernated" if replicas == 0 else ""
+        raise SpecError("spec.replicas", replicas, f"1, 3, 5 or 7{hint}")
     return ClusterSpec(
         replicas=replicas,
         readers=read_readers(reader),

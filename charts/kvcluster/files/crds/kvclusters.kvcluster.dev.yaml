@@ -120,7 +120,7 @@ spec:
                     loss of two. The operator adds and removes members one at a time.
                   x-kubernetes-validations:
                     - rule: self in [1, 3, 5, 7]
-                      message: replicas must be 1, 3, 5 or 7
+                      message: replicas must be 1, 3, 5 or 7. To stop all members, set hibernated
                 readers:
                   type: integer
                   format: int32
