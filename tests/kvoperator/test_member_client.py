@@ -65,6 +65,51 @@ async def test_a_member_that_does_not_answer_is_missing_from_the_report(endpoint
     assert report.membership is not None
 
 
+async def test_another_cluster_at_one_address_is_not_believed(
+    endpoints: dict[int, str], tmp_path: Path
+) -> None:
+    client = MemberClient()
+    own = (await client.observe(endpoints)).statuses[0].cluster_id
+    with ClusterProcesses(tmp_path, 1) as other:
+        mixed = {**endpoints, 0: other.endpoints[0]}
+        foreign = (await client.observe({0: mixed[0]}, own)).membership
+        assert foreign is not None  # alone, it is reported, so that the status can name the mismatch
+        for asked, recorded in (mixed, own), (mixed, None), ({0: mixed[0], 1: mixed[1]}, own):
+            report = await client.observe(asked, recorded)
+            assert report.membership is not None
+            assert report.membership.cluster_id == own
+            assert report.statuses.keys() == asked.keys() - {0}
+            assert (report.foreign_ids, report.ailments) == ({0: foreign.cluster_id}, {})
+
+
+@pytest.mark.parametrize("foreign_password", [None, "other", "secret"])
+async def test_a_login_at_another_cluster_does_not_hide_the_recorded_one(
+    tmp_path: Path, foreign_password: str | None
+) -> None:
+    async def protect(endpoint: str, password: str) -> None:
+        async with Client([endpoint]) as client:
+            await client.auth.add_user("root", password)
+            await client.auth.grant_role("root", "root")
+            await client.auth.enable()
+
+    flags = {"bcrypt-cost": "4"}
+    for name in "ab":
+        (tmp_path / name).mkdir()
+    with (
+        ClusterProcesses(tmp_path / "a", 1, flags=flags) as other,
+        ClusterProcesses(tmp_path / "b", 1, flags=flags) as ours,
+    ):
+        own = (await MemberClient().observe({0: ours.endpoints[0]})).statuses[0].cluster_id
+        await protect(ours.endpoints[0], "secret")
+        if foreign_password:
+            await protect(other.endpoints[0], foreign_password)
+        client = MemberClient(credentials=Credentials("root", "secret"))
+        for _ in range(2):  # the second time, it has tokens
+            report = await client.observe({0: other.endpoints[0], 1: ours.endpoints[0]}, own)
+            assert report.membership is not None
+            assert (report.membership.cluster_id, list(report.statuses)) == (own, [1])
+
+
 async def test_without_any_answer_the_report_is_empty() -> None:
     report = await MemberClient().observe({0: f"http://127.0.0.1:{free_port()}"})
     assert report.membership is None

@@ -162,7 +162,7 @@ async def test_a_new_cluster_never_opens_a_closed_namespace_and_says_what_to_all
 async def test_the_advice_lets_the_operator_into_a_closed_namespace(monkeypatch, is_founded: bool) -> None:
     original = FakeMembers.observe
 
-    async def observe(self: FakeMembers, endpoints: dict) -> MemberReport:
+    async def observe(self: FakeMembers, endpoints: dict, *_: object) -> MemberReport:
         return await original(self, endpoints if "operator" in reach(world)[2379] else {})
 
     monkeypatch.setattr(FakeMembers, "observe", observe)

@@ -9,6 +9,7 @@ import copy
 import logging
 import re
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack
 from dataclasses import dataclass, field, replace
@@ -74,6 +75,8 @@ class MemberReport:
     """The members that didn't answer and whose DNS names don't resolve, as in a pod's first seconds."""
     ailments: Mapping[int, Ailment] = field(default_factory=dict)
     lost_by_leader: frozenset[MemberId] = frozenset()
+    foreign_ids: Mapping[int, ClusterId] = field(default_factory=dict)
+    """The other clusters that answered at members' addresses. Their answers are left out."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,6 +131,26 @@ def _membership(answer: rpc_pb2.MemberListResponse) -> Membership:
     )
 
 
+def _report_of(answers: Mapping[int, _Answer], cluster_id: int | None) -> MemberReport:
+    """Believe a quorum of the recorded cluster, or else of the cluster that answers at the most addresses."""
+    ids = {n: answer.status.cluster_id for n, answer in answers.items() if answer.status is not None}
+    counts = Counter(ids.values())
+    membership = max(
+        (answer.membership for answer in answers.values() if answer.membership is not None),
+        key=lambda found: (found.cluster_id == cluster_id, counts[found.cluster_id]),
+        default=None,
+    )
+    foreign_ids = {n: found for n, found in ids.items() if membership and found != membership.cluster_id}
+    own = {n: answer for n, answer in answers.items() if n not in foreign_ids}
+    return MemberReport(
+        unresolved=frozenset(n for n, answer in own.items() if answer.is_unresolved),
+        membership=membership,
+        statuses={n: answer.status for n, answer in own.items() if answer.status is not None},
+        problem=next((answer.problem for answer in own.values() if answer.problem), ""),
+        foreign_ids=foreign_ids,
+    )
+
+
 async def _resolves(endpoint: str) -> bool:
     try:
         async with asyncio.timeout(_DIAL_TIMEOUT_S):
@@ -140,7 +163,9 @@ async def _resolves(endpoint: str) -> bool:
 class MemberApi(Protocol):
     """The members of one KVCluster. ``endpoints`` are the client URLs of running pods, by ordinal."""
 
-    async def observe(self, endpoints: Mapping[int, str]) -> MemberReport: ...
+    async def observe(self, endpoints: Mapping[int, str], cluster_id: int | None = None) -> MemberReport:
+        """``cluster_id`` is the recorded one. Another cluster may have got the address of a dead pod."""
+        ...
 
     async def until_one_fails(self, endpoints: Sequence[str]) -> None:
         """Return once a linearizable read fails on one of these members."""
@@ -227,21 +252,25 @@ class MemberClient:
         caller._credentials = credentials
         return caller
 
-    async def observe(self, endpoints: Mapping[int, str]) -> MemberReport:
+    async def observe(self, endpoints: Mapping[int, str], cluster_id: int | None = None) -> MemberReport:
         if not endpoints:
             return MemberReport(membership=None, statuses={})
         # Use one client for all members, to log in only once.
+        answers = await self._ask_all(endpoints)
+        report = _report_of(answers, cluster_id)
+        is_doubtful = report.membership.cluster_id != cluster_id if report.membership else report.problem
+        if is_doubtful and self._credentials and cluster_id and len(endpoints) > 1:
+            # That one login may have gone to another cluster.
+            for alone in await asyncio.gather(*(self._ask_all({n: url}) for n, url in endpoints.items())):
+                answers |= alone
+            report = _report_of(answers, cluster_id)
+        silent = {n for n, answer in answers.items() if answer.is_silent}.union(report.foreign_ids)
+        return await self._with_ailments(report, endpoints, silent) if report.membership else report
+
+    async def _ask_all(self, endpoints: Mapping[int, str]) -> dict[int, _Answer]:
         async with self._client(list(endpoints.values()), _READ_TIMEOUT_S) as client:
             answers = await asyncio.gather(*(self._ask(client, endpoint) for endpoint in endpoints.values()))
-        by_ordinal = dict(zip(endpoints, answers, strict=True))
-        report = MemberReport(
-            unresolved=frozenset(n for n, answer in by_ordinal.items() if answer.is_unresolved),
-            membership=next((answer.membership for answer in answers if answer.membership is not None), None),
-            statuses={n: answer.status for n, answer in by_ordinal.items() if answer.status is not None},
-            problem=next((answer.problem for answer in answers if answer.problem), ""),
-        )
-        silent = {n for n, answer in by_ordinal.items() if answer.is_silent}
-        return await self._with_ailments(report, endpoints, silent) if report.membership else report
+        return dict(zip(endpoints, answers, strict=True))
 
     async def _with_ailments(
         self, report: MemberReport, endpoints: Mapping[int, str], silent: set[int]

@@ -178,6 +178,7 @@ async def observe(
         statuses=report.statuses,
         ailments=report.ailments,
         lost_by_leader=report.lost_by_leader,
+        foreign_ids=report.foreign_ids,
         member_problem=report.problem,
         lacks_secret=report.lacks_secret,
         unresolved=report.unresolved,
@@ -215,7 +216,7 @@ async def _ask_members(connect: ConnectMembers, spec: EffectiveSpec, observed: O
             problem=str(error),
             lacks_secret=isinstance(error, SecretMissingError),
         )
-    return await members.observe(endpoints)
+    return await members.observe(endpoints, observed.status.cluster_id)
 
 
 async def _shares_authority(kube: KubeReader, namespace: str, tls: TlsSpec) -> bool | None:

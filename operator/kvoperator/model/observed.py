@@ -402,6 +402,8 @@ class Observed:
     """What members that can't serve say of themselves, by ordinal."""
     lost_by_leader: frozenset[MemberId] = frozenset()
     """The members that don't answer the leader. It is asked only if a member is silent."""
+    foreign_ids: Mapping[int, ClusterId] = field(default_factory=dict)
+    """The other clusters that answer at members' addresses, by ordinal. They have no status here."""
     cordoned: frozenset[str] = frozenset()
     """Those nodes of sick members that take no new pods."""
     member_problem: str = ""

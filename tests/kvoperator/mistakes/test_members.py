@@ -127,7 +127,7 @@ async def test_a_voter_with_the_peer_url_that_a_new_member_needs_is_named() -> N
 
 async def test_a_first_member_that_the_operator_can_not_reach_is_named() -> None:
     class Unreachable:
-        async def observe(self, _endpoints: object) -> MemberReport:
+        async def observe(self, *_: object) -> MemberReport:
             return MemberReport(membership=None, statuses={})
 
     async def connect(_namespace: str, _spec: object) -> Any:

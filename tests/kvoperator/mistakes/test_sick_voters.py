@@ -1,5 +1,6 @@
 """A voter runs, but can't serve."""
 
+from dataclasses import replace
 from itertools import pairwise
 
 import pytest
@@ -57,6 +58,32 @@ async def test_it_loses_its_clients_at_once_and_gets_them_back_when_it_has_recov
     await world.settle()
     await turns(world, 10)
     assert (serving(world), pod_uids(world), excluded(world)) == (ALL, pods, [])
+
+
+async def test_nobody_is_advised_to_delete_a_pod_whose_node_may_be_dead():
+    world = await settled()
+    world.ailments[2], world.lost_by_leader = None, set(identities(world).values())
+    await turns(world, 3)
+    status = the_cluster(world)["status"]
+    assert serving(world) == ALL - {SICK}
+    assert "its node may be down" in status["members"][2]["message"]
+    assert "kubectl delete" not in str(status)
+
+
+async def test_the_status_names_another_cluster_that_answers_at_its_address(monkeypatch):
+    world = await settled()
+    original, recorded = FakeMembers.observe, int(the_cluster(world)["status"]["clusterID"], 16)
+
+    async def observe(self, endpoints, cluster_id):
+        assert cluster_id == recorded
+        return replace(await original(self, endpoints), foreign_ids={2: 0xBAD})
+
+    monkeypatch.setattr(FakeMembers, "observe", observe)
+    world.ailments[2] = None
+    await turns(world, 3)
+    conditions = {one["type"]: one for one in the_cluster(world)["status"]["conditions"]}
+    assert conditions["Available"]["status"] == "True"
+    assert "cluster bad answers at its address" in conditions["Degraded"]["message"]
 
 
 @pytest.mark.parametrize("ailment", [CUT_OFF, OLD, None])

@@ -272,7 +272,7 @@ async def test_a_standby_whose_source_was_restored_copies_it_again() -> None:
 
 
 async def test_without_dns_the_status_names_dns_and_advises_no_recovery(monkeypatch) -> None:
-    async def observe(self: FakeMembers, endpoints: dict) -> MemberReport:
+    async def observe(self: FakeMembers, endpoints: dict, *_: object) -> MemberReport:
         return MemberReport(membership=None, statuses={}, unresolved=frozenset(endpoints))
 
     worlds = await settled(), World(1)
@@ -288,7 +288,7 @@ async def test_without_dns_the_status_names_dns_and_advises_no_recovery(monkeypa
 def let_members_report(monkeypatch, **fields: object) -> None:
     original = FakeMembers.observe
 
-    async def observe(self: FakeMembers, endpoints: dict) -> MemberReport:
+    async def observe(self: FakeMembers, endpoints: dict, *_: object) -> MemberReport:
         report = await original(self, endpoints)
         return replace(report, statuses={n: replace(one, **fields) for n, one in report.statuses.items()})
 

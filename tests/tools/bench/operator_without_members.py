@@ -36,7 +36,7 @@ class Members:
         first = MemberView(id=MemberId(LEADER), name=pod, peer_urls=(_peer_url(url),), is_learner=False)
         return self._clusters.setdefault(service, [first])
 
-    async def observe(self, endpoints: Mapping[int, str]) -> MemberReport:
+    async def observe(self, endpoints: Mapping[int, str], cluster_id: int | None = None) -> MemberReport:
         if not endpoints:
             return MemberReport(membership=None, statuses={})
         members = self._of(endpoints[min(endpoints)])

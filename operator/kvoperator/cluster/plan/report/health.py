@@ -276,6 +276,8 @@ def _failed_voters(context: Context) -> Diagnosis | None:
         ailment = ailment_of(context, ordinal)
         health, why = (Health.UNHEALTHY, ailment.why) if ailment else (view.health(member), why)
         problems.append(f"{context.pod_name(ordinal)} is {health}" + (why and f": {why}"))
+        if ordinal in observed.foreign_ids:
+            problems.append(f"cluster {observed.foreign_ids[ordinal]:x} answers at its address")
         remedies += _voter_remedies(context, ordinal, why)
     return advise(Reason.MEMBERS_UNHEALTHY, "; ".join(problems), *remedies) if problems else None
 
@@ -284,7 +286,9 @@ def _voter_remedies(context: Context, ordinal: int, why: str) -> list[Remedy]:
     observed = context.observed
     pod, ailment = observed.pod(ordinal), ailment_of(context, ordinal)
     remedies = []
-    if ailment and not ailment.is_catching_up and pod and not must_keep_pod(context, pod):
+    # A silent member's node may be dead. Its deleted pod would then stay, and no new one would start.
+    has_answered = ordinal in observed.ailments
+    if ailment and has_answered and not ailment.is_catching_up and pod and not must_keep_pod(context, pod):
         remedies.append(by_deleting(observed, "To give it a new pod and network now", f"pod {pod.name}"))
     # Kubernetes says that no other node can mount the volume.
     if (pod is not None and pod.is_node_lost) or re.search("[vV]olume('s)? node affinity", why):

@@ -32,7 +32,7 @@ def ailment_of(context: Context, ordinal: int) -> Ailment | None:
     # A pod that isn't ready may be loading its data. Its peers can't connect then either.
     is_silent = pod.is_ready and ordinal not in observed.statuses and ordinal not in observed.ailments
     if is_silent and context.view.by_ordinal[ordinal].id in observed.lost_by_leader:
-        return Ailment(why="it answers neither the leader nor the operator")
+        return Ailment(why="it answers neither the leader nor the operator, so its node may be down")
     return observed.ailments.get(ordinal)
 
 

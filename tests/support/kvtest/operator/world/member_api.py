@@ -37,7 +37,7 @@ class FakeMembers:
         pod = self._world.kube.find(PODS, NAMESPACE, names.pod_name(NAME, ordinal))
         return self._world.processes.get(pod["metadata"]["uid"]) if pod is not None else None
 
-    async def observe(self, endpoints: Mapping[int, str]) -> MemberReport:
+    async def observe(self, endpoints: Mapping[int, str], cluster_id: int | None = None) -> MemberReport:
         world = self._world
         world.elect()
         cluster = world.cluster
