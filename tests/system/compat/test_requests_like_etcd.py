@@ -3,7 +3,7 @@
 Valid and invalid requests are made from the descriptors of the API, with only a few different keys. At the
 end, watches of every kind read the whole history. A failure names its seed, and KVTEST_SEED repeats it.
 
-That holds for the fixed seeds. Others meet documented differences, so the test with new seeds compares less.
+New seeds meet more of the documented differences, so that test leaves out the requests in `may_differ`.
 """
 
 import os
@@ -137,11 +137,6 @@ class Side:
             return self.ask(Request(request.path, (change.SerializeToString(),)))
         return answers[0]
 
-    def log_in(self) -> None:
-        """Start a new session. After different refusals, the two sides would log in at different times."""
-        self._session = Session()
-        self.ask(Session.LOGIN)
-
     def call(self, method: str, request: Message) -> Any:
         """Make a call that must succeed."""
         answer = self.ask(Request(f"/etcdserverpb.{method}", (request.SerializeToString(),)))
@@ -213,6 +208,8 @@ def ends_the_comparison(request: Request) -> bool:
         return (
             message.ID == 0 or message.TTL < 600
         )  # the servers would choose the ID, or expire the lease at different times
+    if isinstance(message, pb.AuthUserAddRequest) and message.hashedPassword and not message.password:
+        return True  # etcd adds a user with an empty password, and kvnode refuses
     if isinstance(message, ProclaimRequest):
         return message.leader.lease == 0
     # A transaction that deletes a key and then puts it with its old value or lease crashes etcd.
@@ -245,14 +242,13 @@ def asked(
             maker.revision = max(maker.revision, last[0].header.revision)  # type: ignore[attr-defined]
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.sample(4)
-def test_random_requests_are_answered_like_etcd(etcd_and_kvnode: Sides, seed: int) -> None:
+def compare(etcd_and_kvnode: Sides, seed: int, is_left_out: Callable[[Request], bool]) -> None:
+    """Compare each answer and error, and then the history as watches and hashes show it."""
     theirs, ours = etcd_and_kvnode
     begun = ours.revision
     differences = [
         f"{request}\n  etcd:   {expected}\n  kvnode: {actual}"
-        for request, (expected, actual) in asked(etcd_and_kvnode, seed, STEPS)
+        for request, (expected, actual) in asked(etcd_and_kvnode, seed, STEPS, is_left_out)
         if actual != expected and not is_known(request, expected, actual)
     ]
     assert not differences, f"seed {seed}:\n" + "\n".join(differences[:20])
@@ -278,6 +274,12 @@ def test_random_requests_are_answered_like_etcd(etcd_and_kvnode: Sides, seed: in
         assert ours.call("Maintenance/HashKV", hashing) == expected, f"seed {seed}: hash at {revision}"
 
 
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.sample(4)
+def test_random_requests_are_answered_like_etcd(etcd_and_kvnode: Sides, seed: int) -> None:
+    compare(etcd_and_kvnode, seed, lambda _: False)
+
+
 def may_differ(request: Request) -> bool:
     """Return whether docs/reference/compatibility.md, or timing, lets the servers answer differently."""
     message = decoded(request)
@@ -291,16 +293,8 @@ def may_differ(request: Request) -> bool:
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("seed", SEEDS)
-def test_new_requests_succeed_like_on_etcd(etcd_and_kvnode: Sides, seed: int, seed_offset: int) -> None:
-    """Errors aren't compared: if a request has two faults, the servers may name different ones."""
-    seed += seed_offset
-    theirs, ours = etcd_and_kvnode
-    for request, (expected, actual) in asked(etcd_and_kvnode, seed, STEPS, may_differ):
-        both_refuse = isinstance(expected, str) and isinstance(actual, str)
-        assert both_refuse or actual == expected, f"seed {seed}: {request}\n{expected}\n{actual}"
-        if actual != expected:
-            theirs.log_in()
-            ours.log_in()
+def test_new_requests_are_answered_like_etcd(etcd_and_kvnode: Sides, seed: int, seed_offset: int) -> None:
+    compare(etcd_and_kvnode, seed + seed_offset, may_differ)
 
 
 def summary(requests: Iterator[tuple[Request, list[str | list[Message]]]]) -> str:
