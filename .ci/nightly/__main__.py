@@ -19,7 +19,8 @@ from nightly.runner import Runner
 #: With one of these variables, a part runs fewer tests, or tests something other than this commit.
 NARROWING = re.compile(
     r"APPS|ARGS|FORMER|KUBECONFIG|KUBE_VERSION|KVNODE_PURE|MARKS|MEMBERS|MYPYC_OPT_LEVEL|ONLY|PYTEST_ADDOPTS"
-    r"|REPLAY|REQUESTS|STORY|SUBJECT|YEARS|(E2E|KVOPERATOR|RAFT)_.*|KVTEST_(?!CHROMIUM|NO_SKIPS|THOROUGH).*"
+    r"|PLANT|REPLAY|REQUESTS|STORY|SUBJECT|YEARS|(E2E|KVOPERATOR|RAFT)_.*"
+    r"|KVTEST_(?!CHROMIUM|NO_SKIPS|THOROUGH).*"
 )
 
 

@@ -41,9 +41,10 @@ bench-readers: compiled ## measure what readers gain and cost; the gain needs ro
 bench-loss: bench-tools ## measure how long writes pause with one member down and 10 % packet loss; FORMER=checkout to measure too; needs root
 	$(BIN)/python tests/tools/bench/packet_loss.py $(if $(FORMER),--checkout $(FORMER))
 
-bench-sick: bench-tools ## fail if clients fare worse on a bad day than on etcd or a release; ROUNDS=3 with ONLY='cut bulk', FORMER='commits or checkouts', SUBJECT=one to judge; needs root
+bench-sick: bench-tools ## fail if clients fare worse on a bad day than on etcd or a release; ROUNDS=3 with ONLY='cut bulk', FORMER='commits or checkouts', SUBJECT=one to judge, PLANT=seconds of a planted failover; needs root
 	$(BIN)/python tests/tools/bench/sick_members.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS)) \
-	  $(if $(ONLY),--only $(ONLY)) $(if $(FORMER),--former $(FORMER)) $(if $(SUBJECT),--subject $(SUBJECT))
+	  $(if $(ONLY),--only $(ONLY)) $(if $(FORMER),--former $(FORMER)) $(if $(SUBJECT),--subject $(SUBJECT)) \
+	  $(if $(PLANT),--plant-failover $(PLANT))
 
 bench-failover: bench-tools ## measure how long writes pause when the leader is killed, also between zones; ROUNDS=40; needs root
 	$(BIN)/python tests/tools/bench/failover.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS))

@@ -14,13 +14,14 @@ import (
 
 	v3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"go.uber.org/zap"
 )
 
 var (
 	endpoints = flag.String("endpoints", "", "")
 	prefix    = flag.String("prefix", "", "of the keys that it writes")
-	work      = flag.String("work", "", "some of put, get, stale, lock, hold and bulk")
+	work      = flag.String("work", "", "some of put, get, stale, lock, hold, wait and bulk")
 	rate      = flag.Int("rate", 3, "calls of each kind in a second")
 	workers   = flag.Int("workers", 30, "puts that bulk keeps under way")
 	total     = flag.Int64("total", 1<<40, "puts after which bulk ends")
@@ -98,6 +99,20 @@ func hold(first string, all []string) {
 	report("watch", first, time.Now(), false)
 }
 
+// Waits in the given member's Lock service behind a holder, and doesn't call again after a failure.
+// Both leases outlast the day, as if another connection renewed them.
+func wait(member string) {
+	client, forever := connect(member), context.Background()
+	locks, name := v3lockpb.NewLockClient(client.ActiveConnection()), "queue/"+*prefix+member
+	holder, waiter := must(client.Grant(forever, 600)).ID, must(client.Grant(forever, 600)).ID
+	held := must(locks.Lock(forever, &v3lockpb.LockRequest{Name: []byte(name), Lease: int64(holder)}))
+	begun, key := time.Now(), fmt.Sprintf("%s/%x", name, int64(waiter))
+	report("holder", string(held.Key), begun, true)
+	report("waiter", key, begun, true)
+	_, err := locks.Lock(forever, &v3lockpb.LockRequest{Name: []byte(name), Lease: int64(waiter)})
+	report("wait", key, begun, err == nil)
+}
+
 func main() {
 	flag.Parse()
 	all := strings.Split(*endpoints, ",")
@@ -116,6 +131,10 @@ func main() {
 		case "hold":
 			for _, first := range all {
 				running.Go(func() { hold(first, all) })
+			}
+		case "wait":
+			for _, member := range all {
+				running.Go(func() { wait(member) })
 			}
 		case "bulk":
 			do := put(connect(all...), 100_000)

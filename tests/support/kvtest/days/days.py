@@ -6,6 +6,7 @@ from collections.abc import Callable
 from math import inf
 from typing import NamedTuple
 
+from kvtest.days import waiters
 from kvtest.days.site import Site
 from kvtest.waiting import wait_until
 
@@ -32,6 +33,8 @@ class Day(NamedTuple):
     has_slow_disks: bool = False
     #: The timeout of a lock. By default it is shorter than an election.
     patience: str = "500ms"
+    #: Whether calls hang until the repair. If a leader's process just ends, the others serve without it.
+    repair_saves_calls: bool = True
 
 
 def _dropping(links, packets=""):
@@ -83,22 +86,39 @@ DAYS = {
         "the leader's syncs take 2.85 s", lambda site: site.slow_syncs(0, 2.85), used=0, has_slow_disks=True
     ),
     "catch-up": Day("a follower restarts, and catches up for 20 s", _catch_up, 32),
-    "stopped": Day("the leader is stopped", lambda site: site.members[0].terminate(), 8),
-    "killed": Day("the leader is killed", lambda site: site.members[0].kill(), 8),
+    "stopped": Day(
+        "the leader is stopped", lambda site: site.members[0].terminate(), 8, repair_saves_calls=False
+    ),
+    "killed": Day("the leader is killed", lambda site: site.members[0].kill(), 8, repair_saves_calls=False),
     "vanished": Day("the leader's host vanishes", _vanish, 15),
     "no-quorum": Day("two members are down for 7 s", _lose_quorum, 7),
 }
+
+
+def with_slow_failover(day, seconds):
+    """Plant a fault that the comparison must find: for this long, no survivor can store a vote."""
+
+    def hurt(site):
+        for position in 1, 2:
+            site.slow_syncs(position, inf)
+        day.hurt(site)
+        time.sleep(seconds)
+        for position in 1, 2:
+            site.slow_syncs(position, 0)
+
+    return day._replace(hurt=hurt, has_slow_disks=True)
 
 
 def live(day, site, together):
     """Return the counts of each client. All servers wait at the barrier ``together`` before the fault."""
     site.settle()
     together.wait()
-    work = ",".join([*CALLS, "hold"])
+    work = ",".join([*CALLS, "hold", "wait"])
+    positions = {name: range(3) if name == "all" else [day.used] for name in CLIENTS}
     clients = [
         site.client(
             name,
-            range(3) if name == "all" else [day.used],
+            positions[name],
             is_local=name == "loopback",
             work=work,
             rate=RATES[name],
@@ -112,6 +132,8 @@ def live(day, site, together):
         return all(_recovery_s(site.records(name), since_s) < inf for name in CLIENTS)
 
     wait_until(lambda: have_all_worked(0), "the clients work")
+    waiter_count = sum(map(len, positions.values()))
+    wait_until(lambda: waiters.are_queued(site, CLIENTS, waiter_count), "the waiters have their keys")
     time.sleep(WARM_UP_S)
     together.wait()
     hurt_s = time.time()
@@ -122,14 +144,18 @@ def live(day, site, together):
     time.sleep(TIMEOUT_S + 0.5)
     while time.time() < repaired_s + RECOVERY_S and not have_all_worked(repaired_s):
         time.sleep(1)
-    assert all(client.poll() is None for client in clients), "a client has crashed"
-    assert all(member.is_running for member in site.members), "a member has ended"
     records = {name: site.records(name) for name in CLIENTS}
     records["one"] += site.records("bulk")
-    return count(records, hurt_s, repaired_s)
+    for name, losses in waiters.release(site, CLIENTS, TIMEOUT_S).items():
+        # The waiters take longer on some servers, so other calls from that time don't count.
+        others = [each for each in records[name] if each.kind != "wait"]
+        records[name] = others + [each for each in site.records(name) if each.kind == "wait"] + losses
+    assert all(client.poll() is None for client in clients), "a client has crashed"
+    assert all(member.is_running for member in site.members), "a member has ended"
+    return count(records, hurt_s, repaired_s, repair_saves_calls=day.repair_saves_calls)
 
 
-def count(records, hurt_s, repaired_s):
+def count(records, hurt_s, repaired_s, *, repair_saves_calls=False):
     seen_s = {}
     for event in (each for own in records.values() for each in own if each.kind == "event"):
         key = "/".join(event.key.split("/")[:3])  # without the lease that a lock's key ends with
@@ -142,12 +168,16 @@ def count(records, hurt_s, repaired_s):
         counted = [
             each
             for each in failed
-            if each.kind not in CALLS or not -TIMEOUT_S < each.begun_s - repaired_s < recovery_s
+            if not (
+                repair_saves_calls
+                and each.kind in CALLS
+                and -TIMEOUT_S < each.begun_s - repaired_s < recovery_s
+            )
         ]
         kinds = Counter(each.kind for each in counted)
         puts_s = [each.begun_s for each in counted if each.kind == "put"]
         counts[client] = {
-            **{kind: kinds[kind] for kind in (*CALLS, "bulk", "lease", "watch")},
+            **{kind: kinds[kind] for kind in (*CALLS, "bulk", "lease", "watch", "wait", "orphan")},
             "late": sum(seen_s.get(each.key, 0) > each.ended_s + WATCH_DELAY_S for each in failed),
             "recovery_s": round(recovery_s, 1),
             "until_s": round(max([hurt_s, *puts_s]) - hurt_s, 1),

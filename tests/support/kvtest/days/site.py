@@ -3,6 +3,7 @@
 import subprocess
 import sys
 from contextlib import ExitStack
+from itertools import cycle
 from pathlib import Path
 from typing import NamedTuple
 
@@ -31,6 +32,20 @@ class Record(NamedTuple):
 
 def build_clients():
     build_go_client(_PROGRAM, Path(__file__).with_name("clients.go"))
+
+
+def _ask(members, method, request):
+    """Ask the members in turn until one answers."""
+    turns = cycle(members)
+
+    def attempt():
+        member = next(turns)
+        options = [("grpc.max_reconnect_backoff_ms", 200)]
+        with grpc.insecure_channel(f"{member.host}:{member.port}", options) as channel:
+            call = channel.unary_unary(f"/etcdserverpb.KV/{method}")
+            return call(request.SerializeToString(), 2, wait_for_ready=True)
+
+    return wait_until(attempt, f"an answer to {method}", ignoring=grpc.RpcError)
 
 
 class Site(ExitStack):
@@ -62,16 +77,16 @@ class Site(ExitStack):
     def settle(self):
         self.start()
         for member in self.members:
-            with grpc.insecure_channel(
-                f"{member.host}:{member.port}", [("grpc.max_reconnect_backoff_ms", 200)]
-            ) as channel:
-                put = channel.unary_unary("/etcdserverpb.KV/Put", pb.PutRequest.SerializeToString)
-                wait_until(
-                    lambda put=put: put(pb.PutRequest(key=b"k"), 2, wait_for_ready=True),
-                    "a write",
-                    ignoring=grpc.RpcError,
-                )
+            _ask([member], "Put", pb.PutRequest(key=b"k"))
         self.members.sort(key=lambda member: not member.leads())
+
+    def keys(self, prefix):
+        request = pb.RangeRequest(key=prefix.encode(), range_end=prefix.encode() + b"\xff", keys_only=True)
+        answer = pb.RangeResponse.FromString(_ask(self.members[::-1], "Range", request))
+        return {pair.key.decode() for pair in answer.kvs}
+
+    def delete(self, key):
+        _ask(self.members[::-1], "DeleteRange", pb.DeleteRangeRequest(key=key.encode()))
 
     def client(self, name, positions, *, is_local=False, **flags):
         members = [self.members[position] for position in positions]

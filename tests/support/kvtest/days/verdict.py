@@ -15,13 +15,15 @@ MARGINS = {
     "bulk": 0,
     "lease": 0,
     "watch": 0,
+    "wait": 0,
+    "orphan": 0,
     "late": 3,
     "recovery_s": 4,
 }
 
 
-class Trade(NamedTuple):
-    """It counts only while docs/differences.md has its sentence."""
+class Loss(NamedTuple):
+    """A loss that the comparison allows, but only while docs/differences.md has its sentence."""
 
     sentence: str
     days: str
@@ -32,26 +34,35 @@ class Trade(NamedTuple):
 
 
 TRADES = [
-    Trade(
+    Loss(
         "A client on another host that knows only the sick member",
         days="cut closed mute mtu late-link late-disk slow-leader",
         clients="one",
         counts="put get stale lock calls recovery_s",
     ),
-    Trade(
+    Loss(
         "A client that knows only a follower whose large packets get lost",
         days="mtu",
         clients="one loopback",
         counts="lease",
     ),
-    Trade(
+    Loss(
+        "A client on another host that waits in the sick member's Lock or Election service",
+        days="cut closed mute mtu leader-mtu late-link late-disk slow-leader",
+        clients="all one",
+        counts="wait",
+        is_only_beside_etcd=True,
+    ),
+]
+KNOWN_DEFECTS = [
+    Loss(
         "A client that knows only a follower whose peer connections can be opened in one direction",
         days="closed mute",
         clients="one loopback",
         counts="put get lock calls lease",
         is_only_beside_etcd=True,
     ),
-    Trade(
+    Loss(
         "Every client, while a quorum starts again",
         days="no-quorum",
         clients="all one loopback",
@@ -61,15 +72,15 @@ TRADES = [
 ]
 
 
-def is_traded(day, client, count, server):
+def is_allowed(day, client, count, server):
     text = " ".join((ROOT / "docs/differences.md").read_text().split())
     return any(
-        trade.sentence in text
-        and day in trade.days.split()
-        and client in trade.clients.split()
-        and count in trade.counts.split()
-        and (server == "etcd" or not trade.is_only_beside_etcd)
-        for trade in TRADES
+        loss.sentence in text
+        and day in loss.days.split()
+        and client in loss.clients.split()
+        and count in loss.counts.split()
+        and (server == "etcd" or not loss.is_only_beside_etcd)
+        for loss in (*TRADES, *KNOWN_DEFECTS)
     )
 
 
@@ -89,5 +100,5 @@ def findings(day, medians, subject):
         for server, others in medians.items()
         for client, own in medians[subject].items()
         for count, margin in MARGINS.items()
-        if own[count] > FACTOR * others[client][count] + margin and not is_traded(day, client, count, server)
+        if own[count] > FACTOR * others[client][count] + margin and not is_allowed(day, client, count, server)
     ]

@@ -4,3 +4,5 @@
 RELEASES_0_1 = ("d518baa", "a700486")
 #: The oldest first.
 RELEASES = (*RELEASES_0_1, "2184b70", "b4ff4e1e", "fceea2f9", "52eba8b2", "4b48c0ff", "72ed195a")
+#: Version 0.8.0. The comparison with etcd runs beside it.
+LAST_RELEASE = "623c1e8b"
