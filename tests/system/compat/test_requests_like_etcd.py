@@ -287,6 +287,8 @@ def may_differ(request: Request) -> bool:
         return True
     if isinstance(message, ResignRequest) and message.leader.lease == 0:
         return True
+    if isinstance(message, pb.DowngradeRequest) and message.action == pb.DowngradeRequest.ENABLE:
+        return True  # the reported version changes some seconds later
     is_at_the_limit = any(0 <= MAX_REQUEST_BYTES - len(payload) < 100 for payload in request.payloads)
     return is_at_the_limit or request.method.name in ("AuthStatus", "HashKV", "RoleGet", "Watch")
 
