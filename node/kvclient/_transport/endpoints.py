@@ -6,7 +6,7 @@ from typing import Protocol
 
 from kvclient._base.arguments import check_type
 
-__all__ = ["DEFAULT_ENDPOINT", "Endpoint", "Tunnel", "parse_endpoint", "parse_endpoints"]
+__all__ = ["DEFAULT_ENDPOINT", "Endpoint", "Tunnel", "parse_endpoint", "parse_endpoints", "refuse_logins"]
 
 #: Where a member serves clients if its flags name no other address.
 DEFAULT_ENDPOINT = "127.0.0.1:2379"
@@ -33,6 +33,15 @@ class Tunnel(Protocol):
         """Return why the last connection didn't get through to ``target``; empty if it did."""
 
 
+def refuse_logins(texts: Iterable[str]) -> None:
+    """Raise ValueError for ``user:password@host:port``.  The message shows no part of the endpoint."""
+    if any("@" in text and not text.lstrip().startswith(("unix://", "unixs://")) for text in texts):
+        raise ValueError(
+            "an endpoint can't have a login. Remove the part up to the @, and pass"
+            " credentials=Credentials(user, password), or --user to kvctl"
+        )
+
+
 def parse_endpoint(text: str, *, has_tls: bool) -> Endpoint:
     """Parse ``http://h:p``, ``https://h:p``, ``h:p``, ``unix:///path`` or ``unixs:///path``.
 
@@ -41,6 +50,7 @@ def parse_endpoint(text: str, *, has_tls: bool) -> Endpoint:
     Raises:
         ValueError: The endpoint has none of these forms; the message names the invalid part.
     """
+    refuse_logins([text])
     scheme, separator, rest = text.partition("://")
     if not separator:
         scheme, rest = ("https" if has_tls else "http"), text
@@ -68,6 +78,7 @@ def parse_endpoints(texts: Iterable[str], *, has_tls: bool) -> tuple[Endpoint, .
     texts = list(texts)
     for text in texts:
         check_type("an endpoint", text, str, 'a str such as "127.0.0.1:2379"')
+    refuse_logins(texts)  # First, because a comma in a password has split it into invalid endpoints.
     endpoints = tuple(
         dict.fromkeys(parse_endpoint(text.strip(), has_tls=has_tls) for text in texts if text.strip())
     )

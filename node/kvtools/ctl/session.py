@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import click
-from kvclient._transport.endpoints import DEFAULT_ENDPOINT, parse_endpoint
+from kvclient._transport.endpoints import DEFAULT_ENDPOINT, parse_endpoint, refuse_logins
 
 from kvtools.ctl.event_loop import runner
 
@@ -97,6 +97,13 @@ class Session:
         if self.write_out not in (None, *formats):
             text = f"kvctl {command} has only the output formats {', '.join(formats[:-1])} and {formats[-1]}"
             raise CommandFailedError(text, exit_code=EXIT_BAD_FEATURE)
+
+    def refuse_login_in_endpoints(self) -> None:
+        """Call this before showing endpoints that no client has parsed yet."""
+        try:
+            refuse_logins(part for text in self.endpoints for part in text.split(","))
+        except ValueError as error:
+            raise click.UsageError(str(error)) from None
 
     def client(self) -> "Client":
         """Return a client for the endpoints in the options.
@@ -235,6 +242,7 @@ class Session:
 
         logging.basicConfig(level=logging.DEBUG, stream=sys.stderr)
         # Like etcdctl's --debug, print the effective options, but never the password.  --user may contain it.
+        self.refuse_login_in_endpoints()
         redacted = replace(self, user=self.user and self.user.partition(":")[0])
         for name in self.__slots__:
             if name not in ("password", "_given"):

@@ -94,6 +94,7 @@ class ClusterSession(Session):
             return
         if self.kvuser and self.user:
             raise click.UsageError("give either --kvuser or --user")
+        self.refuse_login_in_endpoints()
         cluster, pods = self.cluster, self.pods
         selected = self._selected_members()
         running = [name for name in selected if at(pods.get(name), "status", "phase") == "Running"]
