@@ -24,12 +24,15 @@ _SUFFIXES: Final[dict[str, Format]] = {".json": "json", ".yaml": "yaml", ".yml":
 #: Unsupported formats, recognized by the first line that is not a comment.
 _OTHER_FORMATS: Final = {
     "TOML or INI": r"\[\[?[A-Za-z_][\w. \"-]*\]",
-    "a .env or properties file": r"(export +)?[\w./-]+=",
-    "TOML, INI or a properties file": r"[\w./\"-]+\s+=",
+    "a .env or properties file": r"(export\s+)?[\w./-]+=",
+    "TOML, INI or a properties file": r"(export\s+)?[\w./\"-]+\s+=",
     "XML": r"<[?!\w]",
     "HCL": r"\w+( +\"[^\"]*\")* +\{",
     "CSV": r"[\w./\"-]+[,;\t]",
 }
+_FIRST_LINE: Final = re.compile(r"(?m)^[ \t]*([^#;\s](?:.{200}|.*$(?=\n)))")
+#: A line such as ``GREETING=Note: closed`` is valid YAML too, with the key ``GREETING=Note``.
+_ASSIGNMENT: Final = re.compile(r"(export\s+)?[A-Za-z_][\w.-]*\s*=")
 
 
 def format_of(name: str) -> Format | None:
@@ -54,10 +57,10 @@ def read_entries(
     """
     pieces = _decoded(data)
     start = ""
-    while not start.strip():
-        if (piece := next(pieces, None)) is None:
-            raise BadFileError(1, "the file is empty. For no keys, write {}")
+    while not (first := _FIRST_LINE.search(start)) and (piece := next(pieces, None)) is not None:
         start = (start + piece).lstrip("\ufeff")
+    if not start.strip():
+        raise BadFileError(1, "the file is empty. For no keys, write {}")
     pieces = chain([start], pieces)
     from_json = partial(
         read_json,
@@ -68,14 +71,17 @@ def read_entries(
         on_name=on_name,
     )
     is_json = file_format == "json" or (file_format is None and start.lstrip()[0] in "{[")
+    is_assignment = bool(first and not file_format and _ASSIGNMENT.match(first[1]))
     try:
+        if first and is_assignment:
+            raise BadFileError(start.count("\n", 0, first.start()) + 1, "expected lines like `key: value`")
         yield from from_json(pieces) if is_json else read_yaml(pieces, nulls, on_name, from_json)
     except BadFileError as error:
-        first = re.search(r"(?m)^[ \t]*([^#;\s].{0,200})", start)
         for name, pattern in _OTHER_FORMATS.items():
             if first and not file_format and re.match(pattern, first[1]):
                 problem = f"this looks like {name}, but only YAML and JSON can be imported"
-                raise BadFileError(error.line, problem) from None
+                advice = ". If it is YAML, add --format yaml" if is_assignment else ""
+                raise BadFileError(error.line, problem + advice) from None
         raise
 
 

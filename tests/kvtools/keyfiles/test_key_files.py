@@ -241,3 +241,21 @@ def test_options_mean_the_same_for_yaml() -> None:
 def test_another_format_is_named(data: bytes, name: str) -> None:
     with pytest.raises(BadFileError, match=f"{name}.* only YAML and JSON"):
         list(read_entries(iter([data])))
+
+
+@pytest.mark.parametrize(
+    "line", [b"NOTE=closed: Sunday", b'export NOTE="a: b"', b"PATH=/bin:", b'note = "a: b"', b"A={b: c}"]
+)
+@pytest.mark.parametrize("piece_bytes", [4, 1000])
+def test_an_assignment_that_is_valid_yaml_is_read_only_on_request(line: bytes, piece_bytes: int) -> None:
+    data = b"# the shop's settings\n\n" + line
+    pieces = [data[at : at + piece_bytes] for at in range(0, len(data), piece_bytes)]
+    with pytest.raises(BadFileError, match=r"only YAML and JSON.*--format yaml") as caught:
+        list(read_entries(iter(pieces)))
+    assert caught.value.line == 3
+    assert len(list(read_entries(iter(pieces), "yaml", nulls="empty"))) == 1
+
+
+@pytest.mark.parametrize("line", [b"a: b=c", b'"a=b": c', b"/logs/day=1: c", b"---\na=b: c"])
+def test_yaml_may_have_an_equals_sign(line: bytes) -> None:
+    assert len(list(read_entries(iter([line])))) == 1
