@@ -17,15 +17,14 @@ from kvclient._services.client import Client
 from kvclient.errors import KvClientError
 from kvnode.pb import rpc_pb2
 
-from kvtools.ctl.children import child_environment
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import CommandFailedError, say, session, warn
+from kvtools.ctl.user_commands import running
 from kvtools.output.printer import RangeView
 from kvtools.output.stdout import flush
 
 __all__ = ["elect", "lock"]
 
-_EXIT_CANNOT_RUN: Final = 1
 _LOST: Final = "the lock was lost while the command ran, so somebody else may have held it"
 
 
@@ -131,20 +130,16 @@ async def _run(program: Sequence[str], mutex: Mutex, stopped: asyncio.Event, los
     # Installed before COMMAND starts, so that no signal is lost.  SIGINT is not passed on, because a terminal
     # sends it to COMMAND too.
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminate)
-    try:
-        process = await asyncio.create_subprocess_exec(*program, env=child_environment(variables))
-    except OSError as error:
-        raise CommandFailedError(
-            f"cannot run {program[0]}: {error.strerror}", exit_code=_EXIT_CANNOT_RUN
-        ) from None
-    if stopped.is_set():
-        terminate()
-    try:
-        await _run_unless_stopped(lost, process.wait(), _LOST)
-    except CommandFailedError:
-        click.echo(f"The lock is lost. Sending SIGTERM to {program[0]}.", err=True)
-        terminate()
-    code = await process.wait()
+    async with running(program, variables) as started:
+        process = started
+        if stopped.is_set():
+            terminate()
+        try:
+            await _run_unless_stopped(lost, process.wait(), _LOST)
+        except CommandFailedError:
+            click.echo(f"The lock is lost. Sending SIGTERM to {program[0]}.", err=True)
+            terminate()
+        code = await process.wait()
     with contextlib.suppress(KvClientError):  # If the check fails, rely on the lease's last renewal.
         if not await mutex.owned():
             raise CommandFailedError(_LOST)

@@ -1,11 +1,10 @@
 """watch: print changes of keys, or run a command for each, until interrupted."""
 
 import asyncio
-import contextlib
 import os
 import sys
 import threading
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -16,11 +15,11 @@ from kvclient.errors import CompactedError, WatchCanceledError
 from kvclient.keys import KeyRange
 from kvnode.pb import kv_pb2
 
-from kvtools.ctl.children import child_environment
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.kv import key_range_of
 from kvtools.ctl.session import CommandFailedError, say, session, warn
 from kvtools.ctl.unused import check_global_options, warn_of_options
+from kvtools.ctl.user_commands import commands_end_first, running
 from kvtools.ctl.values import TIME, split_words
 from kvtools.output.go_text import quoted
 from kvtools.output.stdout import flush, for_stderr
@@ -87,6 +86,8 @@ def watch(interactive: bool, more_keys: tuple[str, ...], **params: Any) -> None:
     \b
       kvctl watch jobs/ --prefix -- sh -c 'echo "$ETCD_WATCH_KEY changed"'
 
+    When kvctl ends, it sends SIGTERM to a command that still runs, and waits for it.
+
     With -i, each line of standard input is a command: "watch [options] KEY [RANGE_END]" starts a
     watch, and "progress" prints the revision up to which all events have arrived.
     """
@@ -100,14 +101,14 @@ def watch(interactive: bool, more_keys: tuple[str, ...], **params: Any) -> None:
         if program:
             raise click.UsageError("the command belongs on the line of each watch, with --interactive")
         try:
-            session().run(_interactive)
+            session().run(lambda client: _until_terminated(_interactive(client)))
         except BaseExceptionGroup as group:
             # An error in one watch ends all of them; report the first error.
             raise group.exceptions[0] from None
         return
     specs = _watch_specs(program, more_keys, params)
     say("Waiting for changes. Press Ctrl-C to stop.")
-    session().run(lambda client: _follow_all(client, specs))
+    session().run(lambda client: _until_terminated(_follow_all(client, specs)))
 
 
 def _watch_specs(
@@ -144,6 +145,11 @@ def _watcher(client: Client, spec: _WatchSpec) -> Watcher:
     )
 
 
+async def _until_terminated(watches: Awaitable[None]) -> None:
+    with commands_end_first():
+        await watches
+
+
 async def _follow_all(client: Client, specs: Sequence[_WatchSpec]) -> None:
     tasks = [asyncio.create_task(_follow(_watcher(client, spec), spec.program)) for spec in specs]
     try:
@@ -151,7 +157,8 @@ async def _follow_all(client: Client, specs: Sequence[_WatchSpec]) -> None:
         await asyncio.gather(*tasks)
     finally:
         for task in tasks:
-            task.cancel()
+            if not task.cancelling():  # A second cancellation would end the wait for its command.
+                task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
@@ -198,17 +205,8 @@ async def run_for_events(batch: WatchBatch, program: Sequence[str]) -> None:
             "ETCD_WATCH_KEY": quoted(event.kv.key),
             "ETCD_WATCH_VALUE": quoted(event.kv.value),
         }
-        try:
-            process = await asyncio.create_subprocess_exec(*program, env=child_environment(variables))
-        except OSError as error:
-            raise CommandFailedError(f"cannot run {program[0]}: {error.strerror}") from None
-        try:
+        async with running(program, variables) as process:
             code = await process.wait()
-        except asyncio.CancelledError:
-            # The program may have ended in the meantime.
-            with contextlib.suppress(ProcessLookupError):
-                process.terminate()
-            raise
         if code != 0:
             raise CommandFailedError(f"{program[0]} exited with {code}")
 
