@@ -168,12 +168,13 @@ class MaintenanceCalls:
         digest = hashlib.sha256()
         format_header = one_of("file_format", file_format, _FORMATS)
         async with AsyncExitStack() as stack:
-            channel, source = await self._connections.channel(stack, endpoint)
+            token = await self._snapshot_token(endpoint)
+            channel, source = await self._connections.channel(stack, endpoint, is_download=True)
             method = methods.SNAPSHOT
             call: aio.UnaryStreamCall[rpc_pb2.SnapshotRequest, rpc_pb2.SnapshotResponse]
             call = channel.unary_stream(method.path, method.serialize, method.deserialize)(
                 rpc_pb2.SnapshotRequest(),
-                metadata=aio.Metadata(format_header, *token_metadata(await self._snapshot_token(endpoint))),
+                metadata=aio.Metadata(format_header, *token_metadata(token)),
             )
             try:
                 # The last message is the checksum.  Only its position tells it from data, so read one message

@@ -12,6 +12,7 @@ from kvnode.status import StatusCode
 
 from kvclient._services.client import Client
 from kvclient._transport.connection import Connection, Connections
+from kvclient._transport.options import Traffic
 from kvclient.errors import KvClientError
 
 __all__ = ["ConnectionLostError", "pinned"]
@@ -43,6 +44,8 @@ async def pinned(client: C) -> AsyncIterator[C]:
 
 
 class _PinnedConnection(Connection):
+    # The tools copy whole stores over it, and it can have no second channel.
+    _traffic = Traffic.DOWNLOAD
     has_connected = is_lost = False
     cause = ""
 
@@ -99,5 +102,5 @@ class _PinnedConnections(Connections):
             return await super()._send(*args, **options)
         except KvClientError as error:
             if self.only.is_lost and not was_lost and not isinstance(error, ConnectionLostError):
-                self.only.cause = error.text
+                self.only.cause = f"{error.text}. {error.advice}" if error.advice else error.text
             raise

@@ -23,6 +23,7 @@ from kvclient._base.tasks import in_background, isolated
 from kvclient._services.history import HistoryCalls, When
 from kvclient._services.takeover import Origin
 from kvclient._transport.connection import Connections, error_from_rpc, is_cancelled
+from kvclient._transport.grpc_errors import missed_ping
 from kvclient._transport.namespace import absolute, relative
 from kvclient.errors import (
     ClientClosedError,
@@ -371,6 +372,8 @@ class Watcher:
             raise
         if response.canceled or not response.created:
             raise self._cancellation(response)
+        if (current := self._connections.current).endpoint.text == self.endpoint:
+            self._connections.note_cluster(current, response.header.cluster_id)
         return response
 
     async def _write(self, stream: Stream, request: rpc_pb2.WatchRequest) -> None:
@@ -408,6 +411,8 @@ class Watcher:
         await self._drop()
         if _is_final(error):
             raise error
+        if missed_ping(error):
+            self._connections.named(self.endpoint).may_have_slow_link = True
         self._connections.avoid(self.endpoint)
         logger.info(
             "watch lost, reconnecting",

@@ -1,7 +1,8 @@
 """Remembers an endpoint's addresses, so that a client can connect again without a name server.
 
 A node that fails may take a name server with it.  grpc keeps an answer only as long as its channel, and
-doesn't tell it.  So the client looks the name up too.
+doesn't tell it.  So the client looks the name up too, whenever grpc does.  An older answer could lead back to
+a cluster that the client has left.
 """
 
 import asyncio
@@ -32,20 +33,27 @@ class Addresses:
 
     async def target(self) -> str | None:
         """Look the name up, and return its newest addresses for grpc.  None if there are none yet."""
-        if not self._is_needed:
-            return None
         is_known = bool(self._last)
-        if self._look_up is None or not self._look_up.is_alive():
+        self.refresh()
+        if not is_known or self._look_up is None:
+            return None
+        while self._look_up.is_alive() and monotonic() < self._patient_until_s:
+            await asyncio.sleep(_POLL_S)
+        return self.known
+
+    @property
+    def known(self) -> str | None:
+        """The last answer, for grpc.  Safe to read from any thread."""
+        return _grpc_target(self._last, self._port)
+
+    def refresh(self) -> None:
+        """Start a look-up, unless one is running."""
+        if self._is_needed and (self._look_up is None or not self._look_up.is_alive()):
             self._patient_until_s = monotonic() + _PATIENCE_S
             # A look-up can't be cancelled.  In the event loop's pool, it would delay the program's exit.
             self._look_up = threading.Thread(target=self._ask, name="kvclient-look-up", daemon=True)
             with suppress(RuntimeError):  # Python is shutting down.
                 self._look_up.start()
-        if not is_known:
-            return None
-        while self._look_up.is_alive() and monotonic() < self._patient_until_s:
-            await asyncio.sleep(_POLL_S)
-        return _grpc_target(self._last, self._port)
 
     def _ask(self) -> None:
         try:

@@ -2,7 +2,7 @@
 
 This is a fast path for a healthy endpoint, on a second connection.  `Connections` still chooses the endpoint,
 logs in and retries calls.  At least once a second a call goes through it, and only a quick answer there
-enables the fast path for the next second.
+enables the fast path for the next second.  The second connection is used only if it reaches the same cluster.
 
 No lock is used, because a signal handler may interrupt a call and make its own.
 """
@@ -14,15 +14,17 @@ from threading import get_ident
 from typing import Any, Final
 
 import grpc
+from kvnode.pb import rpc_pb2
 from kvnode.status import StatusCode
 
 from kvclient._base.real_time import may_be_faked, monotonic
 from kvclient._transport.channel import Connection
-from kvclient._transport.connection import Connections
+from kvclient._transport.connection import LARGE_REQUEST_BYTES, Connections
 from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc
+from kvclient._transport.identity import cluster_id_of, may_be_same
 from kvclient._transport.namespace import absolute, relative
 from kvclient.errors import ClientClosedError
-from kvclient.methods import Method, Req, Resp
+from kvclient.methods import MEMBER_LIST, Method, Req, Resp
 from kvclient.tokens import token_metadata
 
 __all__ = ["BlockingCalls"]
@@ -52,6 +54,7 @@ class _Channel:
         self.stubs: dict[str, Any] = {}
         self.grpc: Any = None
         self._was_ready = False
+        self._is_same_cluster: bool | None = None
         assert connection.open_blocking is not None
         with suppress(OSError, ValueError):  # The TLS files are being replaced.
             self.grpc = connection.open_blocking()
@@ -72,6 +75,19 @@ class _Channel:
         elif state == _FAILED:
             self.close()
         return False
+
+    def reaches(self, cluster_id: int, token: str, timeout_s: float) -> bool:
+        """Whether this cluster answers.  Only the first call asks the server."""
+        if self._is_same_cluster is None:
+            try:
+                ask = self.grpc.unary_unary(MEMBER_LIST.path, MEMBER_LIST.serialize, MEMBER_LIST.deserialize)
+                answer = ask(rpc_pb2.MemberListRequest(), timeout_s, token_metadata(token) or None)
+                self._is_same_cluster = may_be_same(cluster_id, cluster_id_of(answer))
+            except grpc.RpcError as error:
+                self._is_same_cluster = error.code() is grpc.StatusCode.UNIMPLEMENTED
+            except ValueError:  # It is closed.
+                self._is_same_cluster = False
+        return self._is_same_cluster
 
     def close(self) -> None:
         if self.grpc is not None:
@@ -99,13 +115,17 @@ class BlockingCalls:
 
     def call(self, method: Method[Req, Resp], request: Req, now_s: float) -> Resp | None:
         """Return the answer, or None if the request must go through `Connections`."""
-        if now_s > self._enabled_until_s or may_be_faked():
+        if (
+            now_s > self._enabled_until_s
+            or may_be_faked()
+            or len(method.serialize(request)) >= LARGE_REQUEST_BYTES
+        ):
             return None
         caller = get_ident()
         try:
             self._callers.append(caller)
             token = self._connections.tokens.known
-            if self._is_paused or token is None or (channel := self._ready_channel(now_s)) is None:
+            if self._is_paused or token is None or (channel := self._ready_channel(now_s, token)) is None:
                 return None
             return self._send(channel, method, request, token)
         finally:
@@ -135,14 +155,15 @@ class BlockingCalls:
         if channel is not None:
             channel.close()
 
-    def _ready_channel(self, now_s: float) -> _Channel | None:
+    def _ready_channel(self, now_s: float, token: str) -> _Channel | None:
         connection, channel = self._connections.current, self._channel
         if not connection.is_ready:
             return None
         if channel is not None:
             is_same_server = channel.connection is connection and channel.dials == connection.dials
             if is_same_server and now_s < channel.used_s + _MAX_IDLE_S:
-                if not channel.is_ready():
+                cluster_id = self._connections.cluster_id
+                if not (channel.is_ready() and channel.reaches(cluster_id, token, self._quick_s)):
                     return None
                 channel.used_s = now_s
                 return channel

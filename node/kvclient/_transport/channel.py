@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -21,7 +21,7 @@ from kvclient._transport.forking import FORKS, check_real_threads, prepare_for_u
 from kvclient._transport.forking.gate import DropStream, Gate
 from kvclient._transport.grpc_errors import connect_reason, is_dial_timeout, tls_advice
 from kvclient._transport.grpc_noise import hide_spurious_wakeups
-from kvclient._transport.options import ConnectionOptions, grpc_options
+from kvclient._transport.options import ConnectionOptions, Traffic, grpc_options
 from kvclient.errors import ClientClosedError, ConnectionFailedError
 from kvclient.methods import STATUS, Method, Req, Resp
 from kvclient.tls import TlsConfig, channel_security, reads_certificate_first
@@ -43,6 +43,8 @@ _READY: Final = grpc.ChannelConnectivity.READY
 class Connection:
     """One endpoint's channel.  It is created at the first use, and again after a failure."""
 
+    _traffic = Traffic.CALLS
+
     def __init__(
         self, endpoint: Endpoint, tls: TlsConfig | None, options: ConnectionOptions, gate: Gate | None = None
     ) -> None:
@@ -58,7 +60,8 @@ class Connection:
         self._loop: asyncio.AbstractEventLoop | None = None
         #: The number of users of each channel.  A replaced channel stays open until its last user is done.
         self._users: dict[aio.Channel, int] = {}
-        self._streams: set[DropStream] = set()
+        #: The open streams, each with the value of ``dials`` at its start.
+        self._streams: dict[DropStream, int] = {}
         #: The state of the TLS files that the channel was made with.
         self.tls_stamp: object = None
         self.is_closed = False
@@ -69,6 +72,8 @@ class Connection:
         self._examination: asyncio.Task[None] | None = None
         #: Whether the next dial gets rivals if it is slow.  Without cause, they would burden a busy member.
         self.may_dial_silent_node = False
+        #: Whether channels are made for downloads until one connects, since data may have delayed a ping.
+        self.may_have_slow_link = False
         self._addresses = Addresses(endpoint.target)
         #: The addresses that a channel has in place of the endpoint's name.
         self._pinned = WeakKeyDictionary[aio.Channel, str]()
@@ -130,8 +135,9 @@ class Connection:
             try:
                 if channel.get_state(try_to_connect=True) is not _READY:
                     await self._dial(channel, deadline_s)
+                    self.may_have_slow_link = False
                 if drop is not None:
-                    self._streams.add(drop)
+                    self._streams[drop] = self.dials
                 if drop is not None and gate.is_guarded:
                     is_stream = True
                     gate.streams.add(drop)
@@ -141,13 +147,38 @@ class Connection:
                 self._raise_if_closed()
                 raise
             finally:
-                self._streams.discard(drop)
+                if drop is not None:
+                    self._streams.pop(drop, None)
                 await self._release(channel)
         finally:
             if is_stream:
                 gate.streams.discard(drop)
             else:
                 gate.leave()
+
+    def use_for(
+        self, traffic: Traffic, token: str, deadline_s: float = inf
+    ) -> AbstractAsyncContextManager[aio.Channel]:
+        """Like `use`, for bulk data.  Here, that shares the one channel; see `bulk`."""
+        return self.use(deadline_s)
+
+    def leave_cluster(self, *, keeps_channel: bool) -> None:
+        """Give up all that may lead to the cluster which the client has left: addresses, channels, streams.
+
+        Running calls finish.  With ``keeps_channel``, the last dial has reached the new cluster.
+        """
+        self._addresses = Addresses(self.endpoint.target)
+        streams = [drop for drop, dials in self._streams.items() if not keeps_channel or dials < self.dials]
+        self.dials += 1  # This retires the second channels.
+        if keeps_channel and self._may_pin():
+            self._addresses.refresh()
+        if not keeps_channel and (channel := self._channel) is not None:
+            self._users[channel] = self._users.get(channel, 0) + 1
+            self._channel = None
+            self._stubs.clear()
+            in_background(self._release(channel))
+        if streams:
+            in_background(self._drop_streams(streams))
 
     def examine(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """If connected, start ``work``, unless earlier work still runs.  Safe to call from any thread."""
@@ -167,11 +198,15 @@ class Connection:
     async def replace_if(self, check: Callable[[aio.Channel], Awaitable[bool]]) -> bool:
         """Connect anew, and if that channel passes, move new calls and all streams to it."""
         is_replaced = await self.passes(partial(self._try_new_channel, check))
-        for drop in list(self._streams) if is_replaced else ():
+        if is_replaced:
+            await self._drop_streams(list(self._streams))
+        return is_replaced
+
+    async def _drop_streams(self, streams: list[DropStream]) -> None:
+        for drop in streams:
             await self._gate.until_interruptible()
             if drop in self._streams:
                 await drop()
-        return is_replaced
 
     async def _try_new_channel(
         self, check: Callable[[aio.Channel], Awaitable[bool]], old: aio.Channel
@@ -195,7 +230,7 @@ class Connection:
         await self.disconnect()
         # When an old grpcio closes a channel, it lets the reads of its streams wait forever.
         while self._streams and not FORKS.is_broken:
-            await self._streams.pop()()
+            await self._streams.popitem()[0]()
 
     async def disconnect(self) -> None:
         """Close the channel.  The next use opens a new one."""
@@ -275,14 +310,17 @@ class Connection:
                 await _close(former)
         return channel
 
-    async def _open_channel(self) -> aio.Channel:
-        # With a tunnel, the name may lead nowhere.  A certificate that must be read first is found by name.
-        needs_name = self._options.tunnel or (
-            self.endpoint.is_secure
-            and reads_certificate_first(self._tls or TlsConfig(), self.endpoint.target)
-        )
-        addresses = None if needs_name else await self._addresses.target()
-        channel = await self._new_channel(addresses)
+    async def _open_channel(self, second: Traffic | None = None) -> aio.Channel:
+        """Open a channel that may become the current one, or a ``second`` one beside it."""
+        addresses = None
+        if second is not None:  # It asks no name server, so that it goes where the current channel has gone.
+            addresses = (self._channel and self._pinned.get(self._channel)) or self._addresses.known
+        elif self._may_pin() and await self._addresses.target():
+            addresses = self._addresses.known  # The client may have left their cluster during the wait.
+        traffic = second or (Traffic.DOWNLOAD if self.may_have_slow_link else self._traffic)
+        channel, open_blocking = await self._new_channel(addresses, traffic)
+        if second is None:
+            self.open_blocking = open_blocking
         if addresses:
             self._pinned[channel] = addresses
         FORKS.has_connected = True
@@ -294,9 +332,20 @@ class Connection:
             FORKS.unguarded.add(channel)
         return channel
 
+    def _may_pin(self) -> bool:
+        # With a tunnel, the name may lead nowhere.  A certificate that must be read first is found by name.
+        return not self._options.tunnel and not (
+            self.endpoint.is_secure
+            and reads_certificate_first(self._tls or TlsConfig(), self.endpoint.target)
+        )
+
     async def _has_moved(self, channel: aio.Channel) -> bool:
         """Whether grpc would connect again to addresses that the name server has replaced."""
-        if channel not in self._pinned or channel.get_state() is not grpc.ChannelConnectivity.IDLE:
+        if channel.get_state() is not grpc.ChannelConnectivity.IDLE:
+            return False
+        if channel not in self._pinned:
+            if self._may_pin():
+                self._addresses.refresh()  # grpc asks for the name too, and may get a new address.
             return False
         return await self._addresses.target() not in (None, self._pinned[channel])
 
@@ -304,35 +353,46 @@ class Connection:
         state = channel.get_state()
         if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
             return True  # It waits for its backoff before it connects again; a new one connects at once.
-        # grpc would connect again with the old certificates.
+        # grpc would connect again with the old options or certificates.
+        if state is grpc.ChannelConnectivity.IDLE and self.may_have_slow_link:
+            return True
         return state is not _READY and self.has_newer_files(self.tls_stamp)
 
-    async def _new_channel(self, addresses: str | None) -> aio.Channel:
+    async def _new_channel(
+        self, addresses: str | None, traffic: Traffic
+    ) -> tuple[aio.Channel, Callable[[], grpc.Channel]]:
+        """Return a channel, and a function that opens a blocking one like it."""
         settings = self._options
-        options = grpc_options(settings)
+        options = grpc_options(settings, traffic)
         direct_target = self.endpoint.target
         target = (settings.tunnel and settings.tunnel.local_address(direct_target)) or direct_target
         authority = ("grpc.default_authority", direct_target)  # a service mesh routes by it
-        if not self.endpoint.is_secure:
-            target = addresses or target
-            if target != direct_target:
-                options.append(authority)
-            self.open_blocking = partial(grpc.insecure_channel, target, options)
-            return aio.insecure_channel(target, options=options)
-        tls = self._tls or TlsConfig()
-        try:
-            credentials, names = await channel_security(tls, target, self._dial_timeout_s)
-        except ValueError as error:
-            # The files may be in the middle of a renewal, so a later attempt can succeed.
-            raise ConnectionFailedError([(self.endpoint.text, str(error))]) from None
-        if target != direct_target and not names:
-            names = [("grpc.ssl_target_name_override", direct_target.rpartition(":")[0])]
-        if addresses:
-            target, names = addresses, [authority]
-        self.open_blocking = lambda: grpc.secure_channel(
-            target, credentials if tls.skips_verification else tls.credentials(), [*options, *names]
-        )
-        return aio.secure_channel(target, credentials, options=[*options, *names])
+        names = [] if target == direct_target else [authority]
+        tls, credentials = self._tls or TlsConfig(), None
+        if self.endpoint.is_secure:
+            try:
+                credentials, names = await channel_security(tls, target, self._dial_timeout_s)
+            except ValueError as error:
+                # The files may be in the middle of a renewal, so a later attempt can succeed.
+                raise ConnectionFailedError([(self.endpoint.text, str(error))]) from None
+            if target != direct_target and not names:
+                names = [("grpc.ssl_target_name_override", direct_target.rpartition(":")[0])]
+
+        def route(pinned: str | None) -> tuple[str, list[tuple[str, str | int]]]:
+            return (pinned, [*options, authority]) if pinned else (target, [*options, *names])
+
+        def open_blocking() -> grpc.Channel:
+            to, its_options = route(addresses or self._addresses.known)
+            if credentials is None:
+                return grpc.insecure_channel(to, its_options)
+            return grpc.secure_channel(
+                to, credentials if tls.skips_verification else tls.credentials(), its_options
+            )
+
+        to, its_options = route(addresses)
+        if credentials is None:
+            return aio.insecure_channel(to, options=its_options), open_blocking
+        return aio.secure_channel(to, credentials, options=its_options), open_blocking
 
     async def _dial(self, channel: aio.Channel, deadline_s: float) -> None:
         self.dials += 1

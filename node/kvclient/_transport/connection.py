@@ -6,6 +6,9 @@ A write that was sent but got no clear response is not retried, and its error sa
 (`KvClientError.is_maybe_applied`).  Reads may always be retried.  `rounds` makes each pass over the
 endpoints, and later calls start with the member that has answered.
 
+A client talks to one cluster at a time.  Once another cluster has answered, it gives up every older
+connection and remembered address.
+
 "The Secret" is a mounted Kubernetes Secret with endpoints and credentials, which may change at run time.
 """
 
@@ -20,18 +23,21 @@ from typing import Final, NoReturn, TypeVar
 from google.protobuf.message import Message
 from grpc import aio
 from kvnode.backoff import Backoff
+from kvnode.pb.rpc_pb2 import RangeRequest
 from kvnode.status import StatusCode
 
 from kvclient._base.receipt_keys import NESTED_RECEIPTS
 from kvclient._base.tasks import Releases
-from kvclient._transport.channel import Connection, is_cancelled
+from kvclient._transport.bulk import BulkConnection
+from kvclient._transport.channel import Connection, call_once, is_cancelled
 from kvclient._transport.endpoints import Endpoint, parse_endpoint
 from kvclient._transport.environment import FollowedSecret
 from kvclient._transport.forking.gate import DropStream, Gate
-from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc, went_silent
+from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc, missed_ping, went_silent
 from kvclient._transport.hedge import HedgeTimer
+from kvclient._transport.identity import cluster_id_of
 from kvclient._transport.namespace import absolute, relative
-from kvclient._transport.options import ConnectionOptions
+from kvclient._transport.options import ConnectionOptions, Traffic, tcp_timeout_s
 from kvclient._transport.redial import Redials, leave_if_sick
 from kvclient._transport.refusals import DENIED, Denials, certificate_user, login_advice
 from kvclient._transport.relocation import LOOK_S, StreamMover, is_fenced
@@ -42,7 +48,14 @@ from kvclient.methods import AUTHENTICATE, HISTORY_STATUS, Method
 from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials, Tokens
 
-__all__ = ["Connection", "ConnectionOptions", "Connections", "error_from_rpc", "is_cancelled"]
+__all__ = [
+    "LARGE_REQUEST_BYTES",
+    "Connection",
+    "ConnectionOptions",
+    "Connections",
+    "error_from_rpc",
+    "is_cancelled",
+]
 
 Req = TypeVar("Req", bound=Message)
 Resp = TypeVar("Resp", bound=Message)
@@ -56,6 +69,9 @@ _TOKEN_RENEWALS: Final = 3
 
 # A denied call may spend this share of its timeout on finding out what the user may use.
 _ADVICE_SHARE: Final = 0.25
+
+# A larger request may not fit into the first receive window of a member's kernel, which is 64 kB on Linux.
+LARGE_REQUEST_BYTES: Final = 60_000
 
 _CALLS_OF_A_STARTING_WATCH: Final = (AUTHENTICATE.path, HISTORY_STATUS.path)
 
@@ -111,9 +127,11 @@ class Connections:
             self._credentials, lambda request: self.unary(AUTHENTICATE, request), latest_credentials
         )
         self.tokens.has_certificate = self._may_use_certificate()
-        self._connections = [
-            Connection(endpoint, self._tls, self._options, self.gate) for endpoint in self._endpoints
-        ]
+        self._connections = list(map(self._new_connection, self._endpoints))
+        #: The cluster that has answered last; 0 if none has.
+        self.cluster_id = 0
+        #: How often that has changed.
+        self._moves = 0
         # Other endpoints, named by single calls.  Calls without an endpoint never use them.
         self._extra_connections: dict[str, Connection] = {}
 
@@ -153,7 +171,7 @@ class Connections:
                 return connection
         if endpoint not in self._extra_connections:
             parsed = parse_endpoint(endpoint, has_tls=self._tls is not None)
-            self._extra_connections[endpoint] = Connection(parsed, self._tls, self._options, self.gate)
+            self._extra_connections[endpoint] = self._new_connection(parsed)
         return self._extra_connections[endpoint]
 
     def __reduce__(self) -> NoReturn:
@@ -227,13 +245,14 @@ class Connections:
         backoff = Backoff(_FIRST_BACKOFF_S, _MAX_BACKOFF_S)
         server_errors: list[KvClientError] = []
         redials = self._redials(endpoint)
+        may_hedge = is_read
         while True:
             order = self._order(endpoint)
-            attempt = partial(self._attempt, method, request, deadline_s, is_read)
+            attempt = partial(self._attempt, method, request, deadline_s, is_read, endpoint is not None)
             this_round = Round(attempt, deadline_s, is_read=is_read)
             tls_stamp = order[0].tls_stamp
             try:
-                if is_read and len(order) > 1:
+                if may_hedge and len(order) > 1:
                     response = await this_round.hedged(order, self._timer(), self._prefer_backup)
                 else:
                     response = await this_round.sequential(order)
@@ -254,6 +273,9 @@ class Connections:
             if response is not None:
                 return response
             failures = this_round.failures
+            if _is_list(request) and any(map(missed_ping, failures)):
+                may_hedge = False  # On a slow link, the copies of a large answer only delay each other.
+                redials.expect_backlog()
             server_errors = [
                 failure for failure in failures if not isinstance(failure, ConnectionFailedError)
             ]
@@ -262,7 +284,9 @@ class Connections:
                     continue
                 if order[0].has_newer_files(tls_stamp) and loop.time() < deadline_s:
                     continue  # the connection may have ended just as the call began
-                if redials.take_spare(failures, deadline_s):
+                if redials.take_spare(failures, deadline_s) or redials.waits_for_backlog(
+                    failures, deadline_s
+                ):
                     continue
                 redials.raise_unless_starting(failures, backoff.pause_s)
                 deadline_s += backoff.pause_s
@@ -273,11 +297,17 @@ class Connections:
             await asyncio.sleep(backoff.take_s())
 
     async def channel(
-        self, stack: AsyncExitStack, endpoint: str | None = None, *, drop: DropStream | None = None
+        self,
+        stack: AsyncExitStack,
+        endpoint: str | None = None,
+        *,
+        drop: DropStream | None = None,
+        is_download: bool = False,
     ) -> tuple[aio.Channel, str]:
         """Return a channel for a stream, and its endpoint: the first that can be connected.
 
         The channel is in use until ``stack`` is closed.  Before a fork, ``drop`` must close it.
+        A download needs a valid token in `tokens`.
 
         Raises:
             ConnectionFailedError: No endpoint can be connected.
@@ -288,7 +318,11 @@ class Connections:
             order = self._order(endpoint)
             for connection in order:
                 try:
-                    channel = await stack.enter_async_context(connection.use(drop=drop))
+                    channel = await stack.enter_async_context(
+                        connection.use_for(Traffic.DOWNLOAD, self.tokens.known or "")
+                        if is_download
+                        else connection.use(drop=drop)
+                    )
                     if drop is not None and endpoint is None and self._follows_secret:
                         stack.callback(
                             StreamMover(partial(self._is_obsolete, connection), drop, self.gate).cancel
@@ -327,7 +361,18 @@ class Connections:
             if len(self._connections) == 1:
                 connection.examine(partial(leave_if_sick, connection, self.tokens.known or ""))
 
+    def note_cluster(self, connection: Connection, cluster_id: int) -> None:
+        """Record which cluster has answered on ``connection``.  If it is another one, follow it."""
+        if cluster_id and self.cluster_id not in (0, cluster_id):
+            self._moves += 1
+            for each in [*self._connections, *self._extra_connections.values()]:
+                each.leave_cluster(keeps_channel=each is connection)
+        self.cluster_id = cluster_id or self.cluster_id
+
     # -- private ---------------------------------------------------------------
+
+    def _new_connection(self, endpoint: Endpoint) -> Connection:
+        return BulkConnection(endpoint, self._tls, self._options, self.gate)
 
     def _may_use_certificate(self) -> bool:
         """Whether the client certificate may stand in while the Secret's password is outdated."""
@@ -363,7 +408,7 @@ class Connections:
         )
         self.tokens.expire()
         self._endpoints, self._tls, self._current = endpoints, tls, 0
-        self._connections = [Connection(endpoint, tls, self._options, self.gate) for endpoint in endpoints]
+        self._connections = list(map(self._new_connection, endpoints))
         self.tokens.has_certificate = self._may_use_certificate()
 
     def _redials(self, endpoint: str | None) -> Redials:
@@ -391,21 +436,22 @@ class Connections:
         request: Req,
         deadline_s: float,
         is_read: bool,
+        is_named: bool,
         connection: Connection,
     ) -> Resp:
         """Call one endpoint, and retry the call with a new token if the server requires one."""
         if method.path == AUTHENTICATE.path:
-            return await self._send(connection, method, request, deadline_s, is_read, "")
+            return await self._send(connection, method, request, deadline_s, is_read, is_named, "")
         if (token := self.tokens.known) is None:
             token = await self.tokens.current()
         for _ in range(_TOKEN_RENEWALS):
             try:
-                return await self._send(connection, method, request, deadline_s, is_read, token)
+                return await self._send(connection, method, request, deadline_s, is_read, is_named, token)
             except KvClientError as error:
                 if not await self.tokens.renewed_after(without_frames(error), token):
                     raise
                 token = await self.tokens.current()
-        return await self._send(connection, method, request, deadline_s, is_read, token)
+        return await self._send(connection, method, request, deadline_s, is_read, is_named, token)
 
     async def _send(
         self,
@@ -414,11 +460,15 @@ class Connections:
         request: Req,
         deadline_s: float,
         is_read: bool,
+        is_named: bool,
         token: str,
     ) -> Resp:
-        text = connection.endpoint.text
+        text, moves = connection.endpoint.text, self._moves
         try:
-            return await connection.call(method, request, deadline_s, token)
+            if len(method.serialize(request)) < LARGE_REQUEST_BYTES:
+                response = await connection.call(method, request, deadline_s, token)
+            else:
+                response = await self._upload(connection, method, request, deadline_s, token)
         except ConnectionFailedError:
             self.avoid(text)
             raise
@@ -426,9 +476,31 @@ class Connections:
             error = error_from_rpc(rpc_error, text, is_write=not is_read)
             if went_silent(error) and self._connections == [connection]:
                 connection.may_dial_silent_node = True
+            connection.may_have_slow_link |= missed_ping(error)
             if blames_endpoint(error):
                 self.avoid(text)
             raise error from None
+        # A named endpoint may belong to any cluster, and a call from before a move says nothing new.
+        if (
+            (cluster_id := cluster_id_of(response)) != self.cluster_id
+            and not is_named
+            and moves == self._moves
+        ):
+            self.note_cluster(connection, cluster_id)
+        return response
+
+    async def _upload(
+        self, connection: Connection, method: Method[Req, Resp], request: Req, deadline_s: float, token: str
+    ) -> Resp:
+        now = asyncio.get_running_loop().time
+        if deadline_s - now() <= tcp_timeout_s(self._options):  # The call's timeout comes first anyway.
+            return await connection.call(method, request, deadline_s, token)
+        async with connection.use_for(Traffic.UPLOAD, token, deadline_s) as channel:
+            return await call_once(channel, method, request, deadline_s - now(), token)
+
+
+def _is_list(request: Message) -> bool:
+    return isinstance(request, RangeRequest) and bool(request.range_end) and not request.count_only
 
 
 def _targets(endpoints: Sequence[Endpoint]) -> set[str]:

@@ -17,7 +17,9 @@ __all__ = [
     "error_from_rpc",
     "is_dial_timeout",
     "may_be_starting",
+    "missed_ping",
     "tls_advice",
+    "was_late",
     "was_sent_away",
     "went_silent",
 ]
@@ -28,10 +30,21 @@ _REFUSED: Final = "Connection refused"
 # grpc's reasons if its own timer has ended an attempt to connect, in TCP, TLS or HTTP/2.
 _TIMED_OUT: Final = re.compile(r"timed out|Timeout occurred|Deadline Exceeded|\(Endpoint closing\)")
 
+# Our own reasons for that.
+_LATE: Final = re.compile(r"no (answer|connection) within")
+
 _CLOSED: Final = re.compile(r"Socket closed|reset by peer|Broken pipe|End of TCP stream")
 
 # The kernel's reasons if TCP has got no acknowledgement in time.
 _SILENT: Final = re.compile(r"(Connection|Operation) timed out|No route to host|Host is unreachable")
+
+# grpc's reasons, by version, if a ping has got no answer in time.
+_MISSED_PING: Final = re.compile(r"(ping|keepalive|keepalive watchdog)[ _]timeout")
+
+_SLOW_LINK_ADVICE: Final = (
+    "If the link is only slow or the member busy, raise keepalive_timeout_s in ConnectionOptions,"
+    " or kvctl's --keepalive-timeout"
+)
 
 # After these codes it is unknown whether a request that was sent has been applied.
 _UNKNOWN_OUTCOME_CODES: Final = frozenset(
@@ -54,7 +67,10 @@ def error_from_rpc(error: RpcError, endpoint: str, *, is_write: bool = False) ->
     if code is StatusCode.DEADLINE_EXCEEDED and text == "Deadline Exceeded":
         text = "no answer within the timeout"
     is_maybe_applied = is_write and code in _UNKNOWN_OUTCOME_CODES and not was_refused(text)
-    return error_from_status(code, text, endpoint=endpoint, is_maybe_applied=is_maybe_applied)
+    typed = error_from_status(code, text, endpoint=endpoint, is_maybe_applied=is_maybe_applied)
+    if missed_ping(typed) or (went_silent(typed) and "timed out" in text):
+        typed.advice = _SLOW_LINK_ADVICE
+    return typed
 
 
 def may_be_starting(failures: Sequence[KvClientError]) -> bool:
@@ -70,6 +86,13 @@ def blames_endpoint(error: KvClientError) -> bool:
     return error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED) or was_refused(error.text)
 
 
+def was_late(failure: KvClientError) -> bool:
+    """Whether a dial has run out of time, in contrast to one that was refused."""
+    return isinstance(failure, ConnectionFailedError) and any(
+        _LATE.match(reason) for _, reason in failure.failures
+    )
+
+
 def was_sent_away(failure: KvClientError) -> bool:
     """Whether a server closed the new connection, as a member does while others serve in its place."""
     return isinstance(failure, ConnectionFailedError) and any(
@@ -80,6 +103,11 @@ def was_sent_away(failure: KvClientError) -> bool:
 def went_silent(error: KvClientError) -> bool:
     """Whether the member's machine has stopped answering, as it does without power."""
     return error.code is StatusCode.UNAVAILABLE and _SILENT.search(error.text) is not None
+
+
+def missed_ping(error: KvClientError) -> bool:
+    """Whether grpc has closed the connection for a late ping.  The member is frozen, or the link is full."""
+    return error.code is StatusCode.UNAVAILABLE and _MISSED_PING.search(error.text) is not None
 
 
 def is_dial_timeout(details: str) -> bool:

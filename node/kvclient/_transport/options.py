@@ -1,11 +1,12 @@
 """The timeouts and limits of connections, and their names in grpc."""
 
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Final
 
 from kvclient._transport.endpoints import Tunnel
 
-__all__ = ["ConnectionOptions", "grpc_options"]
+__all__ = ["ConnectionOptions", "Traffic", "grpc_options", "tcp_timeout_s"]
 
 
 class _Default(float):
@@ -19,6 +20,24 @@ _KEEPALIVE_TIMEOUT_S: Final = _Default(5.0)
 # TCP's acknowledgements come from the member's kernel, so they need less patience than pings.  In a local
 # network, Linux resends a packet as often within 3 s as within 5 s.  See `make bench NAME=timeouts`.
 _UNACKNOWLEDGED_S: Final = 3.0
+# This only ends an upload whose call has no shorter timeout.
+_UPLOAD_PATIENCE_S: Final = 600.0
+# An idle channel for uploads disconnects after this time, before a firewall may drop it silently.
+_UPLOAD_IDLE_S: Final = 30.0
+# The flow-control window and frame size that grpc chooses when it measures a local network.
+_WINDOW_BYTES: Final = 4 << 20
+
+
+class Traffic(Enum):
+    """What a channel is made for."""
+
+    CALLS = auto()
+    DOWNLOAD = auto()
+    """While data arrives, grpc sends pings to measure the link, and their answers wait behind that data.
+    This channel has a fixed window instead.  It pings only a silent member, and still finds a dead one."""
+    UPLOAD = auto()
+    """Pings wait behind a large request, and Linux counts a busy member's closed window against TCP's
+    timeout.  This channel leaves it to each call's timeout to find a dead member."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,7 +57,7 @@ class ConnectionOptions:
     """The connection is closed if a ping gets no answer within this time, or a longer dial timeout.
 
     On Linux, it is also closed if TCP gets no acknowledgement for this long.  With the default, that limit
-    is 3 s.
+    is 3 s.  A request of 60 kB or more gets its call's timeout instead.
     """
     max_send_bytes: int = 0
     """Maximum size of a request.  0 means that only the servers limit it."""
@@ -48,17 +67,28 @@ class ConnectionOptions:
     """Reaches members through local addresses.  Certificates are still checked for the endpoint's host."""
 
 
-def grpc_options(settings: ConnectionOptions) -> list[tuple[str, str | int]]:
+def grpc_options(
+    settings: ConnectionOptions, traffic: Traffic = Traffic.CALLS
+) -> list[tuple[str, str | int]]:
+    tcp_s, ping_s = tcp_timeout_s(settings), max(settings.keepalive_timeout_s, settings.dial_timeout_s)
+    bulk: list[tuple[str, str | int]] = []
+    if traffic is not Traffic.CALLS:
+        bulk += [
+            ("grpc.http2.bdp_probe", 0),
+            ("grpc.http2.lookahead_bytes", _WINDOW_BYTES),
+            ("grpc.http2.max_frame_size", _WINDOW_BYTES),
+        ]
+    if traffic is Traffic.UPLOAD:
+        tcp_s = ping_s = max(ping_s, _UPLOAD_PATIENCE_S)
+        bulk.append(("grpc.client_idle_timeout_ms", _option_ms(_UPLOAD_IDLE_S)))
     return [
+        *bulk,
         ("grpc.max_receive_message_length", settings.max_receive_bytes or -1),
         ("grpc.max_send_message_length", settings.max_send_bytes or -1),
         ("grpc.keepalive_time_ms", _option_ms(settings.keepalive_s)),
-        ("grpc.keepalive_timeout_ms", _option_ms(_unacknowledged_s(settings))),
+        ("grpc.keepalive_timeout_ms", _option_ms(tcp_s)),
         # Newer versions of grpc apply that only to TCP, and this to pings, by default a minute.
-        (
-            "grpc.http2.ping_timeout_ms",
-            _option_ms(max(settings.keepalive_timeout_s, settings.dial_timeout_s)),
-        ),
+        ("grpc.http2.ping_timeout_ms", _option_ms(ping_s)),
         # By default, grpc sends only one ping a minute after two pings without data, as on a quiet watch.
         # 0 lifts that limit.  Keep it for intervals so short that the server would close the connection.
         ("grpc.http2.max_pings_without_data", 0 if settings.keepalive_s >= _KEEPALIVE_S else 2),
@@ -73,7 +103,7 @@ def grpc_options(settings: ConnectionOptions) -> list[tuple[str, str | int]]:
     ]
 
 
-def _unacknowledged_s(settings: ConnectionOptions) -> float:
+def tcp_timeout_s(settings: ConnectionOptions) -> float:
     """Return TCP's timeout.  A program that has asked for more patience keeps it."""
     if not isinstance(settings.keepalive_timeout_s, _Default):
         return settings.keepalive_timeout_s

@@ -15,7 +15,13 @@ from grpc import aio
 from kvnode.pb import rpc_pb2
 
 from kvclient._transport.channel import Connection, call_once
-from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc, may_be_starting, was_sent_away
+from kvclient._transport.grpc_errors import (
+    blames_endpoint,
+    error_from_rpc,
+    may_be_starting,
+    was_late,
+    was_sent_away,
+)
 from kvclient._transport.options import ConnectionOptions
 from kvclient.errors import ClientClosedError, ConnectionFailedError, KvClientError
 from kvclient.methods import MEMBER_LIST
@@ -27,6 +33,8 @@ _DIALS: Final = 5
 _PROBE_S: Final = 1.0
 #: The pause after a search in vain, so that clients don't flood an overloaded cluster with handshakes.
 _PAUSE_S: Final = 4.0
+#: A tunnel still delivers what was under way to a closed connection.  grpc's 4 MB take 17 s at 2 Mbit/s.
+_BACKLOG_S: Final = 20.0
 
 
 class Redials:
@@ -40,6 +48,15 @@ class Redials:
         self._spare_dials = _DIALS if endpoint_count == 1 and not is_named else 0
         waits = options.waits_for_start and not is_named
         self._start_deadline_s = self._now() + options.dial_timeout_s if waits else -inf
+        self._backlog_until_s: float | None = None
+
+    def expect_backlog(self) -> None:
+        """Note that a large answer may have delayed a ping.  The next dials then wait behind its rest."""
+        self._backlog_until_s = self._backlog_until_s or self._now() + _BACKLOG_S
+
+    def waits_for_backlog(self, failures: Sequence[KvClientError], deadline_s: float) -> bool:
+        """Return whether to dial again, because the link may still be full."""
+        return self._now() < min(self._backlog_until_s or -inf, deadline_s) and any(map(was_late, failures))
 
     def take_spare(self, failures: Sequence[KvClientError], deadline_s: float = inf) -> bool:
         """Return whether to dial the only address again at once, because a member has sent us away."""

@@ -3,7 +3,7 @@
 import asyncio
 import heapq
 from collections.abc import AsyncGenerator, Iterable, Iterator
-from contextlib import aclosing, suppress
+from contextlib import AsyncExitStack, aclosing, suppress
 from itertools import chain, groupby
 from operator import itemgetter
 from pathlib import Path
@@ -115,7 +115,8 @@ async def read_prefix(client: Client, prefix: bytes, revision: int) -> AsyncGene
 
 async def _stream(client: Client, request: RangeRequest) -> AsyncGenerator[RangeResponse, None]:
     metadata = aio.Metadata(*token_metadata(await client.tokens.current()))
-    async with client.open_channel() as (channel, _):
+    async with AsyncExitStack() as stack:
+        channel, _ = await client._connections.channel(stack, is_download=True)
         start = channel.unary_stream(RANGE_STREAM.path, RANGE_STREAM.serialize, RANGE_STREAM.deserialize)
         call = start(request, metadata=metadata)
         try:
