@@ -5,6 +5,7 @@ connect to a stable local port, which relays to a kubectl process that is restar
 """
 
 import contextlib
+import math
 import queue
 import re
 import socket
@@ -31,8 +32,9 @@ _RETRY_S: Final = 1.0
 _NO_DATA_TIMEOUT_S: Final = 4.0
 """A port-forward counts as dead if a client waits this long for its first byte and then disconnects.
 
-kubectl is then restarted. This must be less than the client's dial timeout, or the client would always give
-up too early for a dead port-forward to be detected.
+kubectl is then restarted, unless it has carried other data meanwhile, as a slow link does. This must be less
+than the client's dial timeout, or the client would always give up too early for a dead port-forward to be
+detected.
 """
 
 
@@ -51,6 +53,8 @@ class _Process:
         self.started = threading.Event()
         self.ended = threading.Event()
         self.is_stopped = False
+        #: When any connection last got data from the member.
+        self.answered_s = -math.inf
         _in_background(self._read)
 
     def stop(self) -> None:
@@ -138,6 +142,9 @@ class _Forward:
         started_s = time.monotonic()
         client_closed = threading.Event()
 
+        def note_answer() -> None:
+            process.answered_s = time.monotonic()
+
         def send() -> None:
             _copy(client, member)
             client_closed.set()
@@ -150,16 +157,18 @@ class _Forward:
             _in_background(send)
             if member.recv(1, socket.MSG_PEEK):
                 self.failure = ""
-                _copy(member, client)
+                _copy(member, client, note_answer)
                 return True
         except OSError:
             pass
-        return client_closed.is_set() and time.monotonic() - started_s < _NO_DATA_TIMEOUT_S
+        silent_s = time.monotonic() - max(started_s, process.answered_s)
+        return client_closed.is_set() and silent_s < _NO_DATA_TIMEOUT_S
 
 
-def _copy(source: socket.socket, sink: socket.socket) -> None:
+def _copy(source: socket.socket, sink: socket.socket, on_data: Callable[[], None] = lambda: None) -> None:
     with contextlib.suppress(OSError):
         while data := source.recv(1 << 18):
+            on_data()
             sink.sendall(data)
 
 

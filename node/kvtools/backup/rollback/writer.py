@@ -29,6 +29,12 @@ __all__ = ["BatchResult", "refusal_of", "write", "write_batch"]
 _IN_FLIGHT: Final = 8
 #: How often to retry a transaction whose outcome is unknown, as during an election.
 _RETRIES: Final = 3
+#: No more is in flight than the link has carried in this time, so that other calls don't time out behind it.
+_PACE_S: Final = 2.0
+#: This much may always be in flight.  It takes 2 s at 2 Mbit/s.
+_BURST_BYTES: Final = 500_000
+#: A transaction gets more time than other calls, enough to send it at 1 Mbit/s.
+_SLOWEST_BYTES_PER_S: Final = 125_000
 
 
 class BatchResult(NamedTuple):
@@ -39,12 +45,37 @@ class BatchResult(NamedTuple):
     written: dict[bytes, int]
 
 
-async def write(client: Client, batches: Iterable[list[Step]]) -> AsyncGenerator[BatchResult, None]:
-    """Write the batches, and yield them in order.  Several transactions are in flight at once."""
+class _Pace:
+    """Limits the bytes in flight to those that were answered in the last `_PACE_S`."""
 
-    async def send(batch: list[Step]) -> BatchResult:
+    def __init__(self) -> None:
+        self.in_flight_bytes = 0
+        self._now = asyncio.get_running_loop().time
+        #: The time and size of each recent answer, and the sum of the sizes.
+        self._recent = deque[tuple[float, int]]()
+        self._recent_bytes = 0
+
+    def finish(self, size_bytes: int) -> None:
+        self.in_flight_bytes -= size_bytes
+        self._recent.append((self._now(), size_bytes))
+        self._recent_bytes += size_bytes
+
+    def allows(self, size_bytes: int) -> bool:
+        while self._recent and self._recent[0][0] < self._now() - _PACE_S:
+            self._recent_bytes -= self._recent.popleft()[1]
+        return self.in_flight_bytes + size_bytes <= max(self._recent_bytes, _BURST_BYTES)
+
+
+async def write(client: Client, batches: Iterable[list[Step]]) -> AsyncGenerator[BatchResult, None]:
+    """Write the batches, and yield them in order.  On a fast link, several are in flight at once."""
+    pace = _Pace()
+
+    async def send(batch: list[Step], size_bytes: int) -> BatchResult:
         written: dict[bytes, int] = {}
-        return BatchResult(await write_batch(client, batch, written), written)
+        try:
+            return BatchResult(await write_batch(client, batch, written), written)
+        finally:
+            pace.finish(size_bytes)
 
     running: deque[asyncio.Task[BatchResult]] = deque()
     is_making_room = False
@@ -54,7 +85,11 @@ async def write(client: Client, batches: Iterable[list[Step]]) -> AsyncGenerator
             while running and is_making_room and not batch[-1].makes_room:
                 yield await running.popleft()
             is_making_room = batch[0].makes_room
-            running.append(asyncio.create_task(send(batch)))
+            size_bytes = _sent_bytes(batch)
+            while running and not pace.allows(size_bytes):
+                yield await running.popleft()
+            pace.in_flight_bytes += size_bytes
+            running.append(asyncio.create_task(send(batch, size_bytes)))
             await asyncio.sleep(0)  # send this request before building the next
             if len(running) == _IN_FLIGHT:
                 yield await running.popleft()
@@ -111,6 +146,14 @@ async def refusal_of(client: Client, step: Step) -> str:
     return ""
 
 
+def _sent_bytes(steps: list[Step]) -> int:
+    return sum(2 * len(step.key) + len(step.value) for step in steps if step.outcome in WRITES)
+
+
+def _timeout_s(client: Client, size_bytes: int) -> float:
+    return client._connections.timeout_s + size_bytes / _SLOWEST_BYTES_PER_S
+
+
 def _request(writes: list[Step]) -> TxnRequest:
     # Built in place, because the functions of kvclient.txn would copy each value twice more.
     request = TxnRequest()
@@ -145,7 +188,7 @@ async def _commit(client: Client, request: TxnRequest, retries: int = _RETRIES) 
 async def _send_rate_limited(client: Client, request: TxnRequest) -> TxnResponse:
     while True:
         try:
-            return await client.call(TXN, request)
+            return await client.call(TXN, request, timeout_s=_timeout_s(client, request.ByteSize()))
         except QuotaExceededError as error:
             if error.retry_s is None:
                 raise
@@ -159,7 +202,8 @@ async def _are_applied(client: Client, writes: list[Step]) -> bool:
     values = [compare_value(step.key, "=", step.value) for step in puts]
     leases = [compare_lease(step.key, "=", step.lease_id) for step in puts]
     read = [op_get(writes[0].key, keys_only=True)]  # Without a read, the comparisons are not linearizable.
-    return (await client.txn(gone + values, read)).succeeded and (await client.txn(leases, read)).succeeded
+    same = await client.txn(gone + values, read, timeout_s=_timeout_s(client, _sent_bytes(writes)))
+    return same.succeeded and (await client.txn(leases, read)).succeeded
 
 
 def _depends_on_batch(error: KvClientError, writes: list[Step]) -> bool:
