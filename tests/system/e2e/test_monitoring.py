@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 import yaml
@@ -46,6 +47,10 @@ def test_no_alert_stays(prometheus: Prometheus, bucket, timeline, tmp_path):
 
         if members:
             prod.wait_settled(members, STEP_S)
+        # A cluster that has just woken is Ready before its backup has caught up.
+        columns = {"AllGood", "<30s"} if members else {"Hibernated"}
+        shown = partial(kubernetes.kubectl, "get", "kvcluster", "prod")
+        eventually(f"the status shows {columns}", lambda: columns <= set(shown().split()), STEP_S)
         wanted = {f"prod-{number}" for number in range(members)}
         eventually(f"Prometheus scrapes {wanted}", lambda: scraped() == wanted, STEP_S)
         # The operator's metrics must be newer than the change, or no alert could be pending yet.
