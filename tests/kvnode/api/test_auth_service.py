@@ -233,6 +233,18 @@ async def test_a_hash_from_a_client_neither_sets_nor_erases_a_password(member: S
     assert await member.login("both", "new")
 
 
+async def test_a_user_with_only_a_hash_is_not_added(member: SecuredMember) -> None:
+    request = pb.AuthUserAddRequest(name="shop", hashedPassword="bm90IGEgaGFzaA==")
+    with pytest.raises(grpc.aio.AioRpcError, match="send the password itself"):
+        await member.administer("UserAdd", request)
+    assert member.member.applier.auth.user("shop") is None
+    # The hash is still ignored if the request also says how the user logs in.
+    request.options.no_password = True
+    await member.administer("UserAdd", request)
+    await member.administer("UserAdd", pb.AuthUserAddRequest(name="b", password="pw", hashedPassword="eA=="))
+    assert await member.login("b", "pw")
+
+
 async def test_passwords_are_hashed_with_the_configured_cost(member: SecuredMember) -> None:
     user = member.member.applier.auth.user("both")
     assert user is not None

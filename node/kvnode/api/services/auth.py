@@ -158,6 +158,8 @@ class AuthService:
     async def user_add(self, request: pb.AuthUserAddRequest, call: Call) -> Message:
         """Add a user; only the password's hash enters the log."""
         password = request.password
+        if request.hashedPassword and not (password or request.options.no_password):
+            raise ClientHashError  # ignoring the hash would leave the user with the empty password
         request.password = request.hashedPassword = ""
         if not request.options.no_password:
             request.hashedPassword = await self._hashed(password, call)
