@@ -1,6 +1,8 @@
 """One HTTP/1.1 connection, which serves one request after the other.
 
-Each request is served by a coroutine, which is cancelled when the client disconnects.
+Each request is served by a coroutine, which is cancelled when the client disconnects.  A server can't tell
+that from a client that only has nothing more to send (a half-close), as ``nc`` does.  So a complete GET or
+HEAD is still answered.  Other requests may wait forever, or take a lock for a client that has gone.
 """
 
 from __future__ import annotations
@@ -46,6 +48,10 @@ def _origin_form(request: h11.Request) -> tuple[bytes, list[tuple[bytes, bytes]]
     return b"/" + url["rest"], [(b"host", url["host"]), *others]
 
 
+def _outlasts_eof(exchange: Exchange) -> bool:
+    return exchange.method in ("GET", "HEAD") and exchange.header(b"upgrade") is None
+
+
 class HttpConnection(asyncio.Protocol):
     """A client's connection."""
 
@@ -80,6 +86,8 @@ class HttpConnection(asyncio.Protocol):
         self._idle_timer: asyncio.TimerHandle | None = None
         self._discarded_bytes = 0
         self._is_reading = True
+        #: The client sends nothing more, but may still read.
+        self._is_half_closed = False
         #: The connection has switched from HTTP to another protocol, so all bytes belong to the exchange.
         self._is_upgraded = False
         #: Set while the client reads fast enough.
@@ -132,8 +140,12 @@ class HttpConnection(asyncio.Protocol):
         self._process_events()
         self._report_memory()
 
-    def eof_received(self) -> bool | None:
-        return None
+    def eof_received(self) -> bool:
+        """Return whether to stay open, for an answer that is still due."""
+        self._is_half_closed = True
+        if self._exchange is not None and not _outlasts_eof(self._exchange):
+            return False
+        return self._is_postponed or not self._awaits_request()
 
     def pause_writing(self) -> None:
         self._may_write.clear()
@@ -149,9 +161,11 @@ class HttpConnection(asyncio.Protocol):
         if transport is not None:
             self.connection_lost(None)
             # Clients of HTTP/1.1 send nothing while they read, so there is no need to wait for silence.
-            LingeringClose(
+            lingering = LingeringClose(
                 transport, self._memory, self._closing, active_s=0.0, has_listed=self._is_list_request
             )
+            if self._is_half_closed:
+                lingering.close()  # the end that it would wait for has come already
 
     def retire(self) -> None:
         """Close after the next answer.  Closing an idle connection could fail a request that is under way."""
@@ -275,6 +289,10 @@ class HttpConnection(asyncio.Protocol):
 
     # Requests.
 
+    def _awaits_request(self) -> bool:
+        """Return whether the client has yet to send a request, or a part of one."""
+        return self._http.their_state in (h11.IDLE, h11.SEND_BODY)
+
     def _process_events(self) -> None:
         """Process received data until clients have used up their time in this turn of the event loop."""
         while self._transport is not None and not self._is_postponed:
@@ -289,7 +307,10 @@ class HttpConnection(asyncio.Protocol):
                 self._refuse(error.error_status_hint)
                 return
             if event is h11.NEED_DATA or event is h11.PAUSED:
-                self.apply_backpressure()
+                if self._is_half_closed and self._awaits_request():
+                    self.close()
+                else:
+                    self.apply_backpressure()
                 return
             if isinstance(event, h11.Request):
                 if {name for name, _ in event.headers} >= _FRAMING_HEADERS:
@@ -305,6 +326,9 @@ class HttpConnection(asyncio.Protocol):
                 target, headers = _origin_form(event)
                 self._is_list_request = is_list(target)
                 self._exchange = Exchange(self, event.method.decode("ascii"), target.decode("ascii"), headers)
+                if self._is_half_closed and not _outlasts_eof(self._exchange):
+                    self.close()
+                    return
                 self._exchange_bytes = EXCHANGE_BYTES + headers_bytes(self._exchange.headers)
                 self._answer_bytes = 0
                 self._task = asyncio.get_running_loop().create_task(self._run(self._exchange))

@@ -3,7 +3,9 @@
 import asyncio
 import json
 import shutil
+import socket
 import ssl
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -24,7 +26,7 @@ from kvnode.rpc.stats import RpcStats
 from kvnode.server.errors import RequestTimeoutError
 from kvtest.certificates import TestAuthority
 from kvtest.members.local_member import MEMBER_ID, LocalMember, local_config
-from kvtest.waiting import DEADLINE_S
+from kvtest.waiting import DEADLINE_S, until
 from prometheus_client.parser import text_string_to_metric_families
 
 ANY_PORT = parse_url("http://127.0.0.1:0")
@@ -318,4 +320,81 @@ async def test_https_uses_new_certificates_without_a_restart(tmp_path: Path) -> 
     assert await livez(old) == 200
     shutil.copy(replacement.key_file, files.key_file)
     assert await livez(new) == 200
+    await server.close()
+
+
+async def half_close(port: int, data: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    writer.write(data)
+    writer.write_eof()
+    return reader, writer
+
+
+@pytest.mark.parametrize(
+    ("data", "answers"),
+    [
+        (b"GET /health HTTP/1.0\r\n\r\n", 1),
+        (b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n", 1),
+        (b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n" * 3, 3),
+        (b"GET /health HTTP/1.1\r\nHost: x\r\n\r\nGET /hea", 1),
+        (b"GET /health HTTP/1.1\r\nHost: x\r\n\r\nPOST /health HTTP/1.1\r\nHost: x\r\n\r\n", 1),
+    ],
+)
+async def test_a_complete_get_is_answered_after_a_half_close(site: Site, data: bytes, answers: int) -> None:
+    site.member.holds_reads = True
+    reader, writer = await half_close(site.port, data)
+    await until(lambda: any(each._is_half_closed for each in site.server._connections) or reader.at_eof())
+    site.member.release()
+    assert (await asyncio.wait_for(reader.read(), DEADLINE_S)).count(b"HTTP/1.1 200 OK") == answers
+    writer.close()
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"",
+        b"GET /health HTTP/1.1\r\nHost",
+        b"GET /health HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nabc",
+        b"GET /health HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
+    ],
+)
+async def test_a_half_close_ends_an_incomplete_request_or_an_upgrade(site: Site, data: bytes) -> None:
+    site.member.holds_reads = True
+    reader, writer = await half_close(site.port, data)
+    assert await asyncio.wait_for(reader.read(), DEADLINE_S) == b""
+    writer.close()
+
+
+@pytest.mark.parametrize("sends_close_notify", [True, False])
+async def test_a_half_close_over_tls_gets_its_answer(tmp_path: Path, sends_close_notify: bool) -> None:
+    authority = TestAuthority(tmp_path)
+    files = authority.issue("server")
+    server = HttpServer(TlsConfig(cert_file=files.cert_file, key_file=files.key_file))
+    site = Site(LocalMember(), server, await server.listen(parse_url("https://127.0.0.1:0")))
+    site.start()
+    site.member.holds_reads = True
+
+    def ask() -> bytes:
+        context = ssl.create_default_context(cafile=str(authority.ca_file))
+        plain = socket.create_connection(("127.0.0.1", site.port), DEADLINE_S)
+        with context.wrap_socket(plain, server_hostname="127.0.0.1") as secure:
+            secure.sendall(b"GET /health HTTP/1.0\r\n\r\n")
+            if sends_close_notify:
+                secure.setblocking(False)
+                with pytest.raises(ssl.SSLWantReadError):
+                    secure.unwrap()
+                secure.settimeout(DEADLINE_S)
+            else:
+                socket.socket.shutdown(secure, socket.SHUT_WR)
+            has_sent.set()
+            return secure.recv(4096)
+
+    has_sent = threading.Event()
+    answer = asyncio.create_task(asyncio.to_thread(ask))
+    await until(
+        lambda: answer.done() or (has_sent.is_set() and any(c._is_half_closed for c in server._connections))
+    )
+    site.member.release()
+    assert (await answer).startswith(b"HTTP/1.1 200 OK")
+    site.services.close()
     await server.close()

@@ -93,6 +93,8 @@ class TlsStream:
         self._is_open = False
         #: Whether nothing more is written or passed on.
         self._is_closing = False
+        #: Whether the other side has sent its close_notify.  This side may still write.
+        self._is_half_closed = False
         self._is_reading_paused = False
         self._is_writing_paused = False
 
@@ -116,7 +118,7 @@ class TlsStream:
             self._protocol.connection_lost(error)
 
     def data_received(self, data: bytes) -> None:
-        if self._is_closing:
+        if self._is_closing or self._is_half_closed:
             return
         self._handshake_started = True
         if len(data) <= CHUNK_BYTES:
@@ -132,9 +134,9 @@ class TlsStream:
         self._deliver(parts)
 
     def eof_received(self) -> bool | None:
-        """Pass EOF on.  The transport below then closes, whether or not TLS was closed properly."""
-        if self._is_open and not self._is_closing:
-            self._protocol.eof_received()
+        """Pass EOF on, even without a close_notify.  Close, unless the protocol above has more to send."""
+        if self._is_open and not self._is_closing and self._protocol.eof_received():
+            return True
         self._log_failed_handshake(_CLOSED_IN_HANDSHAKE)
         return None
 
@@ -296,8 +298,9 @@ class TlsStream:
         if data:
             self._protocol.data_received(data)
         if has_ended and not self._is_closing:
-            self._protocol.eof_received()
-            self.close()
+            self._is_half_closed = True
+            if not self._protocol.eof_received():
+                self.close()
 
     # Sending.
 
