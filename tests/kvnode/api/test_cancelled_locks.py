@@ -2,13 +2,17 @@
 
 import asyncio
 import tracemalloc
+from collections.abc import Callable
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from kvnode.api.load.window import Slot
 from kvnode.api.services.concurrency.queueing import Place, Queueing
 from kvnode.api.services.lease import LeaseService
-from kvnode.pb.rpc_pb2 import RangeRequest
+from kvnode.apply.commands import CommandKind
+from kvnode.pb.rpc_pb2 import LeaseRevokeRequest, RangeRequest
+from kvnode.server.errors import RequestTimeoutError
 from kvtest.members.served_member import ServedMember
 from kvtest.members.shifted import up
 from kvtest.waiting import until
@@ -124,3 +128,53 @@ async def test_a_retry_takes_a_new_place_if_the_one_that_it_found_is_deleted(ser
     retry = await other.enqueue(b"lock/", lease_id, None, call)
     assert retry.create_revision > first.create_revision
     assert served.member.applier.store.index.latest(retry.key)
+
+
+async def give_up_while_cut_off(served: ServedMember, queueing: Queueing, place: Place) -> Callable[[], None]:
+    """Let the deletion fail, and all its repetitions.  Return a function that ends this."""
+    member, consensus = served.member, served.member.consensus
+    cut_off = SimpleNamespace(is_stopping=False, propose_and_wait=AsyncMock(side_effect=RequestTimeoutError))
+    queueing.withdrawals._member = view = SimpleNamespace(applier=member.applier, consensus=cut_off)
+    await give_up(queueing, place)
+    await until(lambda: cut_off.propose_and_wait.await_count > 2)
+    return lambda: setattr(view, "consensus", consensus)
+
+
+@pytest.mark.parametrize("value", [None, b"candidate"], ids=["lock", "campaign"])
+@pytest.mark.parametrize("earlier_calls", [0, 1, 2])
+@pytest.mark.parametrize("is_repeated", [False, True], ids=["abandoned", "repeated"])
+async def test_a_late_deletion_removes_the_key_unless_a_repeated_call_has_taken_it_over(
+    served: ServedMember, value: bytes | None, earlier_calls: int, is_repeated: bool
+) -> None:
+    sick, other, call = new_queueing(served), new_queueing(served), new_call()
+    await served.put(b"lock/holder")
+    lease_id = await sick.lease(0, call)
+    for _ in range(earlier_calls):
+        await other.enqueue(b"lock/", lease_id, value, call)
+    place = await sick.enqueue(b"lock/", lease_id, value, call)
+    heal = await give_up_while_cut_off(served, sick, place)
+    if is_repeated:
+        retry = await other.enqueue(b"lock/", lease_id, value, call)
+        assert retry.create_revision == place.create_revision
+    heal()
+    await until(lambda: not len(sick.withdrawals))
+    assert bool(served.member.applier.store.index.latest(place.key)) == is_repeated
+
+
+async def test_a_deletion_is_not_repeated_after_the_lease_has_ended(served: ServedMember) -> None:
+    queueing, call = new_queueing(served), new_call()
+    place = await queueing.enqueue(b"lock/", await queueing.lease(0, call), None, call)
+    await give_up_while_cut_off(served, queueing, place)
+    assert len(queueing.withdrawals) == 1
+    revoke = LeaseRevokeRequest(ID=place.lease_id).SerializeToString()
+    await served.member.propose_and_wait(CommandKind.LEASE_REVOKE, revoke)
+    await until(lambda: not len(queueing.withdrawals))
+
+
+async def test_a_holder_that_repeats_its_call_writes_its_key_only_once(served: ServedMember) -> None:
+    queueing, call = new_queueing(served), new_call()
+    lease_id = await queueing.lease(0, call)
+    await queueing.enqueue(b"lock/", lease_id, None, call)
+    await served.put(b"lock/waiter")
+    places = [await queueing.enqueue(b"lock/", lease_id, None, call) for _ in range(3)]
+    assert (await queueing.read(RangeRequest(key=places[0].key), call)).kvs[0].version == 2

@@ -1,7 +1,7 @@
 """Each write is answered once, and proposed again only if it was certainly lost."""
 
 from kvnode.apply.commands import CommandKind, decode_commands
-from kvnode.server.core.proposals import SEPARATE_ENTRY_BYTES, Proposals
+from kvnode.server.core.proposals import OVERDUE_BYTES, SEPARATE_ENTRY_BYTES, Proposals
 from kvnode.server.errors import (
     LeaderChangedError,
     LeaderFailureTimeoutError,
@@ -202,3 +202,20 @@ def test_an_error_in_one_callback_does_not_affect_others():
         ("good", "done"),
     ]
     assert [type(error) for error in reported] == [ZeroDivisionError]
+
+
+def test_a_write_that_has_timed_out_is_reported_if_it_is_applied_after_all():
+    proposals, outcomes = Proposals(1, timeout_s=7), Outcomes()
+
+    def add(name: str, size_bytes: int = 1) -> None:
+        proposals.add(
+            CommandKind.PUT, bytes(size_bytes), lambda _: proposals.report_if_applied(outcomes.of(name)), 0.0
+        )
+
+    for name in "dropped", "late", "lost":
+        add(name, OVERDUE_BYTES // 3)
+    dropped, late, _ = ids_in(proposals.take(1, 1 << 20))
+    add("never sent", OVERDUE_BYTES // 3)
+    assert proposals.expire(7.0) == 4
+    proposals.resolve([(dropped, "answer"), (late, "answer"), (late, "again")])
+    assert outcomes.results == [("late", "answer")]

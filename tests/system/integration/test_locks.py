@@ -1,7 +1,9 @@
 """A lock that contenders on different members share, through the loss of its holder and of a leader."""
 
-from collections.abc import Iterator
+import asyncio
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from pathlib import Path
 from typing import Any, TypeVar
 
 import grpc
@@ -9,6 +11,7 @@ import pytest
 from google.protobuf.message import Message
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.lock_pb2 import LockRequest, LockResponse
+from kvtest.members.relayed import Trio, relayed
 from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtest.waiting import DEADLINE_S, wait_until
 
@@ -97,3 +100,45 @@ def test_a_stopping_member_fails_its_waiting_calls_and_removes_their_keys(peers:
     assert waiting.code() is grpc.StatusCode.UNAVAILABLE
     assert waiting.details() == "etcdserver: server stopped"
     wait_until(lambda: b"shared/b" not in peers[2].queue(), what="the waiter's key is gone")
+
+
+@pytest.mark.impatient
+@pytest.mark.costly
+async def test_a_member_that_was_cut_off_removes_the_key_of_the_call_that_it_failed(tmp_path: Path) -> None:
+    def scenario(trio: Trio, holder: Peer, waiter: Peer) -> None:
+        for lease_id in HOLDER, WAITER:
+            holder.grant(lease_id, 600)
+        holder.lock(HOLDER).result()
+        waiting = waiter.lock(WAITER)
+        wait_until(lambda: waiter.queue() == [b"shared/a", b"shared/b"], what="both are in the queue")
+        loop.call_soon_threadsafe(trio.mute, trio.sick)
+        assert waiting.code() is grpc.StatusCode.UNAVAILABLE  # the member has stepped aside
+        wait_until(lambda: "can't delete the key" in trio.sick.log_text, what="the first deletion has failed")
+        trio.heal()
+        wait_until(lambda: holder.queue() == [b"shared/a"], what="the waiter's key is gone")
+
+    loop = asyncio.get_running_loop()
+    async with relayed(tmp_path) as trio:
+        with (
+            grpc.insecure_channel(trio.urls[2][7:]) as leader,
+            grpc.insecure_channel(trio.urls[0][7:]) as sick,
+        ):
+            await asyncio.to_thread(scenario, trio, Peer(trio.leader, leader), Peer(trio.sick, sick))
+
+
+@pytest.mark.costly
+def test_a_call_that_times_out_leaves_no_key_although_its_write_is_committed_later(
+    cluster: Callable[..., ClusterProcesses],
+) -> None:
+    trio = cluster(3, election_timeout="4000", step_aside="false")
+    leader, followers = trio.leader(), trio.followers()
+    with grpc.insecure_channel(leader.client_url[7:]) as channel:
+        peer = Peer(leader, channel)
+        peer.grant(WAITER, 600)
+        revision = leader.status().header.revision
+        for follower in followers:
+            follower.kill()
+        assert "timed out" in peer.lock(WAITER).details()
+        followers[0].start()  # only the former leader can win, because its log is longer
+        wait_until(lambda: leader.status().header.revision == revision + 2, what="the key has come and gone")
+        assert peer.queue() == []

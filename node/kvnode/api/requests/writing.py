@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from google.protobuf.message import Message
@@ -336,9 +337,14 @@ class AwaitedWrite(Write):
     """A write that a coroutine makes for its client.  ``Gate.unary`` counts the call itself."""
 
     _resolve: Callable[[Any], None]
+    _on_late: Callable[[Any], None] | None
 
-    async def response(self) -> Message:
-        """Make the write; raises ``KvError``."""
+    async def response(self, on_late: Callable[[Any], None] | None = None) -> Message:
+        """Make the write; raises ``KvError``.
+
+        ``on_late`` gets the response if the write times out, and is applied after all.
+        """
+        self._on_late = on_late
         result: asyncio.Future[Message | Written] = asyncio.get_running_loop().create_future()
         self._resolve = resolver(result)
         self.submit()
@@ -346,8 +352,15 @@ class AwaitedWrite(Write):
 
     def _answer(self, result: Any, cost_us: int) -> None:
         self._gate.meter.count(self.flow.client, self._key, EXTRA_WORK, cost_us)
+        if self._on_late is not None and isinstance(result, KvError):
+            self._gate.consensus.proposals.report_if_applied(partial(_tell_late, self._on_late))
         try:
             # Read the late ranges right now: the view is released, so compactions no longer wait for them.
             self._resolve(result if self.late is None else as_message(self.late))
         except KvError as error:
             self._resolve(error)
+
+
+def _tell_late(on_late: Callable[[Any], None], result: Any) -> None:
+    if not isinstance(result, KvError):
+        on_late(as_message(result))

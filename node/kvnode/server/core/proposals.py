@@ -34,6 +34,10 @@ __all__ = ["SEPARATE_ENTRY_BYTES", "Done", "Proposals", "Waiter"]
 SEPARATE_ENTRY_BYTES: Final = 32 << 10
 #: Writes up to this size may use part of ``RESERVE_BYTES``.  Enough for a lock, a lease or a small object.
 SMALL_BYTES: Final = 4 << 10
+#: The memory for failed writes that may still be applied (``report_if_applied``).  Each counts with its
+#: command, and _OVERDUE_ENTRY_BYTES for its callback.
+OVERDUE_BYTES: Final = 4 << 20
+_OVERDUE_ENTRY_BYTES: Final = 1024
 
 
 class Done(Protocol):
@@ -107,6 +111,11 @@ class Proposals:
         self.answered_command = b""
         #: The write that was answered last, until the next ``expire``.
         self._answered: _PendingWrite | None = None
+        #: The ID and memory of the write that is being told of its failure, if it may be in the log.
+        self._failing: tuple[int, int] | None = None
+        #: The callbacks of ``report_if_applied`` with their memory, oldest first.
+        self._overdue: dict[int, tuple[Done, int]] = {}
+        self._overdue_bytes = 0
         #: About when a write last succeeded in time, unless another one has failed since.
         self.succeeded_s = -inf
         #: When the leader was lost, or None; selects the error message for a timeout.
@@ -250,7 +259,27 @@ class Proposals:
                 self.answered_id = request_id
                 self.answered_command = write.command
                 tell(write.done, result, self._on_error)
+            elif request_id in self._overdue:
+                tell(self._forget_overdue(request_id), result, self._on_error)
         self.answered_command = b""
+
+    def report_if_applied(self, done: Done) -> None:
+        """Call this while a write is told of its failure.  If it is applied after all, ``done`` is told.
+
+        A lost write is never applied, so the oldest callbacks are dropped when there are too many.
+        """
+        if self._failing is not None:
+            request_id, size_bytes = self._failing
+            self._failing = None
+            while self._overdue and self._overdue_bytes + size_bytes > OVERDUE_BYTES:
+                self._forget_overdue(next(iter(self._overdue)))
+            self._overdue[request_id] = (done, size_bytes)
+            self._overdue_bytes += size_bytes
+
+    def _forget_overdue(self, request_id: int) -> Done:
+        done, size_bytes = self._overdue.pop(request_id)
+        self._overdue_bytes -= size_bytes
+        return done
 
     def term_passed(self, term: int) -> bool:
         """Call when an entry of ``term`` was applied: requeue the writes of earlier terms, which are lost.
@@ -319,4 +348,6 @@ class Proposals:
         for request_id in request_ids:
             write = self._waiting.pop(request_id)
             self._bytes -= len(write.command)
+            self._failing = (request_id, len(write.command) + _OVERDUE_ENTRY_BYTES) if write.term else None
             tell(write.done, error(), self._on_error)
+        self._failing = None

@@ -8,19 +8,19 @@ The key is named after the caller's lease, so calls with the same lease share on
 members.  A cancelled call normally deletes its key.  If the key is shared, that could release a lock that
 another call holds.
 
-To prevent this, a call that finds an existing key at version 1 writes it again.  A version above 1 therefore
-means "shared".  When the call that created the key gives up, it deletes the key only if the version is still
-1.  Any other call deletes the key only if it is not first in the queue, and so doesn't hold the lock.
+To prevent this, a call that finds an existing key writes it again, and a call that gives up deletes the key
+only if nobody has written it since.  That holds however late the deletion comes (``withdrawals``).  A call
+that didn't create the key also leaves it if it is first in the queue, because an earlier call may hold the
+lock with it.  So a key that is both shared (its version is above 1) and first is safe, and isn't written.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from kvnode.api.errors import RequestTooLargeError
 from kvnode.api.gate import Gate
@@ -28,13 +28,13 @@ from kvnode.api.port import Call, RpcError
 from kvnode.api.requests.long_ranges import LongRanges
 from kvnode.api.requests.writing import AwaitedWrite
 from kvnode.api.services.concurrency.contenders import Contenders
+from kvnode.api.services.concurrency.withdrawals import Withdrawal, Withdrawals, is_written_at
 from kvnode.api.services.lease import LeaseService
 from kvnode.api.wrapped_call import AwaitedCall
 from kvnode.apply.checks import check_range, check_txn
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.intent import intent_of
 from kvnode.apply.txn import check_comparisons
-from kvnode.auth.caller import MEMBER
 from kvnode.base.scheduler import this_scheduler
 from kvnode.pb.rpc_pb2 import (
     Compare,
@@ -61,24 +61,35 @@ ResultT = TypeVar("ResultT")
 #: TTL of the lease that is created if the request names none (etcd's number).
 LEASE_TTL_S = 60
 
-log = logging.getLogger(__name__)
-
 
 class Place:
     """One caller's place in the queue under a prefix."""
 
-    __slots__ = ("create_revision", "is_alone", "is_new", "key", "prefix", "response")
+    __slots__ = (
+        "create_revision",
+        "is_alone",
+        "is_new",
+        "key",
+        "lease_id",
+        "mod_revision",
+        "prefix",
+        "response",
+    )
 
-    def __init__(self, prefix: bytes, key: bytes, response: TxnResponse) -> None:
+    def __init__(self, prefix: bytes, key: bytes, lease_id: int, response: TxnResponse) -> None:
         self.prefix = prefix
         self.key = key
+        self.lease_id = lease_id
         #: The response to the enqueuing transaction.  If the key already existed, only the header is kept.
         self.response = response
         #: Whether the caller did not have this place before.
         self.is_new = response.succeeded
         self.create_revision: int = response.header.revision
+        #: The last write of the key that this caller has made or seen.
+        self.mod_revision = self.create_revision
         if not self.is_new:
-            self.create_revision = response.responses[0].response_range.kvs[0].create_revision
+            found = response.responses[0].response_range.kvs[0]
+            self.create_revision, self.mod_revision = found.create_revision, found.mod_revision
         #: Whether nobody else is in the queue.
         self.is_alone: bool = response.responses[1].response_range.count == 1
 
@@ -91,8 +102,9 @@ class Queueing:
         self._member: Member = gate.member
         self._leases = leases
         self.contenders = Contenders(gate.member)
+        self.withdrawals = Withdrawals(gate.member)
         self._long_ranges = LongRanges(gate)
-        #: By key, the tasks that leave a queue after their call has ended.
+        #: By key, the tasks that make the first attempt to leave a queue after their call has ended.
         self._cleanup_tasks: dict[bytes, set[asyncio.Task[object]]] = {}
         #: By key, an event that is set once all those tasks have ended.  If each call waited for each task,
         #: memory would grow quadratically.
@@ -123,21 +135,24 @@ class Queueing:
         count = RequestOp(request_range=everyone)
         request = TxnRequest(compare=[is_created_at(key, 0)], success=[put, count], failure=[get, count])
         while True:
-            place = await self._take_place(prefix, key, request, call)
+            place = await self._take_place(prefix, key, lease_id, request, call)
             if place.is_new or await self._adopt(place, value, call):
                 return place
 
-    async def _take_place(self, prefix: bytes, key: bytes, request: TxnRequest, call: Call) -> Place:
+    async def _take_place(
+        self, prefix: bytes, key: bytes, lease_id: int, request: TxnRequest, call: Call
+    ) -> Place:
         # A cancelled call with the same lease may be about to delete this key.  Wait for that cleanup, or
         # this call could adopt the key and then lose it.
         while key in self._cleanup_tasks:
             await self._cleanup_done[key].wait()
-        txn_task = asyncio.create_task(self.txn(request, call))
-        try:
-            return Place(prefix, key, await asyncio.shield(txn_task))
-        except asyncio.CancelledError:
-            self._start_cleanup(key, self._leave_when_taken(prefix, key, txn_task))
-            raise
+
+        def undo(response: TxnResponse) -> None:
+            # If the place is older than this call, keep it: its caller may own the lock.
+            if response.succeeded:
+                self._give_up(Place(prefix, key, lease_id, response))
+
+        return Place(prefix, key, lease_id, await self._write_key(key, request, call, undo))
 
     async def _adopt(self, place: Place, value: bytes | None, call: Call) -> bool:
         """Take over an earlier call's key.  Return False if it has changed since it was found."""
@@ -145,17 +160,49 @@ class Queueing:
         # The response contains the key's value, and this call may wait for a long time.  Keep only the
         # header, because the memory budget doesn't account for that copy of the value.
         place.response = TxnResponse(header=place.response.header)
-        if found.version > 1 and value in (None, found.value):
-            return True
+        may_be_safe = found.version > 1 and value in (None, found.value)
         put = PutRequest(key=place.key, value=value or b"", ignore_value=value is None, lease=found.lease)
         request = TxnRequest(
-            compare=[_is_written_at(place.key, found.mod_revision)], success=[RequestOp(request_put=put)]
+            compare=[is_written_at(place.key, place.mod_revision)], success=[RequestOp(request_put=put)]
         )
         del found
+
+        def undo(response: TxnResponse) -> None:
+            if response.succeeded:
+                place.mod_revision = response.header.revision
+                self._give_up(place)
+
         try:
-            return (await self.txn(request, call)).succeeded
+            if may_be_safe and await self._is_first(place, call):
+                return True
+            response = await self._write_key(place.key, request, call, undo)
         except (asyncio.CancelledError, RpcError):
-            self._give_up(place)
+            self._give_up(place)  # in case the key is never written
+            raise
+        place.mod_revision = response.header.revision
+        return response.succeeded
+
+    async def _is_first(self, place: Place, call: Call) -> bool:
+        if place.is_alone:
+            return True
+        oldest = RangeRequest(
+            key=place.prefix,
+            range_end=prefix_end(place.prefix) or b"\0",
+            max_create_revision=place.create_revision,
+            keys_only=True,
+            limit=2,
+        )
+        return [pair.key for pair in (await self.read(oldest, call)).kvs] == [place.key]
+
+    async def _write_key(
+        self, key: bytes, request: TxnRequest, call: Call, undo: Callable[[TxnResponse], None]
+    ) -> TxnResponse:
+        """Run a transaction.  ``undo`` gets its response if it is applied after the call has failed."""
+        txn_task = asyncio.create_task(self.txn(request, call, undo))
+        try:
+            return await asyncio.shield(txn_task)
+        except asyncio.CancelledError:
+            self._start_cleanup(key, _undo_when_applied(txn_task, undo))
             raise
 
     async def wait(self, place: Place, call: Call) -> bool:
@@ -178,8 +225,16 @@ class Queueing:
         return any(pair.create_revision == place.create_revision for pair in found.kvs)
 
     def _give_up(self, place: Place) -> None:
-        """Leave the queue in the background, as the member itself: the caller's token may have expired."""
-        self._start_cleanup(place.key, self.txn(_withdrawal(place), None))
+        """Leave the queue in the background."""
+        withdrawal = Withdrawal(
+            place.prefix,
+            place.key,
+            place.lease_id,
+            place.create_revision,
+            place.mod_revision,
+            not place.is_new,
+        )
+        self._start_cleanup(place.key, self.withdrawals.withdraw(withdrawal))
 
     async def leave(self, key: bytes, create_revision: int, call: Call) -> TxnResponse:
         """Delete a key if it was created at this revision."""
@@ -188,9 +243,14 @@ class Queueing:
             TxnRequest(compare=[is_created_at(key, create_revision)], success=[delete]), call
         )
 
-    async def txn(self, request: TxnRequest, call: Call | None) -> TxnResponse:
-        """Run a transaction, as the member itself if ``call`` is None.  The header has only the revision."""
-        return cast(TxnResponse, await _with_unknown_code(self._propose(request, call)))
+    async def txn(
+        self, request: TxnRequest, call: Call, on_late: Callable[[TxnResponse], None] | None = None
+    ) -> TxnResponse:
+        """Run a transaction.  The header has only the revision.
+
+        ``on_late`` gets the response if the transaction times out, and is applied after all.
+        """
+        return cast(TxnResponse, await _with_unknown_code(self._propose(request, call, on_late)))
 
     async def read(
         self, request: RangeRequest, call: Call, check: Callable[[], None] | None = None
@@ -203,16 +263,16 @@ class Queueing:
             self._read(request, call, check or partial(self._check_read, request, call))
         )
 
-    async def _propose(self, request: TxnRequest, call: Call | None) -> object:
+    async def _propose(
+        self, request: TxnRequest, call: Call, on_late: Callable[[Any], None] | None
+    ) -> object:
         check_txn(request, self._member.config.max_txn_ops)
         check_comparisons(self._member.applier.store, request)
         payload = request.SerializeToString()
         if len(payload) > self._member.config.max_request_bytes:
             raise RequestTooLargeError
-        if call is None:
-            return await self._member.consensus.propose_and_wait(CommandKind.TXN, payload, MEMBER)
         intent = intent_of(CommandKind.TXN, payload, request)
-        return await AwaitedWrite(self._gate, call, intent, self._gate.caller(call)).response()
+        return await AwaitedWrite(self._gate, call, intent, self._gate.caller(call)).response(on_late)
 
     async def _grant(self, call: Call) -> int:
         # Any user may create a lease, but this refuses anonymous callers.
@@ -245,16 +305,6 @@ class Queueing:
             correction.add(0, int((time.thread_time() - begun_s) * 1e6))
         return RangeResponse.FromString(answer or await reading.answer)
 
-    async def _leave_when_taken(self, prefix: bytes, key: bytes, txn_task: asyncio.Task[TxnResponse]) -> None:
-        try:
-            place = Place(prefix, key, await txn_task)
-        except RpcError as error:
-            error.without_frames()
-            return  # if the key was written after all, it ends with its lease
-        # If the place is older than this call, keep it: its caller may own the lock.
-        if place.is_new:
-            self._give_up(place)
-
     def _start_cleanup(self, key: bytes, cleanup: Coroutine[object, object, object]) -> None:
         task = asyncio.create_task(cleanup)
         self._cleanup_tasks.setdefault(key, set()).add(task)
@@ -267,9 +317,7 @@ class Queueing:
             del self._cleanup_tasks[key]
             self._cleanup_done.pop(key).set()
         error = None if task.cancelled() else task.exception()
-        if isinstance(error, RpcError):
-            log.warning("an abandoned lock or election key may stay until its lease ends: %s", error.message)
-        elif isinstance(error, Exception):
+        if isinstance(error, Exception):
             unexpected(error, "leaving a lock or an election")
 
 
@@ -278,24 +326,15 @@ def is_created_at(key: bytes, create_revision: int) -> Compare:
     return Compare(key=key, target=Compare.CREATE, result=Compare.EQUAL, create_revision=create_revision)
 
 
-def _is_written_at(key: bytes, mod_revision: int) -> Compare:
-    return Compare(key=key, target=Compare.MOD, result=Compare.EQUAL, mod_revision=mod_revision)
-
-
-def _withdrawal(place: Place) -> TxnRequest:
-    """Return a transaction that deletes a place's key, unless another call may hold the lock with it."""
-    delete = RequestOp(request_delete_range=DeleteRangeRequest(key=place.key))
-    if place.is_new:
-        return TxnRequest(compare=[_is_written_at(place.key, place.create_revision)], success=[delete])
-    is_first = Compare(
-        key=place.prefix,
-        range_end=prefix_end(place.prefix) or b"\0",
-        target=Compare.CREATE,
-        result=Compare.GREATER,
-        create_revision=place.create_revision - 1,
-    )
-    unless_first = RequestOp(request_txn=TxnRequest(compare=[is_first], failure=[delete]))
-    return TxnRequest(compare=[is_created_at(place.key, place.create_revision)], success=[unless_first])
+async def _undo_when_applied(
+    txn_task: asyncio.Task[TxnResponse], undo: Callable[[TxnResponse], None]
+) -> None:
+    try:
+        response = await txn_task
+    except RpcError as error:
+        error.without_frames()
+    else:
+        undo(response)
 
 
 async def _with_unknown_code(step: Coroutine[object, object, ResultT]) -> ResultT:
