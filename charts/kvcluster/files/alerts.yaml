@@ -190,6 +190,14 @@ groups:
         annotations:
           summary: A cluster has a CORRUPT alarm.
           description: "The members of {{ $labels.namespace }}/{{ $labels.kvcluster }} differ, or another cluster has taken over from it."
+      # The member's data may differ from the others', so this fires until it is replaced or restarted. Readers count too.
+      - alert: KVClusterCommandSkipped
+        expr: max by (namespace, kvcluster, pod) (kvnode_commands_skipped_total{job="kvnode"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: A member has skipped a command after a bug.
+          description: "{{ $labels.namespace }}/{{ $labels.pod }} could not apply a command, so its data may differ from the other members'."
       # Members begin to compact at 70 %, so this fires only if that doesn't help or is turned off.
       - alert: KVClusterQuotaNearlyFull
         expr: max by (namespace, kvcluster) (etcd_mvcc_db_total_size_in_bytes{job="kvnode", reader=""} / (etcd_server_quota_backend_bytes{job="kvnode"} > 0)) > 0.8

@@ -27,7 +27,8 @@ def apply_again(
 
     The engine still has the state before ``entries``, so the state is reloaded from there.  Then the entries
     are applied without building responses, in case the bug is only in that part.  A command that fails again
-    is skipped.  All members skip the same commands, because without responses they all run the same code.
+    is skipped.  Members that run the same code skip the same commands.  During an upgrade they may not, and
+    then their states differ, so each skip is reported in the result.
 
     Returns:
         The new state machine, and the result of applying the entries.  Callers that wait for a command of
@@ -40,6 +41,7 @@ def apply_again(
     results: list[tuple[int, ApplyResult]] = [
         (request_id, InternalError()) for request_id in _request_ids(entries) if is_local(request_id)
     ]
+    skipped: list[int] = []
     while True:
         applier.unload()
         discard_unsealed(applier.engine)
@@ -47,10 +49,11 @@ def apply_again(
         try:
             batch = applier.apply(entries)
         except BrokenCommandError as error:
+            skipped.append(error.index)
             entries = [_without(entry, error) if entry.index == error.index else entry for entry in entries]
         else:
             applier.is_local = is_local
-            return applier, batch._replace(results=results, fault=fault)
+            return applier, batch._replace(results=results, fault=fault, skipped_indexes=tuple(skipped))
 
 
 def _without(entry: Entry, fault: BrokenCommandError) -> Entry:

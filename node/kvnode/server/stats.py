@@ -63,6 +63,7 @@ class MemberStats:
         #: By reason.
         self.learner_promote_failures: dict[str, int] = {}
         self.slow_applies = 0
+        self.commands_skipped = 0
         self.apply_s = Histogram(APPLY_BUCKETS_S)
         self.read_indexes_failed = 0
         self.slow_read_indexes = 0

@@ -124,6 +124,7 @@ def test_a_command_that_fails_halfway_changes_nothing_and_the_others_are_applied
     assert isinstance(batch.fault.__cause__, ZeroDivisionError)
     assert {type(answer) for _, answer in batch.results} == {InternalError}
     assert len(batch.results) == 6
+    assert batch.skipped_indexes == (entries[1].index, entries[2].index)
     keys = [key for key, _ in machine.applier.store.index.slice(b"", None, 2**30)[0]]
     assert keys == [b"a", b"b", b"before", b"c", b"d"]
     assert machine.put(b"e").header.revision == 7
@@ -145,7 +146,9 @@ def test_a_write_is_applied_even_if_its_answer_can_not_be_created(monkeypatch):
     )
     monkeypatch.setattr("kvnode.read.txn.encode_key", fail)
     entry = machine.entry(txn)
-    assert [type(answer) for _, answer in feed(machine, entry).results] == [InternalError]
+    batch = feed(machine, entry)
+    assert [type(answer) for _, answer in batch.results] == [InternalError]
+    assert not batch.skipped_indexes
     other.feed(*machine.log)
     assert machine.dump() == other.dump()
 

@@ -148,6 +148,7 @@ FAULTS = {
     "KVClusterMemoryNearlyFull": members("kvnode_memory_state_bytes", "100", 'part="leases"'),
     "KVClusterOutOfSpace": members("etcd_debugging_server_alarms", "1", 'alarm_type="NOSPACE"'),
     "KVClusterCorrupt": members("etcd_debugging_server_alarms", "1", 'alarm_type="CORRUPT"'),
+    "KVClusterCommandSkipped/demo-0": first("kvnode_commands_skipped_total", "0 1x70"),
     "KVClusterQuotaNearlyFull": members("etcd_mvcc_db_total_size_in_bytes", "850"),
     "KVClusterPrefixNearlyFull": members("kvnode_prefix_quota_used_ratio", "0.85", 'mode="enforce"'),
     "KVClusterTenantNearlyFull": operator("tenant_quota_used_ratio", "0.85", f'{CLUSTER}, tenant="shop"'),
@@ -169,6 +170,10 @@ FAULTS = {
 CASES = {
     "healthy": Case({}, minute=65),
     "idle": Case({name: "0" for name in HEALTHY if name.startswith("grpc")}),
+    "no command was skipped": Case(members("kvnode_commands_skipped_total", "0")),
+    "a reader has skipped a command": Case(
+        reader("kvnode_commands_skipped_total", "1"), "KVClusterCommandSkipped/demo-reader-0"
+    ),
     "no quota": Case(members("etcd_server_quota_backend_bytes", "0")),
     "a full disk": Case(
         first("kvnode_disk_free_bytes", "50"), "KVClusterOutOfSpace KVClusterDiskNearlyFull/demo-0"

@@ -91,6 +91,11 @@ def _requests(member: Member) -> Iterator[Family]:
     yield counter(
         "etcd_server_slow_apply_total", "Batches of entries that took too long to apply.", stats.slow_applies
     )
+    yield counter(
+        "kvnode_commands_skipped_total",
+        "Commands of the log that this member skipped, because a bug made them fail.",
+        stats.commands_skipped,
+    )
     yield histogram("kvnode_apply_batch_duration_seconds", "Time to apply a batch of entries.", stats.apply_s)
     yield counter(
         "etcd_server_read_indexes_failed_total", "Linearizable reads that failed.", stats.read_indexes_failed

@@ -149,6 +149,9 @@ class State:
         applier = self.applier
         if batch.fault is not None:
             log.error("%s; the state was read again", batch.fault, exc_info=batch.fault)
+            self._stats.commands_skipped += len(batch.skipped_indexes)
+            for index in batch.skipped_indexes:
+                log.error("skipped a command of entry %d; a member that applied it has other data now", index)
             self._switch_store()
         elif applier.has_applied_follow and applier.following.has_filled:
             # A standby has written records of its source's snapshot, which produce no watch events.
