@@ -15,7 +15,7 @@ from functools import lru_cache, partial
 
 from google.protobuf.message import DecodeError
 
-from kvnode.api.auth.token_wait import is_token_ahead, needs_confirmation
+from kvnode.api.auth.token_wait import catch_up, is_token_ahead, needs_confirmation, wait_for_token
 from kvnode.api.errors import retryable_if_overloaded
 from kvnode.api.gate import ANONYMOUS_BYTES, Gate
 from kvnode.api.policy import Token
@@ -53,7 +53,7 @@ def _unary(gate: Gate, token: Token, handler: UnaryHandler) -> UnaryHandler:
         try:
             if gate.applier.auth.is_enabled:
                 if not has_caught_up and is_token_ahead(gate, call):
-                    member.consensus.linearizable(partial(caught_up, payload, call), is_urgent=is_admin)
+                    catch_up(gate, call, partial(caught_up, payload, call), is_urgent=is_admin)
                     return
                 if len(payload) > ANONYMOUS_BYTES:
                     gate.caller(call)  # raises without valid credentials
@@ -74,7 +74,7 @@ def _unary(gate: Gate, token: Token, handler: UnaryHandler) -> UnaryHandler:
 def _stream(gate: Gate, handler: StreamHandler) -> StreamHandler:
     async def serve(call: StreamCall) -> None:
         if is_token_ahead(gate, call):
-            await retryable_if_overloaded(gate.member.consensus.confirm_linearizable())
+            await retryable_if_overloaded(wait_for_token(gate, call))
         await handler(call)
 
     return serve

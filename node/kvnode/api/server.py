@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from kvnode.api.audit import audited
 from kvnode.api.auth.passwords import Passwords
-from kvnode.api.auth.token_wait import is_token_ahead
+from kvnode.api.auth.token_wait import is_token_ahead, wait_for_token
 from kvnode.api.auth.user_hold import UserHold
 from kvnode.api.dispatch import dispatched
 from kvnode.api.gate import Gate
@@ -82,7 +82,7 @@ class Services:
         """Return why a caller is not accepted, or None if it is accepted or auth is off."""
         try:
             if is_token_ahead(self.gate, call):
-                await self.gate.member.consensus.confirm_linearizable()
+                await wait_for_token(self.gate, call)
             self.gate.caller(call)
         except KvError as error:
             return error.without_frames()

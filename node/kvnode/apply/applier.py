@@ -92,6 +92,8 @@ class AppliedBatch(NamedTuple):
     auth_events: list[AuthEvent]
     #: Set if a command failed unexpectedly and the whole state was read again; see ``faults``.
     fault: "BrokenCommandError | None" = None
+    #: For each command that was skipped after that, the index of its entry.
+    skipped_indexes: tuple[int, ...] = ()
 
 
 class BrokenCommandError(Exception):
@@ -205,7 +207,6 @@ class Applier:
             gate=self._gate,
             position=lambda: self._index,
             revision=lambda: self.store.writer_revision,
-            time_ms=lambda: self.history.times.time_ms,
         )
         self._batch: WriteBatch = engine.batch()
 

@@ -64,8 +64,8 @@ class TokenAssigned(NamedTuple):
     user: str
     token: str
     password_id: str
-    #: The leader's time of the login.  0 if the log has none, or if this member is about to issue the token.
-    time_ms: int = 0
+    #: False if this member is about to issue the token.  Otherwise the login may be old.
+    is_remote: bool = False
 
 
 class UserInvalidated(NamedTuple):
@@ -100,7 +100,6 @@ class AuthCommands:
         gate: makes the handler of a kind refuse commands above the cluster's feature level.
         position: returns the index of the entry that is being applied.
         revision: returns the store's current revision, for headers.
-        time_ms: returns the leader's time of that entry, or 0.
     """
 
     def __init__(
@@ -112,11 +111,9 @@ class AuthCommands:
         gate: Callable[[int, _Handler], _Handler],
         position: Callable[[], int],
         revision: Callable[[], int],
-        time_ms: Callable[[], int],
     ) -> None:
         self._auth = auth
         self._entry_index = position
-        self._time_ms = time_ms
         self._revision = revision
         self._batch: WriteBatch | None = None
         self.events: list[AuthEvent] = []
@@ -230,8 +227,7 @@ class AuthCommands:
         # applied to know the token.
         token = f"{token_prefix}.{self._entry_index()}" if token_prefix else ""
         if token:
-            time_ms = 0 if wants_answer else self._time_ms()
-            self.events.append(TokenAssigned(name, token, user.password_id(), time_ms))
+            self.events.append(TokenAssigned(name, token, user.password_id(), not wants_answer))
         return self._answer(pb.AuthenticateResponse(token=token), wants_answer)
 
     def _user_add(self, payload: bytes, wants_answer: bool) -> _Result:

@@ -35,6 +35,7 @@ __all__ = [
     "ClusterProcesses",
     "MemberFiles",
     "MemberProcess",
+    "command_after",
     "is_real_etcd",
     "server_command",
     "whole_lines",
@@ -53,6 +54,11 @@ def server_command() -> tuple[str, ...]:
     """The command that runs the server, without flags."""
     other = os.environ.get("KVTEST_SERVER")
     return (other,) if other else _KVNODE
+
+
+def command_after(prelude: str) -> tuple[str, ...]:
+    """Return a command that runs some Python code, and then kvnode in the same process."""
+    return sys.executable, "-c", f"{prelude}\nimport runpy\nrunpy.run_module('kvnode', run_name='__main__')"
 
 
 def is_real_etcd() -> bool:

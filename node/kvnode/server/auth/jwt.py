@@ -180,6 +180,9 @@ class JwtTokens:
         except (ValueError, OverflowError):
             return None
 
+    def may_lack(self, token: str) -> bool:
+        return False
+
     def index_of(self, token: str) -> int:
         return 0
 

@@ -6,10 +6,10 @@ token (``server.auth.jwt``) can be checked without being stored.
 """
 
 import secrets
-import time
 from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
+from math import inf
 from typing import Final, Protocol
 
 from kvnode.apply.auth_commands import AuthDisabled, AuthEvent, TokenAssigned, UserInvalidated
@@ -24,8 +24,6 @@ _LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _PREFIX_LETTERS: Final = 16
 #: The memory of a simple token, with a user name of typical length.
 _TOKEN_BYTES: Final = 400
-#: A login that seems younger than this is new.  The leader stamps the time only once in each second.
-_NEW_LOGIN_S: Final = 1.5
 
 
 class Tokens(Protocol):
@@ -67,6 +65,10 @@ class Tokens(Protocol):
         """Whether the token is genuine, but in ``auth`` its user is missing or has another password."""
         ...
 
+    def may_lack(self, token: str) -> bool:
+        """Whether the token is unknown here, but may be valid on other members."""
+        ...
+
     def index_of(self, token: str) -> int:
         """Return the index of the log entry that assigned the token; 0 for a signed or malformed token."""
         ...
@@ -90,8 +92,10 @@ class SimpleTokens:
     def __init__(self, ttl_s: float, now_s: Callable[[], float]) -> None:
         self.ttl_s = ttl_s
         self._now_s = now_s
-        #: Tells the time that a leader would stamp now.
-        self.cluster_time_ms: Callable[[], float] = lambda: time.time() * 1000
+        #: Every login that was committed before this time has been applied.
+        self.caught_up_s = -inf
+        #: How often tokens were dropped that may be valid, and that no copy has brought back yet.
+        self.gaps = 0
         #: Token to user, password ID and expiry, least recently used first.
         self._tokens: OrderedDict[str, tuple[str, str, float]] = OrderedDict()
         #: How many tokens each user has.
@@ -163,6 +167,9 @@ class SimpleTokens:
         found = self._tokens.get(token)
         return found is not None and found[1] != auth.password_id(found[0])
 
+    def may_lack(self, token: str) -> bool:
+        return self.gaps > 0 and token not in self._tokens
+
     def index_of(self, token: str) -> int:
         _, dot, index = token.partition(".")
         # Limit the digits, because the token comes from outside; no log index has more.
@@ -171,19 +178,26 @@ class SimpleTokens:
     def apply(self, events: Iterable[AuthEvent]) -> None:
         for event in events:
             match event:
-                case TokenAssigned(user, token, password_id, time_ms):
+                case TokenAssigned(user, token, password_id, is_remote):
                     # A member that was away applies old logins, whose tokens may have expired on the others.
-                    age_s = (self.cluster_time_ms() - time_ms) / 1000 if time_ms else 0.0
-                    left_s = self.ttl_s - (age_s if age_s > _NEW_LOGIN_S else 0.0)
-                    if left_s > 0:
-                        self.keep(token, user, password_id, self._now_s() + left_s)
+                    # So assume the highest possible age.  The next copy corrects it, if the token lasts.
+                    now_s = self._now_s()
+                    issued_s = self.caught_up_s if is_remote else now_s
+                    if now_s - issued_s < self.ttl_s / 2:
+                        self.keep(token, user, password_id, issued_s + self.ttl_s)
+                    else:
+                        self.gaps += 1
                 case UserInvalidated(user):
                     for token in [token for token, (owner, _, _) in self._tokens.items() if owner == user]:
                         self._drop(token)
                 case AuthDisabled():
-                    self.clear()
+                    self._drop_all()
 
     def clear(self) -> None:
+        self.gaps += 1
+        self._drop_all()
+
+    def _drop_all(self) -> None:
         self._tokens.clear()
         self._counts.clear()
 

@@ -3,6 +3,10 @@
 A member sees only its own clients use a token, and forgets all tokens at a restart.  So it copies those of
 the others before it serves, and again several times in each TTL.  Otherwise a client that a rollout moves to
 another member would be refused, and some libraries then end their watches.
+
+No wall clock is involved.  A member makes a linearizable read several times in each TTL, and every login that
+it applies afterwards is younger than that read.  A member that was away can't tell a login's age.  It drops
+the token, and fetches it from the others if it is still valid.  A call that brings it waits for that.
 """
 
 import asyncio
@@ -13,14 +17,20 @@ from typing import Final
 
 from kvnode.server.auth.tokens import SimpleTokens
 from kvnode.server.core.calls import Calls
+from kvnode.server.core.consensus import Consensus
+from kvnode.server.core.outcomes import tell
 from kvnode.server.core.state import State
+from kvnode.server.polling import wait_for_event
 from kvnode.server.ports import PeerTransport
+from kvnode.server.unexpected import unexpected
 from kvnode.status import KvError
 
 __all__ = ["TokenSharing"]
 
 _CALL: Final = "tokens"
 _ROUNDS_PER_TTL: Final = 5
+#: Pause after a read that failed.
+_RETRY_S: Final = 0.1
 #: Tokens in one answer, which then has about 200 kB.
 _PAGE: Final = 2000
 #: A frozen peer delays a start by this time.
@@ -32,15 +42,15 @@ _OUTDATED_ANSWERS: Final = 3
 class TokenSharing:
     """One member's part.  With signed tokens, it does nothing."""
 
-    def __init__(
-        self, member_id: int, state: State, transport: PeerTransport, calls: Calls, now_ms: Callable[[], int]
-    ) -> None:
-        self._member_id = member_id
+    def __init__(self, consensus: Consensus, state: State, transport: PeerTransport, calls: Calls) -> None:
+        self._consensus = consensus
+        self._member_id = consensus.node.member_id
         self._state = state
         self._transport = transport
         self._tokens = state.tokens if isinstance(state.tokens, SimpleTokens) else None
-        if self._tokens is not None:
-            self._tokens.cluster_time_ms = now_ms
+        #: The calls that wait for a fetch.  The event is set while there are any.
+        self._waiting: list[Callable[[KvError | None], None]] = []
+        self._is_awaited = asyncio.Event()
         calls.serve(_CALL, self._answer, needs_leader=False)
 
     async def keep_sharing(self) -> None:
@@ -49,6 +59,34 @@ class TokenSharing:
             for token in set(self._state.stream_tokens.values()):
                 self._tokens.use(token)
             await self.copy()
+
+    async def keep_up(self) -> None:
+        """Keep the age of new logins known, and fetch the tokens that were dropped."""
+        while (tokens := self._tokens) is not None:
+            waiting, self._waiting = self._waiting, []
+            self._is_awaited.clear()
+            try:
+                await self._catch_up(tokens)
+                pause_s = tokens.ttl_s / _ROUNDS_PER_TTL
+            except KvError:
+                pause_s = _RETRY_S
+            finally:
+                for done in waiting:
+                    tell(done, None, unexpected)
+            await wait_for_event(self._is_awaited, pause_s)
+
+    def after_fetch(self, done: Callable[[KvError | None], None]) -> None:
+        """Try to fetch the tokens that were dropped, and then call ``done``."""
+        self._waiting.append(done)
+        self._is_awaited.set()
+
+    async def _catch_up(self, tokens: SimpleTokens) -> None:
+        begun_s = asyncio.get_running_loop().time()
+        await self._consensus.confirm_linearizable()
+        tokens.caught_up_s = begun_s
+        if gaps := tokens.gaps:
+            await self.copy()
+            tokens.gaps -= gaps
 
     async def copy(self) -> None:
         """Copy the tokens of all members that answer."""

@@ -1,5 +1,7 @@
 """Simple tokens are random, and expire when they are not used."""
 
+from math import inf
+
 import pytest
 from kvnode.apply.auth_commands import AuthDisabled, TokenAssigned, UserInvalidated
 from kvnode.auth.caller import Caller
@@ -97,10 +99,17 @@ def test_interleaved_copies_get_each_token_that_lasts_once(tokens: SimpleTokens,
     assert tokens.page(second[-1][0], 4) == []
 
 
-@pytest.mark.parametrize(
-    ("age_s", "left_s"), [(-500, [TTL_S]), (1, [TTL_S]), (100, [TTL_S - 100]), (TTL_S, [])]
-)
-def test_a_login_that_is_applied_late_gets_the_rest_of_its_ttl(tokens, age_s, left_s):
-    tokens.cluster_time_ms = lambda: 10**9 + 1000 * age_s
-    tokens.apply([TokenAssigned("alice", "abc.7", "id", 10**9)])
+@pytest.mark.parametrize(("away_s", "left_s"), [(0, [TTL_S]), (100, [TTL_S - 100]), (200, []), (inf, [])])
+def test_a_login_counts_from_when_the_member_was_last_up_to_date(tokens, clock, away_s, left_s):
+    tokens.caught_up_s = clock.now_s - away_s
+    tokens.apply([TokenAssigned("alice", "abc.7", "id", is_remote=True)])
     assert [row[-1] for row in tokens.page("", 10)] == left_s
+    assert tokens.may_lack("abc.7") == (not left_s)
+
+
+def test_tokens_may_be_missing_after_a_snapshot_but_not_after_auth_was_off(tokens):
+    tokens.apply([AuthDisabled()])
+    assert not tokens.may_lack("abc.7")
+    tokens.clear()
+    tokens.apply([TokenAssigned("alice", "def.8", "id")])
+    assert [tokens.may_lack(token) for token in ("abc.7", "def.8")] == [True, False]

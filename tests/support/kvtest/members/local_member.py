@@ -99,6 +99,7 @@ class LocalMember:
         self.leadership: Any = SimpleNamespace(move_to=self._move_leader)
         self.snapshots: Any = SimpleNamespace(stream=self._snapshot_stream)
         self.clock: Any = SimpleNamespace(now_ms=lambda: int(time.time() * 1000))
+        self.token_sharing: Any = SimpleNamespace(after_fetch=lambda done: done(None))
         self.leveling: Any = SimpleNamespace(obstacle=self._level_obstacle)
         self.disk: Any = SimpleNamespace(stalled_s=0.0)
         #: While set, `propose` and `linearizable` fail with this error.
