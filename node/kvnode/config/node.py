@@ -89,7 +89,8 @@ class NodeConfig:
     """The length of a Raft tick.  It should be about the round-trip time between members."""
     election_timeout_ms: int = flag(
         "1000",
-        "Milliseconds that a member waits for a heartbeat before it starts an election.",
+        "Milliseconds that a member waits for a heartbeat before it starts an election."
+        " With more than twice the others' value, it leads only if they can't.",
         # With a longer timeout, clients wouldn't wait until a lost leader is noticed (etcd's bound).
         at_most="50000",
     )

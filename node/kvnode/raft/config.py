@@ -11,6 +11,10 @@ _KIB = 1024
 _MIB = 1024 * _KIB
 
 
+def _unknown_timeout(member_id: MemberId) -> float | None:
+    return None
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RaftConfig:
     """The member's ID, timeouts in ticks, and limits."""
@@ -25,6 +29,10 @@ class RaftConfig:
 
     election_timeout_ticks: int = 10
     """A follower campaigns when it has heard from no leader for a random time between this and twice this."""
+
+    peer_timeout_ticks: Callable[[MemberId], float | None] = _unknown_timeout
+    """Returns another member's election timeout in this member's ticks; None if it is unknown, or if that
+    member isn't connected.  Members with a much shorter timeout are preferred as leaders (``election``)."""
 
     heartbeat_interval_ticks: int = 1
     """The interval between a leader's heartbeats; below election_timeout_ticks, and usually a tenth of it."""

@@ -4,11 +4,17 @@ When the leader's process ends, all survivors begin a pre-vote at once.  They ha
 log first, then the lowest ID.  A pre-candidate withdraws when it hears from one that comes before it, and a
 member's request travels ahead of its answer.  So only the first one stands, however slow the network is.  The
 random timeout is the fallback.  Safety doesn't depend on who stands, or when (Raft paper 5.6).
+
+Administrators keep a remote member from leading by giving it a long election timeout.  So before each
+campaign, a member gives a head start to the connected voters whose timeout is less than half of its own.
 """
+
+from collections.abc import Mapping
+from math import ceil
 
 from kvnode.raft.events import VoteCast
 from kvnode.raft.messages import RequestVote, RequestVoteResponse
-from kvnode.raft.quorum import VoteResult
+from kvnode.raft.quorum import VoteResult, majority
 from kvnode.raft.ready import Role
 from kvnode.raft.state import RaftState
 from kvnode.raft.types import NO_MEMBER, EntryKind, HardState, MemberId
@@ -20,6 +26,7 @@ __all__ = [
     "count_durable_vote",
     "handle_vote_response",
     "leader_gone",
+    "preferred_leaders",
     "repeat_pre_vote",
     "set_fitness",
 ]
@@ -31,10 +38,30 @@ _SCAN_BYTES = 1024 * 1024
 #: The first one waits too, because the others refuse their votes until they know that the leader has gone.
 LEADER_GONE_TICKS = 2
 
+#: A head start lasts for this many election timeouts of the members that get it.  They campaign within two,
+#: and need some time to win.
+HEAD_START_TIMEOUTS = 3
+
+
+def preferred_leaders(timeouts: Mapping[MemberId, float | None]) -> set[MemberId]:
+    """Return the members whose election timeout is unknown, or at most twice the shortest."""
+    shortest = min((timeout for timeout in timeouts.values() if timeout is not None), default=0.0)
+    return {
+        member_id
+        for member_id, timeout in timeouts.items()
+        if timeout is None or not _is_much_longer(timeout, shortest)
+    }
+
+
+def _is_much_longer(timeout: float, other_timeout: float) -> bool:
+    return timeout > 2 * other_timeout
+
 
 def campaign(state: RaftState, *, is_transfer: bool = False) -> None:
     """Campaign, if this member may.  A transfer skips the pre-vote, because the leader has agreed."""
     if state.role is Role.LEADER or not state.is_promotable() or _has_unapplied_conf_change(state):
+        return
+    if not (is_transfer or state.awaited_candidates) and _give_head_start(state):
         return
     if state.config.pre_vote and not is_transfer:
         state.become_pre_candidate()
@@ -42,6 +69,36 @@ def campaign(state: RaftState, *, is_transfer: bool = False) -> None:
         _tally(state, state.member_id, granted=True)
     else:
         _elect(state, is_transfer=is_transfer)
+
+
+def _give_head_start(state: RaftState) -> bool:
+    """Put off a campaign if voters with a much shorter timeout may win.  Return whether there are any."""
+    timeouts: dict[MemberId, float] = {}
+    for voter in state.tracker.conf_state.voters:
+        ticks = (
+            None if voter in (state.member_id, state.leader_id) else state.config.peer_timeout_ticks(voter)
+        )
+        if ticks is not None and _is_much_longer(state.config.election_timeout_ticks, ticks):
+            timeouts[voter] = ticks
+    if not timeouts:
+        return False
+    state.become_follower(state.term, NO_MEMBER)  # or it would ignore their requests
+    state.awaited_candidates.update(timeouts)
+    head_start_ticks = ceil(HEAD_START_TIMEOUTS * max(timeouts.values()))
+    state.election_elapsed_ticks = state.election_deadline_ticks - head_start_ticks
+    return True
+
+
+def _stop_awaiting(state: RaftState, member_id: MemberId) -> None:
+    """End the head start of a voter whose log is shorter, if it can't win without this member's vote.
+
+    Where a majority is more than two, the others may elect it.
+    """
+    if member_id in state.awaited_candidates and majority(len(state.tracker.conf_state.voters)) == 2:
+        if len(state.awaited_candidates) == 1:
+            campaign(state)
+        else:
+            state.awaited_candidates.remove(member_id)
 
 
 def _elect(state: RaftState, *, is_transfer: bool) -> None:
@@ -170,6 +227,8 @@ def answer_vote_request(state: RaftState, request: RequestVote) -> None:
         state.messages.append(
             RequestVoteResponse(state.member_id, request.from_id, term, granted, is_pre_vote=True)
         )
+        if not state.log.is_up_to_date(request.last_index, request.last_term):
+            _stop_awaiting(state, request.from_id)
         return
     if granted:
         state.vote = request.from_id

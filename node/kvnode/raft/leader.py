@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from kvnode.raft import membership, read_index
+from kvnode.raft.election import preferred_leaders
 from kvnode.raft.errors import DropReason, ImpossibleMessageError, ProposalDroppedError, RaftError
 from kvnode.raft.events import ProposalDropped, QuorumLost, TransferAborted, TransferStarted
 from kvnode.raft.messages import (
@@ -271,7 +272,7 @@ def _look_for_successor(state: RaftState) -> None:
     """Transfer leadership to the most up-to-date voter, if it can win without this member's vote.
 
     If it can't, because too few other voters are active, this member stays leader: it can still confirm
-    reads.
+    reads.  A voter with a long election timeout is chosen only if the others lack committed entries.
     """
     if state.handover_pause_ticks > 0:
         state.handover_pause_ticks -= 1
@@ -283,7 +284,12 @@ def _look_for_successor(state: RaftState) -> None:
         if not progress.is_learner and progress.recent_active
     ]
     if len(active_voters) >= majority(len(voters)):
-        transfer_leadership(state, max(active_voters)[1])
+        timeouts = {voter: state.config.peer_timeout_ticks(voter) for _, voter in active_voters}
+        preferred = preferred_leaders(timeouts)
+        current = [
+            pair for pair in active_voters if pair[1] in preferred and pair[0] >= state.log.commit_index
+        ]
+        transfer_leadership(state, max(current or active_voters)[1])
 
 
 def abort_transfer(state: RaftState) -> None:

@@ -31,6 +31,7 @@ class RaftState:
     """Mostly plain fields.  The methods only keep related fields consistent."""
 
     __slots__ = (
+        "awaited_candidates",
         "awaits_commits",
         "batches_learners",
         "config",
@@ -105,6 +106,8 @@ class RaftState:
         self.repeats_pre_vote = False
         """Only the first pre-vote after a leader's end is repeated.  A member that can't win would otherwise
         make its rivals withdraw forever."""
+        self.awaited_candidates: set[MemberId] = set()
+        """This member is due to campaign, but gives these voters a head start; see ``election``."""
 
         # The fields from here on are only used by leaders.
         self.dirty = False
@@ -197,6 +200,7 @@ class RaftState:
         self.heartbeat_elapsed_ticks = 0
         self.reset_election_deadline()
         self.repeats_pre_vote = False
+        self.awaited_candidates.clear()
         self.tracker.reset(self.log.last_index)
         self.dirty = False
         self.delays_notices = self.delays_entries = self.delays_reads = self.has_delayed = False
@@ -213,6 +217,7 @@ class RaftState:
     def _set_leader(self, leader_id: MemberId) -> None:
         if leader_id != self.leader_id:
             self.leader_id = leader_id
+            self.awaited_candidates.clear()
             self.events.append(LeaderChanged(self.term, leader_id))
 
     def _check_is_not(self, role: Role) -> None:

@@ -25,6 +25,7 @@ from kvnode.server.cluster.joining import Joining
 from kvnode.server.cluster.leadership import Leadership
 from kvnode.server.cluster.leveling import LevelRaiser
 from kvnode.server.cluster.opening import BeforeOpen, open_data_dir, open_databases, read_state
+from kvnode.server.cluster.peer_urls import watch_peer_urls
 from kvnode.server.cluster.readers import Readers
 from kvnode.server.cluster.reconfiguration import Reconfiguration
 from kvnode.server.cluster.self_check import SelfCheck
@@ -103,7 +104,7 @@ class Member:
         self.memory = memory
 
         opened.log.create_snapshot(applier.applied_index, applier.conf_state)
-        node = RawNode(_raft_config(config, identity, applier), opened.log)
+        node = RawNode(_raft_config(config, identity, applier, self._peer_timeout_ticks), opened.log)
         replica = self._replica = Replica(node, opened.log, applier, is_synced=not config.unsafe_no_fsync)
         state = self.state = State(config, identity.member_id, replica, tokens, stats, memory)
         consensus = self.consensus = Consensus(config, replica, state, proposals, stats)
@@ -125,7 +126,7 @@ class Member:
         self.forwarder = Forwarder(config, consensus, state, self.leases, memory)
         self.leveling = LevelRaiser(config, consensus, state, transport, calls)
         self.clock = ClusterClock(consensus, transport, calls)
-        self.token_sharing = TokenSharing(identity.member_id, state, transport, calls, self.clock.now_ms)
+        self.token_sharing = TokenSharing(consensus, state, transport, calls)
         self._stamper = Stamper(replica, self.clock.now_ms)
         replica.before_proposal = self._stamper.before_proposal
         self.leadership = Leadership(config, consensus, state, transport, self.leases)
@@ -273,6 +274,7 @@ class Member:
         start("raising the feature level", self.leveling.raise_after_delay)
         start("comparing clocks", self.clock.keep_synchronized)
         start("sharing tokens", self.token_sharing.keep_sharing)
+        start("keeping up with logins", self.token_sharing.keep_up)
         start("the expiry of leases", self.leases.expire)
         start("auto-compaction", self._compaction.follow_policy)
         start("following the quota's file", partial(follow_quota_file, self.config.quota_file, self.stats))
@@ -286,6 +288,10 @@ class Member:
         start("unmapping idle files", partial(unmap_idle_files, state))
         start("keeping room on the disk", self.disk.keep_room)
         start("comparing clusters with the other members", self._compare_clusters)
+        start(
+            "checking this member's peer URLs",
+            partial(watch_peer_urls, self.config, self.consensus, self._network.ask_cluster),
+        )
         for name, check in self._corruption.jobs():
             start(name, check)
         self._compaction.start()
@@ -316,6 +322,13 @@ class Member:
         await self.token_sharing.copy()
 
     # Changes that concern several parts.
+
+    def _peer_timeout_ticks(self, member_id: MemberId) -> float | None:
+        timeout_ms = self._transport.election_timeout_ms(member_id)
+        if timeout_ms is None:
+            return None
+        # Scaled like the own timeout, which is rounded up, so that the ratio of the two stays exact.
+        return _election_ticks(self.config) * timeout_ms / self.config.election_timeout_ms
 
     def _resize(self) -> None:
         memory = self.memory
@@ -429,11 +442,21 @@ class Member:
         self._data.close()
 
 
-def _raft_config(config: NodeConfig, identity: Identity, applier: Applier) -> RaftConfig:
+def _election_ticks(config: NodeConfig) -> int:
+    return -(-config.election_timeout_ms // config.heartbeat_interval_ms)
+
+
+def _raft_config(
+    config: NodeConfig,
+    identity: Identity,
+    applier: Applier,
+    peer_timeout_ticks: Callable[[MemberId], float | None],
+) -> RaftConfig:
     return RaftConfig(
         member_id=MemberId(identity.member_id),
         random_ticks=random.SystemRandom().randint,
-        election_timeout_ticks=-(-config.election_timeout_ms // config.heartbeat_interval_ms),
+        election_timeout_ticks=_election_ticks(config),
+        peer_timeout_ticks=peer_timeout_ticks,
         pre_vote=config.pre_vote,
         # The two limits keep a turn of the event loop short: the first bounds what one turn applies, the
         # second the bytes that it reads from the log for a follower that is behind.

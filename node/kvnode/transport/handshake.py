@@ -83,6 +83,8 @@ class Hello:
     version: int = PROTOCOL_VERSION
     process_id: int = 0
     """A random number for each start of a member.  Version 0.1.0 neither sends nor reads it."""
+    election_timeout_ms: int = 0
+    """The caller's ``--election-timeout``.  Up to 0.8.0, members neither send nor read it."""
 
     @property
     def signature(self) -> bytes:
@@ -116,6 +118,7 @@ class Hello:
                 peer_urls=tuple(str(url) for url in fields["peer_urls"]),
                 version=int(fields["version"]),
                 process_id=int(fields.get("process_id", 0)),
+                election_timeout_ms=int(fields.get("election_timeout_ms", 0)),
             )
         except _UNREADABLE as error:
             raise HelloError(f"malformed hello: {error}") from error

@@ -24,6 +24,7 @@ from kvnode.status import ReasonCode
 __all__ = [
     "AskCluster",
     "NewMember",
+    "ask_all",
     "begin",
     "check_owner",
     "find_mismatch",
@@ -85,7 +86,7 @@ async def found_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
     if len(set(map(normalized, config.initial_cluster.values()))) != len(ids):
         raise StartError("--initial-cluster names one peer URL twice", exit_code=ExitCode.CONFIG)
     other_urls = [url for name, urls in config.initial_cluster.items() if name != config.name for url in urls]
-    answers = await _ask_all(other_urls, ask, FOUNDING_TIMEOUT_S)
+    answers = await ask_all(other_urls, ask, FOUNDING_TIMEOUT_S)
     if foreign := _other_clusters(answers, cluster):
         raise StartError(
             "the members that --initial-cluster names have formed another cluster already"
@@ -132,7 +133,7 @@ async def join_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
     awaits_founder = config.initial_cluster_state is InitialClusterState.NEW and not config.may_create_cluster
     logged_problem = ""
     while True:
-        answers = await _ask_all(others, ask, JOIN_ATTEMPT_S)
+        answers = await ask_all(others, ask, JOIN_ATTEMPT_S)
         clusters = {int(answer["cluster_id"]) for answer in answers}
         if len(clusters) > 1:
             raise StartError(
@@ -260,7 +261,7 @@ async def find_mismatch(
     mismatches = 0
     while other_urls and mismatches < MISMATCH_ANSWERS:
         await asyncio.sleep(MISMATCH_RETRY_S)
-        foreign = _other_clusters(await _ask_all(other_urls, ask, FOUNDING_TIMEOUT_S), cluster)
+        foreign = _other_clusters(await ask_all(other_urls, ask, FOUNDING_TIMEOUT_S), cluster)
         if has_leader():
             return None
         mismatches = mismatches + 1 if foreign else 0
@@ -284,7 +285,9 @@ def _hex(clusters: Iterable[int]) -> str:
     return ", ".join(f"{cluster:x}" for cluster in sorted(clusters))
 
 
-async def _ask_all(urls: Iterable[str], ask: AskCluster, timeout_s: float) -> list[dict[str, Any]]:
+async def ask_all(urls: Iterable[str], ask: AskCluster, timeout_s: float) -> list[dict[str, Any]]:
+    """Ask the members at these peer URLs for their membership.  Return the answers that came in time."""
+
     async def ask_or_none(url: str) -> dict[str, Any] | None:
         try:
             return await ask(url, timeout_s)

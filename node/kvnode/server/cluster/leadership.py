@@ -2,8 +2,10 @@
 
 import asyncio
 import logging
+from collections.abc import Iterable
 
 from kvnode.config.node import NodeConfig
+from kvnode.raft.election import preferred_leaders
 from kvnode.raft.quorum import majority
 from kvnode.raft.storage import GENESIS_TERM
 from kvnode.raft.types import MemberId
@@ -62,7 +64,7 @@ class Leadership:
         would have heard from a leader.  If there is a leader after all, pre-vote protects it.
 
         As a result, the first pod of a StatefulSet leads.  A rolling update restarts that pod last, so
-        leadership moves only once.
+        leadership moves only once.  Members with a long election timeout are passed over.
         """
         consensus = self._consensus
         own_id = self._own_id
@@ -76,7 +78,9 @@ class Leadership:
             voters = consensus.node.conf_state.voters
             others = [voter for voter in voters if voter != own_id]
             connected = [other for other in others if self._transport.connected_both_ways(other)]
-            is_first = own_id in voters and all(self._rank(own_id) < self._rank(other) for other in connected)
+            is_first = own_id in voters and own_id == min(
+                self._preferred([own_id, *connected]), key=self._rank
+            )
             has_quorum = len(connected) + 1 >= majority(len(voters))
             checks = checks + 1 if is_first and has_quorum else 0
             need_not_wait = connected == others or term == GENESIS_TERM
@@ -85,6 +89,13 @@ class Leadership:
                 break
         if not consensus.node.leader_id:
             consensus.campaign()
+
+    def _preferred(self, voters: Iterable[MemberId]) -> set[MemberId]:
+        """Return the voters without those whose election timeout says that they should not lead."""
+        own_ms, peer_ms = self._config.election_timeout_ms, self._transport.election_timeout_ms
+        return preferred_leaders(
+            {voter: own_ms if voter == self._own_id else peer_ms(voter) for voter in voters}
+        )
 
     def _rank(self, member_id: MemberId) -> tuple[str, int]:
         """Return a voter's rank for ``elect_first``; all members compute the same rank."""
@@ -100,7 +111,8 @@ class Leadership:
     async def pass_on(self) -> None:
         """If this member leads, try briefly to let another voter take over.
 
-        The target is the reachable voter with the most entries, so that clients notice no election.
+        The target is the reachable voter with the most entries, so that clients notice no election.  One
+        with a long election timeout is chosen only if the others are late.
         """
         consensus = self._consensus
         transport = self._transport
@@ -114,7 +126,7 @@ class Leadership:
         ]
         if not candidates:
             return
-        target = max(candidates)[1]
+        target = await self._successor(candidates, status.commit_index)
         # The next renewal of a lease must delete its saved time, which a late follower would hold up.
         needed = min(majority(len(status.conf_state.voters)), len(candidates))
 
@@ -134,6 +146,19 @@ class Leadership:
             lambda: self._state.applier.applied_term > status.term or not transport.connected(target),
             HAND_OVER_S,
         )
+
+    async def _successor(self, candidates: list[tuple[int, MemberId]], commit_index: int) -> MemberId:
+        """Choose among voters, each of which comes with the index of its last entry."""
+        preferred = self._preferred(voter for _, voter in candidates)
+
+        def caught_up() -> list[tuple[int, MemberId]]:
+            peers = self._consensus.node.status().progress
+            pairs = [(peers[voter].match_index, voter) for voter in preferred if voter in peers]
+            return [pair for pair in pairs if pair[0] >= commit_index]
+
+        if len(preferred) < len(candidates) and await wait_until(lambda: bool(caught_up()), CATCH_UP_S):
+            return max(caught_up())[1]
+        return max(candidates)[1]
 
     async def move_to(self, target_id: int) -> None:
         """Transfer leadership to another voter.

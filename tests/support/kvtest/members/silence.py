@@ -44,3 +44,6 @@ class Silence:
 
     def connected_both_ways(self, member_id: int) -> bool:
         return False
+
+    def election_timeout_ms(self, member_id: int) -> int | None:
+        return None

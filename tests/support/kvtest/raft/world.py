@@ -111,12 +111,15 @@ class World:
         *,
         logs: Mapping[int, Sequence[int]] | None = None,
         random_ticks: Callable[[int, int], int] = first_ticks,
+        timeouts: Mapping[int, int] | None = None,
         **config: Any,
     ) -> None:
         """Start a cluster. ``config`` has fields of RaftConfig.
 
         ``logs`` gives members earlier entries: their terms from index 2 on. Index 1 is the first membership.
+        ``timeouts`` gives members their own election timeouts, which the others know while they run.
         """
+        self._timeouts = timeouts or {}
         self._config = {"random_ticks": random_ticks, **config}
         self.network: list[Message] = []
         self.members: dict[MemberId, Member] = {}
@@ -168,11 +171,13 @@ class World:
     def restart(self, number: int) -> RawNode:
         """Start a member's process from its disk."""
         member = self.members[MemberId(number)]
+        own = {"election_timeout_ticks": self._timeouts[number]} if number in self._timeouts else {}
         config = RaftConfig(
             member_id=member.id,
             applied_index=member.machine.applied_index,
             conf_state=member.machine.conf_state,
-            **self._config,
+            peer_timeout_ticks=lambda peer: self._timeouts.get(peer) if peer in self.up() else None,
+            **self._config | own,
         )
         member.node = RawNode(config, member.disk)
         self.checker.restarted(member.id)
