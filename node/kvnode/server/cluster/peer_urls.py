@@ -40,8 +40,8 @@ async def watch_peer_urls(config: NodeConfig, consensus: Consensus, ask: AskClus
         if known and not node.leader_id and normalized(known) != normalized(advertised):
             log.warning(
                 "this member hears from no leader. It advertises %s (--initial-advertise-peer-urls), but its"
-                " peers know it as %s. If it has moved, run `kvctl member update %x --peer-urls %s` with"
-                " the endpoint of another member",
+                " peers know it as %s. If it has moved, and is not a copy, run"
+                " `kvctl member update %x --peer-urls %s` with the endpoint of another member",
                 ",".join(advertised),
                 ",".join(known),
                 node.member_id,
