@@ -23,7 +23,6 @@ from kvoperator.agent import restore, survey
 from kvoperator.agent.archiver import ArchiverService
 from kvoperator.agent.main import add_commands
 from kvoperator.agent.takeovers import TakeoverMarks
-from kvoperator.manifests.agent import storage_of
 from kvoperator.manifests.restore import RestoreBuilder, RestorePodParts
 from kvoperator.model.backup_status import ArchiverReport
 from kvoperator.model.restore import Phase, Progress
@@ -110,8 +109,8 @@ class Site:
     def bootstrap(self, archive: str, **spec: Any) -> Result:
         restore = {"archive": {**TARGET, "folder": f"apps/demo/{archive}"}, "bumpRevision": 1000}
         founder = self.founder(bootstrap={"restore": restore}, **spec)
-        storage = storage_of(founder.spec.restore.archive.place("", ""), is_read_only=True)
-        return self.run(founder.from_bootstrap(founder.spec.restore, storage, None))
+        source = founder.spec.restore.archive.place("", "")
+        return self.run(founder.from_bootstrap(founder.spec.restore, source, None))
 
     def step(self, phase: Phase, result: Result | None = None, **request: object) -> Result:
         text = json.dumps({"clusterID": self.cluster_id, "expires": "2030-01-01T00:00:00Z", **request})
