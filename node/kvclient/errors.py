@@ -5,6 +5,7 @@ message raises a plain `KvClientError`.
 """
 
 from collections.abc import Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kvnode.status import ReasonCode, StatusCode
@@ -37,6 +38,7 @@ __all__ = [
     "UnhealthyClusterError",
     "WatchCanceledError",
     "error_from_status",
+    "is_temporary",
     "was_refused",
     "without_frames",
 ]
@@ -91,6 +93,7 @@ class KvClientError(_Picklable):
         endpoint: The endpoint that failed; None if it was not a single one.
         is_maybe_applied: Whether the request was a write with an unknown result.  It was sent, so it may have
             been applied, or may be applied later.  The caller has to decide whether to retry it.
+        is_temporary: Whether the cluster was away or overloaded, so that the same call may work later.
         advice: For people: why the user was refused, or what to do.  ``str(error)`` includes it.
     """
 
@@ -109,6 +112,10 @@ class KvClientError(_Picklable):
         self.code = code
         self.endpoint = endpoint
         self.is_maybe_applied = is_maybe_applied
+
+    @cached_property  # unlike a property, it lets a subclass set an attribute of this name
+    def is_temporary(self) -> bool:
+        return is_temporary(self)
 
     def __str__(self) -> str:
         text = f"{self.text} (endpoint {self.endpoint})" if self.endpoint else self.text
@@ -259,6 +266,12 @@ def error_from_status(
     return _TYPES.get(text, KvClientError)(
         text, code=code, endpoint=endpoint, is_maybe_applied=is_maybe_applied
     )
+
+
+def is_temporary(error: KvClientError) -> bool:
+    """Whether the same call may succeed once the cluster answers again."""
+    is_unanswered = error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
+    return is_unanswered or error.is_maybe_applied or was_refused(error.text)
 
 
 def was_refused(text: str) -> bool:

@@ -14,10 +14,13 @@ from kvclient._base.arguments import check_seconds, whole_seconds
 from kvclient._recipes.election import Election
 from kvclient._recipes.lock import Mutex
 from kvclient._recipes.session import Session
+from kvclient._recipes.state import State
 from kvclient._recipes.tenure import OnLost
+from kvclient._recipes.tracker import STALE_AFTER_S, Tracker
 from kvclient._services.client import Client
 from kvclient.errors import LeaseNotFoundError, LockLostError, NotElectedError
 from kvclient.keys import as_bytes, as_text
+from kvclient.records import Record
 
 __all__ = ["BaseElection", "BaseLease", "BaseLock", "Holder", "Leased"]
 
@@ -275,6 +278,14 @@ class BaseElection(Leased):
         holder.session._loss_reporters += 1
         holder.tenure = self._election = Election(holder.session, self._name, on_lost=self._on_lost)
         self._holders.append(holder)
+
+    def _new_tracker(self, state: State | None = None) -> Tracker:
+        """Return a tracker of the candidates' keys."""
+        return Tracker(self._client, self._name + b"/", STALE_AFTER_S, state)
+
+    @staticmethod
+    def _leader_in(state: State) -> Record | None:
+        return min(state.values(), key=lambda record: record.create_revision, default=None)
 
     def _require_leader(self) -> Election:
         if not self.is_leader:

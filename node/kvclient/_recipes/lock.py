@@ -7,6 +7,7 @@ from typing import Self
 from kvnode.pb import rpc_pb2
 
 from kvclient._base.arguments import check_seconds
+from kvclient._recipes.holder_names import name_holder
 from kvclient._recipes.queueing import Place
 from kvclient._recipes.session import Session
 from kvclient._recipes.tenure import OnLost, Tenure
@@ -73,6 +74,7 @@ class Mutex(Tenure):
             if not place.is_first:
                 await self._delete(place)
                 raise LockHeldError("the lock is held by another session")
+        name_holder(self._session)
         self._place = place
         self._begin(place)
 
@@ -89,6 +91,7 @@ class Mutex(Tenure):
             check_seconds("timeout_s", timeout_s)
         async with self._attempt():
             place = await self._join(b"")
+            name_holder(self._session)
             if not place.is_first:
                 try:
                     async with asyncio.timeout(timeout_s):

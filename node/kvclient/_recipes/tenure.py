@@ -178,6 +178,11 @@ class Tenure:
         for monitor in self._monitors:
             monitor.add_done_callback(self._on_monitor_done)
 
+    async def _ended(self) -> None:
+        """Wait until the lock or the lead is lost or given up."""
+        while self._monitors and not any(monitor.done() for monitor in self._monitors):
+            await asyncio.wait(self._monitors, return_when=asyncio.FIRST_COMPLETED)
+
     async def _leave(self, place: Place) -> bool:
         """Delete the key, and return whether it was still there.
 

@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Protocol, Self, TypeVar
+from weakref import WeakKeyDictionary
 
 from kvclient._base.receipt_keys import NESTED_RECEIPTS
 from kvclient._base.secret_entries import PREFIX_ENTRY, RECEIPTS_ENTRY
@@ -17,7 +18,14 @@ from kvclient._transport.endpoints import Endpoint, parse_endpoints
 from kvclient.tls import TlsConfig
 from kvclient.tokens import STAND_IN_SUFFIX, Credentials
 
-__all__ = ["DEFAULT_FOLDER", "FOLDER_VARIABLE", "Access", "FollowedSecret", "client_from_env"]
+__all__ = [
+    "DEFAULT_FOLDER",
+    "FOLDER_VARIABLE",
+    "Access",
+    "FollowedSecret",
+    "client_from_env",
+    "endpoints_in_use",
+]
 
 FOLDER_VARIABLE: Final = "KVCLUSTER_CREDENTIALS"
 DEFAULT_FOLDER: Final = "/etc/kvcluster/client"
@@ -103,7 +111,8 @@ class Access:
         if not self.endpoints:
             raise ValueError(
                 f"found no endpoints: mount the Secret of a KVUser at {_folder() or DEFAULT_FOLDER},"
-                f" name its folder in {FOLDER_VARIABLE}, or set KVCTL_ENDPOINTS"
+                f" name its folder in {FOLDER_VARIABLE}, or set KVCTL_ENDPOINTS, as `kvctl dev` prints it."
+                " With pytest, import the program inside a test that has the fixture kvcluster_env"
             )
         return self.endpoints
 
@@ -179,6 +188,9 @@ class FollowedSecret:
 
 _Client = TypeVar("_Client", bound=_SecretConsumer)
 
+# The first endpoints of each living client from `client_from_env`.  A client keeps its `FollowedSecret`.
+_endpoints_of: Final[WeakKeyDictionary[FollowedSecret, Sequence[str]]] = WeakKeyDictionary()
+
 
 def client_from_env(
     kind: Callable[..., _Client], prefix: bool | str | bytes = False, **options: object
@@ -193,8 +205,15 @@ def client_from_env(
     client = kind(
         resolved.required_endpoints(), tls=resolved.tls(), credentials=resolved.credentials(), **options
     )
-    FollowedSecret(given).attach(client)
+    secret = FollowedSecret(given)
+    secret.attach(client)
+    _endpoints_of[secret] = resolved.endpoints
     return client
+
+
+def endpoints_in_use() -> set[str]:
+    """Return the endpoints that the living clients from `client_from_env` began with."""
+    return {endpoint for endpoints in _endpoints_of.copy().values() for endpoint in endpoints}
 
 
 def _named_prefix(given: Access) -> str:

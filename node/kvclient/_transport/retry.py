@@ -8,10 +8,9 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from kvnode.backoff import Backoff
-from kvnode.status import StatusCode
 
 from kvclient._transport.connection import Connections
-from kvclient.errors import KvClientError, was_refused, without_frames
+from kvclient.errors import KvClientError, is_temporary, without_frames
 
 __all__ = ["Repeater", "is_temporary"]
 
@@ -55,9 +54,3 @@ class Repeater:
                     raise
                 without_frames(error)  # clears the error's traceback
             await asyncio.sleep(backoff.take_s())
-
-
-def is_temporary(error: KvClientError) -> bool:
-    """Whether the same call may succeed once the cluster answers again."""
-    is_unanswered = error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
-    return is_unanswered or error.is_maybe_applied or was_refused(error.text)

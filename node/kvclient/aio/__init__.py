@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime
 from functools import partial
-from typing import overload
+from typing import TypeVar, overload
 
 from kvclient._base.arguments import LOCK_TIMEOUT_ADVICE, also_named, refusing
 from kvclient._base.receipt_keys import RECEIPTS
@@ -12,6 +12,7 @@ from kvclient._recipes.lock import Mutex
 from kvclient._recipes.mirror import Mirror
 from kvclient._recipes.registration import REGISTRATION_TTL_S, Registration
 from kvclient._recipes.session import DEFAULT_TTL_S, Session
+from kvclient._recipes.settings import LastGood, Model
 from kvclient._recipes.state import State
 from kvclient._recipes.tenure import OnLost
 from kvclient._recipes.tracker import STALE_AFTER_S, Tracker
@@ -26,6 +27,7 @@ from kvclient._services.maintenance import MaintenanceCalls
 from kvclient._services.quotas import QuotaCalls
 from kvclient._services.watch import WatchBatch, Watcher
 from kvclient._transport.connection import Connections
+from kvclient.aio._settings import Settings
 from kvclient.aio._view import View
 from kvclient.aio.leases import Candidate, Lease, Leases, Lock
 from kvclient.keys import as_bytes, as_text, prefix
@@ -42,12 +44,15 @@ __all__ = [
     "Mutex",
     "Registration",
     "Session",
+    "Settings",
     "State",
     "View",
     "Watch",
     "WatchBatch",
     "Watcher",
 ]
+
+T = TypeVar("T")
 
 
 class Client(client.Client):
@@ -183,6 +188,12 @@ class Client(client.Client):
         """Like `kvclient.sync.Client.view`.  ``callback`` runs in a task, and may be a coroutine function."""
         check_callback("callback", callback)
         return View(partial(Tracker, self, start, stale_after_s), callback)
+
+    def settings(
+        self, start: str | bytes, model: Model[T], *, stale_after_s: float = STALE_AFTER_S
+    ) -> Settings[T]:
+        """Like `kvclient.sync.Client.settings`."""
+        return Settings(partial(Tracker, self, start, stale_after_s), LastGood(start, model))
 
     @also_named(ttl="ttl_s")
     def registration(

@@ -2,16 +2,23 @@
 
 import asyncio
 import threading
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from typing import Self
 
 from kvclient._base.arguments import also_named
 from kvclient._recipes.holders import BaseElection, BaseLease, BaseLock, Holder, Leased
 from kvclient._recipes.queueing import first_in
 from kvclient._recipes.session import DEFAULT_TTL_S
-from kvclient._recipes.tenure import OnLost
+from kvclient._recipes.tenure import OnLost, Tenure
+from kvclient._services.callbacks import check_callback
 from kvclient._services.client import Client
 from kvclient._services.lease import LeaseCalls
+from kvclient.aio._job import LeaderJob
+from kvclient.aio._view import View
 from kvclient.errors import LockHeldError, LockLostError
+from kvclient.keys import as_text, as_value
 from kvclient.records import Record
 
 __all__ = ["Candidate", "Lease", "Leases", "Lock"]
@@ -187,6 +194,28 @@ class Candidate(_AsyncLeased, BaseElection):
     async def leader(self) -> Record:
         return Record.from_message((await self._election.leader()).kvs[0])
 
+    async def observe(self) -> AsyncGenerator[Record | None, None]:
+        seen: object = object()
+        async with View(self._new_tracker, None) as view:
+            async for state in view:
+                if (leader := self._leader_in(state)) != seen:
+                    seen = leader
+                    yield leader
+
+    def job(
+        self, function: Callable[[], Awaitable[object]], value: str | bytes
+    ) -> AbstractAsyncContextManager[None]:
+        """During an ``async with`` block, campaign with ``value``, and run ``function()`` while leading.
+
+        The block starts at once in every process, and the campaign outlasts outages.  The function starts
+        once in each term.  It is cancelled when the lead is lost or the block ends, and this process resigns
+        only after the function has ended.  If it raises, that is logged, and this process resigns and
+        campaigns again.  If it returns, this process goes on leading.
+        """
+        check_callback("function", function)
+        term = partial(self._term, as_value(value))
+        return LeaderJob(as_text(self._name), term, function, lambda: self._client._connections.releases)
+
     async def __aenter__(self) -> Self:
         await self._join()
         self._is_in_block = True
@@ -195,6 +224,12 @@ class Candidate(_AsyncLeased, BaseElection):
     async def __aexit__(self, *_: object) -> None:
         self._is_in_block = False
         await self._leave()
+
+    @asynccontextmanager
+    async def _term(self, value: bytes) -> AsyncIterator[Tenure]:
+        async with self:
+            await self.campaign(value)
+            yield self._election
 
     async def _join(self) -> None:
         async with self._join_lock:

@@ -12,7 +12,7 @@ Several threads may use the same client, and so may forked processes.
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
 from functools import cached_property, partial
-from typing import Self, overload
+from typing import Self, TypeVar, overload
 
 from kvnode.pb import rpc_pb2
 
@@ -22,6 +22,7 @@ from kvclient._base.receipt_keys import RECEIPTS
 from kvclient._recipes.registration import REGISTRATION_TTL_S
 from kvclient._recipes.registration import Registration as AsyncRegistration
 from kvclient._recipes.session import DEFAULT_TTL_S
+from kvclient._recipes.settings import LastGood, Model
 from kvclient._recipes.state import State
 from kvclient._recipes.tenure import OnLost
 from kvclient._recipes.tracker import STALE_AFTER_S, Tracker
@@ -36,6 +37,7 @@ from kvclient._transport.environment import FollowedSecret, client_from_env
 from kvclient.keys import Keys, as_bytes, as_text, as_value, key_range, prefix
 from kvclient.records import Record, records_of
 from kvclient.sync._registration import Registration
+from kvclient.sync._settings import Settings
 from kvclient.sync._view import View
 from kvclient.sync.leases import Election, Lease, Lock
 from kvclient.sync.quotas import Quotas
@@ -44,7 +46,20 @@ from kvclient.sync.watches import Watch
 from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials
 
-__all__ = ["DELETE", "Client", "Election", "Lease", "Lock", "Registration", "State", "View", "Watch"]
+__all__ = [
+    "DELETE",
+    "Client",
+    "Election",
+    "Lease",
+    "Lock",
+    "Registration",
+    "Settings",
+    "State",
+    "View",
+    "Watch",
+]
+
+T = TypeVar("T")
 
 
 class Client:
@@ -376,6 +391,20 @@ class Client:
         """
         check_callback("callback", callback, can_await=False)
         return View(self._thread, partial(Tracker, self._client, start, stale_after_s), callback)
+
+    def settings(
+        self, start: str | bytes, model: Model[T], *, stale_after_s: float = STALE_AFTER_S
+    ) -> Settings[T]:
+        """Like ``view``, but also validate the keys, and keep the last good result in ``current``.
+
+        Args:
+            model: A pydantic model, or a function that takes a dict and raises if it is invalid.  The dict
+                has the values as text, by key without ``start``.  Each further ``/`` nests a dict.
+        Raises:
+            ValueError: The keys are invalid at the start.
+        """
+        new_tracker = partial(Tracker, self._client, start, stale_after_s)
+        return Settings(self._thread, new_tracker, LastGood(start, model))
 
     @also_named(ttl="ttl_s")
     def registration(

@@ -28,6 +28,8 @@ class View:
         print(settings.state.text("color", "blue"))
     """
 
+    _calls_back_after_fork = False
+
     def __init__(
         self,
         runner: Runner,
@@ -136,7 +138,8 @@ class View:
         self._started_pid = self._pid
         if not tracker.is_closed:
             self._restarts = self._runner.restarts
-        if is_explicit and self._callback is not None and self._calling is None:
+        calls_back = is_explicit or self._calls_back_after_fork
+        if calls_back and self._callback is not None and self._calling is None:
             calling = threading.Thread(target=self._call, args=[tracker, self._callback], daemon=True)
             calling.start()
             self._calling = calling

@@ -6,6 +6,8 @@ can use the same objects for locks and campaigns of its own.
 
 import os
 import threading
+from collections.abc import Iterator
+from itertools import groupby
 from typing import Self
 
 from kvclient._base.arguments import also_named
@@ -16,6 +18,7 @@ from kvclient._services.callbacks import check_callback, notify
 from kvclient._services.client import Client
 from kvclient.errors import LockHeldError, LockLostError
 from kvclient.records import Record
+from kvclient.sync._view import View
 from kvclient.sync.runner import Runner
 
 __all__ = ["Election", "Lease", "Lock"]
@@ -258,6 +261,16 @@ class Election(_InThread, BaseElection):
             NoLeaderError: There is no leader.
         """
         return Record.from_message(self._runner.run(self._election.leader()).kvs[0])
+
+    def observe(self) -> Iterator[Record | None]:
+        """Yield the leader's record now, and whenever the leader or its value changes.  None means no leader.
+
+        This needs no campaign and no lease.  Like a `View`, it outlasts outages, compactions and restores,
+        a slow loop skips to the newest leader, and the loop ends when the client is closed.
+        """
+        # No `with`: the view closes itself without waiting, also if the garbage collector ends this loop.
+        for leader, _ in groupby(map(self._leader_in, View(self._runner, self._new_tracker, None))):
+            yield leader
 
     def __enter__(self) -> Self:
         self._join()

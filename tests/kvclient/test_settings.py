@@ -1,0 +1,142 @@
+"""Typed live settings."""
+
+import json
+import subprocess
+import sys
+import traceback
+from dataclasses import dataclass
+
+import pytest
+from kvclient import sync
+from kvclient.txn import op_put
+from kvtest.waiting import DEADLINE_S, until, wait_until
+from pydantic import BaseModel, Json, model_validator
+
+
+class Database(BaseModel):
+    host: str = "localhost"
+    port: int = 5432
+
+
+class Shop(BaseModel):
+    low: int = 0
+    high: int = 10
+    db: Database = Database()
+    ports: Json[list[int]] = []
+
+    @model_validator(mode="after")
+    def is_in_order(self):
+        if self.low > self.high:
+            raise ValueError("low is above high")
+        return self
+
+
+@pytest.fixture
+def kv(single):
+    with sync.Client(single.endpoints) as client:
+        yield client
+
+
+def test_keys_become_fields_and_a_transaction_is_one_edit(kv, space):
+    kv.put(space + "db/port", "1")
+    kv.put(space + "ports", "[80, 443]")
+    with kv.settings(space, Shop) as settings:
+        assert settings.current == Shop(db=Database(port=1), ports="[80, 443]")
+        assert settings.current is settings.current
+        kv.txn(success=[op_put(space + "low", "20"), op_put(space + "high", "30")])
+        wait_until(lambda: (settings.current.low, settings.current.high) == (20, 30))
+        kv.delete_prefix(space)
+        wait_until(lambda: settings.current == Shop())
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "reason"),
+    [
+        ("high", "hunter2", "valid integer"),
+        ("db/port", "hunter2", "valid integer"),
+        ("ports", '[1, "hunter2"]', "valid integer"),
+        ("low", "11", "low is above high"),
+        ("high", b"\xff", "not UTF-8"),
+        ("low/deeper", "1", "is also a key"),
+    ],
+)
+def test_a_bad_edit_is_logged_once_with_its_key_and_changes_nothing(kv, space, caplog, name, value, reason):
+    kv.put(space + "low", "5")
+    with kv.settings(space, Shop) as settings:
+        kv.put(space + name, value)
+        wait_until(lambda: caplog.messages, what="it is logged without a read")
+        assert settings.current == Shop(low=5)
+        assert settings.problem.startswith(f"{space}{name}: ")
+        assert reason in settings.problem
+        assert [settings.problem in message for message in caplog.messages] == [True]
+        assert "hunter2" not in caplog.text.replace(space, "")
+        kv.delete(space + name)
+        wait_until(lambda: not settings.problem)
+
+
+async def test_bad_settings_at_the_start_raise_without_their_values(client, kv, space):
+    kv.put(space + "high", "hunter" + "2")
+    with pytest.raises(ValueError, match=f"{space}high: "):
+        kv.settings(space, Shop)
+    settings = client.settings(space, Shop)
+    with pytest.raises(ValueError, match=f"{space}high: ") as caught:
+        await settings.start()
+    assert "hunter2" not in "".join(traceback.format_exception(caught.value))
+    kv.put(space + "high", "2")
+    async with settings:
+        assert settings.current.high == 2
+    kv.put(space + "high", "many")
+    with pytest.raises(ValueError, match=f"{space}high: "):  # an earlier run's settings don't count
+        await settings.start()
+
+
+async def test_any_function_can_be_the_model(client, space, caplog):
+    seen = []
+
+    def limit(values):
+        seen.append(json.loads(values.get("limit", "1")))
+        return seen[-1]
+
+    async with client.settings(space, limit) as settings:
+        await client.put(space + "limit", "2")
+        await until(lambda: seen == [1, 2])
+        await client.put(space + "limit", "{")
+        await until(lambda: f"{space}limit: JSONDecodeError" in caplog.text)
+        assert settings.current == 2
+
+
+def test_a_missing_key_and_a_wrong_model_are_named(kv, space):
+    class Needs(BaseModel):
+        token: str
+
+    @dataclass
+    class Plain:
+        token: str
+
+    with pytest.raises(ValueError, match=f"{space}token: Field required"):
+        kv.settings(space, Needs)
+    for model in Plain, Shop():
+        with pytest.raises(TypeError, match="a pydantic model, or a function"):
+            kv.settings(space, model)
+
+
+FORKS = """
+import logging, os, sys, threading
+from kvclient.sync import Client
+
+kv, key = Client(sys.argv[1], timeout_s=120, dial_timeout_s=120), sys.argv[2] + "n"
+settings = kv.settings(sys.argv[2], lambda values: int(values.get("n", 1)))
+assert "pydantic" not in sys.modules
+if pid := os.fork():
+    sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+logged = threading.Event()
+logging.getLogger("kvclient.settings").addFilter(lambda _: logged.set())
+assert settings.current == 1
+kv.put(key, "bad")
+assert logged.wait(120) and settings.current == 1
+os._exit(0)
+"""
+
+
+def test_a_forked_worker_logs_bad_edits_too(single, space):
+    subprocess.run([sys.executable, "-c", FORKS, single.endpoints[0], space], check=True, timeout=DEADLINE_S)
