@@ -36,21 +36,43 @@ class Pool:
 
     def __init__(self) -> None:
         self._clusters: dict[int, tuple[LocalCluster, object]] = {}
+        #: The clusters whose addresses must stay, with their members' flags.
+        self._kept: dict[LocalCluster, list[dict[str, str]]] = {}
 
     def lend(self, size: int) -> Iterator[LocalCluster]:
         """Yield an empty cluster for one test."""
-        cluster, setup = self._clusters.get(size, (None, None))
-        if cluster is None or _setup_of(cluster) != setup or not _try_to_empty(cluster):
-            if cluster is not None:
-                cluster.close()
-            cluster = new_cluster(size).__enter__()
-            self._clusters[size] = cluster, _setup_of(cluster)
+        cluster = self.take(size)
         yield cluster
         cluster.close_clients()
+
+    def take(self, size: int) -> LocalCluster:
+        """Return an empty cluster."""
+        cluster, setup = self._clusters.get(size, (None, None))
+        if cluster is None or _setup_of(cluster) != setup or not _try_to_empty(cluster):
+            if cluster is None or not self._try_to_start_afresh(cluster):
+                if cluster is not None:
+                    cluster.close()
+                cluster = new_cluster(size).__enter__()
+            self._clusters[size] = cluster, _setup_of(cluster)
+        return cluster
+
+    def keep_addresses(self, cluster: LocalCluster) -> None:
+        """Never move this cluster to other ports, because a program's client outlives the test."""
+        self._kept.setdefault(cluster, [dict(member.flags) for member in cluster])
 
     def close(self) -> None:
         for cluster, _ in self._clusters.values():
             cluster.close()
+
+    def _try_to_start_afresh(self, cluster: LocalCluster) -> bool:
+        if cluster not in self._kept or not cluster.directory.exists():  # A test may have closed it.
+            return False
+        cluster.stop()
+        for member, flags in zip(cluster, self._kept[cluster], strict=True):
+            member.wipe()
+            member.flags = dict(flags)
+        cluster.start()
+        return True
 
 
 def new_cluster(size: int) -> LocalCluster:

@@ -1,18 +1,13 @@
 """The fixtures, in a test suite of a user."""
 
-import os
 import subprocess
-import sys
-import tomllib
+from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
 
 import pytest
-from kvtest.documents import ROOT
-
-(PLUGIN,) = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"][
-    "pytest11"
-].values()
+from kvtest.commands import run_pytest
+from kvtest.processes import ClusterProcesses
 
 SUITE = """
 import sys, pytest
@@ -65,16 +60,89 @@ def test_beside_vcr_and_a_frozen_time(kvcluster):
 """
 
 
+PROGRAM = """
+from kvclient.sync import Client
+kv = Client.from_env(prefix=True, timeout_s=120)
+view = kv.view("")
+"""
+IMPORTS_LATE = """
+import os, pytest
+
+@pytest.mark.parametrize("turn", range(2))
+def test_a_client_from_import_outlasts_a_killed_member(kvcluster_env, kvcluster_client, turn):
+    from program import kv, view
+    assert kv.get("k") is None
+    kv.put("k", str(turn))
+    view.wait(lambda state: state.text("k", "") == str(turn))
+    assert kvcluster_client.get("k").text == str(turn)
+    kvcluster_env[0].kill()
+
+def test_other_tests_keep_the_environment(kvcluster_module):
+    assert os.environ["KVCLUSTER_PREFIX"] == "/shell/"
+"""
+IMPORTS_EARLY = """
+from program import kv
+
+def test_a_write(kvcluster_env):
+    kv.put("k", "v")
+    assert kvcluster_env.client().get("k")
+"""
+CHOOSES = """
+from kvclient.sync import Client
+
+def test_the_cluster_is_that_of_the_test(kvcluster_env, kvcluster_trio):
+    assert kvcluster_env is kvcluster_trio
+    with Client.from_env(timeout_s=120) as kv:
+        kv.put("k", "v")
+    assert kvcluster_trio.client().get("k")
+
+def test_the_next_test_may_have_another(kvcluster_env):
+    assert len(kvcluster_env) == 1
+"""
+
+
+def run_suite(folder: Path, text: str, *options: str) -> subprocess.CompletedProcess[str]:
+    (folder / "program.py").write_text(PROGRAM)
+    (folder / "test_suite.py").write_text(text)
+    return run_pytest(folder, *options)
+
+
+@pytest.fixture
+def own_cluster(single: ClusterProcesses, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """A developer's cluster, which the shell names, and to which no test may write."""
+    monkeypatch.setenv("KVCTL_ENDPOINTS", single.endpoints[0])
+    monkeypatch.setenv("KVCLUSTER_PREFIX", "/shell/")
+    revision = single[0].status().header.revision
+    yield
+    assert single[0].status().header.revision == revision
+
+
+@pytest.mark.costly
+@pytest.mark.usefixtures("own_cluster")
+def test_the_environment_names_only_the_tests_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "ca.crt").write_text("of another cluster")
+    monkeypatch.setenv("KVCLUSTER_CREDENTIALS", str(tmp_path))
+    monkeypatch.setenv("ETCDCTL_USER", "without-a-password")
+    monkeypatch.setenv("KVCTL_CACERT", "/missing")
+    done = run_suite(tmp_path, CHOOSES + IMPORTS_LATE)
+    assert (done.returncode, "5 passed" in done.stdout) == (0, True), done.stdout
+
+
+@pytest.mark.costly
+@pytest.mark.usefixtures("own_cluster")
+def test_an_early_import_is_refused_and_the_advice_works(tmp_path: Path) -> None:
+    done = run_suite(tmp_path, IMPORTS_EARLY)
+    assert (done.returncode, "`usefixtures = kvcluster_env`" in done.stdout) == (1, True), done.stdout
+    (tmp_path / "conftest.py").write_text("import program")
+    done = run_suite(tmp_path, IMPORTS_EARLY, "-o", "usefixtures=kvcluster_env")
+    assert (done.returncode, "1 passed" in done.stdout) == (0, True), done.stdout
+
+
 @pytest.mark.costly
 def test_each_test_gets_an_empty_cluster_whatever_the_last_one_left(tmp_path: Path) -> None:
-    (tmp_path / "test_suite.py").write_text(SUITE)
-    done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", PLUGIN, "-W", "error", "-c", os.devnull, "--rootdir=.", "."],
-        cwd=tmp_path,
-        env=os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""},
-        stdout=subprocess.PIPE,
-        text=True,
-    )
+    done = run_suite(tmp_path, SUITE)
     assert (done.returncode, "10 passed" in done.stdout) == (0, True), done.stdout
 
 

@@ -4,15 +4,18 @@ import io
 import os
 import subprocess
 import sys
+import tomllib
 from collections.abc import Sequence
 from contextlib import redirect_stderr, redirect_stdout
 from dataclasses import dataclass
+from pathlib import Path
 from unittest import mock
 
+from kvtest.documents import ROOT
 from kvtest.waiting import DEADLINE_S
 from kvtools.ctl.app import run
 
-__all__ = ["Finished", "call_kvctl", "run_client", "run_kvctl"]
+__all__ = ["Finished", "call_kvctl", "run_client", "run_kvctl", "run_pytest"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,3 +68,29 @@ def run_client(program: Sequence[str], endpoints: Sequence[str], *args: str, std
         check=False,
     )
     return Finished(done.returncode, done.stdout, done.stderr)
+
+
+def run_pytest(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
+    """Run a user's tests, with our plugin but without our own configuration."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    (plugin,) = project["entry-points"]["pytest11"].values()
+    return subprocess.run(
+        [
+            sys.executable,
+            "-m",
+            "pytest",
+            "-p",
+            plugin,
+            "-W",
+            "error",
+            "-c",
+            os.devnull,
+            "--rootdir=.",
+            *options,
+            ".",
+        ],
+        cwd=folder,
+        env=os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""},
+        stdout=subprocess.PIPE,
+        text=True,
+    )
