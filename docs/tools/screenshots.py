@@ -28,6 +28,15 @@ def save_load(page: Page, address: str) -> None:
     page.set_viewport_size(usual)
 
 
+def save_locks(page: Page, address: str) -> None:
+    usual = page.viewport_size
+    page.set_viewport_size({"width": 1200, "height": 420})
+    page.goto(f"{address}#locks:")
+    page.get_by_text(", process ").first.wait_for()
+    save(page, "console-locks")
+    page.set_viewport_size(usual)
+
+
 def main() -> None:
     if not CHROMIUM:
         sys.exit(NO_CHROMIUM)
@@ -44,6 +53,8 @@ def main() -> None:
         save(page, "console")
 
         save_load(page, console.address)
+
+        save_locks(page, console.address)
 
         page.goto(f"{console.address}#key:/config/checkout.json")
         page.get_by_role("button", name="History").click()

@@ -95,7 +95,6 @@ async def traffic(client: Client, stop: threading.Event) -> None:
         await client.put(f"/services/{service}/10.0.0.{number}:8080", '{"weight": 1}', lease_id=lease)
         # Locks and elections are queues of keys that are named after their leases.
         await client.put(f"/elections/scheduler/{lease:x}", f"{service}-0", lease_id=lease)
-    await client.put(f"/locks/migration/{leases[1]:x}", "", lease_id=leases[1])
     renewed = itertools.cycle(leases)
 
     async def compact() -> None:
@@ -117,7 +116,8 @@ async def traffic(client: Client, stop: threading.Event) -> None:
         repeat(lambda: client.lease.keep_alive_once(next(renewed)), 0.3),
         repeat(compact, 1 / 60),
     ]
-    async with shop, search, deploy, crawler, asyncio.TaskGroup() as group:
+    migration = client.lock("/locks/migration", raise_if_lost=False)
+    async with shop, search, deploy, crawler, migration, asyncio.TaskGroup() as group:
         tasks = [group.create_task(job) for job in jobs]
         await asyncio.to_thread(stop.wait)
         for task in tasks:

@@ -11,7 +11,7 @@ from kvnode.status import StatusCode
 
 from kvtools.console.members import Members, health
 from kvtools.console.messages import Answers, Json, hex_id
-from kvtools.console.metrics import Fetch, Metrics, Scraper
+from kvtools.console.metrics import Fetch, Metrics, Scraper, version_for_people
 from kvtools.console.store import Store
 from kvtools.load.survey import fullest_quotas
 from kvtools.load.view import quota_line
@@ -38,6 +38,8 @@ class Monitor:
         self._rows: list[Json] = []
         self._revision_and_time = (0, 0.0)
         self._metrics: dict[str, Metrics] = {}
+        #: By member ID, the last metrics since the member began to answer.  None if it has served none.
+        self._last_metrics: dict[str, Metrics | None] = {}
         self._failure = ""
         self._is_slow = False
         self._samples: deque[Json] = deque(maxlen=_KEPT_SAMPLES)
@@ -86,6 +88,7 @@ class Monitor:
                 # etcd before 3.6 has its quota only among its metrics.
                 if row.get("quota") == 0 and row["endpoint"] in self._metrics:
                     row["quota"] = self._metrics[row["endpoint"]].quota_bytes
+            self._name_versions(rows)
             self._record_events(rows)
             self._rows = rows
             if any("term" in row for row in rows):
@@ -101,6 +104,19 @@ class Monitor:
                 asdict(quota_line(quota)) | {"share": min(quota.used_ratio, 1)} for quota in quotas
             ]
             await asyncio.sleep(_QUOTAS_EVERY_S)
+
+    def _name_versions(self, rows: list[Json]) -> None:
+        """Add ``runs`` to the rows.  A member that doesn't answer may come back with another version."""
+        answering = {row["id"]: row for row in rows if "version" in row}
+        self._last_metrics = {name: last for name, last in self._last_metrics.items() if name in answering}
+        for name, last in self._last_metrics.items():
+            answering[name]["runs"] = version_for_people(answering[name]["version"], last)
+
+    def _note_versions(self, metrics: dict[str, Metrics]) -> None:
+        for row in self._rows:
+            self._last_metrics.setdefault(row["id"], None)
+            if found := metrics.get(row["endpoint"]):
+                self._last_metrics[hex_id(found.member_id) or row["id"]] = found
 
     def _record_events(self, rows: list[Json]) -> None:
         before = {row["id"]: row for row in self._rows}
@@ -142,6 +158,7 @@ class Monitor:
             if 0 < revision[1] - last_revision[1] < _MAX_SAMPLE_GAP_S:
                 sample["writes"] = max(revision[0] - last_revision[0], 0) / (revision[1] - last_revision[1])
             self._samples.append(sample)
+            self._note_versions(metrics)
             self._metrics = metrics
             last_s = now_s
             last_revision = revision

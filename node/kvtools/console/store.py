@@ -1,7 +1,7 @@
 """Reads the keys that the user may read, in pages of bounded size and cost."""
 
 from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from kvclient._services.client import Client
@@ -9,6 +9,8 @@ from kvclient.errors import KvClientError
 from kvclient.keys import KeyRange, everything, prefix
 from kvnode.pb import kv_pb2, rpc_pb2
 from kvnode.status import StatusCode
+
+from kvtools.console.lock_times import LockTimes
 
 __all__ = ["NO_END", "Cursor", "Store", "merged", "overlap"]
 
@@ -71,6 +73,7 @@ class Store:
     #: The ranges that the user may both read and write.  Write permission alone is not enough, because the
     #: console guards each write with a comparison, which needs read permission.
     writable: Sequence[KeyRange] = (everything(),)
+    lock_times: LockTimes = field(default_factory=LockTimes)
 
     def sees_all(self, folder: bytes) -> bool:
         return self.ranges(folder) == [prefix(folder)]

@@ -2,8 +2,11 @@
 
 import signal
 import sys
-from contextlib import ExitStack
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -11,9 +14,13 @@ from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import CommandFailedError, Session, session
 from kvtools.ctl.ui import ui
 
+if TYPE_CHECKING:
+    from kvtools.local import LocalCluster, Member
+
 __all__ = ["dev"]
 
 _USUAL_PORT = 2379
+_POLL_S = 0.2
 
 
 @click.command("dev", cls=KvctlCommand)
@@ -34,7 +41,8 @@ _USUAL_PORT = 2379
 def dev(members: int | None, data_dir: Path | None, port: int | None, listen: str, no_open: bool) -> None:
     """Run a cluster on 127.0.0.1, with a console that can write, until you press Ctrl-C.
 
-    kvctl prints the endpoints, and then the console's address.
+    kvctl prints the endpoints, and then the console's address.  If a member ends, kvctl says why, and the
+    others go on.
     """
     from kvtools.local import LocalCluster
 
@@ -67,4 +75,42 @@ def dev(members: int | None, data_dir: Path | None, port: int | None, listen: st
             dial_timeout_s=given.dial_timeout_s,
             command_timeout_s=given.command_timeout_s,
         )
-        context.invoke(ui, listen=listen, can_write=True, no_open=no_open, cluster_name="kvctl dev")
+        with _reporting_ends(cluster):
+            context.invoke(ui, listen=listen, can_write=True, no_open=no_open, cluster_name="kvctl dev")
+
+
+@contextmanager
+def _reporting_ends(cluster: "LocalCluster") -> Iterator[None]:
+    """Report each member that ends during the block."""
+    stopped = threading.Event()
+
+    def report() -> None:
+        running = list(cluster)
+        while running and not stopped.wait(_POLL_S):
+            for member in [member for member in running if not member.is_running]:
+                running.remove(member)
+                click.echo(f"{_why_ended(member)}\n{_what_is_left(len(running), len(cluster))}", err=True)
+
+    thread = threading.Thread(target=report, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stopped.set()
+        thread.join()
+
+
+def _why_ended(member: "Member") -> str:
+    code = member.returncode or 0
+    if code < 0:
+        name = {number.value: number.name for number in signal.Signals}.get(-code, f"signal {-code}")
+        return f"{member.name} was killed by {name}.  Its log is {member.log_path}"
+    if code == 0:
+        return f"{member.name} was stopped by a signal, and has shut down.  Its log is {member.log_path}"
+    last_line = member.log_tail.rstrip().rpartition("\n")[2]
+    return f"{member.name} exited with status {code}.  Its log {member.log_path} ends with:\n  {last_line}"
+
+
+def _what_is_left(running: int, size: int) -> str:
+    count = f"Members that still run: {running} of {size}."
+    return count if 2 * running > size else f"{count}  To get a working cluster, start kvctl dev again."

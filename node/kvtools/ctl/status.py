@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from typing import Final
 
 import click
 from kvclient._services.client import Client
@@ -11,21 +12,27 @@ from kvnode.pb import rpc_pb2
 from kvnode.pb.history_pb2 import Lineage
 from kvnode.status import StatusCode
 
+from kvtools.console.metrics import Scraper, version_for_people
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.endpoint import ask_each, check_quorum
 from kvtools.ctl.session import CommandFailedError, say, session
 from kvtools.load.survey import fullest_quotas
 from kvtools.load.view import quota_line
 from kvtools.output.printer import ClusterState, MemberState
-from kvtools.output.stdout import flush
+from kvtools.output.stdout import flush, is_terminal
 from kvtools.problems import problems_by_member
 
 __all__ = ["status"]
+
+_METRICS_TIMEOUT_S: Final = 2.0
 
 
 @click.command("status", cls=KvctlCommand)
 def status() -> None:
     """Show whether the cluster serves requests, and each member's role, address and errors.
+
+    On a terminal, VERSION is kvcluster's version, or says "etcd".  It says "API" if the member's /metrics
+    can't be read.  Other output has the version of etcd's API, and JSON also has kvclusterVersion.
 
     The three fullest quotas that you may read follow on standard error.
     The exit code is 1 if the cluster can't serve requests.
@@ -43,7 +50,10 @@ def status() -> None:
             _state(member, answers.get(member.clientURLs[0] if member.clientURLs else ""))
             for member in sorted(listed, key=lambda member: (not member.name, member.name))
         ]
-        failure, members = await asyncio.gather(_failure_of(client), _with_problems(client, members))
+        failure, members, versions = await asyncio.gather(
+            _failure_of(client), _with_problems(client, members), _with_versions(members)
+        )
+        members = [replace(one, errors=member.errors) for member, one in zip(members, versions, strict=True)]
         lineage, remark = (None, "") if failure else await _history(client)
         state = ClusterState(_summary(members, failure), members, lineage)
         session().printer(for_people="table").cluster(state)
@@ -83,6 +93,25 @@ async def _with_problems(client: Client, members: list[MemberState]) -> list[Mem
         replace(member, errors=list(dict.fromkeys([*member.errors, *problems.get(member.id, ())])))
         for member in members
     ]
+
+
+async def _with_versions(members: list[MemberState]) -> list[MemberState]:
+    """Add what each member runs, except for the formats in which scripts expect the version of the API."""
+    options = session()
+    is_for_people = is_terminal() and options.write_out in (None, "table")
+    if not (is_for_people or options.write_out == "json"):
+        return members
+    endpoints = [member.endpoint for member in members if member.version]
+    found = await Scraper(options.fetch).read(endpoints, options.command_timeout_s or _METRICS_TIMEOUT_S)
+
+    def with_version(member: MemberState) -> MemberState:
+        metrics = found.get(member.endpoint)
+        if metrics and metrics.member_id not in (0, member.id):
+            metrics = None
+        version = metrics.kvcluster_version if metrics else ""
+        return replace(member, kvcluster_version=version, runs=version_for_people(member.version, metrics))
+
+    return [with_version(member) if member.version else member for member in members]
 
 
 async def _history(client: Client) -> tuple[Lineage | None, str]:

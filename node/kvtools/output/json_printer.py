@@ -126,6 +126,7 @@ class JsonPrinter(MessagePrinter):
                 "peerURLs": list(member.peer_urls),
                 "isLearner": member.is_learner,
                 "isReader": member.is_reader,
+                "kvclusterVersion": member.kvcluster_version,
             }
             for member in state.members
         ]

@@ -83,9 +83,14 @@ class MemberState:
     """``leader``, ``follower``, ``learner`` or ``reader``; otherwise ``no answer`` or ``not started``."""
     endpoint: str = ""
     version: str = ""
+    """The version of etcd's API, which scripts read."""
     size_bytes: int = 0
     raft_index: int = 0
     errors: Sequence[str] = ()
+    kvcluster_version: str = ""
+    """Empty for etcd, and if it is unknown."""
+    runs: str = ""
+    """The version for people: kvcluster's, or else etcd's."""
 
 
 @loads_old_pickles

@@ -5,6 +5,7 @@ pipe or file they look like etcdctl's: ASCII, and as wide as their content.
 """
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from kvclient._services.cluster import role_of
@@ -122,7 +123,7 @@ class TablePrinter(Printer):
     def cluster(self, state: ClusterState) -> None:
         self._print_line(state.summary)
         columns = ("MEMBER", "ROLE", "ENDPOINT", "VERSION", "DB SIZE", "RAFT INDEX", "ERRORS")
-        rows = [state_row(member) for member in state.members]
+        rows = [state_row(replace(member, version=member.runs or member.version)) for member in state.members]
         self._table(columns, rows, least_important=("VERSION", "RAFT INDEX", "DB SIZE"))
 
     def endpoint_status(self, reports: Sequence[EndpointStatus]) -> None:

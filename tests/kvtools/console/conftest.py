@@ -13,7 +13,13 @@ STORES = [
     *(pytest.param(name, marks=pytest.mark.skipif(not path, reason=NO_ETCD)) for name, path in ETCDS.items()),
 ]
 #: These run on etcd by default, and the other tests only nightly.
-ALWAYS_ON_ETCD = ("test_listings_and_scans", "test_a_write_needs", "test_the_tree_outlasts", "test_locks_are")
+ALWAYS_ON_ETCD = (
+    "test_listings_and_scans",
+    "test_a_write_needs",
+    "test_the_tree_outlasts",
+    "test_locks_",
+    "test_the_overview_names",
+)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -192,6 +192,8 @@ def test_an_edit_shows_a_conflict_and_keeps_the_lease(page: Page, kv: Client) ->
     expect(page.get_by_role("timer")).to_have_text(re.compile(r"\d+ (min|h)"))
     go(page, "locks")
     expect(page.get_by_role("row", name="worker-1")).to_contain_text("holder")
+    since = page.get_by_role("row", name="worker-1").locator("time")
+    expect(since).to_have_text(re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|revision [\d,]+"))
 
 
 @pytest.mark.parametrize(

@@ -1,21 +1,27 @@
 """The console's calls, without a browser, on kvnode and on etcd."""
 
 import asyncio
+import os
 import random
+import socket
+import time
 import uuid
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing, suppress
 
 import pytest
+from kvclient._recipes import holder_names
 from kvclient._transport.connection import ConnectionOptions
 from kvclient.aio import Client
 from kvclient.errors import NoSpaceError, PermissionDeniedError
 from kvclient.keys import KeyRange, prefix
 from kvclient.tokens import Credentials
 from kvclient.txn import op_put
+from kvnode import __version__
+from kvtest.console import running_console
 from kvtest.processes import ClusterProcesses
-from kvtest.waiting import DEADLINE_S
+from kvtest.waiting import DEADLINE_S, until
 from kvtools.console import access, edits, exports, leases, records, scans, tree
 from kvtools.console import store as store_module
 from kvtools.console.members import Members, health
@@ -236,6 +242,51 @@ async def test_locks_are_in_order_of_arrival_with_exact_ids(
     assert "hidden" not in str(lock)
     (lease,) = (await last(leases.leases(store, text=f"{ids[1]:016x}")))["leases"]
     assert (lease["granted_s"], lease["count"]) == (7_000_000, 2)
+
+
+@pytest.mark.parametrize("asked_leases", [1000, 0], ids=["by lease", "by key"])
+async def test_locks_show_their_process_and_since_when_they_are_held(
+    store: Store, monkeypatch: pytest.MonkeyPatch, asked_leases: int, has_times: bool
+) -> None:
+    async def named_queue(asked: Store = store) -> list[Json] | None:
+        (lock,) = (await last(leases.locks(asked)))["locks"]
+        return lock["queue"] if all(place["process"] for place in lock["queue"]) else None
+
+    monkeypatch.setattr(leases, "_MAX_LEASE_LOOKUPS", asked_leases)
+    monkeypatch.setattr(holder_names, "_WRITE_AFTER_S", 0.01)
+    client, begun_s = store.client, int(time.time())
+    first, second = client.lock("jobs"), client.lock("jobs")
+    await first.acquire()
+    waiting = asyncio.create_task(second.acquire())
+    while len(queue := await until(named_queue)) < 2:
+        assert not waiting.done()
+    holder, waiter = queue
+    assert holder["process"] == waiter["process"] == f"{socket.gethostname()}, process {os.getpid()}"
+    assert (holder["held_since"], "held_since" in waiter) == (first.revision, False)
+    for _ in range(5):
+        before = (await client.put("other")).header.revision
+    await first.release()
+    await waiting
+    for _ in range(5):
+        latest = (await client.put("other")).header.revision
+    (holder,) = await named_queue()
+    assert (holder["held_since"], "is_earlier" in holder) == (before + 1, False)
+    assert (begun_s - 1 <= holder.get("since_s", 0) <= time.time()) == has_times
+
+    await client.compact(latest)
+    assert await named_queue() == [holder]
+    (holder,) = await named_queue(Store(client))
+    assert (holder["held_since"], holder["is_earlier"], "since_s" in holder) == (latest, True, has_times)
+    await second.release()
+
+
+async def test_the_overview_names_what_a_member_runs(cluster: ClusterProcesses, has_times: bool) -> None:
+    def is_known(state: Json) -> bool:
+        return any(not row.get("runs", "API").startswith("API") for row in state["members"])
+
+    with running_console(cluster.endpoints) as console:
+        (row,) = (await console.call("overview", until=is_known))[-1]["members"]
+    assert row["runs"] == (__version__ if has_times else f"etcd {row['version']}")
 
 
 async def test_a_user_with_a_small_permission_sees_just_that(

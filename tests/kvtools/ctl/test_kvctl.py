@@ -12,10 +12,13 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from kvnode import __version__
+from kvnode.base.version import ETCD_VERSION
 from kvnode.pb import rpc_pb2
 from kvtest.commands import Finished, call_kvctl, run_kvctl
 from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses
+from kvtest.programs import program
 from kvtest.terminal import in_terminal
 from kvtest.waiting import DEADLINE_S, wait_until
 
@@ -632,6 +635,29 @@ def test_a_narrow_window_gets_a_list_instead_of_a_table(single: ClusterProcesses
     assert "│" in wide
     assert "│" not in narrow
     assert single.endpoints[0] in narrow
+
+
+def test_people_see_our_version_and_scripts_that_of_the_api(single: ClusterProcesses, kvctl: Kvctl) -> None:
+    shown = on_terminal(single, "status", "--command-timeout=120s", columns=120)
+    assert (f" {__version__} " in shown, ETCD_VERSION in shown) == (True, False)
+    for options in (), ("-w", "table"), ("-w", "fields"):
+        shown = ok(kvctl("status", *options))
+        assert (__version__ in shown, ETCD_VERSION in shown) == (False, True)
+    (member,) = json.loads(ok(kvctl("status", "-w", "json", "--command-timeout=120s")))["members"]
+    assert (member["version"], member["kvclusterVersion"]) == (ETCD_VERSION, __version__)
+
+
+@pytest.mark.skipif(not program("etcd"), reason="no etcd")
+def test_status_names_etcd(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, command=[program("etcd")]) as etcd:
+        assert " etcd 3." in on_terminal(etcd, "status", "--command-timeout=120s", columns=120)
+
+
+def test_status_does_not_guess_a_version_without_metrics(tmp_path: Path) -> None:
+    with ClusterProcesses(
+        tmp_path, flags={"listen-client-http-urls": f"http://127.0.0.1:{free_port()}"}
+    ) as one:
+        assert f" API {ETCD_VERSION} " in on_terminal(one, "status", "--command-timeout=120s", columns=120)
 
 
 def on_terminal(cluster: ClusterProcesses, *args: str, typed: str = "", columns: int = 80) -> str:

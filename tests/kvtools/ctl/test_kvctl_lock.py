@@ -1,6 +1,7 @@
 """``kvctl lock`` with a command that runs while the lock is held."""
 
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Callable
@@ -9,7 +10,7 @@ from pathlib import Path
 import pytest
 from kvtest.commands import Finished, run_kvctl
 from kvtest.processes import ClusterProcesses
-from kvtest.waiting import DEADLINE_S
+from kvtest.waiting import DEADLINE_S, wait_until
 
 
 def lock_command(cluster: ClusterProcesses, name: str, *program: str) -> list[str]:
@@ -31,6 +32,20 @@ def test_a_command_gets_the_key_of_the_innermost_lock(single: ClusterProcesses, 
     done = run_kvctl(single.endpoints, "lock", space + "a", "--", *inner)
     assert (done.code, done.error_text) == (0, "")
     assert done.text.startswith(f"{space}b/")
+
+
+def test_a_lock_names_its_process_and_prints_what_etcdctl_prints(
+    single: ClusterProcesses, kvctl: Callable[..., Finished], space: str
+) -> None:
+    with subprocess.Popen(lock_command(single, space + "a"), stdout=subprocess.PIPE, text=True) as process:
+        try:
+            name = f"{socket.gethostname()}, process {process.pid}\n"
+            wait_until(lambda: name in kvctl("get", "~holders", "--prefix").text)
+        finally:
+            process.terminate()
+        key, value = process.communicate()[0].splitlines()
+    assert (key.startswith(f"{space}a/"), value) == (True, "")
+    assert name not in kvctl("get", "~holders", "--prefix").text
 
 
 @pytest.mark.parametrize(

@@ -12,8 +12,11 @@ from pathlib import Path
 import pytest
 from kvclient.sync import Client
 from kvtest.console import Console
+from kvtest.ports import free_port
 from kvtest.waiting import DEADLINE_S, wait_until
+from kvtools.ctl.dev import _why_ended
 from kvtools.local import LocalCluster
+from kvtools.local.ports import release_port
 from kvtools.local.reaper import identity
 
 FREEZES_AND_FORKS = """
@@ -131,3 +134,30 @@ async def test_kvctl_dev_serves_a_kept_folder_until_ctrl_c(tmp_path: Path) -> No
         finally:
             dev.kill()
     assert not cluster[0].passes("/livez")
+
+
+def test_dev_reports_a_member_that_ends() -> None:
+    command = [sys.executable, "-m", "kvclient", "dev", f"--port={(port := free_port())}"]
+    command += ["--dial-timeout=60s", "--command-timeout=60s"]
+    release_port(port)
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as dev:
+        try:
+            pid = int(next(line for line in dev.stdout if " is process " in line).split()[3].rstrip(","))
+            next(line for line in dev.stdout if "token=" in line)
+            os.kill(pid, signal.SIGKILL)
+            assert dev.stdout.readline().startswith("m1 was killed by SIGKILL.  Its log is /")
+            assert "0 of 1.  To get a working cluster, start kvctl dev again." in dev.stdout.readline()
+            dev.send_signal(signal.SIGINT)
+            assert (dev.stdout.read(), dev.wait(DEADLINE_S)) == ("", 0)
+        finally:
+            dev.kill()
+
+
+def test_dev_quotes_the_reason_of_a_member_that_fails() -> None:
+    with closing(LocalCluster()) as cluster, socket.create_server(("127.0.0.1", 0)) as taken:
+        cluster[0].flags["listen-metrics-urls"] = f"http://127.0.0.1:{taken.getsockname()[1]}"
+        cluster[0].start()
+        cluster[0].wait_exit()
+        summary, reason = _why_ended(cluster[0]).splitlines()
+    assert summary.startswith("m1 exited with status 14.")
+    assert "address already in use" in reason

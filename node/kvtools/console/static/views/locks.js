@@ -1,9 +1,16 @@
 // Locks and elections: who holds each, and who waits.
 import { useCall } from "../api.js";
-import { label, link, number } from "../format.js";
+import { dateAndClock, label, link, number } from "../format.js";
 import { Card, LeaseLink, Table } from "../parts/controls.js";
 import { ConfinedNotice, Empty, Notice, Result } from "../parts/states.js";
 import { html } from "../preact.js";
+
+/** A holder's time is when it got the lock, and a waiter's when it began to wait.  etcd records no times. */
+function Since({ place: { since, held_since, since_s, is_earlier } }) {
+  const revision = `revision ${number(held_since ?? since)}`;
+  const text = `${is_earlier ? "before " : ""}${since_s ? dateAndClock(since_s) : revision}`;
+  return html`<time title=${is_earlier ? "The earlier history is compacted." : revision}>${text}</time>`;
+}
 
 const Place = ({ name, place, position, isWhole }) => html`
   <tr class=${position ? "continued" : ""}>
@@ -13,9 +20,9 @@ const Place = ({ name, place, position, isWhole }) => html`
         ? html`<span class="badge ${position ? "" : "good"}">${position ? `waiter ${position}` : "holder"}</span>`
         : html`<span class="badge" title="You may read only a part of this queue.">unknown</span>`}
     </td>
+    <td class="mono wraps">${label([place.value, place.process].filter(Boolean).join(", ")) || html`<span class="faint">unnamed</span>`}</td>
+    <td><${Since} place=${place} /></td>
     <td><${LeaseLink} id=${place.lease} /></td>
-    <td class="mono wraps">${label(place.value) || null}</td>
-    <td class="number">${number(place.since)}</td>
   </tr>`;
 
 export function Locks({ session }) {
@@ -24,7 +31,7 @@ export function Locks({ session }) {
     <${ConfinedNotice} session=${session} />
     ${is_cut && html`<${Notice}>There are too many locks or waiters to show all.<//>`}
     ${locks.length > 0 && html`
-      <${Table} columns=${["Name", "Place", "Lease", "Value", "Since revision "]}>
+      <${Table} columns=${["Name", "Place", "Who", "Since", "Lease"]}>
         ${locks.map(({ name, queue, is_whole }) => queue.map((place, position) => html`
           <${Place} key=${place.key} name=${name} place=${place} position=${position} isWhole=${is_whole} />`))}
       <//>`}

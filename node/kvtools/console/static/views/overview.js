@@ -31,7 +31,7 @@ function Member({ member }) {
   const details = member.version === undefined
     ? html`<td colspan="3" class="faint note">${member.note}</td>`
     : html`
-      <td>${member.version}</td>
+      <td>${member.runs ?? html`<span class="faint">…</span>`}</td>
       <td class="number">${member.lag ? number(member.lag) : html`<span class="faint">0</span>`}</td>
       <td class="number" title="${size(member.size_in_use)} in use">
         <span class="beside"><${Quota} member=${member} />${size(member.size)}</span>
