@@ -63,7 +63,7 @@ def stubs_of(thing: type) -> dict[str, str]:
         if base.__module__.startswith("kv"):
             stubs |= _members(base)
     # The client makes these objects itself.
-    is_made = thing.__module__.endswith((".leases", "._view", "registration"))
+    is_made = thing.__module__.endswith((".leases", "._settings", "._view", "registration"))
     if is_made or re.search(r"\b(Runner|Connections)\b", stubs.get("__init__", "")):
         stubs.pop("__init__", None)
     return stubs

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import aiohttp
 import pytest
@@ -130,21 +131,29 @@ def test_the_semaphore_admits_two(kv: Client, start: Start) -> None:
         assert (process.wait(DEADLINE_S), output().count("step")) == (0, 3)
 
 
-async def test_the_service_counts_registers_and_follows_its_settings(kv) -> None:
+async def test_the_service_counts_registers_reports_and_follows_its_settings(kv, caplog) -> None:
+    async def get(path: str) -> Any:
+        async with aiohttp.request("GET", f"http://127.0.0.1:{port}{path}") as response:
+            return await response.json()
+
     path, (port,) = ROOT / "docs/examples/service.py", free_ports(1)
-    assert len(path.read_text().splitlines()) < 40
+    assert len(path.read_text().splitlines()) < 80
     service = runpy.run_path(str(path))
     async with service["lifespan"](service["app"]):  # as an earlier test of the service would
         assert kv.count_prefix("web/") == 1
+    kv.delete("report")
     server = uvicorn.Server(uvicorn.Config(service["app"], port=port, log_config=None, ws="none"))
     serving = asyncio.create_task(server.serve())
     await until(lambda: server.started)
     kv.put("settings/greeting", "Hi")
-    await until(lambda: service["settings"].state)
+    await until(lambda: service["settings"].current.greeting == "Hi")
+    kv.put("settings/report_every_s", "often")
+    await until(lambda: "settings/report_every_s: Input should be a valid number" in caplog.text)
     for visits in 1, 2:
-        async with aiohttp.request("GET", f"http://127.0.0.1:{port}") as response:
-            page = await response.json()
+        page = await get("/")
         assert (page["greeting"], page["visits"], len(page["peers"])) == ("Hi", visits, 1)
+    await until(lambda: kv.get("report"))
+    assert await get("/report") == {"leader": service["my_name"](), "peers": page["peers"]}
     server.should_exit = True
     await serving
-    assert not kv.count_prefix("web/")
+    assert kv.count_prefix("web/") + kv.count_prefix("reporter/") == 0

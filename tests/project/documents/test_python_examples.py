@@ -3,12 +3,14 @@
 import asyncio
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 from unittest import mock
 
 import pytest
+from kvtest.commands import run_pytest
 from kvtest.documents import ROOT, blocks
 
 EXAMPLES = {str(block): block.text for block in blocks("python")} | {
@@ -20,7 +22,8 @@ EXAMPLES = {str(block): block.text for block in blocks("python")} | {
 @pytest.mark.costly
 def test_the_examples_pass_mypy(tmp_path: Path) -> None:
     for name, text in EXAMPLES.items():
-        (tmp_path / f"{''.join(filter(str.isalnum, name))}.py").write_text(text)
+        file = name if name.endswith(".py") else f"{''.join(filter(str.isalnum, name))}.py"
+        (tmp_path / file).write_text(text)
     (tmp_path / "mypy.ini").write_text("[mypy]\n[mypy-django.*]\nignore_missing_imports = True")  # no types
     options = ["--strict", "--config-file=mypy.ini", "--follow-imports=silent", f"--cache-dir={os.devnull}"]
     done = subprocess.run(
@@ -31,6 +34,17 @@ def test_the_examples_pass_mypy(tmp_path: Path) -> None:
         text=True,
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.slow
+def test_each_web_example_has_a_test_that_passes_and_that_the_guide_shows(tmp_path: Path) -> None:
+    guide = (ROOT / "docs/guides/local-cluster.md").read_text()
+    for name in "service.py", "flask_service.py", "django_service.py":
+        assert EXAMPLES[f"test_{name}"] in guide
+        for file in name, f"test_{name}":
+            shutil.copy(ROOT / "docs/examples" / file, tmp_path)
+    done = run_pytest(tmp_path, "-p", "kvtest.suite.patience")
+    assert (done.returncode, "3 passed" in done.stdout) == (0, True), done.stdout
 
 
 @pytest.mark.parametrize(
