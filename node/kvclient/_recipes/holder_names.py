@@ -15,6 +15,7 @@ from kvclient._base.tasks import in_background
 from kvclient._recipes.session import Session
 from kvclient._services.client import Client, asynchronous
 from kvclient.errors import KvClientError, PermissionDeniedError, without_frames
+from kvclient.txn import compare_value, op_put
 
 __all__ = ["lease_named_by", "name_holder"]
 
@@ -50,8 +51,10 @@ def lease_named_by(key: bytes) -> int:
 async def _write(client: Client, lease_id: int, renewal_task: asyncio.Task[None]) -> None:
     while not (await asyncio.wait([renewal_task], timeout=_WRITE_AFTER_S))[0]:
         key = f"{client._connections.receipts.removesuffix(NESTED_RECEIPTS)}{_STEM}{lease_id:x}"
+        name = f"{socket.gethostname()}, process {os.getpid()}"
         try:
-            await client.put(key, f"{socket.gethostname()}, process {os.getpid()}", lease_id=lease_id)
+            # The comparison keeps a repetition after a lost answer from writing again.
+            await client.txn([compare_value(key, "=", name)], [], [op_put(key, name, lease_id=lease_id)])
             return
         except KvClientError as error:
             if isinstance(error, PermissionDeniedError):
