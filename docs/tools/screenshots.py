@@ -19,6 +19,15 @@ def save(page: Page, name: str) -> None:
     page.screenshot(path=FOLDER / f"{name}.png", scale="css" if name.endswith("narrow") else "device")
 
 
+def save_overview(page: Page, address: str) -> None:
+    usual = page.viewport_size
+    page.set_viewport_size({"width": 1200, "height": 830})  # ends below the table of members
+    page.goto(address)
+    page.wait_for_timeout(CHART_MS)
+    save(page, "console")
+    page.set_viewport_size(usual)
+
+
 def save_load(page: Page, address: str) -> None:
     usual = page.viewport_size
     page.set_viewport_size({"width": 1200, "height": 876})  # ends below the table of clients
@@ -30,7 +39,7 @@ def save_load(page: Page, address: str) -> None:
 
 def save_locks(page: Page, address: str) -> None:
     usual = page.viewport_size
-    page.set_viewport_size({"width": 1200, "height": 420})
+    page.set_viewport_size({"width": 1200, "height": 330})
     page.goto(f"{address}#locks:")
     page.get_by_text(", process ").first.wait_for()
     save(page, "console-locks")
@@ -48,9 +57,7 @@ def main() -> None:
         chromium() as browser,
     ):
         page = new_page(browser, viewport={"width": 1200, "height": 690}, device_scale_factor=1.5)
-        page.goto(console.address)
-        page.wait_for_timeout(CHART_MS)
-        save(page, "console")
+        save_overview(page, console.address)
 
         save_load(page, console.address)
 
