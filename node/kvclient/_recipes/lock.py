@@ -2,12 +2,13 @@
 
 import asyncio
 import contextlib
+import os
+import socket
 from typing import Self
 
 from kvnode.pb import rpc_pb2
 
 from kvclient._base.arguments import check_seconds
-from kvclient._recipes.holder_names import name_holder
 from kvclient._recipes.queueing import Place
 from kvclient._recipes.session import Session
 from kvclient._recipes.tenure import OnLost, Tenure
@@ -15,6 +16,11 @@ from kvclient.errors import KvClientError, LockHeldError, LockLostError, LockTim
 from kvclient.keys import as_bytes, as_text
 
 __all__ = ["LockHeldError", "LockLostError", "LockTimeoutError", "Mutex"]
+
+
+def _holder_name() -> bytes:
+    """The value of a lock's key.  It is only for people: every client orders the queue by revision."""
+    return os.fsencode(f"{socket.gethostname()}, process {os.getpid()}")
 
 
 class Mutex(Tenure):
@@ -70,11 +76,10 @@ class Mutex(Tenure):
             LockHeldError: Another session has it.
         """
         async with self._attempt():
-            place = await self._join(b"")
+            place = await self._join(_holder_name())
             if not place.is_first:
                 await self._delete(place)
                 raise LockHeldError("the lock is held by another session")
-        name_holder(self._session)
         self._place = place
         self._begin(place)
 
@@ -90,8 +95,7 @@ class Mutex(Tenure):
         else:
             check_seconds("timeout_s", timeout_s)
         async with self._attempt():
-            place = await self._join(b"")
-            name_holder(self._session)
+            place = await self._join(_holder_name())
             if not place.is_first:
                 try:
                     async with asyncio.timeout(timeout_s):

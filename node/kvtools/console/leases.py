@@ -7,7 +7,6 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
-from kvclient._recipes.holder_names import lease_named_by
 from kvclient.errors import KvClientError, PermissionDeniedError
 from kvclient.keys import KeyRange
 from kvclient.txn import compare_lease
@@ -133,16 +132,11 @@ def _is_queue_key(key: bytes, lease_id: int) -> bool:
     return lease_id != 0 and key.endswith(b"/%x" % lease_id)
 
 
-def _is_lock_key(key: bytes, lease_id: int) -> bool:
-    """Return whether the key is a place in a queue, or names the process that has the lease."""
-    return _is_queue_key(key, lease_id) or lease_named_by(key) == lease_id != 0
-
-
-async def _lock_keys(store: Store) -> AsyncIterator[bytes]:
+async def _queue_keys(store: Store) -> AsyncIterator[bytes]:
     ids = await _lease_ids(store)
     if ids is None:
         async for key, lease_id in _leased_keys(store):
-            if _is_lock_key(key, lease_id):
+            if _is_queue_key(key, lease_id):
                 yield key
         return
     if len(ids) <= _MAX_LEASE_LOOKUPS:
@@ -150,7 +144,7 @@ async def _lock_keys(store: Store) -> AsyncIterator[bytes]:
         async for lease, has_keys in _each_lease(store, ids):
             if not has_keys:
                 break
-            keys += [key for key in lease.keys if _is_lock_key(key, lease.ID)]
+            keys += [key for key in lease.keys if _is_queue_key(key, lease.ID)]
         else:
             for key in sorted(keys):
                 yield key
@@ -159,27 +153,23 @@ async def _lock_keys(store: Store) -> AsyncIterator[bytes]:
     endings = {b"%x" % lease_id for lease_id in ids}
     async for page in store.pages(b"", keys_only=True):
         for record in page:
-            if record.key.rpartition(b"/")[2] in endings or lease_named_by(record.key):
+            if record.key.rpartition(b"/")[2] in endings:
                 yield record.key
 
 
-async def _lock_records(store: Store) -> AsyncIterator[kv_pb2.KeyValue]:
-    async for key in _lock_keys(store):
+async def _queue_records(store: Store) -> AsyncIterator[kv_pb2.KeyValue]:
+    async for key in _queue_keys(store):
         for record in (await store.get(key)).kvs:
-            if _is_lock_key(key, record.lease):
+            if _is_queue_key(key, record.lease):
                 yield record
 
 
 async def locks(store: Store) -> Answers:
     """Answer with each queue in the order of arrival.  The first in a queue holds the lock, or leads."""
     queues: defaultdict[bytes, list[Json]] = defaultdict(list)
-    processes: dict[str, str] = {}
     count = 0
     is_cut = False
-    async for record in _lock_records(store):
-        if not _is_queue_key(record.key, record.lease):
-            processes[hex_id(record.lease)] = to_wire(record.value[:_SHOWN_VALUE_BYTES])
-            continue
+    async for record in _queue_records(store):
         name = record.key.rpartition(b"/")[0]
         count += 1
         if is_cut := count > _MAX_QUEUE_KEYS:
@@ -207,7 +197,6 @@ async def locks(store: Store) -> Answers:
     places = []
     for row in rows:
         for position, place in enumerate(row["queue"]):
-            place["process"] = processes.get(place["lease"], "")
             is_holder = position == 0 and row["is_whole"]
             places.append((place, Place(from_wire(row["name"]), place["since"], is_holder)))
     times = await store.lock_times.of(store.client, [key for _, key in places], may_ask=store.has_quorum)

@@ -109,6 +109,7 @@ async def _hold(client: Client, name: str, program: Sequence[str], ttl_s: int) -
         response = await client.range(mutex.key)
         if not response.kvs:
             raise CommandFailedError("lock lost on init")
+        response.kvs[0].value = b""  # scripts expect what etcdctl prints
         _show(response)
         say("The lock is held. Press Ctrl-C to release it.")
         await _run_unless_stopped(lost, stopped.wait(), "session expired")

@@ -11,7 +11,6 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing, suppress
 
 import pytest
-from kvclient._recipes import holder_names
 from kvclient._transport.connection import ConnectionOptions
 from kvclient.aio import Client
 from kvclient.errors import NoSpaceError, PermissionDeniedError
@@ -248,12 +247,11 @@ async def test_locks_are_in_order_of_arrival_with_exact_ids(
 async def test_locks_show_their_process_and_since_when_they_are_held(
     store: Store, monkeypatch: pytest.MonkeyPatch, asked_leases: int, has_times: bool
 ) -> None:
-    async def named_queue(asked: Store = store) -> list[Json] | None:
+    async def named_queue(asked: Store = store) -> list[Json]:
         (lock,) = (await last(leases.locks(asked)))["locks"]
-        return lock["queue"] if all(place["process"] for place in lock["queue"]) else None
+        return lock["queue"]
 
     monkeypatch.setattr(leases, "_MAX_LEASE_LOOKUPS", asked_leases)
-    monkeypatch.setattr(holder_names, "_WRITE_AFTER_S", 0.01)
     client, begun_s = store.client, int(time.time())
     first, second = client.lock("jobs"), client.lock("jobs")
     await first.acquire()
@@ -261,7 +259,7 @@ async def test_locks_show_their_process_and_since_when_they_are_held(
     while len(queue := await until(named_queue)) < 2:
         assert not waiting.done()
     holder, waiter = queue
-    assert holder["process"] == waiter["process"] == f"{socket.gethostname()}, process {os.getpid()}"
+    assert holder["value"] == waiter["value"] == f"{socket.gethostname()}, process {os.getpid()}"
     assert (holder["held_since"], "held_since" in waiter) == (first.revision, False)
     for _ in range(5):
         before = (await client.put("other")).header.revision

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from kvtest.commands import Finished, run_kvctl
 from kvtest.processes import ClusterProcesses
-from kvtest.waiting import DEADLINE_S, wait_until
+from kvtest.waiting import DEADLINE_S
 
 
 def lock_command(cluster: ClusterProcesses, name: str, *program: str) -> list[str]:
@@ -40,12 +40,11 @@ def test_a_lock_names_its_process_and_prints_what_etcdctl_prints(
     with subprocess.Popen(lock_command(single, space + "a"), stdout=subprocess.PIPE, text=True) as process:
         try:
             name = f"{socket.gethostname()}, process {process.pid}\n"
-            wait_until(lambda: name in kvctl("get", "~holders", "--prefix").text)
+            key, value = (process.stdout.readline().rstrip("\n") for _ in range(2))
+            assert kvctl("get", key, "--print-value-only").text == name
         finally:
             process.terminate()
-        key, value = process.communicate()[0].splitlines()
     assert (key.startswith(f"{space}a/"), value) == (True, "")
-    assert name not in kvctl("get", "~holders", "--prefix").text
 
 
 @pytest.mark.parametrize(

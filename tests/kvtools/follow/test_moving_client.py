@@ -8,7 +8,7 @@ from kvclient._services.follow import control
 from kvclient._transport.connection import ConnectionOptions
 from kvclient.aio import Client
 from kvtest.following import following
-from kvtest.waiting import DEADLINE_S, until
+from kvtest.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.outside
 
@@ -24,7 +24,6 @@ async def test_only_a_watch_that_was_ahead_of_the_standby_ends(start, connect, t
         client.watch_prefix("kept", timeout_s=DEADLINE_S) as kept,
         client.watch_prefix("lost", timeout_s=DEADLINE_S) as ahead,
     ):
-        await until(lambda: source.count_prefix("~holders"), what="the lock has written its holder's name")
         async with following(source, standby):
             pass
         await control.force_switch(standby)
@@ -33,6 +32,6 @@ async def test_only_a_watch_that_was_ahead_of_the_standby_ends(start, connect, t
         await standby.put("kept", "new")
         (tmp_path / "endpoints").write_text(standby.endpoints[0])
         assert (await anext(kept)).record.text == "new"
-        with pytest.raises(WatchCanceledError, match="at revision 3, but this watch had reached 4"):
+        with pytest.raises(WatchCanceledError, match="at revision 2, but this watch had reached 3"):
             await anext(ahead)
         assert await lock.owned()

@@ -20,7 +20,7 @@ const Place = ({ name, place, position, isWhole }) => html`
         ? html`<span class="badge ${position ? "" : "good"}">${position ? `waiter ${position}` : "holder"}</span>`
         : html`<span class="badge" title="You may read only a part of this queue.">unknown</span>`}
     </td>
-    <td class="mono wraps">${label([place.value, place.process].filter(Boolean).join(", ")) || html`<span class="faint">unnamed</span>`}</td>
+    <td class="mono wraps">${label(place.value) || html`<span class="faint">unnamed</span>`}</td>
     <td><${Since} place=${place} /></td>
     <td><${LeaseLink} id=${place.lease} /></td>
   </tr>`;
