@@ -5,7 +5,7 @@ import os
 import socket
 
 import pytest
-from kvclient import ConnectionFailedError, KvClientError, aio, prefix, sync
+from kvclient import ConnectionFailedError, Credentials, KvClientError, aio, prefix, sync
 from kvclient._transport.options import ConnectionOptions
 from kvclient.txn import op_get, op_put
 from kvtest.commands import call_kvctl
@@ -141,3 +141,23 @@ async def test_a_large_put_that_times_out_before_it_is_sent_says_so(single, spac
         finally:
             single[0].resume()
         assert (await client.get(space)).version == 1
+
+
+async def test_a_large_put_with_an_outdated_token_logs_in_before_it_is_sent(tmp_path):
+    value = bytes(BYTES_PER_S)
+    with (
+        ClusterProcesses(tmp_path, flags={"bcrypt-cost": "4"}) as (member,),
+        SlowTunnel(member, 100 * BYTES_PER_S) as tunnel,
+    ):
+        async with aio.Client(member.client_url, timeout_s=DEADLINE_S) as admin:
+            await admin.auth.add_user("root", "secret")
+            await admin.auth.add_role("root")
+            await admin.auth.grant_role("root", "root")
+            await admin.auth.enable()
+        async with aio.Client(
+            tunnel.url, credentials=Credentials("root", "secret"), timeout_s=DEADLINE_S
+        ) as client:
+            await client.auth.change_password("root", "secret")  # This revokes the token.
+            await client.put("large", value)
+            assert client._connections.current._upload is not None
+        assert tunnel.sent_bytes < 1.5 * len(value)

@@ -102,6 +102,8 @@ class BulkConnection(Connection):
                 first, token, inf if traffic is Traffic.UPLOAD else self._dial_timeout_s
             )
         except aio.AioRpcError as failure:
+            if traffic is Traffic.UPLOAD and token and failure.code() is StatusCode.UNAUTHENTICATED:
+                raise  # The request would be refused too.  The caller logs in again, and then comes back.
             error = error_from_rpc(failure, self.endpoint.text)
             if went_silent(error) or missed_ping(error) or first.get_state() is not ChannelConnectivity.READY:
                 self.may_dial_silent_node |= went_silent(error)
