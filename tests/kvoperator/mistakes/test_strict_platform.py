@@ -71,13 +71,35 @@ async def test_scaling_out_waits_until_the_budget_is_raised() -> None:
     world.forbidden["apply", DISRUPTION_BUDGETS.plural] = 403
     world.set_replicas(5)
     await turns(world, 60)
-    assert (len(world.voters()), len(pod_uids(world)), min_available(world)) == (3, 3, 2)
+    assert (len(world.voters()), min_available(world)) == (3, 2)
     assert world.condition("Ready")["reason"] == "Refused"
     assert "PodDisruptionBudget" in world.condition("Progressing")["message"]
 
     world.forbidden.clear()
     await world.settle()
     assert (len(world.voters()), min_available(world)) == (5, 3)
+
+
+@pytest.mark.parametrize(("before", "after"), [(1, 3), (3, 5)])
+async def test_a_policy_that_wants_more_pods_than_the_budget_allows_a_scale_out(
+    before: int, after: int
+) -> None:
+    """Such policies keep budgets from blocking drains."""
+    world = await settled()
+    world.set_replicas(before)
+    await world.settle()
+
+    def policy(verb, plural, obj):
+        if verb == "apply" and plural == DISRUPTION_BUDGETS.plural:
+            pods = world.kube.find(STATEFUL_SETS, NAMESPACE, NAME)["spec"]["replicas"]
+            if obj["spec"]["minAvailable"] >= pods:
+                raise KubeRefusedError("minAvailable must be lower than replicas", code=403)
+
+    refuse(world, policy)
+    world.set_replicas(after)
+    await turns(world, 100)
+    assert (len(world.voters()), min_available(world)) == (after, after // 2 + 1)
+    assert world.condition("Ready")["status"] == "True"
 
 
 async def test_a_budget_that_may_not_exist_holds_up_no_scale_out() -> None:

@@ -85,13 +85,14 @@ def start_pods_ahead(context: Context) -> Decision | None:
 
     A pod needs some seconds to get its volume and to start. Its member then waits to be added. So members can
     be added and promoted without a pause.
+
+    The pods don't wait for the PodDisruptionBudget: some policies let it rise only once there are more pods.
     """
     observed, view, workload = context.observed, context.view, context.observed.workload
     if (
         workload is None
         or not context.wanted_members.can_start_ahead
         or foreign_member_problem(context)
-        or learners.wait_for_budget(context)
         or not has_quorum(view.voter_ids, view.healthy_ids)
     ):
         return None
