@@ -120,6 +120,17 @@ def test_a_missing_key_and_a_wrong_model_are_named(kv, space):
             kv.settings(space, model)
 
 
+def test_a_prefix_without_its_slash_is_named_instead_of_giving_the_defaults(kv, space):
+    kv.put(space + "shop/low", "3")
+    with pytest.raises(ValueError, match=f"{space}shop/low: .* use the prefix '{space}shop/'"):
+        kv.settings(space + "shop", Shop)
+    kv.put(space + "shop.low", "4")
+    kv.put(space + "shop//stray", "")
+    for start, low in ("shop.", 4), ("shop/", 3):
+        with kv.settings(space + start, Shop) as settings:
+            assert settings.current.low == low
+
+
 FORKS = """
 import logging, os, sys, threading
 from kvclient.sync import Client

@@ -59,6 +59,9 @@ class LastGood(Generic[T]):
         """Return the values as text.  The name ``db/host`` becomes ``{"db": {"host": ...}}``."""
         values: dict[str, Any] = {}
         for name, record in state.items():  # In key order, "db" comes before "db/host".
+            if name.startswith("/") and self._prefix and not self._prefix.endswith("/"):
+                # A model would ignore the folder "", so every field would silently keep its default.
+                raise _InvalidKeyError(f"{record.key}: to read this key, use the prefix '{self._prefix}/'")
             *folders, last = name.split("/")
             inner = values
             for folder in folders:
