@@ -154,6 +154,20 @@ async def test_a_failed_job_is_logged_and_a_finished_one_keeps_the_lead(client, 
     assert [record.exc_info[0] for record in caplog.records] == [failure]
 
 
+async def test_an_election_object_runs_one_job_at_a_time(client, space):
+    events = []
+    worker = Worker(client, space, "a", events)
+    second = worker.election.job(worker._work, "b")
+    async with worker.job:
+        await until(lambda: events)
+        for job in second, worker.job:
+            with pytest.raises(RuntimeError, match="has a job already"):
+                await job.__aenter__()
+        assert (events, await candidates(client, space)) == (["a starts"], ["a"])
+    async with second:
+        await has_candidates(client, space, "b")
+
+
 async def test_closing_the_client_ends_the_job_and_resigns(single, client, space):
     events = []
     async with aio.Client(single.endpoints) as own, Worker(own, space, "a", events).job:

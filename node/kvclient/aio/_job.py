@@ -25,6 +25,7 @@ class LeaderJob:
     """Campaigns again and again during an ``async with`` block, and runs ``function`` once in each term.
 
     ``term`` returns a block that is entered once this process leads, and that resigns at its end.
+    All jobs of one candidate share ``campaigns``, which has the task of the one that runs.
     """
 
     def __init__(
@@ -33,17 +34,25 @@ class LeaderJob:
         term: Callable[[], AbstractAsyncContextManager[Tenure]],
         function: Callable[[], Awaitable[object]],
         releases: Callable[[], Releases],
+        campaigns: set[asyncio.Task[None]],
     ) -> None:
         self._name = name
         self._term = term
         self._function = function
         self._releases = releases
+        self._campaigns = campaigns
         self._task: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> None:
-        if self._task is not None:
-            raise RuntimeError("this job is in use already")
+        if self._campaigns:
+            # The first job to end would resign for both, and the next leader would run beside the other.
+            raise RuntimeError(
+                f"this candidate for {self._name!r} has a job already: run both functions in one job,"
+                " or give each job an election with its own name"
+            )
         self._task = in_background(self._campaign())
+        self._campaigns.add(self._task)
+        self._task.add_done_callback(self._campaigns.discard)
         self._releases().at_close.add(self._stop)
 
     async def __aexit__(self, *_: object) -> None:

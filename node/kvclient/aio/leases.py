@@ -168,6 +168,7 @@ class Candidate(_AsyncLeased, BaseElection):
     def __init__(self, client: Client, name: str, ttl_s: int, on_lost: OnLost | None) -> None:
         super().__init__(client, name, ttl_s, on_lost)
         self._join_lock = asyncio.Lock()
+        self._campaigns: set[asyncio.Task[None]] = set()
 
     async def campaign(self, value: str | bytes, *, timeout_s: float | None = None) -> bool:
         await self._join()
@@ -214,7 +215,9 @@ class Candidate(_AsyncLeased, BaseElection):
         """
         check_callback("function", function)
         term = partial(self._term, as_value(value))
-        return LeaderJob(as_text(self._name), term, function, lambda: self._client._connections.releases)
+        return LeaderJob(
+            as_text(self._name), term, function, lambda: self._client._connections.releases, self._campaigns
+        )
 
     async def __aenter__(self) -> Self:
         await self._join()
