@@ -98,10 +98,12 @@ def test_what_is_set_for_one_pod_wins():
     assert identity_of(members(backup("cloud", autoRestore=True) | own_account))[0] == "cloud"
 
 
-def test_outside_the_backups_folder_a_snapshot_keeps_the_account_of_the_agents():
+def test_outside_the_backups_folder_only_an_upgrade_falls_back_on_the_archivers_account():
     beside = {"s3": {"bucket": "backups", "prefix": "kv-upgrades"}}
-    assert identity_of(snapshot(backup("cloud") | AGENTS, beside)) == ("agents", "true", "writer")
-    assert identity_of(snapshot(backup("cloud"), beside)) == ("cloud", "true", "writer")
+    assert identity_of(snapshot(backup("cloud"), beside)) == (None, None, None)
+    upgrading = backup("cloud") | {"upgrade": {"snapshotTarget": beside}}
+    assert identity_of(snapshot(upgrading | AGENTS, beside)) == ("agents", "true", "writer")
+    assert identity_of(snapshot(upgrading, beside)) == ("cloud", "true", "writer")
 
 
 @pytest.mark.parametrize(

@@ -115,9 +115,12 @@ class Stage:
 RESULT = json.dumps({"bytes": 4096, "sha256": "ab" * 32, "revision": 12, "clusterID": "c0ffee"})
 
 
-@pytest.mark.parametrize(("cluster", "is_kept"), [("demo", False), ("other", True)])
-async def test_a_failed_job_stays_until_a_snapshot_of_its_cluster_succeeds(
-    cluster: str, is_kept: bool
+@pytest.mark.parametrize(
+    ("cluster", "claim", "is_kept"),
+    [("demo", "backups", False), ("other", "backups", True), ("demo", "offsite", True)],
+)
+async def test_a_failed_job_stays_until_the_same_snapshot_succeeds(
+    cluster: str, claim: str, is_kept: bool
 ) -> None:
     stage = Stage()
     stage.add_cluster()
@@ -126,7 +129,7 @@ async def test_a_failed_job_stays_until_a_snapshot_of_its_cluster_succeeds(
     status = {"phase": "Failed", "job": "kvs-before", "message": "NoSuchBucket"}
     failed = {
         "metadata": {"name": "before", "namespace": NAMESPACE},
-        "spec": {"clusterRef": {"name": cluster}},
+        "spec": {"clusterRef": {"name": cluster}, "target": {"pvc": {"claimName": claim}}},
     }
     stage.kube.put(SNAPSHOTS, failed | {"status": status})
     metadata = {"name": "kvs-before", "namespace": NAMESPACE, "labels": {LABEL_SNAPSHOT: "before"}}

@@ -5,27 +5,41 @@ pod itself comes first.
 """
 
 from kvoperator.model.identity import Identity
-from kvoperator.model.places import S3Object, VolumeFile
+from kvoperator.model.places import S3Object, VolumeFile, read_folder
+from kvoperator.model.reading import Reader, SpecError
 from kvoperator.model.spec import ClusterSpec
 
-__all__ = ["restore_identity", "snapshot_identity"]
+__all__ = ["members_identity", "restore_identity", "snapshot_identity"]
 
 _Place = S3Object | VolumeFile
 
 
+def members_identity(spec: ClusterSpec) -> Identity:
+    """The account that the user has given the members, if any."""
+    return Identity(spec.pod.extras.service_account if spec.pod.extras else None)
+
+
 def restore_identity(spec: ClusterSpec, source: _Place, own: Identity) -> Identity:
     """The identity that the first member borrows while it restores from ``source``."""
-    members_account = spec.pod.extras.service_account if spec.pod.extras else None
-    return own.over(Identity(members_account)).over(_archiver_identity(spec, source))
+    return own.over(members_identity(spec)).over(_archiver_identity(spec, source))
 
 
 def snapshot_identity(spec: ClusterSpec, target: _Place, own: Identity) -> Identity:
     """The identity of a Job that writes a snapshot to ``target``."""
     archiver = _archiver_identity(spec, target)
     agents = Identity(spec.agents.service_account)
-    # The archiver's role may cover only the backup's folder.
-    is_in_folder = spec.backup is not None and f"{_path(target)}/".startswith(_folder(spec.backup.target))
-    return own.over(archiver.over(agents) if is_in_folder else agents.over(archiver))
+    if spec.backup is not None and _contains(spec.backup.target, target):
+        return own.over(archiver).over(agents)
+    # The archiver's role may cover only the backup's folder. But the snapshot before an upgrade has no
+    # `podTemplate`, so that role is its last resort.
+    return own.over(agents).over(archiver if _is_for_upgrade(spec, target) else Identity())
+
+
+def _is_for_upgrade(spec: ClusterSpec, target: _Place) -> bool:
+    try:
+        return _contains(read_folder(Reader(spec.upgrade.snapshot_target or {}, "target")), target)
+    except SpecError:  # there is none, or the upgrade's own snapshot will report the mistake
+        return False
 
 
 def _archiver_identity(spec: ClusterSpec, place: _Place) -> Identity:
@@ -46,5 +60,5 @@ def _path(place: _Place) -> str:
     return (place.path if isinstance(place, VolumeFile) else place.key).strip("/")
 
 
-def _folder(place: _Place) -> str:
-    return f"{_path(place)}/".lstrip("/")
+def _contains(folder: _Place, place: _Place) -> bool:
+    return _store(folder) == _store(place) and f"{_path(place)}/".startswith(f"{_path(folder)}/".lstrip("/"))

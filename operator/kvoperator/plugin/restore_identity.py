@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from kvoperator.model.bucket_access import restore_identity, snapshot_identity
+from kvoperator.model.bucket_access import members_identity, restore_identity, snapshot_identity
 from kvoperator.model.identity import Identity
 from kvoperator.model.places import read_folder
 from kvoperator.model.reading import Reader, SpecError
@@ -28,7 +28,8 @@ def _of_snapshot(snapshot: Json, source: Cluster | None) -> Identity:
     if source is not None:
         with suppress(SpecError):  # a disaster may have left the spec invalid
             target = read_folder(Reader(snapshot, "spec").section("target"))
-            return snapshot_identity(parse_cluster_spec(source.spec, source.name), target, own)
+            spec = parse_cluster_spec(source.spec, source.name)
+            return own.over(members_identity(spec)).over(snapshot_identity(spec, target, own))
     return own
 
 

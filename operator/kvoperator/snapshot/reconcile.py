@@ -150,15 +150,15 @@ class SnapshotReconciler:
             await self._cache.delete(resource, namespace, name, uid=uid)
 
     async def _delete_failed_jobs(self, succeeded: Manifest) -> None:
-        """Delete the Jobs of the cluster's failed snapshots, whose logs were kept until now.
+        """Delete the Jobs of the cluster's failed snapshots to this target, whose logs were kept until now.
 
         The usual alert for a failed Job lasts as long as the Job. The KVSnapshots keep the causes.
         """
-        namespace, cluster = succeeded["metadata"]["namespace"], succeeded["spec"]["clusterRef"]["name"]
+        namespace, spec = succeeded["metadata"]["namespace"], succeeded["spec"]
         for other in await self._cache.list(SNAPSHOTS, namespace):
             status = other.get("status") or {}
             has_failed = status.get("phase") == SnapshotPhase.FAILED and "job" in status
-            if has_failed and other["spec"]["clusterRef"]["name"] == cluster:
+            if has_failed and all(other["spec"].get(key) == spec[key] for key in ("clusterRef", "target")):
                 with contextlib.suppress(KubeError):  # the next snapshot tries again
                     labels = {names.LABEL_SNAPSHOT: other["metadata"]["name"]}
                     for job in await self._cache.list(JOBS, namespace, labels=labels):

@@ -11,8 +11,9 @@ from kvtest.e2e.application import own_namespace
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import eventually, run
 from kvtest.e2e.monitoring import Prometheus, running_monitoring
-from kvtest.e2e.production import backup_target, install_production
+from kvtest.e2e.production import install_production
 from kvtest.e2e.release import Release
+from kvtest.e2e.s3 import S3Server
 from kvtest.e2e.snapshots import finished_status, request_snapshot
 from kvtest.e2e.tutorial import image_values
 from kvtest.helm import guide_blocks
@@ -73,10 +74,12 @@ def test_no_alert_stays(prometheus: Prometheus, bucket, timeline, tmp_path):
             eventually("all rules run", lambda: ours.items() <= prometheus.rule_health().items(), STEP_S)
             wait_until_quiet(3)
         with timeline.step("... a snapshot fails, and is repeated"):
-            request_snapshot(kubernetes, "typo", cluster="prod", target={"s3": bucket | {"bucket": "typo"}})
-            assert finished_status(kubernetes, "typo", STEP_S)["phase"] == "Failed"
+            target = {"s3": bucket | {"bucket": "late"}}
+            request_snapshot(kubernetes, "early", cluster="prod", target=target)
+            assert finished_status(kubernetes, "early", STEP_S)["phase"] == "Failed"
             eventually("the failure is pending", lambda: "JobFailed" in prometheus.alerts(), STEP_S)
-            request_snapshot(kubernetes, "again", cluster="prod", target=backup_target(prod))
+            S3Server(url=bucket["endpoint"], region=bucket["region"]).create_bucket("late")
+            request_snapshot(kubernetes, "again", cluster="prod", target=target)
             assert finished_status(kubernetes, "again", STEP_S)["phase"] == "Succeeded"
             wait_until_quiet(3)
         with timeline.step("... scaling in and out"):
