@@ -61,7 +61,7 @@ class Running:
         self.members: list[StartedMember] = []
         self.task: asyncio.Task[None] | None = None
 
-    async def start_member(self, config: NodeConfig, memory: object, scripts: object) -> StartedMember:
+    async def start_member(self, config: NodeConfig, *_: object) -> StartedMember:
         self.members.append(StartedMember(config))
         return self.members[-1]
 
@@ -137,7 +137,7 @@ async def test_a_starting_member_is_alive_but_not_ready_and_can_be_stopped(
 ) -> None:
     starting = asyncio.Event()
 
-    async def never(config: NodeConfig, memory: object, scripts: object) -> StartedMember:
+    async def never(config: NodeConfig, *_: object) -> StartedMember:
         starting.set()
         await asyncio.Event().wait()
         raise AssertionError

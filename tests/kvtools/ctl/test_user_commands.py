@@ -1,5 +1,6 @@
 """A command that kvctl starts ends with it."""
 
+import json
 import signal
 import subprocess
 import sys
@@ -25,9 +26,9 @@ SCRIPT = """trap 'kill $!; sleep 0.2; echo ended >"$1"; exit' TERM; sleep 120 & 
 def test_the_command_ends_with_kvctl(single, kvctl, space, tmp_path, command, number):
     key, mark = space.replace(" ", "_"), tmp_path / "mark"
     (script := tmp_path / "script").write_text(SCRIPT)
-    assert kvctl("put", key, "v").code == 0
+    revision = json.loads(kvctl("put", key, "v", "-w", "json").text)["header"]["revision"]
     words = [
-        *(["lock"] if command == "lock" else ["watch", "--rev=1"]),
+        *(["lock"] if command == "lock" else ["watch", f"--rev={revision}"]),
         key,
         "--",
         "sh",
