@@ -6,8 +6,8 @@ from dataclasses import replace
 from kvoperator.cluster.plan.changes import Change, Proposal, change_of
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.access import awaits_users, is_service_closed
-from kvoperator.cluster.plan.facts.budget import protected_voters
 from kvoperator.cluster.plan.facts.network import has_readers, is_name_taken, wanted_policy
+from kvoperator.cluster.plan.steps.budget import protected_voters
 from kvoperator.cluster.plan.steps.sickness import must_leave_service, suspects
 from kvoperator.cluster.plan.steps.workload import correction
 from kvoperator.manifests.access import service_account

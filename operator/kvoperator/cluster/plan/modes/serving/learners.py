@@ -4,11 +4,11 @@ from dataclasses import replace
 from typing import Final
 
 from kvoperator.cluster.plan.decision import Context, Decision, act, continue_operation, wait
-from kvoperator.cluster.plan.facts.budget import is_budget_too_low
 from kvoperator.cluster.plan.facts.claims import Content
 from kvoperator.cluster.plan.facts.faults import fault_of
 from kvoperator.cluster.plan.facts.quorum import can_promote, can_remove, has_quorum
 from kvoperator.cluster.plan.facts.view import Health
+from kvoperator.cluster.plan.steps.budget import is_budget_too_low
 from kvoperator.cluster.plan.steps.evidence import foreign_member_problem
 from kvoperator.cluster.plan.steps.volumes import discard_volume
 from kvoperator.model.actions import AddLearner, DeletePod, PromoteMember, RemoveMember
