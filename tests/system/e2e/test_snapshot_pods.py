@@ -71,11 +71,13 @@ def test_snapshots_finish_in_a_strict_namespace_and_are_restored(source: Cluster
     restored = Cluster(kubernetes=workload, name="unpacked")
     restore = {"snapshotRef": {"name": "packed"}, "bumpRevision": 1000, "serviceAccountName": "backup"}
     restored.create(**SPEC, bootstrap={"restore": restore})
+    first = eventually("the restore has a pod", lambda: workload.find("pod", "unpacked-0"), 120)
+    assert first["spec"]["serviceAccountName"] == "backup"
     assert finished_status(workload, "meshed")["phase"] == "Succeeded"
     eventually("the sidecar is gone", lambda: not workload.list("pods", "kvcluster.dev/snapshot=meshed"), 60)
 
     restored.wait_settled(1, 120)
-    assert restored.pods()["unpacked-0"]["spec"]["serviceAccountName"] == "backup"
+    assert restored.pods()["unpacked-0"]["spec"]["serviceAccountName"] == "unpacked", "it has given it back"
     pods = restored.pod_uids()
     restored.create(**SPEC)
     restored.wait_settled(1, 60)
