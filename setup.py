@@ -49,9 +49,9 @@ rpc/held rpc/http2/allowance rpc/http2/calls rpc/http2/connection rpc/http2/dead
 rpc/http2/exchanges rpc/http2/frames rpc/http2/header_blocks rpc/http2/per_message rpc/http2/pings
 rpc/http2/receiver rpc/http2/requests rpc/http2/sender rpc/http2/server rpc/http2/settings rpc/http2/stream
 rpc/sockets rpc/stats server/auth/tokens server/core/applying server/core/consensus server/core/effects
-server/core/failure server/core/long_deletions server/core/outcomes server/core/proposals
-server/core/reactions server/core/reads server/core/replica server/core/stamper server/core/state
-server/core/storage_thread server/memory/data_budget server/peer_side server/unapplied
+server/core/failure server/core/group_commit server/core/long_deletions server/core/outcomes
+server/core/proposals server/core/reactions server/core/reads server/core/replica server/core/stamper
+server/core/state server/core/storage_thread server/memory/data_budget server/peer_side server/unapplied
 server/upkeep/log_compaction storage/keyspace storage/leveldb/engine storage/leveldb/errors
 storage/leveldb/manifest storage/leveldb/views storage/log_store storage/seal storage/values/files
 storage/values/located storage/values/reader storage/values/references storage/values/space storage/wal/engine

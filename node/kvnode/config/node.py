@@ -217,7 +217,11 @@ class NodeConfig:
         "Send clients away while this member can't serve and others do. Turn it off if clients on other "
         "hosts know only this member.",
     )
-    pace_messages: bool = flag("true", "As leader, save CPU by delaying messages that no client waits for.")
+    pace_messages: bool = flag(
+        "true",
+        "As leader, delay messages that no client waits for. While several clients write, also collect"
+        " their writes for up to 5 ms. This saves CPU time and disk writes.",
+    )
     feature_level_delay_s: float = flag(
         "15m",
         "How long all members must have run and been connected before the cluster's feature level may rise. "

@@ -29,8 +29,8 @@ Nothing is delayed for longer than a heartbeat interval.
 
 Delays never affect safety: Raft allows a message to be late or lost.
 
-``--pace-messages=false`` turns all delays off.  To measure their effect, compare the puts of one client with
-and without that flag: requests per second, and the CPU time of all members.
+``--pace-messages=false`` turns all delays off, and group commit too.  To measure their effect, compare the
+puts of one client with and without that flag: requests per second, and the CPU time of all members.
 """
 
 from typing import Final

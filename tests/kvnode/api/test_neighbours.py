@@ -271,7 +271,7 @@ async def test_a_renewal_waits_only_for_committed_entries_about_its_lease(
     )
     node.hold_committed(on=True)
     consensus.propose(kind, payload, lambda _: None, MEMBER if kind is CommandKind.LEASE_REVOKE else None)
-    await until(lambda: not consensus.proposals.has_queued and node.commit_index == node.last_index)
+    await until(lambda: not consensus.proposals.queued_count and node.commit_index == node.last_index)
     member.leases.renew(lease_id, results.append)
     for _ in range(10):
         await consensus.confirm_linearizable(needs_state=False)

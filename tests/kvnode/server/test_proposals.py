@@ -32,7 +32,7 @@ def test_the_writes_of_a_turn_share_one_entry():
         proposals.add(CommandKind.PUT, name.encode(), outcomes.of(name), 0.0)
     (data,) = proposals.take(3, 1 << 20)
     assert [payload for _, _, payload in decode_commands(data)] == [b"a", b"b", b"c"]
-    assert not proposals.has_queued
+    assert not proposals.queued_count
 
 
 def test_many_writes_are_split_into_entries_of_limited_size():
@@ -107,7 +107,7 @@ def test_after_a_snapshot_the_result_of_older_writes_is_unknown():
     assert [(name, type(result)) for name, result in outcomes.results] == [
         ("sent", LeaderFailureTimeoutError)
     ]
-    assert proposals.has_queued
+    assert proposals.queued_count
 
 
 def test_a_write_fails_at_its_deadline():

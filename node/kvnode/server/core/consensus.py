@@ -28,12 +28,13 @@ from kvnode.base.beat import Beat
 from kvnode.config.node import NodeConfig
 from kvnode.raft.errors import ImpossibleMessageError
 from kvnode.raft.events import Event, LeaderChanged
-from kvnode.raft.messages import InstallSnapshot, Message
+from kvnode.raft.messages import InstallSnapshot, Message, Propose
 from kvnode.raft.ready import Persist, Role
 from kvnode.raft.types import SnapshotMetadata
 from kvnode.server.core.applying import Applying
 from kvnode.server.core.effects import Apply, Effect, Report, Send, Write
 from kvnode.server.core.failure import Failure
+from kvnode.server.core.group_commit import GroupCommit
 from kvnode.server.core.outcomes import resolver
 from kvnode.server.core.proposals import Proposals, Waiter
 from kvnode.server.core.reactions import ConsensusCallbacks, StagedState
@@ -85,6 +86,7 @@ class Consensus:
             clock=time.perf_counter,
         )
         self._requests = Requests(replica, proposals, self._reads)
+        self._group = GroupCommit()
         self.log_thread = StorageThread(self._loop, "kvnode-log")
         self.failure = Failure(self.stop)
         self.applying = Applying(
@@ -110,6 +112,7 @@ class Consensus:
         self._last_tick_s = 0.0
         self._tick_handle: asyncio.TimerHandle | None = None
         self._delay_handle: asyncio.TimerHandle | None = None
+        self._group_handle: asyncio.TimerHandle | None = None
         self._is_scheduled = False
         self._is_running = False
         #: The received state whose snapshot the core may accept.
@@ -131,7 +134,7 @@ class Consensus:
     def stop(self) -> None:
         """Take no further turn, and fail all waiting requests.  A disk write that has begun goes on."""
         self._is_running = False
-        for handle in (self._tick_handle, self._delay_handle):
+        for handle in (self._tick_handle, self._delay_handle, self._group_handle):
             if handle is not None:
                 handle.cancel()
         self.applying.stop()
@@ -282,7 +285,10 @@ class Consensus:
             if type(message) is InstallSnapshot:
                 # Entries that are still to be applied come before the snapshot.
                 self.failure.guard(lambda: self.applying.apply_postponed(at_once=True))
-            self.failure.guard(lambda: self._step(message))
+            if type(message) is Propose and self.node.is_leader:
+                self._group.hold(message)
+            else:
+                self.failure.guard(lambda: self._step(message))
             self.wake()
 
     def _step(self, message: Message) -> None:
@@ -344,8 +350,11 @@ class Consensus:
         self.applying.apply_postponed()
         node = self.node
         is_leader = node.is_leader
-        reaches_leader = is_leader or self._transport.connected(node.leader_id)
-        self._requests.begin(self._loop.time(), reaches_leader=reaches_leader)
+        may_propose = is_leader or self._transport.connected(node.leader_id)
+        if self._group.forwarded or (is_leader and self.proposals.queued_count):
+            self._begin_group(self._loop.time(), may_propose)
+        else:
+            self._requests.begin(self._loop.time(), may_propose=may_propose)
         if not is_leader:
             # With watches open here, ask the leader to send every commit without delay.
             node.await_commits(on=len(self._state.hub) > 0)
@@ -371,6 +380,28 @@ class Consensus:
         self._stats.proposals_pending = len(self.proposals)
         if node.has_ready() or self._reads.ready:
             self.wake()
+
+    def _begin_group(self, now_s: float, may_propose: bool) -> None:
+        """Append this member's and the followers' queued writes to the log, unless more are expected."""
+        node, group = self.node, self._group
+        local_writes = self.proposals.queued_count
+        if self._paces_messages and group.should_wait(local_writes, node.commit_index, now_s):
+            self._requests.begin(now_s, may_propose=False)
+            if self._group_handle is None:
+                self._group_handle = self._loop.call_at(group.due_s, self._end_group_wait)
+            return
+        if self._group_handle is not None:
+            self._group_handle.cancel()
+            self._group_handle = None
+        for message in group.forwarded:
+            self._step(message)
+        self._requests.begin(now_s, may_propose=may_propose)
+        group.started(local_writes, node.last_index, now_s)
+
+    def _end_group_wait(self) -> None:
+        self._group_handle = None
+        self._group.due_s = 0.0  # a timer may fire a little early
+        self.wake()
 
     def _may_postpone(self, effect: Apply) -> bool:
         """Return whether nobody needs ``effect`` before the next turn, which may be a tick away."""

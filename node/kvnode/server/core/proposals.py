@@ -125,9 +125,9 @@ class Proposals:
         return len(self._waiting)
 
     @property
-    def has_queued(self) -> bool:
-        """Whether ``take`` would return something."""
-        return bool(self._queue)
+    def queued_count(self) -> int:
+        """How many writes wait for ``take``."""
+        return len(self._queue)
 
     def longest_wait_s(self, now_s: float) -> float:
         """Return how long the oldest write has waited."""

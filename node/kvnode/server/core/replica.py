@@ -233,18 +233,19 @@ class Requests:
         self._reads = reads
         self._applied_term = 0
 
-    def begin(self, now_s: float, *, reaches_leader: bool = True) -> None:
+    def begin(self, now_s: float, *, may_propose: bool = True) -> None:
         """Propose queued writes and start a round for new reads; both wait until there is a leader.
 
-        Writes also wait for a connection to it.  Unlike a read, a write can't be sent twice in one term.
+        Without ``may_propose``, writes stay queued.  A follower needs a connection to the leader first,
+        because a write, unlike a read, can't be sent twice in one term.
         """
         if self._reads.ready:
             self._reads.release()
         node = self._replica.node
         proposals = self._proposals
-        if not node.leader_id or not reaches_leader or node.lead_transferee:
+        if not node.leader_id or not may_propose or node.lead_transferee:
             proposals.is_delayed = True
-        elif proposals.has_queued:
+        elif proposals.queued_count:
             entry_data = proposals.take(node.term, BATCH_BYTES)
             try:
                 if entry_data:
