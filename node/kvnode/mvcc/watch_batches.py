@@ -16,8 +16,10 @@ from kvnode.mvcc.event_list import EventList
 from kvnode.mvcc.events import EVENT_BYTES, Change, Event, EventBatch, joined, on_disk
 from kvnode.mvcc.revision import MAIN_SHIFT, dict_key_of
 from kvnode.mvcc.store import Store
+from kvnode.mvcc.stored import is_scattered
 from kvnode.mvcc.watchers import Group, Watcher
 from kvnode.storage.engine import PREFETCH_RECORDS, Prefetch
+from kvnode.storage.values.references import joined as whole
 
 __all__ = ["EventFactory", "MatchedChanges"]
 
@@ -29,6 +31,8 @@ RECORD_BYTES_PER_EVENT: Final = 4000
 #: The parts of a batch above this size are concatenated in another thread.  That takes up to 3 ms per MB, and
 #: releases the GIL.
 THREADED_JOIN_BYTES: Final = 4 * 2**20
+#: Fewer previous pairs than this are looked up one by one.
+_SCANNED_PREVIOUS: Final = 8
 
 
 class EventFactory:
@@ -64,6 +68,24 @@ class EventFactory:
                 return None
             event.previous = previous
         return event
+
+    def read_previous(self, changes: list[Change]) -> int:
+        """Load the changes' previous pairs with one scan, if they are neighbours and need no disk read.
+
+        Returns how many of the leading changes need no further try.
+        """
+        wanted = [
+            at
+            for at, change in enumerate(changes)
+            if change.previous and not change.replaced and self.previous_of(change) == change.previous
+        ]
+        versions = [changes[at].previous for at in wanted]
+        if len(versions) < _SCANNED_PREVIOUS or is_scattered(versions):
+            return len(changes)
+        records = self.store.records(versions, STEP_KEY_BYTES, 0)
+        for number, record in enumerate(records):
+            changes[wanted[number]].replaced = whole(record)
+        return wanted[len(records)] if len(records) < len(wanted) else len(changes)
 
     def prefetch(self, changes: list[Change]) -> Steps[None]:
         """Have a thread read the previous pairs of these changes."""
@@ -141,6 +163,7 @@ class GroupBatches:
             if not isinstance(changes, list):
                 yield from factory.timer.pause(changes)
                 continue
+            read_until = 0
             for at, change in enumerate(changes):
                 if work >= factory.step_count or (
                     spec.prev_kv and not change.replaced and factory.timer.is_over()
@@ -158,6 +181,8 @@ class GroupBatches:
                     continue
                 event: Event | None = None
                 if not spec.reads_disk or factory.room_bytes >= stored_bytes:
+                    if spec.prev_kv and change.previous and not change.replaced and at >= read_until:
+                        read_until = at + factory.read_previous(changes[at : at + PREFETCH_RECORDS])
                     event = factory.event_for(change, spec.prev_kv, may_wait=False)
                     if event is None and (factory.prefetches_left > 0 or not spec.reads_disk):
                         yield from factory.prefetch(changes[at : at + PREFETCH_RECORDS])

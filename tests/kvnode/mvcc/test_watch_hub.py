@@ -275,6 +275,19 @@ def test_a_compaction_between_two_steps_leaves_out_the_previous_pairs_that_it_de
     assert [message.HasField("prev_kv") for message in sink.messages] == [False] * 50
 
 
+@pytest.mark.sources
+def test_neighbouring_previous_pairs_need_no_single_look_ups(world, monkeypatch):
+    values = [b"%d" % number * 50 for number in range(200)]
+    for number, value in enumerate(values):
+        world.put(b"k%03d" % number, value)
+    store = world.machine.applier.store
+    store.resize_cache(0)
+    _, sink = world.watch(ALL._replace(prev_kv=True))
+    monkeypatch.setattr(store, "scanned_record", lambda *_, **__: pytest.fail("a single look-up"))
+    world.delete(b"k", b"l")
+    assert [message.prev_kv.value for message in sink.messages] == values
+
+
 def test_large_previous_pairs_are_read_in_steps(world):
     """Deleting 30 keys with 1 MB each took a step of 0.15 s if somebody watched them."""
     for number in range(20):
