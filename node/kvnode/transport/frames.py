@@ -18,6 +18,7 @@ __all__ = [
     "FRAME_HEAD_BYTES",
     "FRAME_LIMIT_BYTES",
     "HELLO_LIMIT_BYTES",
+    "NEEDS_NO_SHA256",
     "PING",
     "REQUEST_HEAD",
     "RESPONSE_HEAD",
@@ -55,6 +56,10 @@ FRAME_LIMIT_BYTES = 256 * 2**20
 
 #: The limit until a peer has identified itself: its HELLO only names a few URLs.
 HELLO_LIMIT_BYTES = 64 * 2**10
+
+#: Follows the feature level in a WELCOME, from members that check a peer's snapshot without its SHA-256.
+#: Members up to 0.8.0 neither send nor read it.
+NEEDS_NO_SHA256 = b"\1"
 
 
 class FrameType(IntEnum):

@@ -44,8 +44,8 @@ def engine_with(records: Records) -> MemoryEngine:
     return engine
 
 
-def stream_of(records: Records, *, chunk_bytes: int = 1024) -> bytes:
-    return b"".join(SnapshotWriter(engine_with(records), HEADER, chunk_bytes=chunk_bytes))
+def stream_of(records: Records, *, chunk_bytes: int = 1024, hashes: bool = True) -> bytes:
+    return b"".join(SnapshotWriter(engine_with(records), HEADER, chunk_bytes=chunk_bytes, hashes=hashes))
 
 
 def read(pieces: Iterable[bytes], **options: bool) -> tuple[Records, SnapshotSummary]:
@@ -193,6 +193,17 @@ def frames_of(stream: bytes) -> list[bytes]:
         frames.append(stream[begin:at])
         begin = at
     return [*frames, stream[begin:]]
+
+
+def test_a_stream_without_a_sha256_is_only_for_peers() -> None:
+    records = some_records(40)
+    stream = stream_of(records, chunk_bytes=512, hashes=False)
+    assert read([stream], is_from_peer=True)[1].record_count == 40
+    with pytest.raises(SnapshotError, match="SHA-256"):
+        read([stream])
+    for at in range(0, len(stream), 7):
+        with pytest.raises(SnapshotError):
+            read([stream[:at] + bytes([stream[at] ^ 1]) + stream[at + 1 :]], is_from_peer=True)
 
 
 @pytest.mark.parametrize("is_from_peer", [False, True])

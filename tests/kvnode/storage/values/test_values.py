@@ -15,6 +15,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from kvnode.apply.applier import Applier, BrokenCommandError
 from kvnode.apply.faults import apply_again
 from kvnode.base.steps import Steps, finish
+from kvnode.mvcc.records import encode_record
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.view import StoreView
 from kvnode.pb import kv_pb2 as kv
@@ -22,7 +23,7 @@ from kvnode.pb import rpc_pb2 as rpc
 from kvnode.read.range_read import RangeRead
 from kvnode.storage.engine import Snapshot
 from kvnode.storage.errors import StorageCorruptError
-from kvnode.storage.keyspace import REVISION_PREFIX
+from kvnode.storage.keyspace import REVISION_PREFIX, revision_key
 from kvnode.storage.leveldb import garbage
 from kvnode.storage.leveldb.engine import STATE_OPTIONS, LevelDbEngine
 from kvnode.storage.values import files as values
@@ -371,3 +372,26 @@ def test_a_disk_gets_only_as_many_reads_as_it_handles_at_once(
     monkeypatch.setattr(page_cache, "perf_counter", lambda: len(counts) * latency_s + sum(counts) * seek_s)
     page_cache.prefetch([(f"file {number}", 0, 20_000) for number in range(64)])
     assert counts == expected
+
+
+def test_loaded_values_are_synced_seldom_but_before_the_state(tmp_path: Path, monkeypatch) -> None:
+    synced_bytes: dict[int, int] = {}
+    syncs = []
+
+    def sync_data(descriptor: int) -> None:
+        status = os.fstat(descriptor)
+        synced_bytes[status.st_ino] = status.st_size
+        syncs.append(descriptor)
+
+    monkeypatch.setattr("kvnode.storage.values.files.sync_data", sync_data)
+    monkeypatch.setattr("kvnode.storage.values.files.LOADED_FILE_BYTES", 5 << 20)
+    member = Member(tmp_path)
+    for revision in range(2, 22):
+        record = encode_record(b"key", 2, revision, 1, bytes(1 << 20), 0)
+        member.state.load([(revision_key(revision, 0), record)])
+    member.state.sync()
+    files = [file.stat() for file in (tmp_path / "state" / VALUES).iterdir()]
+    assert synced_bytes == {file.st_ino: file.st_size for file in files}
+    assert len(files) == 4
+    assert len(syncs) <= 6
+    member.close()
