@@ -15,6 +15,7 @@ from itertools import groupby
 from pathlib import Path
 
 import pytest
+from kvnode import __version__
 from kvtest.documents import ROOT, Block, blocks, called_targets, documents, make_targets
 from kvtest.ports import free_port
 from kvtest.waiting import wait_until
@@ -228,6 +229,11 @@ def test_every_exception_matches_a_block_and_ci_runs_the_make_targets() -> None:
 def test_every_make_target_of_a_document_exists(path: Path) -> None:
     code = re.findall(r"`(make\s[^`]*)`", path.read_text())
     assert called_targets("\n".join(code)) <= make_targets()
+
+
+def test_the_page_about_maturity_names_the_current_version() -> None:
+    named = re.findall(r"kvcluster is at version (\d+(?:\.\d+)*)", (ROOT / "docs/why.md").read_text())
+    assert named == [__version__], "correct the version in docs/why.md"
 
 
 @pytest.mark.parametrize("block", blocks("json"), ids=str)
