@@ -496,8 +496,8 @@ spec:
                 commonMetadata:
                   type: object
                   description: >-
-                    Labels and annotations for every object that the operator makes for this cluster, including pods, volume
-                    claims, Secrets and Jobs. A change restarts no pod. Keys of a podTemplate or of service win.
+                    Labels and annotations for every object that the operator makes for this cluster, including pods,
+                    PVCs, Secrets and Jobs. A change restarts no pod. Keys of a podTemplate or of service win.
                   properties:
                     labels:
                       type: object
@@ -772,8 +772,8 @@ spec:
                     managed:
                       type: boolean
                       description: >-
-                        The operator makes one authority for clients and one for members, issues the certificates, and
-                        renews both. Clients find the authority in ca.crt of the Secret NAME-server-tls.
+                        The operator makes one CA for clients and one for members, issues the certificates, and
+                        renews both. Clients find the CA in ca.crt of the Secret NAME-server-tls.
                     issuerRef:
                       type: object
                       required: [name]
@@ -794,11 +794,11 @@ spec:
                       type: integer
                       minimum: 900
                       maximum: 630720000
-                      description: How long the operator's next authorities are valid. The default is 10 years.
+                      description: How long the operator's next CAs are valid. The default is 10 years.
                     authorityGeneration:
                       type: integer
                       minimum: 0
-                      description: Raise this number to replace the operator's authorities now.
+                      description: Raise this number to replace the operator's CAs now.
                     allowPlaintext:
                       type: boolean
                       description: >-
@@ -810,12 +810,12 @@ spec:
                       maximum: 630720000
                       description: >-
                         How long members serve the old and the new way in each step, when TLS is turned on or off or
-                        gets another authority. The default is 180.
+                        gets another CA. The default is 180.
                     client:
                       type: object
                       required: [secretName]
                       description: >-
-                        Certificate that members show to clients, and the authority that signs the clients'
+                        Certificate that members show to clients, and the CA that signs the clients'
                         certificates.
                       properties:
                         secretName: {type: string, minLength: 1, maxLength: 253, description: Name of the Secret.}
@@ -823,8 +823,8 @@ spec:
                       type: object
                       required: [secretName]
                       description: >-
-                        Certificate that members show to each other, and the authority that signs it. Use separate
-                        authorities for members and clients, or set hostName.
+                        Certificate that members show to each other, and the CA that signs it. Use separate
+                        CAs for members and clients, or set hostName.
                       properties:
                         secretName: {type: string, minLength: 1, maxLength: 253, description: Name of the Secret.}
                         hostName:
@@ -833,8 +833,8 @@ spec:
                           maxLength: 253
                           description: >-
                             A DNS name that is in this certificate and in no client's certificate. Members then accept
-                            only peers with this name. By default, they accept any certificate from the authority. Set
-                            it if one authority signs the certificates of peers and clients.
+                            only peers with this name. By default, they accept any certificate from the CA. Set
+                            it if one CA signs the certificates of peers and clients.
                     operator:
                       type: object
                       required: [secretName]
@@ -1478,14 +1478,14 @@ spec:
                     tls:
                       type: object
                       required: [secretName]
-                      description: Certificates for the source. By default, public authorities are trusted.
+                      description: Certificates for the source. By default, public CAs are trusted.
                       properties:
                         secretName:
                           type: string
                           minLength: 1
                           maxLength: 253
                           description: >-
-                            Name of a Secret with the source's authority in ca.crt, and a client certificate in tls.crt
+                            Name of a Secret with the source's CA in ca.crt, and a client certificate in tls.crt
                             and tls.key if the source asks for one.
                     auth:
                       type: object
@@ -2256,7 +2256,7 @@ spec:
                       format: int64
                       description: >-
                         An upper bound for the age of the latest state that can be restored. The operator raises it as
-                        soon as it is exceeded. It is missing while a restore or a proof would fail, and for a claim that
+                        soon as it is exceeded. It is missing while a restore or a proof would fail, and for a PVC that
                         may be lost with the namespace.
                     snapshots:
                       type: integer

@@ -122,7 +122,7 @@ def overview() -> Iterator[Panel]:
         "Certificates valid for",
         f"min({of('kvoperator_cluster_certificate_expiry_seconds')}) - time()",
         "s",
-        about="Time until the first certificate or authority expires.",
+        about="Time until the first certificate or CA expires.",
         empty="none",
     ).thresholds(steps("red", (86400, "orange"), (5 * 86400, "green")))
 

@@ -23,13 +23,13 @@ class Metrics:
         version.labels(__version__).set(1)
         self.passes = Counter(
             "kvoperator_reconcile_passes",
-            "Passes over KVClusters and KVSnapshots, by outcome.",
+            "Reconciliations of KVClusters and KVSnapshots, by outcome.",
             ["outcome"],
             registry=self.registry,
         )
         self.pass_seconds = Histogram(
             "kvoperator_reconcile_duration_seconds",
-            "Duration of a pass over a KVCluster.",
+            "Duration of a KVCluster's reconciliation.",
             buckets=(0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30),
             registry=self.registry,
         )
@@ -95,7 +95,7 @@ class Metrics:
         )
         self._expiry = Gauge(
             "kvoperator_cluster_certificate_expiry_seconds",
-            "When a Secret's certificate, or an authority above it, expires, in seconds since the epoch.",
+            "When a Secret's certificate, or a CA above it, expires, in seconds since the epoch.",
             [*labels, "secret"],
             registry=self.registry,
         )

@@ -121,7 +121,7 @@ class Reason(StrEnum):
     # Pods
     UNSCHEDULABLE = ("Unschedulable", _BUSY, "No node can take a pod yet.",
         "Unless nodes come on demand, add some, or change spec.resources or spec.podTemplate.")
-    QUOTA_EXCEEDED = ("QuotaExceeded", _BROKEN, "A ResourceQuota refuses a pod or a volume claim.",
+    QUOTA_EXCEEDED = ("QuotaExceeded", _BROKEN, "A ResourceQuota refuses a pod or a PVC.",
         "Raise the quota, or ask for less in the spec.")
     IMAGE_PULL_FAILED = ("ImagePullFailed", _BROKEN, "A node can't get the image.",
         "Check spec.version, spec.image and spec.imagePullSecrets.")
@@ -141,7 +141,7 @@ class Reason(StrEnum):
         "A volume has another class than the spec or the other volumes.",
         "To replace it, set spec.storage.storageClassName. If it is set, remove it first.")
     RESIZING = "Resizing", _BUSY, "The volumes are growing, or are being replaced."
-    TERMINATING = ("Terminating", _BUSY, "A volume claim is being deleted.",
+    TERMINATING = ("Terminating", _BUSY, "A PVC is being deleted.",
         "If it has the last copy of the data, set the reclaim policy of its PersistentVolume to Retain.")
     VOLUME_PENDING = "VolumePending", _BUSY, "A pod waits for its volume.", _CLAIMS
     PROVISIONING_FAILED = "ProvisioningFailed", _BUSY, "An attempt to make a volume has failed.", _CLAIMS
@@ -150,8 +150,8 @@ class Reason(StrEnum):
         "Create the storage class, or correct spec.storage.storageClassName.")
     RESIZE_FAILED = ("ResizeFailed", _BROKEN, "A volume can't grow, or can't be replaced safely.",
         "Remove the cause that the message names, or take back the edit of spec.storage.")
-    LOST = "Lost", _BROKEN, "A claim's PersistentVolume was deleted.", "Replace that member."
-    FOREIGN_VOLUME = ("ForeignVolume", _PERSON, "A volume claim isn't this cluster's.",
+    LOST = "Lost", _BROKEN, "A PVC's PersistentVolume was deleted.", "Replace that member."
+    FOREIGN_VOLUME = ("ForeignVolume", _PERSON, "A PVC isn't this cluster's.",
         "Adopt it or delete it, with a command in the message.")
     RETAINED_VOLUME = ("RetainedVolume", _PERSON, "A removed member's volume blocks a new member.",
         "Delete the volume claim.")
@@ -187,7 +187,7 @@ class Reason(StrEnum):
         "Create the Secret, or correct its name in the spec.")
     CERTIFICATE_INVALID = "CertificateInvalid", _BROKEN, "A certificate or key can't be used.", _RENEW
     KEY_MISMATCH = "KeyMismatch", _BROKEN, "The key doesn't belong to the certificate.", _RENEW
-    AUTHORITY_EXPIRED = "AuthorityExpired", _BROKEN, "An authority has expired.", _RENEW
+    AUTHORITY_EXPIRED = "AuthorityExpired", _BROKEN, "A CA has expired.", _RENEW
     CERTIFICATE_EXPIRED = "CertificateExpired", _BROKEN, "A certificate has expired.", _RENEW
     CERTIFICATE_NOT_YET_VALID = ("CertificateNotYetValid", _BROKEN, "A certificate isn't valid yet.",
         "Check the clocks of the issuer and the nodes.")
@@ -195,7 +195,7 @@ class Reason(StrEnum):
     WRONG_CERTIFICATE_NAME = "WrongCertificateName", _BROKEN, "A certificate lacks a member's name.", _RENEW
     WRONG_CERTIFICATE_USAGE = "WrongCertificateUsage", _BROKEN, "A certificate lacks a key usage.", _RENEW
     SERVICE_NAME_MISSING = "ServiceNameMissing", _PERSON, "A certificate lacks the Service's name.", _RENEW
-    AUTHORITY_EXPIRING = "AuthorityExpiring", _PERSON, "An authority expires soon.", _RENEW
+    AUTHORITY_EXPIRING = "AuthorityExpiring", _PERSON, "A CA expires soon.", _RENEW
     CERTIFICATE_EXPIRING = "CertificateExpiring", _PERSON, "A certificate expires soon.", _RENEW
     UNREADABLE = ("Unreadable", _FINE, "The operator can't read a Secret, so it can't check it.",
         "Let the operator read the Secret, or watch its expiry yourself.")
@@ -203,8 +203,8 @@ class Reason(StrEnum):
     # Issuing certificates
     ISSUED = "Issued", _FINE, "The certificates exist, and are renewed automatically."
     ISSUING = "Issuing", _BUSY, "The operator is issuing certificates."
-    REPLACING_AUTHORITY = "ReplacingAuthority", _BUSY, "Members trust the old and the new authority."
-    OWN_AUTHORITY = ("OwnAuthority", _BROKEN, "The operator can't use the authority that you provided.",
+    REPLACING_AUTHORITY = "ReplacingAuthority", _BUSY, "Members trust the old and the new CA."
+    OWN_AUTHORITY = ("OwnAuthority", _BROKEN, "The operator can't use the CA that you provided.",
         "Correct or renew the authority's Secret.")
     SECRET_NAME_TAKEN = "SecretNameTaken", _BROKEN, "An unrelated Secret has the same name.", _RENAME
     CERT_MANAGER_MISSING = ("CertManagerMissing", _BROKEN, "cert-manager is missing, or doesn't answer.",

@@ -204,7 +204,7 @@ spec:
                   required: [name]
                   description: >-
                     A Secret of yours with a client certificate (tls.crt and tls.key), which the operator copies. By
-                    default, the operator issues one if it has the clients' authority. The Secret's annotation
+                    default, the operator issues one if it has the clients' CA. The Secret's annotation
                     kvcluster.dev/allow-users must name this KVUser.
                   properties:
                     name: {type: string, minLength: 1, maxLength: 253, description: Name of the Secret.}
@@ -260,7 +260,7 @@ spec:
                           maxLength: 253
                           pattern: '^[A-Za-z0-9_][A-Za-z0-9_.-]*$'
                           default: ca.crt
-                          description: The authorities of the members' certificates.
+                          description: The CAs of the members' certificates.
                         certificate:
                           type: string
                           maxLength: 253
