@@ -106,7 +106,7 @@ public class Tenant {
     var endpoints = System.getenv().getOrDefault("KVCTL_ENDPOINTS", service.isEmpty() ? "127.0.0.1:2379" : service);
     var hosts = endpoints.replaceAll("https?://", "");
     var builder = Client.builder()
-        // Unlike endpoints(), "dns" keeps its last answer. A lost node may take a name server with it.
+        // Unlike endpoints(), "dns" keeps its last answer. A lost node may take a DNS server with it.
         .target((hosts.contains(",") ? "ip:///" : "dns:///") + hosts)
         .keepaliveTime(Duration.ofSeconds(10)) // without these two, the client waits 40 s for a lost node
         .keepaliveTimeout(Duration.ofSeconds(3))

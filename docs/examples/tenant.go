@@ -116,7 +116,7 @@ func dial(ctx context.Context, address string) (conn net.Conn, err error) {
 
 var lastIPs sync.Map
 
-// lookUp falls back on the last answer, because a lost node may take a name server with it.
+// lookUp falls back on the last answer, because a lost node may take a DNS server with it.
 func lookUp(host string) (_ []string, err error) {
 	var patience <-chan time.Time
 	if _, known := lastIPs.Load(host); known {

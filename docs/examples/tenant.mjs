@@ -85,7 +85,7 @@ async function connect() {
     "grpc.max_reconnect_backoff_ms": 5000, // by default, two minutes
   });
   // etcd3 closes its channels after each failure. This one must stay, because it remembers the Service's address.
-  // A lost node may take a name server with it.
+  // A lost node may take a DNS server with it.
   const channelOverride = Object.assign(client.getChannel(), { close() {} });
   const callInvocationTransformer = (call) => {
     call.metadata.setOptions({ waitForReady: true }); // a failed dial fails no call
