@@ -173,7 +173,7 @@ hunt: ## look for faults with random input; NAME=sim. Without a name, list the h
 bench: ## compare the speed with etcd's; NAME=rows runs one benchmark. BENCH=full: up to 1,000,000 keys, in well over an hour
 	@$(call RUN,bench,$(or $(NAMED),kubernetes rows cores neighbours readers growth backups files))
 
-# Earlier names.
+# Earlier names, kept for other people's scripts. Don't use them in this repository.
 sim mutants requests fuzz careless chaos moves bad-days failpoints administrator: %: hunt-% ;
 clusters overload outsiders: %: bench-% ;
 nightly-slice: ; @$(MAKE) nightly-due MINUTES=5 PART='mutants simulation sim'

@@ -1,6 +1,6 @@
 """Kills the operator between the effects of every operation. `kvtest.operator.failpoints` has the rules.
 
-A seed selects one point of each operation. ``make failpoints`` tries all of them.
+A seed selects one point of each operation. ``make hunt NAME=failpoints`` tries all of them.
 """
 
 import os

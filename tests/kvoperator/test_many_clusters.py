@@ -1,4 +1,4 @@
-"""`make clusters` measures one operator with many clusters, whose members exist only in its process."""
+"""`make bench NAME=clusters` measures one operator with many clusters, whose members are simulated."""
 
 import os
 import subprocess

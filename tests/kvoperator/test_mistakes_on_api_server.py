@@ -1,6 +1,6 @@
 """The hostile administrator, with a real API server, StatefulSet controller and garbage collector.
 
-Hypothesis chooses the seed and the pauses between acts. ``make administrator DAYS=100`` tries more.
+Hypothesis chooses the seed and the pauses between acts. ``make hunt NAME=administrator DAYS=100`` tries more.
 """
 
 import asyncio

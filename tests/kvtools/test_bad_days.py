@@ -1,4 +1,4 @@
-"""A short run of `make bad-days`, and stories that begin on a release."""
+"""A short run of `make hunt NAME=bad-days`, and stories that begin on a release."""
 
 from collections import Counter
 from pathlib import Path
@@ -40,7 +40,8 @@ def decide(story: str, directory: Path, settings: Settings) -> Outcome:
         pytest.skip("no etcd: `tests/tools/kube/kube build` makes it")
     for attempt in "123":
         outcome = play(story, directory / attempt, settings)
-        print(f"make bad-days STORY='{story}'", (directory / attempt / "story.log").read_text(), sep="\n")
+        print(f"make hunt NAME=bad-days STORY='{story}'")
+        print((directory / attempt / "story.log").read_text())
         if outcome.findings or not outcome.undecided:
             return outcome
     pytest.fail(outcome.undecided)

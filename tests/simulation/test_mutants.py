@@ -1,6 +1,6 @@
 """The simulation finds deliberate faults in the code.
 
-``make mutants`` tries all of them. By default, these tests try a few, and check that none is outdated.
+``make hunt NAME=mutants`` tries all of them. These tests try a few, and check that none is outdated.
 """
 
 import pytest

@@ -1,6 +1,7 @@
 """Simulates clusters of real members with all kinds of failures.
 
-A failure names its seed, and ``make sim REPLAY=<plan>/<seed>`` repeats it. ``make sim SEEDS=<n>`` runs more.
+A failure names its seed, and ``make hunt NAME=sim REPLAY=<plan>/<seed>`` repeats it.
+``make hunt NAME=sim SEEDS=<n>`` runs more.
 """
 
 import os
@@ -44,7 +45,7 @@ def test_clients_notice_no_failures_of_members(plan: SimPlan) -> None:
 @pytest.mark.nightly
 @each_plan
 def test_every_plan_has_failures_and_requests(plan: SimPlan) -> None:
-    """Without them, ``make sim`` would prove nothing."""
+    """Without them, ``make hunt NAME=sim`` would prove nothing."""
     expected = {"acknowledged", "read", "renewed", "crash", "partition", "freeze", "leaders", "events"}
     if plan.log_entries <= 100:
         expected |= {"trim", "snapshot installed"}

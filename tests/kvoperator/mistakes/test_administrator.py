@@ -1,4 +1,7 @@
-"""An administrator changes the cluster and its objects at random. `make administrator` runs more seeds."""
+"""An administrator changes the cluster and its objects at random.
+
+`make hunt NAME=administrator` runs more seeds.
+"""
 
 import pytest
 from kvtest.operator.admin import spend_day

@@ -1,4 +1,4 @@
-"""Months of ordinary life. `make administrator` runs whole years."""
+"""Months of ordinary life. `make hunt NAME=administrator` runs whole years."""
 
 import pytest
 from kvoperator.clients.kube import USERS

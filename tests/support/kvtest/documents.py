@@ -61,7 +61,9 @@ def manifests() -> Iterator[tuple[str, dict[str, Any]]]:
 
 
 def make_targets() -> set[str]:
+    """The targets that documents and scripts may call, which excludes the Makefile's earlier names."""
     text = "".join(path.read_text() for path in (ROOT / "Makefile", *ROOT.glob("tests/tools/*.mk")))
+    text = re.sub(r"^# Earlier names.*\n(.+\n)+", "", text, flags=re.M)
     return {name for names in re.findall(r"^([a-z0-9 -]+):", text, re.M) for name in names.split()}
 
 

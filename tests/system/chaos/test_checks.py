@@ -1,4 +1,4 @@
-"""Tests of the checks that `make chaos` makes on its history."""
+"""Tests of the checks that `make hunt NAME=chaos` makes on its history."""
 
 import pytest
 from kvtest.chaos import checks

@@ -1,4 +1,4 @@
-"""The part of `make chaos` that runs docs/examples, without the need for root."""
+"""The part of `make hunt NAME=chaos` that runs docs/examples, without the need for root."""
 
 import asyncio
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Short runs of `make moves`. They judge only what doesn't depend on the machine's speed."""
+"""Short runs of `make hunt NAME=moves`. They judge only what doesn't depend on the machine's speed."""
 
 import random
 from pathlib import Path

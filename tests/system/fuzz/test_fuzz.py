@@ -1,4 +1,4 @@
-"""Sends the corpus and some random input to all parsers. ``make fuzz`` runs longer."""
+"""Sends the corpus and some random input to all parsers. ``make hunt NAME=fuzz`` runs longer."""
 
 import os
 import random

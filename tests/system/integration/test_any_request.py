@@ -1,6 +1,6 @@
 """Random requests. None may crash a member or delay its other clients.
 
-``make requests`` sends more of them. KVTEST_SEED selects others here.
+``make hunt NAME=requests`` sends more of them. KVTEST_SEED selects others here.
 """
 
 import os
@@ -14,7 +14,7 @@ from kvtest.members.asked_members import ask_members
 pytestmark = pytest.mark.costly
 
 SEED = int(os.environ.get("KVTEST_SEED", "1"))
-#: `make requests` reports turns of the event loop from 50 ms on. Here, other tests slow them down.
+#: `make hunt NAME=requests` reports turns of the event loop from 50 ms on. Here, other tests slow them down.
 SLOW_TURN_S = 0.5
 
 

@@ -1,4 +1,4 @@
-"""A short run of ``make careless``."""
+"""A short run of ``make hunt NAME=careless``."""
 
 import os
 import subprocess

@@ -2,7 +2,7 @@
 
     python tests/tools/bench/packet_loss.py [--rounds N] [--seconds S] [--loss P] [--checkout DIRECTORY ...]
 
-Each member has a network namespace, as in ``make chaos``. In each round, the members of a new cluster begin
+Each member has a network namespace, as in the chaos test. In each round, the members of a new cluster begin
 to lose packets from each other, and a second later the leader is killed. Clients of the two others write all
 the time; every fourth value is large. The clusters of etcd and of all checkouts run at the same time.
 

@@ -84,11 +84,11 @@ class Hunt:
 
     def _command(self, story: str) -> str:
         former = self._settings.former
-        return f"make bad-days STORY='{story}'" + (f" FORMER={former}" if former else "")
+        return f"make hunt NAME=bad-days STORY='{story}'" + (f" FORMER={former}" if former else "")
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="make bad-days", description=__doc__)
+    parser = argparse.ArgumentParser(prog="make hunt NAME=bad-days", description=__doc__)
     parser.add_argument("--minutes", type=float, default=10.0, help="begin stories for this long (MINUTES=)")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="of the first (SEED=)")
     parser.add_argument("--former", type=Path, help="hunt in this checkout of 0.2.0 or later (FORMER=)")

@@ -1,4 +1,4 @@
-"""A hunt for careless clients: ``make careless``.
+"""A hunt for careless clients: ``make hunt NAME=careless``.
 
 An ordinary user repeats a short pattern of calls against three members under a real memory limit, until it is
 refused or its time is up.  A quiet user works beside it.  The rules:

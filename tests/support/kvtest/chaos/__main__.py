@@ -1,4 +1,4 @@
-"""Runs real members under load and faults, and checks what their clients saw: ``make chaos``."""
+"""Runs real members under load and faults, and checks what their clients saw: ``make hunt NAME=chaos``."""
 
 import argparse
 import asyncio
@@ -16,7 +16,7 @@ from kvtest.chaos.run import Settings, run
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="make chaos", description=__doc__)
+    parser = argparse.ArgumentParser(prog="make hunt NAME=chaos", description=__doc__)
     parser.add_argument("--minutes", type=float, default=10.0, help="duration of the faults (MINUTES=)")
     parser.add_argument("--members", type=int, choices=(3, 5), default=3, help="number of voters (MEMBERS=)")
     parser.add_argument("--readers", type=int, default=0, help="number of readers (READERS=)")
@@ -45,13 +45,13 @@ def main() -> int:
         return _run_inside(options)
     missing = missing_tools(*disks.TOOLS)
     if missing:
-        print(f"make chaos can't find: {', '.join(missing)}", file=sys.stderr)
+        print(f"make hunt NAME=chaos can't find: {', '.join(missing)}", file=sys.stderr)
         return 2
     try:
         linear.build()
         Clock.build()
     except (FileNotFoundError, subprocess.CalledProcessError) as error:
-        print(f"make chaos needs Go for porcupine: {error}", file=sys.stderr)
+        print(f"make hunt NAME=chaos needs Go for porcupine: {error}", file=sys.stderr)
         return 2
     seed = options.seed if options.seed is not None else random.randrange(1 << 32)
     directory = _fresh(options.output / f"seed-{seed}")

@@ -1,4 +1,4 @@
-"""Fuzzes every reader of untrusted bytes, one after another: ``make fuzz``."""
+"""Fuzzes every reader of untrusted bytes, one after another: ``make hunt NAME=fuzz``."""
 
 import argparse
 import os
@@ -10,7 +10,7 @@ from kvtest.fuzz.engine import fuzz, instrumented
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="make fuzz", description=__doc__)
+    parser = argparse.ArgumentParser(prog="make hunt NAME=fuzz", description=__doc__)
     parser.add_argument(
         "--minutes",
         type=float,

@@ -1,7 +1,7 @@
 """Sends random requests to members. None may crash a member or delay its other clients.
 
-``make requests REQUESTS=1000000`` sends them to the services in this process, and a tenth as many to three
-real members. For a failure in this process, it prints a short list of requests that repeats the failure.
+``make hunt NAME=requests REQUESTS=1000000`` sends them to the services in this process, and a tenth as many
+to three real members. For a failure in this process, it prints a short list of requests that repeats it.
 """
 
 import argparse
@@ -123,7 +123,7 @@ def ask_state_machine(seed: int, count: int, *, slow_turn_s: float = LIMIT_S) ->
 
 def main() -> int:
     """Run and print the report. Return 1 if a request failed or was slow."""
-    parser = argparse.ArgumentParser(prog="make requests", description=__doc__)
+    parser = argparse.ArgumentParser(prog="make hunt NAME=requests", description=__doc__)
     parser.add_argument(
         "--requests", type=int, default=100_000, help="number for the services in this process"
     )

@@ -1,1 +1,1 @@
-"""Moves between clusters under the load of `make chaos`: ``make moves``."""
+"""Moves between clusters under the load of `make hunt NAME=chaos`: ``make hunt NAME=moves``."""

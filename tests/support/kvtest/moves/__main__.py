@@ -1,4 +1,4 @@
-"""Moves from etcd under the load of `make chaos`, without and with kills, and lets a standby take over."""
+"""Moves from etcd under the chaos test's load, without and with kills, and lets a standby take over."""
 
 import argparse
 import asyncio
@@ -31,7 +31,7 @@ async def run(name: str, settings: Settings, etcd: str) -> Outcome:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="make moves", description=__doc__)
+    parser = argparse.ArgumentParser(prog="make hunt NAME=moves", description=__doc__)
     parser.add_argument("--minutes", type=float, default=2.0, help="duration of each run (MINUTES=)")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="(SEED=)")
     parser.add_argument("--only", choices=RUNS, help="one run instead of all (ONLY=)")

@@ -1,4 +1,4 @@
-"""The clients of `make chaos`, moving from one cluster to another, and watches that never reconnect."""
+"""The clients of the chaos test, moving from one cluster to another, and watches that never reconnect."""
 
 import asyncio
 import re

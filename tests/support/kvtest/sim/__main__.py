@@ -1,4 +1,4 @@
-"""The command behind ``make sim``."""
+"""The command behind ``make hunt NAME=sim``."""
 
 import sys
 

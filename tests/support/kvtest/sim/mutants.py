@@ -4,7 +4,7 @@ A mutant names a function, a part of its source text, and a faulty text that rep
 is compiled into the running function, so no file changes. A mutant whose text the source no longer contains
 raises an error, because it would test nothing.
 
-``make mutants`` runs all of them and prints how many seeds it took to find each.
+``make hunt NAME=mutants`` runs all of them and prints how many seeds it took to find each.
 """
 
 import argparse
@@ -742,7 +742,7 @@ def _short(failure: Failure) -> str:
 
 def main() -> int:
     """Test all mutants, or those named. Return 1 if one was not found."""
-    parser = argparse.ArgumentParser(prog="make mutants", description=__doc__)
+    parser = argparse.ArgumentParser(prog="make hunt NAME=mutants", description=__doc__)
     parser.add_argument("names", nargs="*", help="only these")
     parser.add_argument("--seeds", type=int, default=SEEDS)
     parser.add_argument("--jobs", type=int, default=2)

@@ -1,7 +1,7 @@
 """Runs the simulation with many seeds, and prints what happened and what failed.
 
-``make sim SEEDS=200`` shortens each failing run and prints one line that identifies it. ``make sim
-REPLAY='...'`` repeats that run and prints its last steps.
+``make hunt NAME=sim SEEDS=200`` shortens each failing run and prints one line that identifies it.
+``make hunt NAME=sim REPLAY='...'`` repeats that run and prints its last steps.
 """
 
 import argparse
@@ -134,7 +134,7 @@ def _seeds(first: int, number: int, plan_name: str) -> Iterator[tuple[int, str]]
 
 def main() -> int:
     """Run the simulations and print the report. Return 1 if any check failed."""
-    parser = argparse.ArgumentParser(prog="make sim", description=__doc__)
+    parser = argparse.ArgumentParser(prog="make hunt NAME=sim", description=__doc__)
     parser.add_argument(
         "--seeds", type=int, default=100, help="number of seeds; 0 means run until --minutes is over"
     )
@@ -183,7 +183,8 @@ def _run_all(options: argparse.Namespace) -> int:
                 if name:
                     failures.append(name)
                     notes, _, short_name = short.partition("\n")
-                    print(f"FAILED {name}: {text}\n  {notes}; replay with\n  make sim REPLAY='{short_name}'")
+                    print(f"FAILED {name}: {text}\n  {notes}; replay with")
+                    print(f"  make hunt NAME=sim REPLAY='{short_name}'")
             if time.monotonic() - shown_s >= 10.0:
                 shown_s = time.monotonic()
                 print(

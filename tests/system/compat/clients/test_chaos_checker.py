@@ -1,4 +1,4 @@
-"""`make chaos` checks with porcupine that its histories are linearizable."""
+"""`make hunt NAME=chaos` checks with porcupine that its histories are linearizable."""
 
 from collections.abc import Callable
 from pathlib import Path

@@ -1,6 +1,7 @@
 """The cluster survives killed operators, stopped nodes and lost volumes while a process writes all the time.
 
-A simulation kills the operator at every possible point (``make failpoints``). This is a real Kubernetes.
+A simulation kills the operator at every possible point (``make hunt NAME=failpoints``).
+These tests use a real Kubernetes.
 """
 
 import subprocess
