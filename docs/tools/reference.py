@@ -1,12 +1,15 @@
 """Writes docs/reference from the code: flags, kvctl's help, the Python API, custom resources, metrics.
 
-`make reference` runs this, and a test compares the pages with the code.
+It also updates the charts' version, health checks and copies of the CRDs. `make reference` runs this, and
+tests compare the results with the code.
 """
 
 import asyncio
 import json
 import re
+import shutil
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 import click
@@ -27,7 +30,7 @@ from kvtools.ctl.app import kvctl
 from operator_reference import conditions_page, labels_page
 from python_reference import python_api
 
-__all__ = ["FOLDER", "pages"]
+__all__ = ["FOLDER", "copy_crds", "pages"]
 
 FOLDER = ROOT / "docs/reference"
 _GENERATED = "<!-- Written by `make reference` from the code. -->\n"
@@ -142,11 +145,21 @@ def _table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> Iterator[st
         yield "| " + " | ".join(" ".join(cell.split()).replace("|", "\\|") for cell in cells) + " |"
 
 
+def copy_crds(root: Path) -> None:
+    """Make the chart's CRDs an exact copy of `crds/`, because Helm reads no file outside a chart."""
+    copies = root / "charts/kvcluster/files/crds"
+    for old in copies.glob("*.yaml"):
+        old.unlink()
+    for source in (root / "crds").glob("*.yaml"):
+        shutil.copy(source, copies)
+
+
 if __name__ == "__main__":
     FOLDER.mkdir(exist_ok=True)
     for name, page in pages().items():
         (FOLDER / name).write_text(page)
     for path, text in health_checks.files().items():
         path.write_text(text)
+    copy_crds(ROOT)
     for chart in ROOT.glob("charts/*/Chart.yaml"):  # Helm can't read its version from another file
         chart.write_text(re.sub(r"(?m)^(version|appVersion): .*", rf"\1: {__version__}", chart.read_text()))

@@ -14,13 +14,13 @@ SOURCES = sorted((ROOT / "crds").glob("*.yaml"))
 
 def test_the_chart_has_exactly_the_crds_of_the_project():
     copies = sorted(path.name for path in (CHART / "files" / "crds").glob("*.yaml"))
-    assert copies == [path.name for path in SOURCES]
+    assert copies == [path.name for path in SOURCES], "run `make reference`"
 
 
 @pytest.mark.parametrize("source", SOURCES, ids=lambda path: path.stem)
 def test_the_crds_of_the_chart_are_unchanged_copies(source):
     copy = CHART / "files" / "crds" / source.name
-    assert copy.read_text() == source.read_text(), f"run: cp {source} {copy}"
+    assert copy.read_text() == source.read_text(), "run `make reference`"
 
 
 def test_the_chart_has_the_version_of_the_project():

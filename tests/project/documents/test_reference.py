@@ -1,6 +1,7 @@
 """The reference pages match the code."""
 
 import re
+from pathlib import Path
 
 import pytest
 import reference
@@ -13,6 +14,19 @@ def test_the_generated_pages_are_up_to_date() -> None:
     pages = reference.pages().items()
     outdated = [name for name, page in pages if (reference.FOLDER / name).read_text() != page]
     assert outdated == [], "run `make reference`"
+
+
+def test_the_crds_are_copied_into_the_chart(tmp_path: Path) -> None:
+    sources, copies = tmp_path / "crds", tmp_path / "charts/kvcluster/files/crds"
+    for folder, names in ((sources, ("added", "changed")), (copies, ("changed", "removed"))):
+        folder.mkdir(parents=True)
+        for name in names:
+            (folder / f"{name}.yaml").write_text(str(folder))
+    reference.copy_crds(tmp_path)
+    assert {path.stem: path.read_text() for path in copies.iterdir()} == {
+        "added": str(sources),
+        "changed": str(sources),
+    }
 
 
 def test_the_page_of_exit_codes_is_complete() -> None:
