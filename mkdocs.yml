@@ -77,6 +77,7 @@ nav:
       - docs/tutorial-kubernetes.md
       - docs/tutorial.md
       - docs/concepts.md
+      - docs/glossary.md
   - Build:
       - docs/guides/applications.md
       - docs/guides/recipes.md
