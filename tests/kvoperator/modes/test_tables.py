@@ -34,7 +34,7 @@ def readme_section(title: str) -> str:
 
 def test_the_readme_lists_the_rules_of_scaling_and_storage() -> None:
     rules = {f"{rule.__module__.split('.')[-1]}.{rule.__name__}" for rule in MODES[Mode.SERVING].rules}
-    listed = set(re.findall(r"`(\w+\.\w+)`(?=.* \| )", readme_section("Jobs")))
+    listed = set(re.findall(r"`(\w+\.\w+)`(?=.* \| )", readme_section("Operations")))
     needed = {rule for rule in rules if rule.startswith(("membership", "learners", "resize", "new_volumes"))}
     assert needed - {"membership.wait_for_members"} <= listed <= rules
 
