@@ -18,7 +18,7 @@ DESCRIBE = sed -n 's/^\('$(1)'\):.*\#\# /\1\t/p' $(firstword $(MAKEFILE_LIST)) |
 help: ## list the commands that most people need
 	@for target in $(FIRST_TARGETS); do $(call DESCRIBE,$$target); done
 
-help-all: ## list all commands: more tests, hunts, benchmarks and releases
+help-all: ## list all commands: more tests, randomized tests, benchmarks and releases
 	@$(call DESCRIBE,'[a-z0-9-]*')
 	@$(call LIST,hunt)
 	@$(call LIST,bench)
@@ -42,10 +42,10 @@ $(VENV)/.docs: $(VENV)/.installed docs/requirements.txt
 	@$(INSTALL) -r docs/requirements.txt
 	@touch $@
 
-demo: $(VENV)/.members ## show kvcluster: start three members, write, watch, kill the leader, back up and restore
+demo: $(VENV)/.members ## run a demo: start three members, write, watch, kill the leader, back up and restore
 	@$(BIN)/python docs/tools/demo.py
 
-ui: $(VENV)/.members ## open the console on a demo cluster with some traffic; LISTEN=127.0.0.1:8080
+ui: $(VENV)/.members ## open the web console on a demo cluster with some traffic; LISTEN=127.0.0.1:8080
 	@$(BIN)/python docs/tools/ui.py $(if $(LISTEN),--listen $(LISTEN))
 
 # More workers than cores: many tests wait for a timeout or a disk.
@@ -68,7 +68,7 @@ test: $(VENV)/.installed ## run the unit tests and the features' main paths, whi
 
 # Most of these wait for other processes.
 test-rest: JOBS = 6
-test-rest: compiled ## run the member's tests on its compiled modules, and the tests of CI that `make test` leaves out
+test-rest: compiled ## run the member's tests on its compiled modules, and the CI tests that `make test` leaves out
 	KVTEST_FORM=compiled $(call PYTEST,$(COMPILABLE)); status=$$?; \
 	  $(call PYTEST,(costly or outside) and not ($(COMPILABLE))) && exit $$status
 
@@ -82,17 +82,17 @@ smoke: $(VENV)/.installed ## run a few tests, to see that a new environment work
 	$(BIN)/python -m pytest -q -m 'not slow and not nightly' tests/kvnode/api/test_kv_service.py tests/kvnode/cli/test_node.py
 
 NIGHTLY := $(BIN)/python -m nightly
-nightly: $(VENV)/.installed ## run the tests and hunts that are too long for CI, for hours; PART=sim or PART=operator/2 runs a part or a slice
+nightly: $(VENV)/.installed ## run the tests that are too long for CI; takes hours. PART=sim runs one job, PART=operator/2 one shard
 	@$(NIGHTLY) run $(PART) $(if $(SEED),--seed $(SEED))
 
-green: ## run the parts of `make nightly` that make a commit green, together with CI; about two hours
+green: ## run the main nightly jobs; a commit is green if these and CI pass; takes about two hours
 	@$(MAKE) --no-print-directory nightly PART=green
 
 nightly-due: MINUTES = 60
-nightly-due: $(VENV)/.installed ## run the slices of `make nightly` with the oldest results; MINUTES=60
+nightly-due: $(VENV)/.installed ## run the least recently run nightly shards; MINUTES=60
 	@$(NIGHTLY) due $(PART) --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
 
-nightly-list: $(VENV)/.members ## list the slices of `make nightly`, each with its last result
+nightly-list: $(VENV)/.members ## list the nightly shards, each with its last result
 	@$(NIGHTLY) list $(PART)
 
 fresh: ## run `make demo` and `make test` in a clone of the last commit, on a new Debian 13; needs root
@@ -106,10 +106,10 @@ newest: $(VENV)/.members ## run lint and `make test` with the newest versions of
 	$(MAKE) lint test VENV=build/newest
 	build/newest/bin/python -m pytest -q -m 'not nightly' tests/kvclient/test_client_programs.py # forks rely on grpc's internals
 
-compiled: $(VENV)/.installed ## compile the busiest modules of the member, which makes it faster; takes some minutes
+compiled: $(VENV)/.installed ## compile the member's hot modules with mypyc, which makes it faster; takes some minutes
 	$(BIN)/python setup.py -q compile
 
-lint: $(VENV)/.installed ## check format, style, types and layers
+lint: $(VENV)/.installed ## check format, style, types and import layers
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/ruff check node/kvnode --select F841,RUF059 --ignore-noqa --config 'lint.dummy-variable-rgx="^_$$"' # see node/README.md
@@ -137,19 +137,19 @@ apps: $(VENV)/.installed ## run programs made for etcd on three members, and kil
 
 # Nightly tests replace the operator, so they run in one process.
 E2E_JOBS ?= $(if $(filter not,$(MARKS)),3,0)
-e2e: $(VENV)/.installed ## test the operator on a three-node Kubernetes that this starts (needs root, Go, micromamba), or on the one in KUBECONFIG
+e2e: $(VENV)/.installed ## test the operator on a new three-node Kubernetes test cluster (needs root, Go, micromamba), or on the one in KUBECONFIG
 	tests/system/e2e/run -m '$(MARKS)' --numprocesses $(E2E_JOBS) --dist loadgroup
 
-test-images: $(VENV)/.installed ## start the members' images in each way that users do; needs root and Go
+test-images: $(VENV)/.installed ## start the member images in each of the ways that users start them; needs root and Go
 	tests/tools/kube/kube build
 	tests/system/e2e/run images
 	$(BIN)/python -m pytest -q tests/system/containers/test_starts.py
 
-fire: $(VENV)/.installed ## kill the operator and nodes in a Kubernetes like that of `make e2e`
+fire: $(VENV)/.installed ## kill the operator and nodes in a test cluster like that of `make e2e`
 	E2E_TESTS=tests/system/e2e/fire tests/system/e2e/run
 
 same-plans: SEEDS = 30
-same-plans: $(VENV)/.installed ## check that the operator decides as that of another commit does; SINCE=HEAD, SEEDS=30
+same-plans: $(VENV)/.installed ## check that the operator makes the same decisions as at another commit; SINCE=HEAD, SEEDS=30
 	rm -rf build/plans && mkdir -p build/plans
 	git archive $(or $(SINCE),HEAD) docs/examples node operator tests/support | tar -x -C build/plans
 	PYTHONPATH=build/plans/node:build/plans/operator:build/plans/tests/support $(BIN)/python -P tests/support/kvtest/operator/plans.py $(SEEDS) > build/plans/old
@@ -159,7 +159,7 @@ same-plans: $(VENV)/.installed ## check that the operator decides as that of ano
 
 include $(INSTRUMENTS)
 
-# Lists the instruments of a kind: hunt or bench.
+# Lists the randomized tests (hunt) or the benchmarks (bench).
 LIST = sed -n 's/^$(1)-\([a-z-]*\):.*\#\# /\1\t/p' $(INSTRUMENTS) | awk -F '\t' '{ printf "make $(1) NAME=%-14s %s\n", $$1, $$2 }'
 # Some systems set NAME in the environment.
 NAMED = $(if $(filter command,$(origin NAME)),$(NAME))
@@ -167,10 +167,10 @@ RUN = for name in $(2); do grep -q "^$(1)-$$name:" $(INSTRUMENTS) || \
   { echo "NAME=$$name is none of these:"; $(call LIST,$(1)); exit 2; } >&2; done; \
   $(MAKE) --no-print-directory -j1 --keep-going $(addprefix $(1)-,$(2))
 
-hunt: ## look for faults with random input; NAME=sim. Without a name, list the hunts
+hunt: ## run a randomized test; NAME=sim. Without a name, list them
 	@$(if $(NAMED),$(call RUN,hunt,$(NAMED)),$(call LIST,hunt))
 
-bench: ## compare the speed with etcd's; NAME=rows runs one benchmark. BENCH=full: up to 1,000,000 keys, in well over an hour
+bench: ## compare performance with etcd; NAME=rows runs one benchmark. BENCH=full: up to 1,000,000 keys, in well over an hour
 	@$(call RUN,bench,$(or $(NAMED),kubernetes rows cores neighbours readers growth backups files))
 
 # Earlier names, kept for other people's scripts. Don't use them in this repository.
@@ -180,17 +180,17 @@ nightly-slice: ; @$(MAKE) nightly-due MINUTES=5 PART='mutants simulation sim'
 pass-source: test
 pass-compiled patched: test-compiled
 
-docs: $(VENV)/.docs ## build the documents into a site: build/site/index.html
+docs: $(VENV)/.docs ## build the documentation site: build/site/index.html
 	rm -rf build/docs && mkdir -p build/docs
 	cp -r --parents *.md LICENSE docs $$(find .ci node operator tests -name '*.md' -not -path '*/.*') build/docs
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
-reference: $(VENV)/.installed ## write docs/reference from the code, and record new public names
+reference: $(VENV)/.installed ## generate docs/reference from the code, copy the CRDs into the chart, and record new public names
 	$(BIN)/python docs/tools/reference.py
 	$(BIN)/python docs/tools/dashboard.py
 	$(BIN)/python -m kvtest.released.surface
 
-messages: $(VENV)/.installed ## write kvnode.pb from node/proto
+messages: $(VENV)/.installed ## generate kvnode.pb from node/proto
 	$(BIN)/python node/proto/generate.py
 
 pictures: $(VENV)/.installed ## draw docs/pictures from what kvnode and kvctl print in a terminal
@@ -210,7 +210,7 @@ release-programs: $(VENV)/.members ## install helm, oras, syft, actionlint and d
 local-cluster: ## build the images, and run the operator and three members on the kind, k3d or minikube of kubectl's context
 	@docs/tools/local-cluster
 
-screenshots: $(VENV)/.installed ## take the pictures of the console in docs/pictures; needs Chromium
+screenshots: $(VENV)/.installed ## take the screenshots of the web console in docs/pictures; needs Chromium
 	$(BIN)/python docs/tools/screenshots.py
 
 LOCK := $(BIN)/uv pip compile pyproject.toml --universal --python-version 3.11 $(if $(KEEP),,--upgrade) --generate-hashes \
@@ -218,7 +218,7 @@ LOCK := $(BIN)/uv pip compile pyproject.toml --universal --python-version 3.11 $
 HAS_WHEELS = for python in 3.11 3.12 3.13 3.14 3.15; do for system in $(1); do for file in $(2); do \
   $(BIN)/uv pip compile --quiet --no-deps --only-binary=:all: $$([ $$python != 3.15 ] || echo --no-binary=plyvel) \
     --python-version $$python --python-platform $$system $$file > /dev/null || exit 1; done; done; done
-lock: $(VENV)/.tools ## lock the newest versions of all dependencies by hash; KEEP=1 changes as few as possible
+lock: $(VENV)/.tools ## pin the newest versions of all dependencies by hash; KEEP=1 changes as few as possible
 	$(LOCK) --output-file node/requirements.txt
 	$(LOCK) --extra operator --output-file operator/requirements.txt
 	$(LOCK) --extra operator --extra dev --output-file tests/requirements.txt

@@ -1,4 +1,4 @@
-# Runs every part of `make nightly` on a machine of its own. At night, the hunts get new seeds.
+# Runs every job of `make nightly` on its own runner. At night, the randomized tests get new seeds.
 name: Nightly
 
 on:
@@ -8,7 +8,7 @@ on:
   workflow_call:
     inputs:
       release:
-        description: Run only the parts that a release waits for, with fixed seeds
+        description: Run only the jobs that a release waits for, with fixed seeds
         type: boolean
         default: true
 
@@ -43,7 +43,7 @@ jobs:
       SEED: ${{ inputs.release && '0' || '' }}
     runs-on: ubuntu-24.04
     timeout-minutes: 120
-    # .ci/run needs root on Debian. The lab makes network namespaces, and its overlays can't lie on the container's own.
+    # .ci/run needs root on Debian. The test cluster creates network namespaces, and its overlay mounts can't be nested in the container's.
     container:
       image: golang:1.26-bookworm
       options: --privileged --init --cgroupns=host

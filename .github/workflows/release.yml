@@ -29,7 +29,7 @@ jobs:
     needs: settings
     uses: ./.github/workflows/nightly.yml
 
-  # Each processor builds its own files, because compiling under emulation is very slow.
+  # Each architecture is built on a native runner, because compiling under emulation is very slow.
   programs:
     needs: settings
     strategy:

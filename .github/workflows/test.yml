@@ -75,7 +75,7 @@ jobs:
     name: .ci/run
     runs-on: ubuntu-24.04
     timeout-minutes: 180 # a runner has no caches, so it builds Kubernetes too
-    # .ci/run needs root on Debian. The lab makes network namespaces, and its overlays can't lie on the container's own.
+    # .ci/run needs root on Debian. The test cluster creates network namespaces, and its overlay mounts can't be nested in the container's.
     container:
       image: golang:1.26-bookworm
       options: --privileged --init --cgroupns=host
