@@ -7,7 +7,7 @@ sub-revision in one integer).  A *previous pair* is an event's ``prev_kv``.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
@@ -69,15 +69,18 @@ class EventFactory:
             event.previous = previous
         return event
 
-    def read_previous(self, changes: list[Change]) -> int:
-        """Load the changes' previous pairs with one scan, if they are neighbours and need no disk read.
+    def read_previous(self, changes: list[Change], is_sent: Callable[[Change], bool]) -> int:
+        """Load the sent changes' previous pairs with one scan, if they are neighbours and need no disk read.
 
         Returns how many of the leading changes need no further try.
         """
         wanted = [
             at
             for at, change in enumerate(changes)
-            if change.previous and not change.replaced and self.previous_of(change) == change.previous
+            if change.previous
+            and not change.replaced
+            and is_sent(change)
+            and self.previous_of(change) == change.previous
         ]
         versions = [changes[at].previous for at in wanted]
         if len(versions) < _SCANNED_PREVIOUS or is_scattered(versions):
@@ -177,12 +180,13 @@ class GroupBatches:
                     events = []
                     yield from factory.timer.pause()
                 work += 1
-                if not self._matches(watcher, change, from_revision):
+                if not self._matches(watcher, from_revision, change):
                     continue
                 event: Event | None = None
                 if not spec.reads_disk or factory.room_bytes >= stored_bytes:
                     if spec.prev_kv and change.previous and not change.replaced and at >= read_until:
-                        read_until = at + factory.read_previous(changes[at : at + PREFETCH_RECORDS])
+                        is_sent = partial(self._matches, watcher, from_revision)
+                        read_until = at + factory.read_previous(changes[at : at + PREFETCH_RECORDS], is_sent)
                     event = factory.event_for(change, spec.prev_kv, may_wait=False)
                     if event is None and (factory.prefetches_left > 0 or not spec.reads_disk):
                         yield from factory.prefetch(changes[at : at + PREFETCH_RECORDS])
@@ -225,7 +229,7 @@ class GroupBatches:
                 changes, size_bytes = [], 0
         yield changes
 
-    def _matches(self, watcher: Watcher, change: Change, from_revision: int) -> bool:
+    def _matches(self, watcher: Watcher, from_revision: int, change: Change) -> bool:
         is_filtered = watcher.spec.no_delete if change.is_deletion else watcher.spec.no_put
         return (
             change.main >= from_revision
@@ -244,7 +248,7 @@ class GroupBatches:
                 count += 1
                 if count % self._factory.step_count == 0:
                     yield None
-                if self._matches(watcher, change, from_revision):
+                if self._matches(watcher, from_revision, change):
                     previous = self._factory.previous_of(change) if watcher.spec.prev_kv else 0
                     versions.add(change.packed, previous)
         return on_disk(versions)

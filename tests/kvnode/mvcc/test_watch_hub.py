@@ -290,6 +290,18 @@ def test_neighbouring_previous_pairs_need_few_single_look_ups(world, monkeypatch
     assert len(look_ups) < len(values) / 4  # this engine treats some records as cold
 
 
+def test_no_previous_pair_is_read_for_a_filtered_event(world):
+    for number in range(40):
+        world.put(b"k%02d" % number)
+    world.machine.applier.store.resize_cache(0)
+    _, sink = world.watch(ALL._replace(prev_kv=True, no_put=True))
+    kinds = ("request_delete_range", "request_put")
+    world.txn(*({kinds[number % 2]: {"key": b"k%02d" % number}} for number in range(40)))
+    ((_, changes),) = world.machine.batches[-1].changes
+    assert [message.prev_kv.value for message in sink.messages] == [b"v"] * 20
+    assert not any(change.replaced for change in changes if not change.is_deletion)
+
+
 def test_large_previous_pairs_are_read_in_steps(world):
     """Deleting 30 keys with 1 MB each took a step of 0.15 s if somebody watched them."""
     for number in range(20):

@@ -74,6 +74,17 @@ def test_after_a_burst_only_one_write_waits_in_vain():
     assert sum(wait_s > 2 * COMMIT_S for wait_s in waits) == 1
 
 
+def test_a_lone_client_that_mixes_parallel_and_single_writes_seldom_waits():
+    group, now_s, waited_s = GroupCommit(), 0.0, 0.0
+    for commit_index, writes in enumerate([MIN_WRITES, 1] * 200):
+        if group.should_wait(writes, commit_index, now_s):
+            waited_s += group.due_s - now_s
+            now_s = group.due_s
+        group.started(writes, commit_index + 1, now_s)
+        now_s += COMMIT_S
+    assert waited_s < now_s / 10
+
+
 def test_a_malformed_proposal_is_held_like_any_other():
     group, message = GroupCommit(), Propose(2, 1, 1, (b"\1", COMMAND[:-1], b"\xff" * 100))
     group.hold(message)

@@ -22,6 +22,9 @@ INTERVAL_S: Final = 0.005
 MIN_WRITES: Final = 4
 #: A batch with this many writes never waits: it already shares its fsync well.
 FULL_WRITES: Final = 16
+#: After a long wait in which no write has come, nothing waits for this long.  So a lone client that mixes
+#: parallel and single writes loses at most a tenth of its time.
+PAUSE_S: Final = 10 * INTERVAL_S
 
 
 class GroupCommit:
@@ -36,6 +39,10 @@ class GroupCommit:
         self._uncommitted: deque[tuple[Index, int]] = deque()
         self._uncommitted_writes = 0
         self._expected_writes = 0
+        #: How many writes were queued when the current wait began (0 without one), and when that was.
+        self._first_writes = 0
+        self._waits_since_s = 0.0
+        self._paused_until_s = 0.0
 
     def hold(self, message: Propose) -> None:
         self.forwarded.append(message)
@@ -48,17 +55,22 @@ class GroupCommit:
             self._uncommitted_writes -= self._uncommitted.popleft()[1]
         queued = local_writes + self._forwarded_writes
         expected = self._expected_writes = max(self._expected_writes, self._uncommitted_writes + queued)
-        return expected >= MIN_WRITES and 0 < queued < min(expected, FULL_WRITES) and now_s < self.due_s
+        waits = expected >= MIN_WRITES and 0 < queued < min(expected, FULL_WRITES) and now_s < self.due_s
+        if waits and not self._first_writes:
+            self._first_writes, self._waits_since_s = queued, now_s
+        return waits
 
     def started(self, local_writes: int, last_index: Index, now_s: float) -> None:
         """Record that the queued writes were appended to the log, which now ends at ``last_index``."""
         writes = local_writes + self._forwarded_writes
-        self.forwarded, self._forwarded_writes = [], 0
+        if writes == self._first_writes and now_s - self._waits_since_s >= INTERVAL_S / 2:
+            self._paused_until_s = now_s + PAUSE_S
+        self.forwarded, self._forwarded_writes, self._first_writes = [], 0, 0
         if self._uncommitted and self._uncommitted[-1][0] >= last_index:
             return  # the core has appended nothing
         self._uncommitted.append((last_index, writes))
         self._expected_writes = self._uncommitted_writes = self._uncommitted_writes + writes
-        self.due_s = now_s + INTERVAL_S
+        self.due_s = now_s + INTERVAL_S if now_s >= self._paused_until_s else now_s
 
 
 def _count_commands(data: bytes) -> int:

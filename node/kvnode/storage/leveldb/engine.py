@@ -546,7 +546,7 @@ class LevelDbEngine(LevelDbView):
         self._guard.end()
         self._db.close()
         self._reader.close()
-        self._values.mapped.close()
+        self._values.close()
         self._info_log.close()
 
     def _compact(self, start: bytes, stop: bytes) -> None:
