@@ -63,7 +63,7 @@ test-changed: $(VENV)/.installed
 	KVNODE_PURE=1 $(BIN)/python -m pytest -q -m 'not (slow or outside or nightly or costly)' $(ARGS) \
 	  $(shell SINCE='$(SINCE)' $(BIN)/python -m kvtest.changed) || [ $$? = 5 ]
 
-test: $(VENV)/.installed ## run the unit tests and the features' main paths, which need only Python; JOBS=4 at a time
+test: $(VENV)/.installed ## run the unit tests and the features' main paths, which need only Python; JOBS=4 runs four at a time
 	KVNODE_PURE=1 KVTEST_NO_SKIPS=1 $(call PYTEST,not outside and not costly)
 
 # Most of these wait for other processes.
@@ -193,7 +193,7 @@ reference: $(VENV)/.installed ## generate docs/reference from the code, copy the
 messages: $(VENV)/.installed ## generate kvnode.pb from node/proto
 	$(BIN)/python node/proto/generate.py
 
-pictures: $(VENV)/.installed ## draw docs/pictures from what kvnode and kvctl print in a terminal
+pictures: $(VENV)/.installed ## render the terminal output of kvnode and kvctl into docs/pictures
 	$(BIN)/python docs/tools/pictures.py
 
 RELEASE := $(BIN)/python -m release
@@ -207,7 +207,7 @@ publish: $(VENV)/.members ## push the images and charts in dist/ to a registry; 
 release-programs: $(VENV)/.members ## install helm, oras, syft, actionlint and docker-compose with micromamba
 	@$(RELEASE) programs
 
-local-cluster: ## build the images, and run the operator and three members on the kind, k3d or minikube of kubectl's context
+local-cluster: ## build the images, and run the operator and three members on kubectl's current kind, k3d or minikube cluster
 	@docs/tools/local-cluster
 
 screenshots: $(VENV)/.installed ## take the screenshots of the web console in docs/pictures; needs Chromium

@@ -14,7 +14,7 @@ bench-surroundings: bench-tools ## measure etcd and kvcluster with a cold page c
 bench-replay: compiled ## apply the same log entries in this checkout and another, and compare CPU time and results; FORMER=checkout
 	$(BIN)/python tests/tools/bench/replay.py $(if $(FORMER),--checkout $(FORMER))
 
-bench-twins: compiled ## compare two checkouts as followers of one cluster, and profile the leader by stage; FORMER=checkout; needs Go and perf
+bench-twins: compiled ## compare the CPU time of two checkouts as Raft followers in one cluster, and profile the leader by stage; FORMER=checkout; needs Go and perf
 	@tests/tools/need $@ go perf
 	$(BIN)/python tests/tools/bench/twins.py --stages $(if $(FORMER),--checkout $(FORMER))
 
@@ -29,19 +29,19 @@ bench-neighbours: bench-tools ## measure a light client's latency with noisy nei
 	$(BIN)/python tests/tools/bench/neighbours.py --members $(MEMBERS) --rounds $(ROUNDS) --rows '$(ROWS)' \
 	  $(if $(filter no,$(AUTH)),--no-auth) $(if $(FORMER),--checkout $(FORMER))
 
-bench-memory: compiled ## measure a member's real memory when it first refuses each kind of data; FORMER=checkout to measure instead; needs root
+bench-memory: compiled ## fill a member with each kind of data until it refuses more, and measure its memory; FORMER=checkout to measure instead; needs root
 	$(BIN)/python tests/tools/bench/memory.py $(if $(FORMER),--former $(FORMER))
 
 bench-sizing: $(VENV)/.installed ## measure the memory and disk space of up to 2,000,000 keys; needs root
 	$(BIN)/python tests/tools/bench/sizing.py
 
-bench-readers: compiled ## measure the benefit and cost of read replicas; the benefit needs root
+bench-readers: compiled ## measure the benefit and cost of read replicas; measuring the benefit needs root
 	$(BIN)/python tests/tools/bench/readers.py
 
 bench-loss: bench-tools ## measure how long writes pause with one member down and 10 % packet loss; FORMER=checkout to measure too; needs root
 	$(BIN)/python tests/tools/bench/packet_loss.py $(if $(FORMER),--checkout $(FORMER))
 
-bench-sick: bench-tools ## fail if a fault hurts clients more than on etcd or an earlier release; ROUNDS=3 with ONLY='cut bulk', FORMER='commits or checkouts', SUBJECT=commit or checkout to test instead, PLANT=seconds to delay the failover on purpose; needs root
+bench-sick: bench-tools ## fail if a fault hurts clients more than on etcd or an earlier release; ROUNDS=3, ONLY='cut bulk', FORMER='commits or checkouts', SUBJECT=commit or checkout to test instead, PLANT=seconds to delay the failover on purpose; needs root
 	$(BIN)/python tests/tools/bench/sick_members.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS)) \
 	  $(if $(ONLY),--only $(ONLY)) $(if $(FORMER),--former $(FORMER)) $(if $(SUBJECT),--subject $(SUBJECT)) \
 	  $(if $(PLANT),--plant-failover $(PLANT))
@@ -68,7 +68,7 @@ bench-backups: bench-tools ## compare `kvctl backup` with etcd's snapshots; MEGA
 bench-storage: bench-tools ## measure bytes written to disk, the first list, and startup after a crash; FORMER=checkout to measure too
 	$(BIN)/python tests/tools/bench/storage.py $(if $(FORMER),--checkout $(FORMER))
 
-bench-db-file: bench-tools ## measure what it costs to keep member/snap/db
+bench-db-file: bench-tools ## measure the cost of maintaining etcd's database file, member/snap/db
 	$(BIN)/python tests/tools/bench/db_file.py
 
 bench-files: bench-tools ## measure migration from etcd and back by snapshot; KEYS=1000000

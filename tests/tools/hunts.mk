@@ -29,7 +29,7 @@ hunt-chaos: compiled $(VENV)/.tools ## inject faults into real members, and chec
 hunt-power-cuts: compiled ## simulate power loss on ext4 and XFS; CUTS=100, SEED=1, FORMER=checkout to test instead; needs root
 	$(BIN)/python -m kvtest.chaos.power_cuts --cuts $(or $(CUTS),100) $(if $(SEED),--seed $(SEED)) $(if $(FORMER),--former $(FORMER))
 
-hunt-aging: compiled ## soak-test three members and a backup, and look for leaks; MINUTES=120, RATE=0.3; needs Go
+hunt-aging: compiled ## soak-test three members and a backup, and look for leaks; MINUTES=120, RATE=0.3 scales the load; needs Go
 	@tests/tools/need $@ go
 	$(BIN)/python -m kvtest.aging $(if $(filter file,$(origin MINUTES)),,--minutes $(MINUTES)) --rate $(or $(RATE),1)
 
@@ -45,7 +45,7 @@ hunt-bad-days: $(VENV)/.installed ## run random disaster scenarios on members, b
 hunt-failpoints: $(VENV)/.installed ## interrupt every operation of the operator at every step, in a simulated Kubernetes; ONLY='first of 5' runs one
 	$(BIN)/python -m kvtest.operator.failpoints --only '$(ONLY)' --slice $(or $(SLICE),1/1)
 
-hunt-administrator: $(VENV)/.installed ## simulate an administrator who changes the operator's objects at random; SEEDS=1000, YEARS=2, DAYS=100: also on a real API server
+hunt-administrator: $(VENV)/.installed ## simulate an administrator who changes the operator's objects at random; SEEDS=1000, YEARS=2, DAYS=100 adds runs on a real API server
 	$(BIN)/python -m kvtest.operator.admin --seeds $(SEEDS) --first $(or $(FIRST),0)
 	$(BIN)/python -m kvtest.operator.years --seeds $(or $(YEARS),2) --first $(or $(FIRST),0)
 	$(if $(DAYS),KVOPERATOR_DAYS=$(DAYS) $(BIN)/python -m pytest -q tests/kvoperator/test_mistakes_on_api_server.py)
