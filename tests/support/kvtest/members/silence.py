@@ -47,3 +47,6 @@ class Silence:
 
     def election_timeout_ms(self, member_id: int) -> int | None:
         return None
+
+    def needs_sha256(self, member_id: int) -> bool:
+        return True
