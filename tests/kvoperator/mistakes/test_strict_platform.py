@@ -80,6 +80,19 @@ async def test_scaling_out_waits_until_the_budget_is_raised() -> None:
     assert (len(world.voters()), min_available(world)) == (5, 3)
 
 
+async def test_a_budget_that_was_just_lowered_is_raised_at_once() -> None:
+    """Otherwise a spare voter can come and go unprotected, and Kubernetes keeps counting its pod."""
+    world = await settled()
+    world.set_replicas(1)
+    for _ in range(200):
+        if min_available(world) > 0:
+            await turns(world, 1)
+    assert min_available(world) == 0
+    world.set_replicas(3)
+    await turns(world, 2)
+    assert min_available(world) == 2
+
+
 @pytest.mark.parametrize(("before", "after"), [(1, 3), (3, 5)])
 async def test_a_policy_that_wants_more_pods_than_the_budget_allows_a_scale_out(
     before: int, after: int

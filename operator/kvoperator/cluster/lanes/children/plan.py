@@ -7,7 +7,7 @@ from kvoperator.cluster.plan.changes import Change, Proposal, change_of
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.access import awaits_users, is_service_closed
 from kvoperator.cluster.plan.facts.network import has_readers, is_name_taken, wanted_policy
-from kvoperator.cluster.plan.steps.budget import protected_voters
+from kvoperator.cluster.plan.steps.budget import is_budget_too_low, protected_voters
 from kvoperator.cluster.plan.steps.sickness import must_leave_service, suspects
 from kvoperator.cluster.plan.steps.workload import correction
 from kvoperator.manifests.access import service_account
@@ -43,7 +43,9 @@ def plan_children(context: Context) -> Proposal[ChildAction]:
             change = change_of(action, observed, f"applying {kind}: {action.why}")
             if kind is ChildKind.CLIENT_SERVICE and must_close != is_service_closed(observed):
                 change = replace(change, is_optional=False)
-            if kind is ChildKind.DISRUPTION_BUDGET and _counts_sick_pod(context):
+            if kind is ChildKind.DISRUPTION_BUDGET and (
+                is_budget_too_low(context) or _counts_sick_pod(context)
+            ):
                 change = replace(change, is_optional=False)  # it can't wait for the end of a cooldown
             changes.append(change)
     # Policies add up. An unwanted one allows what the namespace's own are meant to block, so it is urgent.
