@@ -23,6 +23,7 @@ __all__ = [
     "AS_USER_KIND_OFFSET",
     "COMMAND_HEADER",
     "CommandKind",
+    "count_commands",
     "decode_as_user",
     "decode_authenticate",
     "decode_commands",
@@ -143,6 +144,15 @@ def decode_commands(data: bytes) -> Iterator[tuple[int, int, bytes]]:
         if position > end:
             raise MalformedCommandError(f"a payload of {length} bytes runs past the end of its entry")
         yield kind, request_id, data[start:position]
+
+
+def count_commands(data: bytes, limit: int) -> int:
+    """Count the commands in an entry's data, up to ``limit``.  Malformed data raises nothing."""
+    count = position = 0
+    while count < limit and position + COMMAND_HEADER.size <= len(data):
+        position += COMMAND_HEADER.size + COMMAND_HEADER.unpack_from(data, position)[2]
+        count += 1
+    return count
 
 
 def parse(message_type: type[_M], payload: bytes) -> _M:

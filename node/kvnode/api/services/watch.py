@@ -211,8 +211,6 @@ class _WatchStream:
         self._progress_timer: asyncio.TimerHandle | None = None
         #: Set while a client waits for the progress that it has asked for.
         self._progress_retry: asyncio.TimerHandle | None = None
-        # Stored for the later ``discard``: in compiled code, two bindings of one method may not compare
-        # equal.
         self._listener: Callable[[Container[str]], Iterator[None]] = self._check_permissions
         self._member.state.auth_changes.listeners.add(self._listener)
         budget.add_stream(self.flow, self, self._shed)

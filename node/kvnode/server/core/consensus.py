@@ -400,7 +400,7 @@ class Consensus:
 
     def _end_group_wait(self) -> None:
         self._group_handle = None
-        self._group.due_s = 0.0  # a timer may fire a little early
+        self._group.end_wait()
         self.wake()
 
     def _may_postpone(self, effect: Apply) -> bool:

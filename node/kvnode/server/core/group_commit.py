@@ -9,13 +9,13 @@ clients that each wait for their answer are delayed only until the last of them 
 from collections import deque
 from typing import Final
 
-from kvnode.apply.commands import COMMAND_HEADER
+from kvnode.apply.commands import count_commands
 from kvnode.raft.messages import Propose
 from kvnode.raft.types import Index
 
 __all__ = ["GroupCommit"]
 
-#: A batch waits at most until the last one is this old.  A disk whose fsync takes longer loses nothing.
+#: A batch waits at most until the last one is this old.  That is the most that a write is delayed.
 #: ``make bench NAME=kubernetes`` shows what it does to IOPS and latency.
 INTERVAL_S: Final = 0.005
 #: With fewer writes under way, nothing waits.  So a lone client isn't slowed by somebody's occasional write.
@@ -47,7 +47,7 @@ class GroupCommit:
     def hold(self, message: Propose) -> None:
         self.forwarded.append(message)
         for data in message.entry_data[:FULL_WRITES]:
-            self._forwarded_writes += _count_commands(data)
+            self._forwarded_writes += count_commands(data, FULL_WRITES)
 
     def should_wait(self, local_writes: int, commit_index: Index, now_s: float) -> bool:
         """Return whether the queued writes, local and forwarded, should wait for more."""
@@ -60,6 +60,10 @@ class GroupCommit:
             self._first_writes, self._waits_since_s = queued, now_s
         return waits
 
+    def end_wait(self) -> None:
+        """Let the queued writes go, even if the clock says that ``due_s`` is still a moment away."""
+        self.due_s = 0.0
+
     def started(self, local_writes: int, last_index: Index, now_s: float) -> None:
         """Record that the queued writes were appended to the log, which now ends at ``last_index``."""
         writes = local_writes + self._forwarded_writes
@@ -71,12 +75,3 @@ class GroupCommit:
         self._uncommitted.append((last_index, writes))
         self._expected_writes = self._uncommitted_writes = self._uncommitted_writes + writes
         self.due_s = now_s + INTERVAL_S if now_s >= self._paused_until_s else now_s
-
-
-def _count_commands(data: bytes) -> int:
-    """Count the commands in an entry's data, up to ``FULL_WRITES``."""
-    count = at = 0
-    while count < FULL_WRITES and at + COMMAND_HEADER.size <= len(data):
-        at += COMMAND_HEADER.size + COMMAND_HEADER.unpack_from(data, at)[2]
-        count += 1
-    return count
