@@ -5,6 +5,7 @@ A hanging connection still takes all bytes, so neither kernel notices anything.
 
 import asyncio
 import contextlib
+import socket
 from dataclasses import dataclass
 from urllib.parse import SplitResult, urlsplit
 
@@ -37,13 +38,17 @@ class PeerRelay:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def __aenter__(self) -> "PeerRelay":
+        # Members keep dialling while the relay closes, and asyncio's server would leak those connections.
         own = urlsplit(self.url)
-        self._server = await asyncio.start_server(self._accepted, own.hostname, own.port)
+        self._listener = socket.create_server((own.hostname, own.port))
+        self._listener.setblocking(False)
+        asyncio.get_running_loop().add_reader(self._listener, self._accept)
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await _accepted_all(urlsplit(self.url))
-        self._server.close()
+        asyncio.get_running_loop().remove_reader(self._listener)
+        self._listener.close()
+        await asyncio.sleep(0)  # a task that is cancelled before its start wouldn't close its connection
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -66,12 +71,15 @@ class PeerRelay:
             if flow.hello.from_id in from_ids:
                 flow.writer.close()
 
-    def _accepted(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.create_task(self._relay(reader, writer))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+    def _accept(self) -> None:
+        with contextlib.suppress(BlockingIOError, ConnectionAbortedError):
+            task = asyncio.create_task(self._relay(self._listener.accept()[0]))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
 
-    async def _relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _relay(self, connection: socket.socket) -> None:
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        reader, writer = await asyncio.open_connection(sock=connection)
         with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.IncompleteReadError):
             head = await reader.readexactly(FRAME_HEAD_BYTES)
             body = await reader.readexactly(int.from_bytes(head[:4], "big") - 1)
