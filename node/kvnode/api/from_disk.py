@@ -213,6 +213,7 @@ class FromDisk:
                 continue
             if fields and size_bytes + len(field) > limit_bytes:
                 timer.reschedule(asyncio.get_running_loop().time() + STALLED_S)
+                self._member.state.note_large_response()
                 # Until the client reads on, the next read and the last piece stay in memory.
                 self._member.memory.answers.add(2 * len(field))
                 try:

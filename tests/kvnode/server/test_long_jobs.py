@@ -16,6 +16,7 @@ import grpc
 import pytest
 from kvnode.apply.applier import Applier
 from kvnode.apply.position import read_snapshot_header
+from kvnode.base.scheduler import Scheduler
 from kvnode.config.settings import DbFileMode
 from kvnode.etcd_files.opening import open_snapshot
 from kvnode.etcd_scripts.hooks import EtcdScripts
@@ -369,3 +370,46 @@ async def test_an_abandoned_reader_keeps_no_space(scene, reader):
     await scene.served.delete(b"nothing")  # arrives after the cancellation
     scene.pause.ended.set()
     await space_is_freed(scene)
+
+
+async def release_space(scene):
+    await scene.served.delete(**ALL)
+    await scene.served.compact(scene.member.applier.store.current_revision)
+    await until(lambda: not scene.member.applier.store.is_compacting)
+
+
+@pytest.fixture(params=[20, 10**9])
+def skipped_passes(request, monkeypatch):
+    """Must come before ``scene``, whose member reads it."""
+    monkeypatch.setattr("kvnode.server.core.state.SKIPPED_PASSES", request.param)
+    return request.param
+
+
+async def test_freeing_space_waits_for_a_large_list_but_not_for_ever(skipped_passes, scene):
+    scene.monkeypatch.setattr("kvnode.server.core.state.RESPONSE_GAP_S", 10 * DEADLINE_S)
+    scene.pause.ended.set()
+    await list_from_disk(scene)
+    await release_space(scene)
+    if skipped_passes > 20:
+        for _ in range(100):
+            await scene.served.delete(b"nothing")
+        assert any(file.exists() for file in scene.files)
+        await defragmentation(scene)
+    await space_is_freed(scene)
+
+
+@pytest.mark.parametrize("steps", range(1, 4))
+async def test_a_pass_that_ends_early_for_a_large_response_keeps_no_space(scene, steps):
+    enqueue, taken = Scheduler._enqueue_after, []
+
+    def interrupting(scheduler, work, step):
+        if work.thread and callable(step):
+            taken.append(step)
+            if len(taken) == steps:
+                scene.member.state.note_large_response()
+        enqueue(scheduler, work, step)
+
+    scene.monkeypatch.setattr(Scheduler, "_enqueue_after", interrupting)
+    await release_space(scene)
+    await space_is_freed(scene)
+    assert len(taken) >= steps

@@ -5,7 +5,7 @@ import logging
 import time
 from collections.abc import Callable
 from contextlib import closing
-from itertools import islice
+from itertools import count, islice
 from typing import Final
 
 from kvnode.apply import checks
@@ -35,6 +35,10 @@ METADATA_BYTES: Final = 1024
 
 #: Pause between two passes of ``free_space``.  Each pass syncs, and a running compaction keeps creating work.
 FREE_PAUSE_S = 0.1
+#: Freeing space in the background skips at most this many passes for large responses, or the disk might fill.
+SKIPPED_PASSES = 20
+#: It skips them until this long after the last piece of a response, to cover the gap between a list's pages.
+RESPONSE_GAP_S = 0.25
 #: How often to try again while readers keep the space of deleted records.
 READER_POLL_S = 1.0
 
@@ -87,6 +91,7 @@ class State:
         self.defragment_count = 0
         #: Set this when there may be space to free.
         self.space_released = asyncio.Event()
+        self._responds_until_s = 0.0
         #: For work on the state's database that may take long.
         self.thread = StorageThread(self._loop, "kvnode-state")
 
@@ -271,35 +276,47 @@ class State:
         """Free space whenever some is released, and once at the start: a copied directory has no holes."""
         while True:
             self.space_released.clear()
-            await self.free_space()
+            await self.free_space(skipped_passes=SKIPPED_PASSES)
             await self.space_released.wait()
             if self.applier.engine.has_old_readers():
                 await asyncio.sleep(READER_POLL_S)
 
-    async def free_space(self, *, values_only: bool = False) -> None:
+    def note_large_response(self) -> None:
+        """Record that a large response is being sent.  Freeing space meanwhile would double a list's time."""
+        self._responds_until_s = self._loop.time() + RESPONSE_GAP_S
+
+    def _is_responding(self) -> bool:
+        return self._loop.time() < self._responds_until_s
+
+    async def free_space(self, *, values_only: bool = False, skipped_passes: int = 0) -> None:
         """Give the space of deleted records back to the disk; requests are served meanwhile.
 
         Without ``values_only``, this continues for as long as any compaction runs.  With it, only large
         values are freed, and files created after the call are skipped, or a busy member would never finish.
+        Each of the first ``skipped_passes`` is skipped or ends early while a large response is being sent.
         """
         last_revision = self.applier.store.current_revision if values_only else 0
-        while True:  # more may be deleted meanwhile
+        for number in count():  # more may be deleted meanwhile
             # The database doesn't refer to an open batch's large values yet, so they would look like garbage.
             await self.written()
             if self.applier.engine.has_old_readers():
                 self.space_released.set()  # for the space that they keep
-            steps = self._free_space_steps(values_only, last_revision)
-            first = list(islice(steps, 1))
-            if not first:
-                return
-            await this_scheduler().run(steps, Priority.UPKEEP, thread=self.thread.run, after=first[0])
+            gives_way = number < skipped_passes
+            if not (gives_way and self._is_responding()):
+                steps = self._free_space_steps(values_only, last_revision, gives_way)
+                first = list(islice(steps, 1))
+                if not first:
+                    return
+                await this_scheduler().run(steps, Priority.UPKEEP, thread=self.thread.run, after=first[0])
             await asyncio.sleep(FREE_PAUSE_S)
 
-    def _free_space_steps(self, values_only: bool, last_revision: int) -> Steps[None]:
+    def _free_space_steps(self, values_only: bool, last_revision: int, gives_way: bool) -> Steps[None]:
         engine = self.applier.engine
         steps = engine.free_space(values_only=values_only, last_revision=last_revision)
         with closing(steps):
             for step in steps:
+                if gives_way and self._is_responding():
+                    return  # before the step, so that no finished one is repeated
                 yield step
                 if self.applier.engine is not engine:
                     return  # a snapshot has replaced the state
