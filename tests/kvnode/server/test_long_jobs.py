@@ -398,6 +398,20 @@ async def test_freeing_space_waits_for_a_large_list_but_not_for_ever(skipped_pas
     await space_is_freed(scene)
 
 
+@pytest.mark.parametrize("skipped_passes", [10**9], indirect=True)
+async def test_a_nearly_full_disk_does_not_wait_for_a_large_list(skipped_passes, scene):
+    scene.monkeypatch.setattr("kvnode.server.core.state.RESPONSE_GAP_S", 10 * DEADLINE_S)
+    scene.member.state.note_large_response()
+    await release_space(scene)
+    stats = scene.member.stats
+
+    def is_freed_on_a_full_disk():
+        stats.disk_free_bytes, stats.disk_reserve_bytes = 3, 2
+        return not any(file.exists() for file in scene.files)
+
+    await until(is_freed_on_a_full_disk)
+
+
 @pytest.mark.parametrize("steps", range(1, 4))
 async def test_a_pass_that_ends_early_for_a_large_response_keeps_no_space(scene, steps):
     enqueue, taken = Scheduler._enqueue_after, []

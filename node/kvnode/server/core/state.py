@@ -285,8 +285,10 @@ class State:
         """Record that a large response is being sent.  Freeing space meanwhile would double a list's time."""
         self._responds_until_s = self._loop.time() + RESPONSE_GAP_S
 
-    def _is_responding(self) -> bool:
-        return self._loop.time() < self._responds_until_s
+    def _response_goes_first(self) -> bool:
+        stats = self._stats
+        is_urgent = stats.is_defragmenting or stats.disk_free_bytes < 2 * stats.disk_reserve_bytes
+        return self._loop.time() < self._responds_until_s and not is_urgent
 
     async def free_space(self, *, values_only: bool = False, skipped_passes: int = 0) -> None:
         """Give the space of deleted records back to the disk; requests are served meanwhile.
@@ -302,7 +304,7 @@ class State:
             if self.applier.engine.has_old_readers():
                 self.space_released.set()  # for the space that they keep
             gives_way = number < skipped_passes
-            if not (gives_way and self._is_responding()):
+            if not (gives_way and self._response_goes_first()):
                 steps = self._free_space_steps(values_only, last_revision, gives_way)
                 first = list(islice(steps, 1))
                 if not first:
@@ -315,7 +317,7 @@ class State:
         steps = engine.free_space(values_only=values_only, last_revision=last_revision)
         with closing(steps):
             for step in steps:
-                if gives_way and self._is_responding():
+                if gives_way and self._response_goes_first():
                     return  # before the step, so that no finished one is repeated
                 yield step
                 if self.applier.engine is not engine:

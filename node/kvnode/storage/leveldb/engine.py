@@ -434,7 +434,7 @@ class LevelDbEngine(LevelDbView):
             view.close()
             for file in files:
                 file.is_busy = False
-        self._reader.close()  # a deleted file keeps its space for as long as it is open
+            self._reader.close()  # a deleted file keeps its space for as long as it is open
         return True
 
     def _move_values(self, is_thorough: bool, last_revision: int) -> Steps[bool]:
