@@ -175,7 +175,6 @@ def test_a_snapshot_is_restored_with_readers(scene: Scene, bucket: JsonObject):
 
 
 def test_the_policy_follows_a_default_deny_and_a_list_of_clients(scene: Scene):
-    """The lab doesn't enforce policies, so this checks whom they select."""
     kubernetes = scene.cluster.kubernetes
     spec = {"podSelector": {"matchLabels": {"kvcluster.dev/cluster": "tended"}}, "policyTypes": ["Ingress"]}
     deny = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "spec": spec}

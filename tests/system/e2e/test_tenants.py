@@ -109,6 +109,9 @@ def main(release, bucket, image: str) -> Iterator[Cluster]:
             service = (ROOT / "docs/examples/service.py").read_text()
             team.start("web", image, "python", "-c", f"{service}\nimport uvicorn; uvicorn.run(app)")
             team.visit()
+        # The grants have opened the network. Without its grant, shop2 must reach the member to be refused.
+        by_name = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": SHOP2.namespace}}}
+        change(cluster, networkPolicy={"allowedClients": [by_name]})
         yield cluster
         print(admin.kubectl("get", "kvusers", "-A", "-o", "wide"))
         admin.kubectl("delete", "namespace", *names, "--ignore-not-found", "--wait=false")
