@@ -186,7 +186,7 @@ def test_ci_stops_a_stage_at_its_first_failure_and_runs_the_next(tmp_path: Path)
         return done.returncode, re.findall(r"made (.*)", done.stdout)
 
     assert run("e2e") == (0, ["e2e"])
-    assert run("chaos", "e2e") == (1, ["compiled", "e2e"])
+    assert run("rest", "e2e") == (1, ["compiled", "e2e"])
     assert run("e2e", "misspelled") == (1, [])
 
 
