@@ -63,7 +63,7 @@ async def store_is_away(_: Request, error: KvClientError) -> JSONResponse:
 
 @app.get("/")
 async def visit() -> dict[str, object]:
-    visits = await kv.update("visits", lambda old: str(int(old.text) + 1 if old else 1), timeout_s=10)
+    visits = await kv.update("visits", lambda old: str(int(old.text) + 1 if old else 1))
     return {"greeting": settings.current.greeting, "visits": int(visits.text), "peers": list(peers.state)}
 
 

@@ -93,7 +93,7 @@ class KvClientError(_Picklable):
         endpoint: The endpoint that failed; None if it was not a single one.
         is_maybe_applied: Whether the request was a write with an unknown result.  It was sent, so it may have
             been applied, or may be applied later.  The caller has to decide whether to retry it.
-        is_temporary: Whether the cluster was away or overloaded, so that the same call may work later.
+        is_temporary: Whether the same call may work later, as after an outage, an overload or a conflict.
         advice: For people: why the user was refused, or what to do.  ``str(error)`` includes it.
     """
 

@@ -152,8 +152,9 @@ def test_an_update_keeps_leases_and_writes_all_or_nothing(kv, space):
             kv.update_many([a, b], lambda _, result=result: result)
     assert kv.update_many([a, b], lambda old: {a: sync.DELETE, b: old[a].value}) == {a: None, b: kv.get(b)}
     assert (kv.get(a), kv.get(b).text, kv.count_prefix(space)) == (None, "3", 1)
-    with pytest.raises(KvClientError, match="not applied"):
+    with pytest.raises(KvClientError, match="not applied") as lost:
         kv.update(a, lambda _: str(kv.put(a, "rival")), timeout_s=0)
+    assert lost.value.is_temporary
 
 
 def test_a_rivals_equal_value_is_not_taken_for_the_lost_write(single, kv, space):

@@ -157,8 +157,7 @@ class Update:
                 key: self._new_record(key, value, revision) for key, value in writes.items()
             }
         if monotonic() >= self._deadline_s:
-            text = f"the update was not applied: others kept changing its keys for {self._timeout_s:g} s"
-            raise KvClientError(text, code=StatusCode.ABORTED)
+            raise _contended(self._timeout_s)
         return None
 
     async def close(self) -> None:
@@ -370,6 +369,13 @@ class Update:
 def _revision_of(nonce: bytes, answer: rpc_pb2.TxnResponse) -> int:
     found = answer.responses[0].response_range.kvs
     return found[0].mod_revision if found and found[0].value == nonce else 0
+
+
+def _contended(timeout_s: float) -> KvClientError:
+    text = f"the update was not applied: others kept changing its keys for {timeout_s:g} s"
+    error = KvClientError(text, code=StatusCode.ABORTED)
+    error.is_temporary = True
+    return error
 
 
 def _unknown_outcome(cause: KvClientError, advice: str = "") -> KvClientError:
