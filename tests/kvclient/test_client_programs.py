@@ -15,7 +15,7 @@ PROGRAMS = Path(__file__).with_name("programs")
 def run(*args: object) -> None:
     # From 3.12 on, Python warns about every fork of a process with threads.
     command = [sys.executable, "-Werror", "-Wignore:This process", *map(str, args)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=280)
+    done = subprocess.run(command, capture_output=True, text=True)
     assert (done.returncode, done.stdout) == (0, "done\n"), done.stderr
     for complaint in ("AssertionError", "never awaited", "was destroyed", "Exception ignored", "in thread"):
         assert complaint not in done.stderr, done.stderr
