@@ -114,7 +114,8 @@ def test_a_learner_goes_on_copying_after_the_deadline(
     other.create(replicas=1, storage={"size": "1Gi"}, progressDeadlineSeconds=60)
     other.wait_settled(1, TIMEOUT_S)
     put = f"busybox head -c 1000000 /dev/urandom | etcdctl --endpoints {other.endpoint} put $key"
-    workload.execute(TOOLS_POD, "busybox", "sh", "-ec", f"for key in $(busybox seq 80); do {put}; done")
+    fill = f"for key in $(busybox seq 80); do {put}; done"
+    workload.execute(TOOLS_POD, "busybox", "sh", "-ec", fill, timeout_s=TIMEOUT_S)
     (leader,) = other.pod_uids()
     faults.throttle_pod(leader, "4mbit")  # so 80 MB take 160 s
     with timeline.step("a slow learner reported") as notes:
