@@ -5,7 +5,6 @@ import random
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from pathlib import Path
@@ -25,8 +24,6 @@ FREE_PART = 0.7
 BUMP = 14 * 86_400 * 250_000 + 10**9
 #: The answers to a repeated call that an earlier attempt has carried out.
 _DONE = ("NOT_FOUND", "OUT_OF_RANGE")
-_ELECTION_TIMEOUT_MS = 3000
-_REQUEST_TIMEOUT_S = 5 + 2 * _ELECTION_TIMEOUT_MS / 1000
 
 
 def under(prefix: bytes) -> dict:
@@ -40,7 +37,7 @@ class Stage:
         self, story: Callable[["Stage"], None], settings: Settings, directory: Path, size: int, seed: int = 0
     ) -> None:
         self._story, self._settings, self._directory = story, settings, directory
-        flags = {"election-timeout": str(_ELECTION_TIMEOUT_MS), "quota-backend-bytes": str(8 << 30)}
+        flags = {"election-timeout": "3000", "quota-backend-bytes": str(8 << 30)}
         self.cluster = ClusterProcesses(directory, size, flags=flags)
         self.limit_mib = settings.limit_mib
         #: Long keys only save time.
@@ -109,15 +106,12 @@ class Stage:
         """Make a call that must not be refused.  Repeat it if it times out, as on a busy machine."""
 
         def attempt():
-            sent_s = time.monotonic()
             try:
                 return self.user().call(method, DEADLINE_S, **fields)
             except grpc.RpcError as error:
                 if method in ("Lease.LeaseRevoke", "KV.Compact") and error.code().name in _DONE:
                     return True
-                # A write that times out while it waits for a compaction reports the lack of memory instead.
-                is_late = time.monotonic() - sent_s >= _REQUEST_TIMEOUT_S
-                if not ("timed out" in error.details() or (is_late and "MemoryFull" in error.details())):
+                if "timed out" not in error.details():
                     raise
 
         return wait_until(attempt, method)
