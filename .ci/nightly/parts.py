@@ -31,6 +31,7 @@ class Part:
     packages: Sequence[str] = ()
     compiled: bool = True
     containers: bool = False
+    alone: bool = False
     deterministic: bool = False
 
     @property

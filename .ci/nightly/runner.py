@@ -45,6 +45,7 @@ class Runner:
         """Run the queues side by side, each in its order. Return whether all slices that ran have passed.
 
         A queue always runs its first slice. It ends before one that took longer than the rest of the budget.
+        Slices that must run alone follow when all queues have ended.
         """
         deadline_s = time.monotonic() + budget_s
         if side_by_side := len(queues) > 1:
@@ -54,9 +55,12 @@ class Runner:
                 # A later build would slow the other queue, or replace a program that it uses.
                 for slice_ in chain(*queues) if side_by_side else ():
                     self._prepare(slice_.part)
-                runs = [pool.submit(self._run_queue, queue, deadline_s, side_by_side) for queue in queues]
+                last = [slice_ for slice_ in chain(*queues) if side_by_side and slice_.part.alone]
+                shared = [[slice_ for slice_ in queue if slice_ not in last] for queue in queues]
+                runs = [pool.submit(self._run_queue, queue, deadline_s, side_by_side) for queue in shared]
                 for run in as_completed(runs):
                     run.result()
+                self._run_queue(last, deadline_s, side_by_side)
             except CancelledError:
                 print("Stopped. The slices that were running have no result.")
             finally:

@@ -220,6 +220,18 @@ def test_parts_with_containers_run_beside_the_others_after_all_preparations(reco
     assert (tmp_path / "build/nightly/plain-1.log").read_text() == "once\n"
 
 
+def test_a_part_that_needs_the_cores_runs_after_both_queues(record, tmp_path, monkeypatch):
+    monkeypatch.setattr("nightly.runner.ROOT", tmp_path)
+    os.mkfifo(tmp_path / "meeting")
+    parts = [
+        part("lab", "echo > meeting; echo shared >> order", containers=True),
+        part("timed", "echo alone >> order", alone=True),
+        part("plain", "cat meeting; echo shared >> order"),
+    ]
+    assert Runner(record, lambda: "a").run(*queues(select(parts)))
+    assert (tmp_path / "order").read_text().split() == ["shared", "shared", "alone"]
+
+
 @pytest.mark.outside
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_a_signal_ends_both_queues(tmp_path, number):
