@@ -140,9 +140,8 @@ def test_holders_and_standbys_survive_rollouts_after_a_quiet_time(start, tmp_pat
     with ClusterProcesses(tmp_path, flags=flags) as (member,), Client(member.client_url) as kv:
         variables = {"KVCTL_ENDPOINTS": member.client_url}
         holders, standbys = start(variables), start(variables, line="")
-        wait_until(
-            lambda: "mvcc_watcher_total 7" in member.http_get("/metrics")[1], "all watch, and Go waits"
-        )
+        # Six programs watch their settings. Go's standby and, for Java's, the Lock service watch the holder.
+        wait_until(lambda: "mvcc_watcher_total 8" in member.http_get("/metrics")[1], "all watches are open")
         for number in range(4):  # jetcd itself tries three times
             wait_until(lambda: kv.count_prefix("locks/") == 5, "Go and Java wait")
             member.post("/v3/kv/compaction", {"revision": max(kv.put("others", "x") for _ in range(3))})
