@@ -58,7 +58,7 @@ app = FastAPI(lifespan=lifespan)
 async def store_is_away(_: Request, error: KvClientError) -> JSONResponse:
     if not error.is_temporary:
         raise error  # such as a missing permission: 500, with a traceback in the log
-    return JSONResponse({"detail": "The store is away."}, status_code=503, headers={"Retry-After": "1"})
+    return JSONResponse({"detail": "Try again later."}, status_code=503, headers={"Retry-After": "1"})
 
 
 @app.get("/")
