@@ -83,8 +83,10 @@ def main() -> int:
     elif options.action == "list":
         for slice_ in slices:
             print(f"{slice_.name:22}{slice_.part.kind:10}{results.of(slice_) or 'no recorded run'}")
-        minutes = [round(results.seconds(queue) / 60) for queue in queues(slices)]
-        print(f"These runs took {sum(minutes)} minutes; the longest queue has {max(minutes, default=0)}.")
+        total_s = results.seconds(slices)
+        shared_s = [results.seconds(queue) for queue in queues([s for s in slices if not s.part.alone])]
+        run_s = total_s - sum(shared_s) + max(shared_s, default=0)
+        print(f"These runs took {total_s / 60:.0f} minutes, or {run_s / 60:.0f} with the queues in parallel.")
     elif options.action == "unproven":
         _print_unproven(slices, results)
     else:
