@@ -1,5 +1,6 @@
 """The manifest for production in a namespace that denies all connections, with the policies of the guide."""
 
+import re
 from collections.abc import Iterator
 from urllib.parse import urlsplit
 
@@ -21,6 +22,11 @@ DENY_ALL = {
     "kind": "NetworkPolicy",
     "metadata": {"name": "deny-all"},
     "spec": {"podSelector": {}, "policyTypes": ["Ingress", "Egress"]},
+}
+OPERATOR = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kvcluster-system"}}}
+ADMIT_OPERATOR = DENY_ALL | {
+    "metadata": {"name": "admit-operator"},
+    "spec": {"podSelector": {}, "ingress": [{"from": [OPERATOR]}]},
 }
 
 
@@ -75,7 +81,11 @@ def test_a_tenant_works_from_a_namespace_that_denies_everything_too(prod: Cluste
 
 def wait_for_cause(cluster: Cluster, cause: str) -> None:
     try:
-        eventually(f"Ready says: {cause}", lambda: cause in cluster.condition("Ready").get("message", ""), 55)
+        eventually(
+            f"Ready says: {cause}",
+            lambda: re.search(cause, cluster.condition("Ready").get("message", "")),
+            55,
+        )
     finally:
         print(cluster.condition("Ready"))
 
@@ -88,13 +98,17 @@ def test_members_that_may_not_connect_say_so(prod: Cluster, bucket):
     eventually(
         "it runs again", lambda: kubernetes.get("pod", "prod-1")["status"]["phase"] == "Running", STEP_S
     )
-    wait_for_cause(prod, "prod-1 can't reach prod-")
+    # kube-router filters a new pod only after a moment. Connections that the pod has opened by then stay.
+    wait_for_cause(prod, "prod-1 can't reach prod-|prod-[02] can't reach prod-1")
 
+    # So new-0, whose rules are older, must refuse new-1 too.
+    kubernetes.apply(ADMIT_OPERATOR)
     new = Cluster(kubernetes=kubernetes, name="new")
-    new.create(replicas=3, storage={"size": "1Gi"}, networkPolicy={"allowedClients": []})
+    new.create(replicas=3, storage={"size": "1Gi"})
     eventually("it has a learner", lambda: new.resource().get("status", {}).get("learners"), STEP_S)
     wait_for_cause(new, "new-1 can't reach any other member")
 
     kubernetes.apply(policy)
+    kubernetes.patch("kvcluster", "new", {"spec": {"networkPolicy": {"allowedClients": []}}})
     for cluster in (prod, new):
         cluster.wait_settled(3, STEP_S)

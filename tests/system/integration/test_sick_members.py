@@ -221,6 +221,19 @@ async def test_a_client_with_one_address_and_the_operator_deal_with_an_isolated_
 
 
 @pytest.mark.costly
+async def test_a_member_that_reaches_its_peers_names_those_that_cannot_reach_it(trio):
+    sick = trio.sick
+    trio.deafen(sick)
+
+    async def ailment():
+        return (await MemberClient().observe(dict(enumerate(trio.urls)))).ailments.get(0)
+
+    cause, *links = (await until(ailment)).why.split("; ")
+    assert cause == f"{sick.name} can't serve: it hears from no leader"
+    assert set(links) == {f"{peer.name} can't reach {sick.name}" for peer in (trio.leader, trio.other)}
+
+
+@pytest.mark.costly
 async def test_without_a_quorum_clients_stay_and_get_all_that_needs_none(trio):
     with OneAddress(*trio.members) as service:
         async with Client(service.url, timeout_s=DEADLINE_S) as client:

@@ -155,7 +155,7 @@ class SelfCheck:
         if self.can_serve:
             return ""
         node = self._consensus.node
-        causes = [self._cause(), *filter(None, map(self.dial_failure, node.conf_state.voters))]
+        causes = [self._cause(), *filter(None, map(self._broken_link, node.conf_state.voters))]
         return f"{self._name(node.member_id)} can't serve: {'; '.join(causes)}"
 
     def dial_failure(self, member_id: int) -> str:
@@ -163,6 +163,12 @@ class SelfCheck:
         failure = self._stats.peer(member_id).dial_failure
         own_id = self._consensus.node.member_id
         return failure and f"{self._name(own_id)} can't reach {self._name(member_id)} at {failure}"
+
+    def _broken_link(self, member_id: int) -> str:
+        """Each of two members sends on a connection of its own, and a firewall may admit only one."""
+        if self._transport.connected(member_id) and not self._transport.connected_both_ways(member_id):
+            return f"{self._name(member_id)} can't reach {self._name(self._consensus.node.member_id)}"
+        return self.dial_failure(member_id)
 
     def _cause(self) -> str:
         node = self._consensus.node

@@ -22,9 +22,13 @@ class Trio:
         for relay in self._relays.values():
             relay.refuse({self.ids[member]})
 
+    def deafen(self, member):
+        """Its peers can't connect to it. It can still connect to them."""
+        self._relays[member].refuse(set(self.ids.values()))
+
     def isolate(self, member):
         self.mute(member)
-        self._relays[member].refuse(set(self.ids.values()))
+        self.deafen(member)
 
     def heal(self):
         for relay in self._relays.values():
