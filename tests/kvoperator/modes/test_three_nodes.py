@@ -377,6 +377,18 @@ async def test_a_shrink_stops_when_the_data_outgrows_the_new_size():
     assert (len(world.voters()), world.condition("Ready")["reason"]) == (3, "ResizeFailed")
 
 
+async def test_a_replacement_gets_the_former_size_if_the_data_outgrows_the_tried_one():
+    world = await cluster()
+    world.data_bytes = 2**29
+    edit(world, size="3Gi", storageClassName="fast")
+    await run(world, lambda: len(world.voters()) == 2)
+    world.data_bytes = 2 * 2**30
+    await run(world, lambda: len(world.voters()) == 3, is_calm=False)
+    claim = world.kube.find(CLAIMS, NAMESPACE, "data-demo-2")
+    assert (claim["spec"]["storageClassName"], claim["status"]["capacity"]["storage"]) == ("fast", "20Gi")
+    assert smallest_quota(world) > world.data_bytes
+
+
 async def test_a_mistyped_first_edit_does_not_raise_the_quota():
     world = await cluster(storage={"size": "20Gi", "storageClassName": "static"})
     world.missing_classes, before = {"fsat"}, smallest_quota(world)

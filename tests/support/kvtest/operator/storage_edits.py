@@ -4,7 +4,8 @@ Three rules hold after each pass:
 
 1. The operator never lowers a quota below the data.
 2. It replaces a volume only for a field that was edited.
-3. A replacement gets only a class and size that have worked for another volume.
+3. A replacement gets only a class and size that have worked for another volume. If the data outgrows that
+   size after the member's removal, rule 1 needs a larger one, which may have worked only with another class.
 
 In the end, the edit is done, or the status says why not.
 """
@@ -13,6 +14,7 @@ import random
 from typing import Any, Final
 
 from kvoperator.clients.kube import CLAIMS, PODS, STATEFUL_SETS, Manifest
+from kvoperator.cluster.plan.modes.storage.quota import VOLUME_PARTS
 from kvoperator.model import names
 from kvoperator.model.quantity import parse_quantity
 from kvtest.operator.cloud import severity
@@ -34,6 +36,10 @@ def _kind_of(claim: Manifest) -> tuple[str | None, int]:
     return spec.get("storageClassName"), int(parse_quantity(spec["resources"]["requests"]["storage"]))
 
 
+def _new_kind(workload: Manifest) -> tuple[str | None, int]:
+    return _kind_of(workload["spec"]["volumeClaimTemplates"][0])
+
+
 def _capacity(claim: Manifest) -> int:
     return int(parse_quantity(claim["status"].get("capacity", {}).get("storage", 0)))
 
@@ -49,6 +55,8 @@ class _EditedSite(Site):
         self.proven: set[tuple[str | None, int]] = set()
         self.awaiting_volumes: set[int] = set()
         """The ordinals whose members were removed since the user last changed the spec or a claim."""
+        self.planned_bytes = self.peak_data_bytes = 0
+        """The size of new volumes at the last removal, and the most data since then."""
 
     def restart_operator(self) -> None:
         super().restart_operator()
@@ -130,6 +138,7 @@ class _EditedSite(Site):
         claims = await self.kube.list(CLAIMS, NAMESPACE)
         self.proven.update(_kind_of(claim) for claim in claims if _capacity(claim) >= _kind_of(claim)[1])
         quotas, voters = self.quotas(), self.voters()
+        self.peak_data_bytes = max(self.peak_data_bytes, self.data_bytes)
         await self.operator_pass()
         self.check()
         for name, quota in self.quotas().items():
@@ -140,6 +149,8 @@ class _EditedSite(Site):
             if voter.id not in self.cluster.members and ordinal < self.replicas:
                 self._check_removal(self.kube.find(CLAIMS, NAMESPACE, names.claim_name(NAME, ordinal)))
                 self.awaiting_volumes.add(ordinal)
+                self.planned_bytes = _new_kind(self.kube.find(STATEFUL_SETS, NAMESPACE, NAME))[1]
+                self.peak_data_bytes = self.data_bytes
 
     def _check_removal(self, claim: Manifest) -> None:
         name, (storage_class, request) = claim["metadata"]["name"], _kind_of(claim)
@@ -153,10 +164,16 @@ class _EditedSite(Site):
         self._require(any(map(differs.get, self.edited)), f"{name} is replaced after edits of {self.edited}")
 
     def _make_claim(self, workload: Manifest, ordinal: int) -> bool:
-        kind = _kind_of(workload["spec"]["volumeClaimTemplates"][0])
+        kind = _new_kind(workload)
         if ordinal in self.awaiting_volumes:
-            self._require(kind in self.proven, f"the replacement at {ordinal} gets the untried {kind}")
+            is_allowed = kind in self.proven or self._makes_room_for_data(*kind)
+            self._require(is_allowed, f"the replacement at {ordinal} gets the untried {kind}")
         return super()._make_claim(workload, ordinal)
+
+    def _makes_room_for_data(self, storage_class: str | None, size_bytes: int) -> bool:
+        classes, sizes = zip(*self.proven, strict=True)
+        is_needed = self.planned_bytes < min(self.peak_data_bytes * VOLUME_PARTS, size_bytes)
+        return is_needed and storage_class in classes and size_bytes in sizes
 
     async def finish(self) -> None:
         for _ in range(12):
