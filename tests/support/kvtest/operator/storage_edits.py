@@ -5,7 +5,7 @@ Three rules hold after each pass:
 1. The operator never lowers a quota below the data.
 2. It replaces a volume only for a field that was edited.
 3. A replacement gets only a class and size that have worked for another volume. If the data outgrows that
-   size after the member's removal, rule 1 needs a larger one, which may have worked only with another class.
+   size after the member's removal, rule 1 requires a larger size, which may have worked with any class.
 
 In the end, the edit is done, or the status says why not.
 """
@@ -55,8 +55,10 @@ class _EditedSite(Site):
         self.proven: set[tuple[str | None, int]] = set()
         self.awaiting_volumes: set[int] = set()
         """The ordinals whose members were removed since the user last changed the spec or a claim."""
-        self.planned_bytes = self.peak_data_bytes = 0
-        """The size of new volumes at the last removal, and the most data since then."""
+        self.planned_kind: tuple[str | None, int] = None, 0
+        """The class and size of new volumes when a member was last removed."""
+        self.data_sizes: list[int] = []
+        """The size of the data in each pass, beginning with that removal."""
 
     def restart_operator(self) -> None:
         super().restart_operator()
@@ -138,7 +140,7 @@ class _EditedSite(Site):
         claims = await self.kube.list(CLAIMS, NAMESPACE)
         self.proven.update(_kind_of(claim) for claim in claims if _capacity(claim) >= _kind_of(claim)[1])
         quotas, voters = self.quotas(), self.voters()
-        self.peak_data_bytes = max(self.peak_data_bytes, self.data_bytes)
+        self.data_sizes.append(self.data_bytes)
         await self.operator_pass()
         self.check()
         for name, quota in self.quotas().items():
@@ -149,8 +151,8 @@ class _EditedSite(Site):
             if voter.id not in self.cluster.members and ordinal < self.replicas:
                 self._check_removal(self.kube.find(CLAIMS, NAMESPACE, names.claim_name(NAME, ordinal)))
                 self.awaiting_volumes.add(ordinal)
-                self.planned_bytes = _new_kind(self.kube.find(STATEFUL_SETS, NAMESPACE, NAME))[1]
-                self.peak_data_bytes = self.data_bytes
+                self.planned_kind = _new_kind(self.kube.find(STATEFUL_SETS, NAMESPACE, NAME))
+                self.data_sizes = [self.data_bytes]
 
     def _check_removal(self, claim: Manifest) -> None:
         name, (storage_class, request) = claim["metadata"]["name"], _kind_of(claim)
@@ -171,9 +173,11 @@ class _EditedSite(Site):
         return super()._make_claim(workload, ordinal)
 
     def _makes_room_for_data(self, storage_class: str | None, size_bytes: int) -> bool:
-        classes, sizes = zip(*self.proven, strict=True)
-        is_needed = self.planned_bytes < min(self.peak_data_bytes * VOLUME_PARTS, size_bytes)
-        return is_needed and storage_class in classes and size_bytes in sizes
+        planned_class, planned_bytes = self.planned_kind
+        is_outgrown = self.data_sizes[0] <= planned_bytes // VOLUME_PARTS < max(self.data_sizes)
+        keeps_class = self.planned_kind in self.proven and storage_class == planned_class
+        larger_sizes = {size for _, size in self.proven if size > planned_bytes}
+        return is_outgrown and keeps_class and size_bytes in larger_sizes
 
     async def finish(self) -> None:
         for _ in range(12):
