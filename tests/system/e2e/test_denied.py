@@ -98,10 +98,10 @@ def test_members_that_may_not_connect_say_so(prod: Cluster, bucket):
     eventually(
         "it runs again", lambda: kubernetes.get("pod", "prod-1")["status"]["phase"] == "Running", STEP_S
     )
-    # kube-router filters a new pod only after a moment. Connections that the pod has opened by then stay.
+    # kube-router filters a new pod only after a short delay. Connections opened before then stay open.
     wait_for_cause(prod, "prod-1 can't reach prod-|prod-[02] can't reach prod-1")
 
-    # So new-0, whose rules are older, must refuse new-1 too.
+    # Because of that delay, new-0 must also refuse incoming connections from new-1.
     kubernetes.apply(ADMIT_OPERATOR)
     new = Cluster(kubernetes=kubernetes, name="new")
     new.create(replicas=3, storage={"size": "1Gi"})

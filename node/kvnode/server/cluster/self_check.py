@@ -165,7 +165,7 @@ class SelfCheck:
         return failure and f"{self._name(own_id)} can't reach {self._name(member_id)} at {failure}"
 
     def _broken_link(self, member_id: int) -> str:
-        """Each of two members sends on a connection of its own, and a firewall may admit only one."""
+        """Each direction has its own connection, and a firewall may block just one of them."""
         if self._transport.connected(member_id) and not self._transport.connected_both_ways(member_id):
             return f"{self._name(member_id)} can't reach {self._name(self._consensus.node.member_id)}"
         return self.dial_failure(member_id)
