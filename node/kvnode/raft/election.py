@@ -7,6 +7,8 @@ random timeout is the fallback.  Safety doesn't depend on who stands, or when (R
 
 Administrators keep a remote member from leading by giving it a long election timeout.  So before each
 campaign, a member gives a head start to the connected voters whose timeout is less than half of its own.
+A new term doesn't renew the head start.  Otherwise, without PreVote, a voter that can't win would prevent
+every election by campaigning again and again.
 """
 
 from collections.abc import Mapping
@@ -63,6 +65,7 @@ def campaign(state: RaftState, *, is_transfer: bool = False) -> None:
         return
     if not (is_transfer or state.awaited_candidates) and _give_head_start(state):
         return
+    state.awaited_candidates.clear()
     if state.config.pre_vote and not is_transfer:
         state.become_pre_candidate()
         _request_votes(state, is_pre_vote=True, is_transfer=False)

@@ -200,7 +200,6 @@ class RaftState:
         self.heartbeat_elapsed_ticks = 0
         self.reset_election_deadline()
         self.repeats_pre_vote = False
-        self.awaited_candidates.clear()
         self.tracker.reset(self.log.last_index)
         self.dirty = False
         self.delays_notices = self.delays_entries = self.delays_reads = self.has_delayed = False

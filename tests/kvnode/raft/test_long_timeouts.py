@@ -129,3 +129,19 @@ def test_an_unfit_leader_chooses_a_near_successor():
     world[1].report_fitness(is_fit=False)
     world.run(1)
     assert world.leader() == 2
+
+
+@pytest.mark.parametrize("pre_vote", [True, False])
+@pytest.mark.parametrize("timeouts", [[21, 10, 10], [300, 10, 10], [100, 10, 10, 10, 10]])
+def test_near_members_that_keep_campaigning_in_vain_do_not_prevent_the_election(timeouts, pre_vote):
+    for seed in range(20):
+        world = cluster(timeouts, pre_vote=pre_vote, random_ticks=random.Random(seed).randint)
+        stale = [2] if len(timeouts) == 3 else [2, 4]
+        world.partition([number for number in world.up() if number not in stale], stale)
+        world.propose(3, b"x")
+        world.settle()
+        for number in set(world.up()) - {FAR, *stale}:
+            world.crash(number)
+        world.heal()
+        world.run(2 * timeouts[0] + 100)
+        assert world.leader() == FAR, f"seed {seed}"
