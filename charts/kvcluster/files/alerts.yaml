@@ -190,7 +190,7 @@ groups:
         annotations:
           summary: A cluster has a CORRUPT alarm.
           description: "The members of {{ $labels.namespace }}/{{ $labels.kvcluster }} differ, or another cluster has taken over from it."
-      # The member's data may differ from the others', so this fires until it is replaced or restarted. Readers count too.
+      # The member's data may differ from the others', so this fires until it is replaced, or a person clears its record. Readers count too.
       - alert: KVClusterCommandSkipped
         expr: max by (namespace, kvcluster, pod) (kvnode_commands_skipped_total{job="kvnode"}) > 0
         for: 1m

@@ -60,8 +60,9 @@ from kvnode.server.upkeep.quota_compaction import QuotaCompaction
 from kvnode.server.upkeep.quota_file import follow_quota_file
 from kvnode.server.upkeep.quotas import Quotas
 from kvnode.server.upkeep.saved_index import SavedIndex
+from kvnode.server.upkeep.skipped_commands import SkippedCommands
 from kvnode.server.upkeep.snapshots import Snapshots
-from kvnode.storage.directory.data_dir import DataDirectory, OpenData, is_of_new_cluster
+from kvnode.storage.directory.data_dir import SKIPPED_COMMANDS, DataDirectory, OpenData, is_of_new_cluster
 from kvnode.storage.directory.identity import Identity
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import REJOIN_ADVICE, StorageCorruptError
@@ -146,7 +147,10 @@ class Member:
             self.leadership,
             lambda: config.step_aside and self.is_published,
         )
-        self.disk = Disk(config, data.paths, consensus, state, jobs, stats)
+        check_data = partial(data.check_still_there, opened.log)
+        self.disk = Disk(config, data.paths, check_data, consensus, state, jobs, stats)
+        self._skipped_commands = SkippedCommands(data.path / SKIPPED_COMMANDS, jobs, stats)
+        state.on_skipped = self._skipped_commands.add
         self.quota_compaction = QuotaCompaction(config, consensus, state, self.disk, stats, memory.state)
         self.quotas = Quotas(consensus, state, self.clock.now_ms)
         self._memory_monitor = MemoryMonitor(
@@ -243,6 +247,7 @@ class Member:
             self.applier.applied_index,
             consensus.node.term,
         )
+        self._skipped_commands.start()
         self._on_cluster_changed()
         consensus.start(
             self._transport,

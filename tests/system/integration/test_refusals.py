@@ -166,3 +166,11 @@ def test_a_new_cluster_can_not_be_founded_with_members_of_another(cluster: MakeC
     assert late.wait_exit() == CONFIG
     assert "another cluster" in last_line(late)
     assert not (late.data_dir / "identity.json").exists()
+
+
+@pytest.mark.parametrize("part", [".", f"{HOME}/log", f"{HOME}/state-1"])
+def test_a_running_member_ends_if_its_data_are_deleted(cluster: MakeCluster, part: str) -> None:
+    member = cluster(1)[0]
+    (member.data_dir / part).rename(member.data_dir.with_name("gone"))  # in one step, unlike `rmtree`
+    assert member.wait_exit() == DAMAGED
+    assert f"{member.data_dir}: the data directory was deleted or moved" in last_line(member)

@@ -5,6 +5,7 @@ import re
 import shlex
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 from kvclient.aio import Client
@@ -82,8 +83,12 @@ Store.put = lambda store, key, *rest: 1 / 0 if key == b"bad" else put(store, key
 """
 
 
+def skipped_by(member):
+    return float(re.search(r"^kvnode_commands_skipped_total (\S+)", member.http_get("/metrics")[1], re.M)[1])
+
+
 @pytest.mark.costly
-async def test_a_member_counts_a_command_that_only_it_skips_and_goes_on(cluster):
+async def test_a_member_reports_a_command_that_only_it_skips_until_a_person_clears_that(cluster):
     trio = cluster(3, is_started=False)
     broken, healthy = trio[2], trio[0]
     broken.command = command_after(BROKEN_PUT)
@@ -94,6 +99,13 @@ async def test_a_member_counts_a_command_that_only_it_skips_and_goes_on(cluster)
     async with Client(broken.client_url, timeout_s=DEADLINE_S) as client:
         assert await client.get("good") is not None
         assert await client.get("bad") is None
-    for member, count in ((broken, 1), (healthy, 0)):
-        assert re.search(rf"^kvnode_commands_skipped_total {count}\b", member.http_get("/metrics")[1], re.M)
+    assert (skipped_by(broken), skipped_by(healthy)) == (1, 0)
     assert "skipped a command of entry" in broken.log_text
+
+    broken.kill()
+    broken.command = healthy.command
+    broken.start()
+    broken.wait_ready()
+    assert skipped_by(broken) == 1
+    Path(re.search(r"and then delete ([^\s\"]+)", broken.log_text)[1]).unlink()
+    await until(lambda: skipped_by(broken) == 0)

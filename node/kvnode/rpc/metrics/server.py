@@ -93,7 +93,8 @@ def _requests(member: Member) -> Iterator[Family]:
     )
     yield counter(
         "kvnode_commands_skipped_total",
-        "Commands of the log that this member skipped, because a bug made them fail.",
+        "Commands of the log that this member skipped, because a bug made them fail. Kept across restarts,"
+        " until you delete the file skipped-commands in the data directory.",
         stats.commands_skipped,
     )
     yield histogram("kvnode_apply_batch_duration_seconds", "Time to apply a batch of entries.", stats.apply_s)

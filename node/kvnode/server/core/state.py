@@ -86,6 +86,8 @@ class State:
         #: A standby cluster receives the changes of its source cluster as FOLLOW commands.  This is called
         #: whenever such commands may have been applied.
         self.on_followed: Callable[[], None] = _do_nothing
+        #: Gets the log index of each command that was skipped because of a bug.
+        self.on_skipped: Callable[[tuple[int, ...]], None] = lambda _: None
         #: The futures of ``until``, with their conditions.
         self._waiters: dict[asyncio.Future[None], Callable[[], bool]] = {}
         self.defragment_count = 0
@@ -154,9 +156,9 @@ class State:
         applier = self.applier
         if batch.fault is not None:
             log.error("%s; the state was read again", batch.fault, exc_info=batch.fault)
-            self._stats.commands_skipped += len(batch.skipped_indexes)
             for index in batch.skipped_indexes:
                 log.error("skipped a command of entry %d; a member that applied it has other data now", index)
+            self.on_skipped(batch.skipped_indexes)
             self._switch_store()
         elif applier.has_applied_follow and applier.following.has_filled:
             # A standby has written records of its source's snapshot, which produce no watch events.

@@ -1,4 +1,4 @@
-"""What a member does when its disk stalls, and when its disk or its quota is full.
+"""What a member does when its disk stalls, when its data are deleted, and when its disk or its quota is full.
 
 A reader (a non-voting member that serves clients) raises no NOSPACE alarm, because that would stop the writes
 of the whole cluster.  Over its quota, it refuses the writes of its own clients.  If its disk fills up, it
@@ -55,6 +55,7 @@ class Disk:
         self,
         config: NodeConfig,
         paths: DataPaths,
+        check_data: Callable[[], None],
         consensus: Consensus,
         state: State,
         jobs: Jobs,
@@ -70,6 +71,7 @@ class Disk:
         self._threads = (consensus.log_thread, state.thread)
         self._stalls = StallDetector(config.disk_stall_timeout_s, 2 * config.heartbeat_interval_ms / 1000.0)
         self._paths = paths
+        self._check_data = check_data
         self._volumes = {paths.home, config.wal_dir or paths.home}
         #: Returns a hint on freeing space, for the end of the messages about a full disk.
         self.space_advice: Callable[[], str] = lambda: ""
@@ -117,12 +119,16 @@ class Disk:
     # Free space.
 
     async def keep_room(self) -> None:
-        """Raise the NOSPACE alarm while the disk is nearly full, and clear it when there is room again."""
+        """Raise the NOSPACE alarm while the disk is nearly full, and clear it when there is room again.
+
+        Raises:
+            DataDirectoryLostError: The data are gone, so the member must end.
+        """
         while True:
             await asyncio.sleep(align_to_tick(SPACE_CHECK_S))
             try:
                 # In a thread, because a file system that hangs must not block the event loop.
-                has_second_state, volume_spaces = await asyncio.to_thread(self._inspect_volumes)
+                has_second_state, volume_spaces = await asyncio.to_thread(self._inspect_data_and_volumes)
             except OSError as error:
                 log.warning("cannot check the free disk space: %s", error)
                 continue
@@ -138,6 +144,12 @@ class Disk:
             with suppress(OSError):  # ``keep_room`` reports it
                 has_second_state, volume_spaces = self._inspect_volumes()
                 self._check_room(volume_spaces, has_second_state)
+
+    def _inspect_data_and_volumes(self) -> tuple[bool, list[tuple[int, int]]]:
+        # `kubeadm reset` deletes the files of a removed member, which may still have to hand over leadership.
+        if self._own_id not in self._state.applier.membership.removed:
+            self._check_data()
+        return self._inspect_volumes()
 
     def _inspect_volumes(self) -> tuple[bool, list[tuple[int, int]]]:
         """Return ``_has_second_state``, and the free and the reserved bytes of each volume."""

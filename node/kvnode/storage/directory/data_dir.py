@@ -5,6 +5,7 @@ At its top level::
     lock                 held by flock while a process uses the directory
     restoring            a restore has begun, and not ended
     crash-report         empty unless the last run died of a signal; see ``crashes``
+    skipped-commands     a bug made this member skip commands; see ``server.upkeep.skipped_commands``
     member/              what scripts for etcd look at; see ``layout`` and ``etcd_scripts``
 
 The data, where ``layout`` places them::
@@ -100,6 +101,7 @@ from kvnode.system import lock_file
 
 __all__ = [
     "HARMLESS_NAMES",
+    "SKIPPED_COMMANDS",
     "DataDirectory",
     "EngineFactory",
     "OpenData",
@@ -108,8 +110,11 @@ __all__ = [
 
 _LOCK: Final = "lock"
 _RESTORING: Final = "restoring"
+SKIPPED_COMMANDS: Final = "skipped-commands"
 #: What a member leaves besides its data, such as its own certificates, and what mkfs creates on a volume.
-HARMLESS_NAMES: Final = frozenset({_LOCK, CRASH_REPORT, RUN_COUNT, "fixtures", "lost+found"})
+HARMLESS_NAMES: Final = frozenset(
+    {_LOCK, CRASH_REPORT, RUN_COUNT, SKIPPED_COMMANDS, "fixtures", "lost+found"}
+)
 #: The files of a state database whose creation was interrupted.
 _UNFINISHED_STATE: Final = re.compile(
     r"LOCK|LOG(\.old)?|CURRENT|synced|hole\.tmp|MANIFEST-[0-9]+|[0-9]+\.(log|dbtmp)"
@@ -271,6 +276,25 @@ class DataDirectory:
             )
         return identity
 
+    def check_still_there(self, log: LogStore) -> None:
+        """Check that nobody has deleted or moved the open data.  May be called from any thread.
+
+        Raises:
+            DataDirectoryLostError: A part is gone.  Writes to its open files still succeed, but are lost.
+            OSError: The file system can't tell.
+        """
+        generation = log.state_generation
+        for path in (self.paths.entry(IDENTITY), self._log_path, self.state_path(generation)):
+            try:
+                path.stat()
+            except (FileNotFoundError, NotADirectoryError):
+                if log.state_generation == generation:  # or else a snapshot has just replaced the state
+                    raise DataDirectoryLostError(
+                        str(self.path),
+                        f"the data directory was deleted or moved while the member ran ({path} is gone);"
+                        " move it back, or remove this member from its cluster and add it again",
+                    ) from None
+
     def mark_removed(self) -> None:
         """Record that the member was removed, so that no process uses the directory again."""
         # `kubeadm reset` empties the directory while the member still runs, and the next `kubeadm join` needs
@@ -317,6 +341,7 @@ class DataDirectory:
             raise DataDirectoryForeignError(str(self.path), f"already holds {existing}")
         self._refuse_used_databases()
         self.paths.entry(NEW_CLUSTER).unlink(missing_ok=True)
+        (self.path / SKIPPED_COMMANDS).unlink(missing_ok=True)  # It is about data that are gone.
         self.delete_databases()
         if in_member_folder:
             self.use_member_folder()
