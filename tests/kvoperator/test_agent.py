@@ -171,6 +171,37 @@ async def test_a_broken_stream_leaves_no_file(tmp_path: Path, chunks: list[bytes
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.parametrize("is_packed", [False, True])
+async def test_a_job_that_runs_again_reports_its_file_and_leaves_it(tmp_path: Path, is_packed: bool) -> None:
+    path, checksum = tmp_path / "s", tmp_path / "s.sha256"
+    packing = {"key": Key.generate(), "compress": True} if is_packed else {}
+
+    async def take(records: int, *, keeps_existing: bool = True) -> object:
+        async with serving(stream(records)) as endpoint:
+            return await take_snapshot(endpoint, on_volume(path), keeps_existing=keeps_existing, **packing)
+
+    first = await take(10)
+    files = path.read_bytes(), checksum.read_text()
+    assert await take(20) == first
+    checksum.unlink()
+    assert await take(20) == first
+    assert (path.read_bytes(), checksum.read_text()) == files
+    checksum.write_text("0" * 64)
+    with pytest.raises(AgentError, match="doesn't match its checksum"):
+        await take(20)
+    assert path.read_bytes() == files[0]
+    assert await take(20, keeps_existing=False) != first  # as for a script that calls the agent
+
+
+@pytest.mark.parametrize("may_read", [False, True])
+async def test_the_agent_says_if_it_cannot_see_its_file(mock: MockBucket, may_read: bool) -> None:
+    mock.may_list, mock.may_read = False, may_read
+    place = place_of(f"s3://{buckets.BUCKET}/s", StoreOptions(endpoint=mock.url, addressing_style="path"))
+    async with serving(stream(10)) as endpoint:
+        result = await take_snapshot(endpoint, place, keeps_existing=True)
+    assert (result.is_write_only, sorted(mock.files)) == (not may_read, ["s", "s.sha256"])
+
+
 def test_only_the_second_of_two_agents_with_one_target_finishes(tmp_path: Path) -> None:
     """If somebody deletes the pod of a Job, Kubernetes starts the next one before the first has ended."""
     place = on_volume(tmp_path / "s")

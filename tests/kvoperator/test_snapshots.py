@@ -203,6 +203,18 @@ async def test_a_snapshot_runs_a_job_and_reports_its_result() -> None:
     assert [reason for reason, _ in stage.events()] == ["SnapshotStarted", "SnapshotTaken"]
 
 
+@pytest.mark.parametrize("is_write_only", [False, True])
+async def test_a_job_stays_only_if_a_second_run_would_keep_its_file(is_write_only: bool) -> None:
+    stage = Stage()
+    stage.add_cluster()
+    await stage.run()
+    assert "--keep-existing" in stage.jobs()[0]["spec"]["template"]["spec"]["containers"][0]["args"]
+    result = json.loads(RESULT) | {"writeOnly": is_write_only}
+    stage.finish(message=json.dumps(result), condition="Complete")
+    await stage.run()
+    assert (stage.status()["phase"], bool(stage.jobs())) == ("Succeeded", not is_write_only)
+
+
 async def test_a_finished_snapshot_is_never_touched_again() -> None:
     stage = Stage()
     stage.add_cluster()

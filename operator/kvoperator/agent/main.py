@@ -53,6 +53,9 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     snapshot.add_argument("--target", required=True, help="file:///path, or s3://, gs:// or az://bucket/key")
     snapshot.add_argument("--cluster-id", default="", help="ID that the cluster must have, in hexadecimal")
     snapshot.add_argument("--compress", action="store_true", help="compress the file with zstd")
+    snapshot.add_argument(
+        "--keep-existing", action="store_true", help="if the file exists, check and report it instead"
+    )
     snapshot.set_defaults(run=lambda args: _run_and_report(lambda: _snapshot(args)))
 
     archive = commands.add_parser("archive", help="back a cluster up on a schedule, until stopped")
@@ -216,6 +219,7 @@ def _snapshot(args: argparse.Namespace) -> dict[str, Any]:
             credentials=_credentials(),
             key=_key(),
             compress=args.compress,
+            keeps_existing=args.keep_existing,
             patient_until_s=options.patient_until_s,
         )
         return _until_stopped(work, 128 + signal.SIGTERM).to_json()

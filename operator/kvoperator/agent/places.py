@@ -48,8 +48,11 @@ class Place:
                 with suppress(OSError):
                     Path(part_file).unlink()
         size = self._store.put(self._name, hashed(), size_hint=size_hint)
-        self._store.put(self._name + _CHECKSUM_SUFFIX, f"{digest.hexdigest()}  {self._name}\n".encode())
+        self.write_checksum(digest.hexdigest())
         return size, digest.hexdigest()
+
+    def write_checksum(self, sha256: str) -> None:
+        self._store.put(self._name + _CHECKSUM_SUFFIX, f"{sha256}  {self._name}\n".encode())
 
     def pieces(self) -> Iterator[bytes]:
         return self._store.get(self._name)

@@ -5,6 +5,7 @@ format, so a snapshot that it reports as taken can be restored.
 """
 
 import asyncio
+import hashlib
 import queue
 import time
 from collections.abc import AsyncGenerator, Iterator
@@ -18,10 +19,11 @@ from kvclient import ConnectionFailedError, KvClientError, TlsConfig
 from kvclient._services.maintenance import SnapshotChunk
 from kvclient.aio import Client
 from kvclient.tokens import Credentials
-from kvtools.stores import Key, pack
+from kvtools.stores import Key, pack, unpack
 
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.places import Place
+from kvoperator.model.snapshot import WRITE_ONLY
 
 __all__ = ["SnapshotResult", "take_snapshot"]
 
@@ -38,6 +40,8 @@ class SnapshotResult:
     sha256: str
     revision: int
     cluster_id: int
+    is_write_only: bool = False
+    """The agent may not read the file, so it can't keep it in a second run."""
 
     def to_json(self) -> dict[str, object]:
         return {
@@ -45,6 +49,7 @@ class SnapshotResult:
             "sha256": self.sha256,
             "revision": self.revision,
             "clusterID": f"{self.cluster_id:x}",
+            **({WRITE_ONLY: True} if self.is_write_only else {}),
         }
 
 
@@ -57,12 +62,14 @@ async def take_snapshot(
     credentials: Credentials | None = None,
     key: Key | None = None,
     compress: bool = False,
+    keeps_existing: bool = False,
     patient_until_s: float = -inf,
 ) -> SnapshotResult:
     """Take a snapshot and store it at ``place``.
 
     Args:
         cluster_id: ID that the cluster must have. None accepts any cluster.
+        keeps_existing: If the file exists, check and report it instead.
         patient_until_s: Until this time of `time.monotonic`, a connection that fails is tried again.
     Raises:
         AgentError: the members failed, or another cluster answered.
@@ -72,6 +79,8 @@ async def take_snapshot(
     from kvnode.storage.errors import SnapshotError
     from kvnode.storage.snapshots import SnapshotHeader, SnapshotReader
 
+    if keeps_existing and await asyncio.to_thread(place.exists):
+        return await asyncio.to_thread(_stored_snapshot, place, key, cluster_id)
     reader = SnapshotReader("the stream", allows_digest=True)
 
     async def checked() -> AsyncGenerator[SnapshotChunk]:
@@ -95,8 +104,42 @@ async def take_snapshot(
     headers: list[SnapshotHeader] = []
     size, sha256 = await _write(checked(), place, key, compress)
     return SnapshotResult(
-        bytes=size, sha256=sha256, revision=headers[0].revision, cluster_id=headers[0].cluster_id
+        bytes=size,
+        sha256=sha256,
+        revision=headers[0].revision,
+        cluster_id=headers[0].cluster_id,
+        is_write_only=keeps_existing and not await asyncio.to_thread(place.exists),
     )
+
+
+def _stored_snapshot(place: Place, key: Key | None, cluster_id: int | None) -> SnapshotResult:
+    """Read the whole file. A store shows a file only once it is complete."""
+    from kvnode.storage.errors import SnapshotError
+    from kvnode.storage.snapshots import SnapshotReader
+
+    reader, digest, size = SnapshotReader(str(place), allows_digest=True), hashlib.sha256(), 0
+
+    def pieces() -> Iterator[bytes]:
+        nonlocal size
+        for piece in place.pieces():
+            digest.update(piece)
+            size += len(piece)
+            yield piece
+
+    try:
+        for piece in unpack(pieces(), key, name=str(place)):
+            reader.feed(piece)
+        header = reader.finish().header
+    except SnapshotError as error:
+        raise AgentError(f"{place} exists and is left unchanged, but it is damaged: {error}") from error
+    if cluster_id not in (None, header.cluster_id):
+        raise AgentError(f"{place} exists, and is a snapshot of cluster {header.cluster_id:x}")
+    sha256, expected = digest.hexdigest(), place.checksum()
+    if expected is None:
+        place.write_checksum(sha256)  # the earlier agent was stopped just before this
+    elif expected != sha256:
+        raise AgentError(f"{place} exists and is left unchanged, but it doesn't match its checksum")
+    return SnapshotResult(bytes=size, sha256=sha256, revision=header.revision, cluster_id=header.cluster_id)
 
 
 async def _reach_current_member(client: Client, patient_until_s: float) -> None:

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import Final
 
 from kvoperator.model.identity import Identity
 from kvoperator.model.places import (
@@ -19,12 +20,16 @@ from kvoperator.model.spec import read_pod, read_resources
 from kvoperator.model.units import refuse_tiny_limits
 
 __all__ = [
+    "WRITE_ONLY",
     "Artifact",
     "SnapshotPhase",
     "SnapshotSpec",
     "file_of_uri",
     "parse_snapshot_spec",
 ]
+
+WRITE_ONLY: Final = "writeOnly"
+"""A field of the agent's result: it may not read the file that it has written."""
 
 
 class SnapshotPhase(StrEnum):

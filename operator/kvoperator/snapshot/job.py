@@ -44,6 +44,7 @@ def snapshot_job(
         f"--endpoint={names.service_url(cluster_name, namespace, has_tls=cluster.has_tls)}",
         f"--cluster-id={cluster_id:x}",
         f"--target={storage.location}",
+        "--keep-existing",  # tools such as Reloader run finished Jobs again
         *storage.args,
     ]
     if snapshot.is_compressed:

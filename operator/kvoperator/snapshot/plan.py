@@ -16,7 +16,7 @@ from kvoperator.model.job import ObservedJob
 from kvoperator.model.messages import shortened
 from kvoperator.model.names import snapshot_job_name
 from kvoperator.model.reading import Reader
-from kvoperator.model.snapshot import Artifact, SnapshotPhase, SnapshotSpec
+from kvoperator.model.snapshot import WRITE_ONLY, Artifact, SnapshotPhase, SnapshotSpec
 from kvoperator.model.spec import EffectiveSpec
 from kvoperator.model.status import to_timestamp
 from kvoperator.snapshot.job import snapshot_job
@@ -64,6 +64,8 @@ class SnapshotPlan:
     phase: SnapshotPhase
     requeue_after_s: float | None
     """None when the snapshot has ended."""
+    deletes_job: bool = False
+    """The Job has succeeded, and would overwrite its file if another program ran it again."""
 
 
 def plan_snapshot(spec: SnapshotSpec, observed: ObservedSnapshot, now_s: float) -> SnapshotPlan:
@@ -85,7 +87,8 @@ def plan_snapshot(spec: SnapshotSpec, observed: ObservedSnapshot, now_s: float) 
             return _final_plan(
                 observed, now_s, SnapshotPhase.FAILED, f"the agent reported no result: {job.agent_message!r}"
             )
-        return _final_plan(observed, now_s, SnapshotPhase.SUCCEEDED, "", artifact)
+        succeeded = _final_plan(observed, now_s, SnapshotPhase.SUCCEEDED, "", artifact)
+        return replace(succeeded, deletes_job=bool(_result(job).get(WRITE_ONLY)))
     if job.has_failed:
         return _final_plan(observed, now_s, SnapshotPhase.FAILED, _failure(job))
     phase = SnapshotPhase.RUNNING if job.is_running else SnapshotPhase.PENDING

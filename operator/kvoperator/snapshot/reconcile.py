@@ -103,7 +103,9 @@ class SnapshotReconciler:
             await self._delete_failed_jobs(snapshot)
         try:
             written = await self._write_status(snapshot, planned)
-            if planned.requeue_after_s is None:
+            if planned.deletes_job and observed.job:
+                await self._cache.delete(JOBS, namespace, observed.job.name, uid=observed.job.uid)
+            elif planned.requeue_after_s is None:
                 await self._stop_lingering_pod(namespace, observed.job)
             if planned.job is not None:
                 try:

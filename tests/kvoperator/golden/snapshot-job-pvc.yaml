@@ -45,6 +45,7 @@ spec:
         - --endpoint=http://demo.apps.svc:2379
         - --cluster-id=c0ffee
         - --target=file:///snapshots/demo/apps/demo/daily-99999999.snapshot
+        - --keep-existing
         securityContext:
           allowPrivilegeEscalation: false
           readOnlyRootFilesystem: true

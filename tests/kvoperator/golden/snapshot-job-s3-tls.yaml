@@ -45,6 +45,7 @@ spec:
         - --endpoint=https://demo.apps.svc:2379
         - --cluster-id=c0ffee
         - --target=s3://backups/prod/apps/demo/daily-99999999.snapshot
+        - --keep-existing
         - --s3-addressing-style=path
         - --s3-endpoint=http://minio:9000
         - --s3-region=eu-1

@@ -46,6 +46,7 @@ class MockBucket(ThreadingHTTPServer):
     is_locked = False
     """Object Lock: uploads need a checksum, and nothing can be deleted."""
     may_list = True
+    may_read = True
     listable = ""
     """Listings outside this prefix are denied."""
     region = "us-east-1"
@@ -132,7 +133,9 @@ class _Handler(BaseHTTPRequestHandler):
 
     def download(self, key: str) -> None:
         content = self.server.files.get(key)
-        if content is None:
+        if not self.server.may_read:
+            self.refuse(403, "AccessDenied")
+        elif content is None:
             self.refuse(*((404, "NoSuchKey") if self.server.may_list else (403, "AccessDenied")))
         elif wanted := re.match(r"bytes=(\d+)-", self.headers.get("Range", "")):
             span = f"bytes {wanted[1]}-{len(content) - 1}/{len(content)}"
