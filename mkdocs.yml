@@ -94,6 +94,7 @@ nav:
       - docs/guides/network.md
       - docs/guides/clouds.md
       - docs/guides/chart-for-a-cluster.md
+      - docs/guides/gitops.md
       - docs/guides/docker.md
       - docs/guides/run-members.md
       - docs/guides/kubeadm.md

@@ -279,6 +279,8 @@ spec:
               description: What the operator has found and done.
               properties:
                 observedGeneration: {type: integer, format: int64, description: The generation that the status describes.}
+                settledGeneration: {type: integer, format: int64, description: "The last generation that has gone through, as for a KVCluster."}
+                olderProblem: {type: string, description: "Ready's reason before the last edit, as for a KVCluster."}
                 username: {type: string, description: The user's name in the cluster.}
                 secretName: {type: string, description: Name of the Secret with the credentials.}
                 secretUID: {type: string, description: The uid of that Secret.}
@@ -293,7 +295,7 @@ spec:
                   description: When the operator last reset a password that somebody had changed in the cluster.
                 conditions:
                   type: array
-                  description: The condition Ready.
+                  description: Ready. Also Hibernated while its cluster is hibernated, and Paused while that is paused or a standby.
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
                   items:

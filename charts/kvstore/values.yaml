@@ -41,6 +41,7 @@ backup: {}
 spec: {}
 
 # By default, `helm uninstall` stops the members and keeps their volumes. If true, the cluster and its users keep running.
+# A user that you remove from `users` loses its access either way.
 keepOnUninstall: false
 
 autoCompactionMode: "" # periodic (the default) or revision

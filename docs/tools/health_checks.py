@@ -1,4 +1,4 @@
-"""The health checks for Argo CD and Flux, from the severities in the operator's table of reasons."""
+"""The health checks for Flux and Argo CD. Argo CD's has the severities of the operator's table of reasons."""
 
 import textwrap
 from collections.abc import Iterable
@@ -11,7 +11,7 @@ from kvtest.documents import ROOT
 __all__ = ["files"]
 
 _FOLDER = ROOT / "charts/kvcluster/files"
-_GENERATED = "# Written by `make reference` from the severities in docs/reference/conditions.md.\n"
+_GENERATED = "# Written by `make reference`. See docs/guides/gitops.md.\n"
 _ARGO = """\
 # A patch for the ConfigMap argocd-cm. Without it, Argo CD shows a cluster without a quorum as healthy.
 data:
@@ -42,38 +42,36 @@ HARMLESS
       return {status = "Progressing", message = "waiting for the operator"}
     end
     local health = "Progressing"
-    if holds("Degraded") or has(problems, ready.reason) then
+    if holds("Hibernated") or holds("Paused") then
+      health = "Healthy" -- with "Suspended", a sync would never reach its next wave
+    elseif holds("Degraded") or has(problems, ready.reason) then
       health = "Degraded"
     elseif holds("Ready") then
       health = "Healthy"
     elseif ready.status == "False" and not has(harmless, ready.reason) then
       health = "Degraded"
-    elseif holds("Hibernated") or holds("Paused") then
-      health = "Suspended"
     end
     return {status = health, message = ready.message}
   resource.customizations.health.kvcluster.dev_KVSnapshot: *check
   resource.customizations.health.kvcluster.dev_KVUser: *check
 """
 _FLUX = """\
-# A patch for a Kustomization of Flux 2.5 or later. Without it, Flux only waits for Ready.
+# A patch for a HelmRelease or a Kustomization. Without it, Flux only waits for Ready.
+# Clusters and users have no `failed`: Flux would give up at once, even while an edit is fixing the problem.
 spec:
   healthCheckExprs:
     - apiVersion: API_VERSION
       kind: KVCluster
-      failed: &failed >-
-        has(status.conditions) && status.conditions.exists(one,
-        one.type == "Degraded" && one.status == "True" ||
-        one.type == "Ready" && (one.reason in [
-PROBLEMS
-        ] || one.status == "False" && !(one.reason in [
-HARMLESS
-        ])))
       current: &current >-
-        has(status.conditions) && status.conditions.exists(one,
-        one.type in ["Ready", "Hibernated", "Paused"] && one.status == "True")
-    - {apiVersion: API_VERSION, kind: KVSnapshot, failed: *failed, current: *current}
-    - {apiVersion: API_VERSION, kind: KVUser, failed: *failed, current: *current}
+        has(status.conditions) && (status.conditions.exists(one,
+        one.type in ["Ready", "Hibernated", "Paused"] && one.status == "True") ||
+        has(status.settledGeneration) && status.settledGeneration == metadata.generation &&
+        status.conditions.all(one, one.type != "Available" || one.status == "True"))
+    - {apiVersion: API_VERSION, kind: KVUser, current: *current}
+    - apiVersion: API_VERSION
+      kind: KVSnapshot
+      failed: has(status.phase) && status.phase == "Failed"
+      current: *current
 """
 
 
@@ -81,15 +79,14 @@ def files() -> dict[Path, str]:
     """A reason in neither list, such as that of a failed KVSnapshot, is judged by the status of Ready."""
     problems = [one for one in Reason if one.severity.is_problem]
     harmless = [one for one in Reason if one.severity in (Severity.FINE, Severity.IN_PROGRESS)]
+    argo = _ARGO.replace("PROBLEMS", _listed(problems)).replace("HARMLESS", _listed(harmless))
+    flux = _FLUX.replace("API_VERSION", API_VERSION)
     return {
-        _FOLDER / name: _GENERATED
-        + text.replace("API_VERSION", API_VERSION)
-        .replace("PROBLEMS", _listed(problems, indent))
-        .replace("HARMLESS", _listed(harmless, indent))
-        for name, text, indent in (("argocd-health.yaml", _ARGO, 6), ("flux-health.yaml", _FLUX, 8))
+        _FOLDER / "argocd-health.yaml": _GENERATED + argo,
+        _FOLDER / "flux-health.yaml": _GENERATED + flux,
     }
 
 
-def _listed(reasons: Iterable[Reason], indent: int) -> str:
+def _listed(reasons: Iterable[Reason]) -> str:
     words = ", ".join(f'"{one}"' for one in sorted(reasons))
-    return textwrap.indent(textwrap.fill(words, 120), " " * indent)
+    return textwrap.indent(textwrap.fill(words, 120), " " * 6)

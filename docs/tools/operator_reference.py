@@ -27,12 +27,12 @@ _REASONS = """
 
 Each reason has one severity. A cluster has that of Ready's reason, or a worse one while it is `Degraded`.
 
-| severity | meaning | Argo CD | Flux | alert |
-| --- | --- | --- | --- | --- |
-| fine | Nothing is wrong, or you asked for it. | Healthy; Suspended if paused or hibernated | ready | |
-| in progress | It normally ends by itself. | Progressing until Ready | waits | after an hour |
-| needs a person | It doesn't end by itself. | Degraded | failed | yes |
-| broken | Something doesn't work. The operator keeps trying. | Degraded | failed | yes |
+| severity | meaning | Argo CD | alert |
+| --- | --- | --- | --- |
+| fine | Nothing is wrong, or you asked for it. | Healthy | |
+| in progress | It normally ends by itself. | Progressing until Ready | after an hour |
+| needs a person | It doesn't end by itself. | Degraded | yes |
+| broken | Something doesn't work. The operator keeps trying. | Degraded | yes |
 
 A pod may wait for its node, volume and image for `spec.progressDeadlineSeconds`. Then it needs a person."""
 

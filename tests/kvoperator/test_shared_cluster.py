@@ -336,17 +336,28 @@ def test_the_expressions_for_flux(api_server: ApiServer) -> None:
         "Ready=False/Hibernated Hibernated=True/Hibernated": "current",
         "Ready=False/MountFailed Degraded=False/AllHealthy": "",
         "Ready=Unknown/Running": "",
-        "Ready=False/MountFailed Degraded=True/DeadlineExceeded": "failed",
-        "Ready=False/Failed": "failed",
-        "Ready=True/NewerArchive": "failed current",  # Flux asks for `failed` first
+        "Ready=False/MountFailed Degraded=True/DeadlineExceeded": "",
+        "Ready=True/NewerArchive": "current",
+        "Ready=False/ClusterNotReady Paused=True/Paused": "current",
+        "Ready=False/NodeLost Available=True/QuorumHealthy": "settled current",
+        "Ready=False/CrashLoop Available=True/QuorumHealthy": "",
+        "Ready=False/QuorumLost Available=False/QuorumLost": "settled",
+        "Ready=False/PasswordInvalid": "settled current",
     }
     patch = yaml.safe_load((CHARTS / "kvcluster/files/flux-health.yaml").read_text())
-    expressions, rules = patch["spec"]["healthCheckExprs"][0], {}
-    for (case, true), check in itertools.product(cases.items(), ("failed", "current")):
+    (cluster, user, snapshot), rules = patch["spec"]["healthCheckExprs"], {}
+    assert "failed" not in cluster | user
+    assert cluster["current"] == user["current"] == snapshot["current"]
+    for phase in ("Running", "Failed"):
+        rules[phase] = (
+            f'[{{"phase": "{phase}"}}].all(status, ({snapshot["failed"]}) == {json.dumps(phase == "Failed")})'
+        )
+    for case, true in cases.items():
         parts = (re.split("[=/]", one) for one in case.split())
-        status = {"conditions": [dict(zip(("type", "status", "reason"), one, strict=True)) for one in parts]}
-        is_right = f"({expressions[check]}) == {json.dumps(check in true)}"
-        rules[f"{check}: {case}"] = f"[{json.dumps(status)}].all(status, {is_right})"
+        conditions = json.dumps([dict(zip(("type", "status", "reason"), one, strict=True)) for one in parts])
+        status = f'{{"conditions": dyn({conditions}), "settledGeneration": dyn({1 + ("settled" in true)})}}'
+        is_right = f"({cluster['current']}) == {json.dumps('current' in true)}"
+        rules[case] = f'[{{"generation": 2}}].all(metadata, [{status}].all(status, {is_right}))'
     make_namespace(api_server, "flux")
     with enforced(api_server, "flux", {"secrets": rules}):
         assert refusal(api_server, "flux", {"kind": "Secret", "metadata": {"name": "any"}}) == ""

@@ -13,6 +13,7 @@ import pytest
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, EVENTS, PODS, SNAPSHOTS, STATEFUL_SETS
 from kvoperator.model.names import LABEL_ROLE
 from kvoperator.model.status import to_timestamp
+from kvtest.operator.gitops import kubectl_annotate
 from kvtest.operator.seeds import sampled
 from kvtest.operator.world import NAME, NAMESPACE, InvariantError, World
 
@@ -465,13 +466,7 @@ async def test_a_refused_replacement_is_reported_once_for_each_request() -> None
     world = World(19, replicas=1)
     await world.settle()
     for count in (1, 2):
-        live = world.kube.find(CLUSTERS, NAMESPACE, NAME)
-        assert live is not None
-        world.kube.update(
-            CLUSTERS,
-            live,
-            lambda obj: obj["metadata"]["annotations"].update({"kvcluster.dev/replace-member": "demo-0"}),
-        )
+        kubectl_annotate(world, "kvcluster.dev/replace-member", "demo-0")
         for _ in range(5):
             world.now_s += 1
             world.run_controllers()

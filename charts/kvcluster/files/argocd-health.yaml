@@ -1,4 +1,4 @@
-# Written by `make reference` from the severities in docs/reference/conditions.md.
+# Written by `make reference`. See docs/guides/gitops.md.
 # A patch for the ConfigMap argocd-cm. Without it, Argo CD shows a cluster without a quorum as healthy.
 data:
   resource.customizations.health.kvcluster.dev_KVCluster: &check |
@@ -52,14 +52,14 @@ data:
       return {status = "Progressing", message = "waiting for the operator"}
     end
     local health = "Progressing"
-    if holds("Degraded") or has(problems, ready.reason) then
+    if holds("Hibernated") or holds("Paused") then
+      health = "Healthy" -- with "Suspended", a sync would never reach its next wave
+    elseif holds("Degraded") or has(problems, ready.reason) then
       health = "Degraded"
     elseif holds("Ready") then
       health = "Healthy"
     elseif ready.status == "False" and not has(harmless, ready.reason) then
       health = "Degraded"
-    elseif holds("Hibernated") or holds("Paused") then
-      health = "Suspended"
     end
     return {status = health, message = ready.message}
   resource.customizations.health.kvcluster.dev_KVSnapshot: *check

@@ -4,8 +4,12 @@ ServiceAccount or PodDisruptionBudget. But on OpenShift it needs that right to b
 */}}
 {{- define "kvcluster.rules" -}}
 - apiGroups: [kvcluster.dev]
-  resources: [kvclusters, kvusers]
+  resources: [kvclusters]
   verbs: [get, list, watch, patch]
+# It deletes the KVUsers that Helm keeps although they were removed from the values of the chart kvstore.
+- apiGroups: [kvcluster.dev]
+  resources: [kvusers]
+  verbs: [get, list, watch, patch, delete]
 - apiGroups: [kvcluster.dev]
   resources: [kvsnapshots]
   verbs: [get, list, watch, create]

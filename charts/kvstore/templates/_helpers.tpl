@@ -30,14 +30,17 @@ Parent charts may call kvstore.fullname, kvstore.endpoint and kvstore.rootSecret
 {{- if or $rbac.create $rbac.enabled (not (or (hasKey $rbac "create") (hasKey $rbac "enabled"))) }}true{{ end -}}
 {{- end -}}
 
-{{/* Namespace, labels and annotations. The argument is a list: the root context, and whether to outlive the release. */}}
+{{/*
+Namespace, labels and annotations. The argument is a list: the root context, Argo CD's sync options if the object is to
+outlive the release, and further annotations.
+*/}}
 {{- define "kvstore.metadata" -}}
 {{- $root := first . -}}
 {{- $labels := dict "app.kubernetes.io/name" "kvstore" "app.kubernetes.io/instance" $root.Release.Name "app.kubernetes.io/managed-by" $root.Release.Service -}}
-{{- $annotations := deepCopy ($root.Values.commonAnnotations | default dict) -}}
-{{- if last . -}}
+{{- $annotations := mergeOverwrite (deepCopy ($root.Values.commonAnnotations | default dict)) (last .) -}}
+{{- with index . 1 -}}
 {{- $_ := set $annotations "helm.sh/resource-policy" "keep" -}}
-{{- $_ := set $annotations "argocd.argoproj.io/sync-options" (list (get $annotations "argocd.argoproj.io/sync-options") "Prune=false,Delete=false" | compact | join ",") -}}
+{{- $_ := set $annotations "argocd.argoproj.io/sync-options" (list (get $annotations "argocd.argoproj.io/sync-options") . | compact | join ",") -}}
 {{- end -}}
 namespace: {{ $root.Release.Namespace | quote }}
 labels: {{ mergeOverwrite $labels ($root.Values.commonLabels | default dict) | toJson }}

@@ -1,9 +1,14 @@
 {{- include "kvstore.checkValues" . -}}
 {{- include "kvstore.checkKubernetes" . -}}
+{{- $users := list -}}
+{{- range $name, $user := .Values.users -}}
+{{- if kindIs "map" $user }}{{ $users = append $users (printf "%s-%s" (include "kvstore.fullname" $) $name) }}{{ end -}}
+{{- end -}}
+{{- $keep := ternary "Prune=false,Delete=false" "" (not (empty .Values.keepOnUninstall)) -}}
 apiVersion: kvcluster.dev/v1beta1
 kind: KVCluster
 metadata:
   name: {{ include "kvstore.fullname" . | quote }}
-  {{- include "kvstore.metadata" (list . .Values.keepOnUninstall) | nindent 2 }}
+  {{- include "kvstore.metadata" (list . $keep (dict "kvcluster.dev/listed-users" (join "," $users))) | nindent 2 }}
 spec:
   {{- include "kvstore.spec" . | nindent 2 }}

@@ -1,4 +1,6 @@
 {{- $cluster := include "kvstore.fullname" . }}
+{{- /* Helm also keeps a KVUser that is removed from the values. The operator deletes it, once the KVCluster no longer lists it. */}}
+{{- $keep := ternary (list "Delete=false" (dict "kvcluster.dev/listed-by" $cluster)) (list "" dict) (not (empty .Values.keepOnUninstall)) }}
 {{- range $name, $user := .Values.users }}
 {{- /* null removes a user that a parent chart defines. */}}
 {{- if kindIs "map" $user }}
@@ -10,7 +12,7 @@ apiVersion: kvcluster.dev/v1beta1
 kind: KVUser
 metadata:
   name: {{ $cluster }}-{{ $name }}
-  {{- include "kvstore.metadata" (list $ $.Values.keepOnUninstall) | nindent 2 }}
+  {{- include "kvstore.metadata" (prepend $keep $) | nindent 2 }}
 spec:
   {{- tpl (mergeOverwrite (dict "clusterRef" (dict "name" $cluster) "username" $name) $user | toYaml) $ | nindent 2 }}
 {{- end }}

@@ -5,7 +5,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ include "kvstore.fullname" . | quote }}
-  {{- include "kvstore.metadata" (list . true) | nindent 2 }}
+  {{- include "kvstore.metadata" (list . "Prune=false,Delete=false" dict) | nindent 2 }}
 data:
   username: {{ b64enc "root" }}
   password: {{ b64enc $rbac.rootPassword | quote }}

@@ -18,6 +18,7 @@ from kvnode.backoff import Backoff
 
 from kvoperator.clients.kube import (
     CLAIMS,
+    CLUSTERS,
     NAMESPACES,
     SECRETS,
     Labels,
@@ -384,6 +385,8 @@ def _trim(obj: Manifest) -> Manifest:
     if kind == CLAIMS.kind and not has_labels(obj, OPERATED_LABELS):
         # Other programs may have tens of thousands of claims. It is enough to know that they exist.
         return {"metadata": {key: obj["metadata"][key] for key in _IDENTITY}}
+    if kind == CLUSTERS.kind:
+        return {**obj, "metadata": dict(metadata)}  # `model.requests` needs to know who has set a request
     return {
         **obj,
         "metadata": {key: value for key, value in obj["metadata"].items() if key != "managedFields"},

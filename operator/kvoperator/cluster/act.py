@@ -40,10 +40,10 @@ from kvoperator.model.actions import (
     StepAside,
     UpdateMember,
 )
-from kvoperator.model.names import client_url
+from kvoperator.model.names import ANNOTATION_ANSWERED, client_url
 from kvoperator.model.observed import Observed
 
-__all__ = ["act", "act_on_cluster", "cluster_accounts", "healthy_endpoints"]
+__all__ = ["act", "act_on_cluster", "answer_event", "cluster_accounts", "healthy_endpoints"]
 
 
 async def act_on_cluster(action: Action, context: Context, tools: Tools) -> Sequence[Event]:
@@ -149,16 +149,16 @@ async def act(action: KubeAction, target: Observed, kube: KubeApi) -> Sequence[E
             return [Event(reason="SnapshotRequested", message=f"created KVSnapshot {action.name}")]
         case ConsumeAnnotation():
             await _remove_annotation(action, target, kube)
-            if action.refusal:
-                request = {action.name: action.value or ""}
-                return [
-                    Event(
-                        reason="RequestRefused", message=action.refusal, is_warning=True, annotations=request
-                    )
-                ]
-            return [Event(reason="RequestAccepted", message=f"{action.name}={action.value} is accepted")]
+            return [answer_event(action)]
         case _:
             assert_never(action)
+
+
+def answer_event(action: ConsumeAnnotation) -> Event:
+    if not action.refusal:
+        return Event(reason="RequestAccepted", message=f"{action.name}={action.value} is accepted")
+    request = {action.name: action.value or ""}
+    return Event(reason="RequestRefused", message=action.refusal, is_warning=True, annotations=request)
 
 
 async def _patch_pod(action: PatchPod, target: Observed, kube: KubeApi) -> None:
@@ -220,17 +220,21 @@ async def _change_membership(action: MembershipChange, context: Context, tools: 
 
 
 async def _remove_annotation(action: ConsumeAnnotation, target: Observed, kube: KubeApi) -> None:
-    """Remove the annotation, unless the user has changed it in the meantime."""
+    """Remove the annotation and record it, unless the user has changed it in the meantime."""
+    if action.value is None:
+        return
     live = await kube.get(CLUSTERS, target.namespace, target.name)
     if live is None or live["metadata"]["uid"] != target.uid:
         raise KubeNotFoundError(f"KVCluster {target.name} is gone", code=404)
     metadata = live["metadata"]
-    if (metadata.get("annotations") or {}).get(action.name) != action.value:
+    present = metadata.get("annotations") or {}
+    if action.name not in present or present[action.name] != target.annotations.get(action.name):
         raise KubeConflictError(f"annotation {action.name} has changed", code=409)
+    answers = target.requests.with_answers([action.name]).encode()
     await kube.patch(
         CLUSTERS,
         target.namespace,
         target.name,
-        {"metadata": {"annotations": {action.name: None}}},
+        {"metadata": {"annotations": {action.name: None, ANNOTATION_ANSWERED: answers}}},
         resource_version=metadata["resourceVersion"],
     )

@@ -53,8 +53,8 @@ class PassHistory:
     """When the status was last written."""
     deleting_since_s: float | None = None
     """When the operator began to delete the cluster's objects."""
-    annotated_s: float = -inf
-    """When the operator last added missing annotations to the KVCluster."""
+    annotated: tuple[object, float] = (None, -inf)
+    """The annotations that the operator last patched on the KVCluster, and when."""
     checked_consent: ConsentPolicy | None = None
     """The policy of allowed issuers that the cluster's Certificates were last compared with."""
 

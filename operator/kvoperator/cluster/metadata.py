@@ -1,10 +1,12 @@
-"""The finalizer and the annotations that the operator puts on a KVCluster."""
+"""The finalizer and the annotations that the operator puts on a KVCluster, or takes off it."""
 
 import contextlib
 
 from kvoperator.base.kind import Tools
 from kvoperator.clients.kube import CLUSTERS, Manifest
+from kvoperator.cluster.act import answer_event
 from kvoperator.cluster.memory import PassHistory
+from kvoperator.cluster.plan.answers import current_answers, stale_requests
 from kvoperator.cluster.plan.changes import PATCH_RETRY_S
 from kvoperator.cluster.plan.facts.claims import ELSEWHERE
 from kvoperator.cluster.plan.facts.network import network_annotations
@@ -38,20 +40,27 @@ async def update_metadata(
 ) -> bool:
     """Correct the finalizer and the annotations. Return False if there was nothing to do."""
     is_needed = spec.when_deleted is Retention.DELETE
-    is_due = tools.clock() - memory.annotated_s >= PATCH_RETRY_S
-    missing = _missing_annotations(cluster, spec, observed, status) if is_due else {}
+    refusals = [] if spec.is_paused else stale_requests(observed)
+    missing = _missing_annotations(cluster, spec, observed, status) | {one.name: None for one in refusals}
+    last_patch, patched_s = memory.annotated
+    if missing == last_patch and tools.clock() - patched_s < PATCH_RETRY_S:
+        missing, refusals = {}, []  # another program undoes the patch
     if not missing and (FINALIZER in finalizers_of(cluster)) == is_needed:
         return False
-    await patch_metadata(tools, cluster, needs_finalizer=is_needed, annotations=missing)
-    if missing:
-        memory.annotated_s = tools.clock()
+    if await patch_metadata(tools, cluster, needs_finalizer=is_needed, annotations=missing) and missing:
+        memory.annotated = missing, tools.clock()
+        for refusal in refusals:
+            await tools.events.post(cluster, answer_event(refusal))
     return True
 
 
 async def patch_metadata(
     tools: Tools, cluster: Manifest, *, needs_finalizer: bool, annotations: Manifest | None = None
-) -> None:
-    """Set annotations. Add the finalizer only if needed: it blocks deletion while no operator runs."""
+) -> bool:
+    """Set annotations. Add the finalizer only if needed: it blocks deletion while no operator runs.
+
+    Return False if the KVCluster has changed since it was read.
+    """
     await tools.guard.confirm(is_harmless=True)
     metadata = cluster["metadata"]
     finalizers = [finalizer for finalizer in finalizers_of(cluster) if finalizer != FINALIZER]
@@ -66,6 +75,8 @@ async def patch_metadata(
             {"metadata": patch},
             resource_version=metadata["resourceVersion"],
         )
+        return True
+    return False
 
 
 def _missing_annotations(
@@ -89,5 +100,7 @@ def _missing_annotations(
         wanted |= defaults_annotations(observed.has_new_defaults, observed.annotations)
         if status.images is not None:
             wanted[names.ANNOTATION_DEFAULT_IMAGE] = status.images.node
+    if (answers := current_answers(observed)).serial:
+        wanted[names.ANNOTATION_ANSWERED] = answers.encode()
     present = cluster["metadata"].get("annotations") or {}
     return {name: value for name, value in wanted.items() if present.get(name) != value}

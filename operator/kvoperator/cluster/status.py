@@ -15,6 +15,7 @@ from kvoperator.model.conditions import (
     merge_conditions,
     parse_conditions,
 )
+from kvoperator.model.edits import edit_fields
 from kvoperator.model.risk import STATUS_REFRESH_S, unchecked
 from kvoperator.model.status import ClusterStatus, from_timestamp, to_timestamp
 
@@ -38,7 +39,8 @@ async def write_status(tools: Tools, cluster: Manifest, status: ClusterStatus) -
     """Write the status if it has changed, or if its `checkTime` is due for a refresh."""
     before: dict[str, Any] = cluster.get("status") or {}
     stamp = {key: before[key] for key in ("checkTime", "operatorLease") if key in before}
-    patch = merge_patch(before, stamp | status.to_json())
+    edit = edit_fields(before, status.conditions, status.observed_generation)
+    patch = merge_patch(before, stamp | status.to_json() | {key: edit[key] for key in edit if edit[key]})
     if status.checked_s is not None:
         lease = f"{tools.operator_namespace}/{tools.lease_name}"
         age_s = abs(status.checked_s - from_timestamp(stamp.get("checkTime")))

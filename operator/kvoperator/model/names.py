@@ -12,6 +12,8 @@ VERSION: Final = "v1beta1"
 API_VERSION: Final = f"{GROUP}/{VERSION}"
 
 FIELD_MANAGER: Final = "kvoperator"
+PLUGIN_FIELD_MANAGER: Final = "kvcluster-plugin"
+"""Flux removes the fields of every manager whose name begins with "kubectl"."""
 FINALIZER: Final = f"{GROUP}/finalizer"
 
 
@@ -60,7 +62,7 @@ ANNOTATION_REPLACE_MEMBER: Final = f"{GROUP}/replace-member"
 ANNOTATION_RESTORE: Final = f"{GROUP}/restore"
 """A restore in place, as JSON. Not removed afterwards. Its copy on the first PVC records the progress."""
 ANNOTATION_RESTARTED_AT: Final = f"{GROUP}/restartedAt"
-"""Each new value restarts the members."""
+"""Each new value restarts the members. Removing it restarts nothing."""
 ANNOTATION_RETRY: Final = f"{GROUP}/retry-upgrade"
 """Each new value tries a failed upgrade again."""
 ANNOTATION_BACKUP_NOW: Final = f"{GROUP}/backup-now"
@@ -78,6 +80,12 @@ ALLOW_SNAPSHOTS: Final = f"{GROUP}/allow-snapshots"
 ALLOW_USERS: Final = f"{GROUP}/allow-users"
 """On a Secret: the KVUsers that may use it."""
 
+# What the chart kvstore sets
+ANNOTATION_LISTED_USERS: Final = f"{GROUP}/listed-users"
+"""On a KVCluster: the KVUsers in the chart's values, separated by commas."""
+ANNOTATION_LISTED_BY: Final = f"{GROUP}/listed-by"
+"""On a KVUser that Helm keeps: the KVCluster that lists it. It is deleted once the list lacks it."""
+
 # What the operator keeps on a KVCluster, because a backup has no status
 ANNOTATION_IDENTITY: Final = f"{GROUP}/identity"
 """Its namespace and cluster ID, once the cluster is bootstrapped."""
@@ -85,6 +93,8 @@ ANNOTATION_DEFAULT_IMAGE: Final = f"{GROUP}/default-image"
 """The operator's default image when the cluster was created."""
 ANNOTATION_DEFAULTS: Final = f"{GROUP}/defaults"
 """The version whose defaults apply. Pods and PVCs have it too."""
+ANNOTATION_ANSWERED: Final = f"{GROUP}/answered"
+"""The requests that it has answered, so that each acts once. PVCs have it too."""
 
 # What the operator keeps on every object
 ANNOTATION_COMMON_METADATA: Final = f"{GROUP}/common-metadata"

@@ -14,6 +14,7 @@ from kvoperator.model.common_metadata import CommonMetadata
 from kvoperator.model.conditions import ConditionType, Reason
 from kvoperator.model.inspection import Inspection
 from kvoperator.model.network import NamespacePolicy
+from kvoperator.model.requests import Answers, Requests
 from kvoperator.model.restore import Progress, RestoreRun
 from kvoperator.model.serving import SERVING
 from kvoperator.model.standbys import Takeover
@@ -375,6 +376,9 @@ class Observed:
     default_images: Images
     created_s: float = inf
     annotations: Mapping[str, str] = field(default_factory=dict)
+    answers: Answers = field(default_factory=Answers)
+    set_by_command: frozenset[str] = frozenset()
+    """The requests that a single command has set, and not a manifest."""
     has_new_defaults: bool = False
     """The cluster was created by version 0.2.0 or later; see `model.old_releases`."""
     children: Mapping[ChildKind, Mapping[str, Any]] = field(default_factory=dict)
@@ -423,6 +427,16 @@ class Observed:
     """None if neither clients nor peers use TLS."""
     shares_authority: bool | None = False
     """The same CA signs the client and the peer certificates. None if the operator can't tell."""
+
+    @property
+    def requests(self) -> Requests:
+        return Requests(
+            uid=self.uid,
+            annotations=self.annotations,
+            answers=self.answers,
+            by_command=self.set_by_command,
+            is_empty=self.status.cluster_id is None and not self.claims,
+        )
 
     def pod(self, ordinal: int) -> ObservedPod | None:
         return next((pod for pod in self.pods if pod.ordinal == ordinal), None)

@@ -11,7 +11,7 @@ __all__ = ["Reason", "Severity", "severity_of"]
 
 
 class Severity(StrEnum):
-    """Ready, the Events, the health checks for Argo CD and Flux, and an alert all follow from this."""
+    """Ready, the Events, the health check for Argo CD, and an alert all follow from this."""
 
     FINE = "fine"
     """Nothing is wrong, or the state was asked for."""

@@ -19,6 +19,7 @@ from kvoperator.plugin.kubectl import SNAPSHOTS, Json, KubectlError, at
 from kvoperator.plugin.lifecycle import new_token
 from kvoperator.plugin.options import CLUSTER_ARGUMENT
 from kvoperator.plugin.places import with_place
+from kvoperator.plugin.requests import check_not_reverted
 from kvoperator.plugin.session import plugin_session
 from kvoperator.plugin.waiting import WaitOptions, note, require_operator, waits
 
@@ -104,9 +105,11 @@ def _back_up_to_archive(cluster: Cluster, wait: WaitOptions) -> None:
 
     def is_done(latest: Cluster) -> bool:
         # If somebody has requested another backup meanwhile, that later backup satisfies this request too.
-        if latest.status("backup", "lastRequest") == (
-            latest.annotation(names.ANNOTATION_BACKUP_NOW) or token
-        ):
+        answered = latest.status("backup", "lastRequest")
+        if answered == token:
+            return True
+        check_not_reverted(cluster, latest, names.ANNOTATION_BACKUP_NOW, token)
+        if answered and answered == latest.annotation(names.ANNOTATION_BACKUP_NOW):
             return True
         health = latest.condition("BackupReady")
         if not latest.spec.get("backup"):

@@ -117,7 +117,7 @@ class Cluster:
     def patch(self, change: Json) -> "Cluster":
         return Cluster(self.kubectl, self.kubectl.patch(CLUSTERS, self.live, change))
 
-    def annotate(self, name: str, value: str) -> "Cluster":
+    def annotate(self, name: str, value: str | None) -> "Cluster":
         return self.patch({"metadata": {"annotations": {name: value}}})
 
 

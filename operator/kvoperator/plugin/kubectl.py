@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from kvtools.ctl.session import CommandFailedError
 
-from kvoperator.model.names import GROUP, VERSION
+from kvoperator.model.names import GROUP, PLUGIN_FIELD_MANAGER, VERSION
 
 __all__ = ["CLUSTERS", "SNAPSHOTS", "USERS", "Json", "Kubectl", "KubectlError", "at"]
 
@@ -109,11 +109,12 @@ class Kubectl:
     def create(self, manifest: Json, *options: str) -> Json:
         return self._objects("create", "--filename=-", "--output=json", *options, stdin=manifest)[0]
 
-    def patch(self, kind: str, live: Json, change: Json) -> Json:
+    def patch(self, kind: str, live: Json, change: Json, manager: str = PLUGIN_FIELD_MANAGER) -> Json:
         """Merge-patch the object. The uid in the patch makes it fail if the object was recreated."""
         metadata = live["metadata"]
         patch = json.dumps({**change, "metadata": {**change.get("metadata", {}), "uid": metadata["uid"]}})
-        return self._objects("patch", kind, metadata["name"], "--type=merge", "-p", patch, "--output=json")[0]
+        options = ("--type=merge", "-p", patch, "--output=json", f"--field-manager={manager}")
+        return self._objects("patch", kind, metadata["name"], *options)[0]
 
     def _objects(self, *arguments: str, stdin: object = None) -> list[Json]:
         text = self.run(*arguments, stdin=stdin)

@@ -13,8 +13,9 @@ from kvoperator.model.names import ANNOTATION_RETRY
 from kvoperator.model.upgrade import UpgradePhase
 from kvoperator.plugin.advice import with_context
 from kvoperator.plugin.cluster import Cluster, is_pod_ready
-from kvoperator.plugin.kubectl import Json, at
+from kvoperator.plugin.kubectl import CLUSTERS, Json, at
 from kvoperator.plugin.options import CLUSTER_ARGUMENT
+from kvoperator.plugin.requests import check_not_reverted
 from kvoperator.plugin.session import plugin_session
 from kvoperator.plugin.waiting import YES, WaitOptions, confirm, require_operator, waits
 
@@ -27,6 +28,10 @@ _RETRY_BY_HAND = "remove spec.follow.promote and set it again"
 def new_token() -> str:
     """A fresh value for an annotation that triggers an action whenever it changes."""
     return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+
+
+def _undone(field: str) -> CommandFailedError:
+    return CommandFailedError(f"somebody has changed {field} back. If a manifest sets it, change it there")
 
 
 @click.command("hibernate")
@@ -42,7 +47,13 @@ def hibernate(name: str | None, yes: bool, wait: WaitOptions) -> None:
             cluster, "this stops all members, and clients lose their connections. The data stays.", yes=yes
         )
         cluster.patch({"spec": {"hibernated": True}})
-    if wait.for_cluster(cluster, lambda latest: latest.is_observed and latest.holds("Hibernated")):
+
+    def is_done(latest: Cluster) -> bool:
+        if not latest.spec.get("hibernated"):
+            raise _undone("spec.hibernated")
+        return latest.is_observed and latest.holds("Hibernated")
+
+    if wait.for_cluster(cluster, is_done):
         wake_command = with_context(cluster.command(f"wake {cluster.name}"))
         click.echo(f"{cluster} is hibernated. To wake it: {wake_command}")
 
@@ -56,13 +67,14 @@ def wake(name: str | None, wait: WaitOptions) -> None:
     require_operator(cluster, allow_hibernated=True)
     if cluster.spec.get("hibernated"):
         cluster.patch({"spec": {"hibernated": None}})
-    # Also wait for a ready pod: the quorum forms before the client Service has an endpoint.
-    if wait.for_cluster(
-        cluster,
-        lambda latest: (
-            latest.is_observed and latest.holds("Available") and bool(latest.status("readyReplicas"))
-        ),
-    ):
+
+    def is_done(latest: Cluster) -> bool:
+        if latest.spec.get("hibernated"):
+            raise _undone("spec.hibernated")
+        # Also wait for a ready pod: the quorum forms before the client Service has an endpoint.
+        return latest.is_observed and latest.holds("Available") and bool(latest.status("readyReplicas"))
+
+    if wait.for_cluster(cluster, is_done):
         click.echo(f"{cluster} is awake, and serves.")
 
 
@@ -77,9 +89,11 @@ def restart(name: str | None, yes: bool, wait: WaitOptions) -> None:
     if len(cluster.members) == 1:
         confirm(cluster, "it has one member, so it doesn't serve during the restart.", yes=yes)
     old_uids = {pod["metadata"]["uid"] for pod in cluster.pods().values()}
-    cluster.annotate(names.ANNOTATION_RESTARTED_AT, new_token())
+    token = new_token()
+    cluster.annotate(names.ANNOTATION_RESTARTED_AT, token)
 
     def is_done(latest: Cluster) -> bool:
+        check_not_reverted(cluster, latest, names.ANNOTATION_RESTARTED_AT, token)
         if not latest.is_settled:
             return False
         pods = latest.pods().values()
@@ -103,6 +117,7 @@ def retry_upgrade(name: str | None, wait: WaitOptions) -> None:
     cluster.annotate(ANNOTATION_RETRY, token)
 
     def is_done(latest: Cluster) -> bool:
+        check_not_reverted(cluster, latest, ANNOTATION_RETRY, token)
         upgrade = latest.status("upgrade") or {}
         if upgrade.get("attempt") == token and upgrade.get("phase") in _FAILED_PHASES:
             raise CommandFailedError(f"the upgrade has failed again: {upgrade.get('message')}")
@@ -126,6 +141,7 @@ def promote(name: str | None, force: bool, yes: bool, wait: WaitOptions) -> None
     cluster = plugin_session().choose(name)
     follow = cluster.status("follow") or {}
     if follow.get("phase") == Phase.PROMOTED:
+        _leave_promotion_to_flux(cluster)
         click.echo(f"{cluster} is already promoted. {_lag_text(follow)}")
         return
     if not cluster.spec.get("follow"):
@@ -148,9 +164,22 @@ def promote(name: str | None, force: bool, yes: bool, wait: WaitOptions) -> None
 
     hint = "" if force else "\nIf the source is gone, add --force."
     if done := wait.for_cluster(cluster, is_done, hint):
+        _leave_promotion_to_flux(done)
         click.echo(f"Promoted {done} at revision {done.status('follow', 'revision')}. It accepts writes now.")
         if force:
             click.echo(_lag_text(done.status("follow")))
+
+
+def _leave_promotion_to_flux(cluster: Cluster) -> None:
+    """Give `spec.follow.promote` to kubectl's own field manager, so that a Kustomization may remove it.
+
+    It has done its work. If it stayed, a commit that removes `spec.follow` would leave an invalid rest.
+    """
+    mode = at(cluster.spec, "follow", "promote")
+    if mode and at(cluster.live, "metadata", "labels", "kustomize.toolkit.fluxcd.io/name"):
+        for value in (None, mode):
+            change = {"spec": {"follow": {"promote": value}}}
+            cluster.kubectl.patch(CLUSTERS, cluster.live, change, manager="kubectl-patch")
 
 
 def _lag_text(follow: Json) -> str:

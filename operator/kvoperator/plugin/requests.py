@@ -8,11 +8,12 @@ from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.model.messages import for_plugin
 from kvoperator.model.old_releases import request_before_0_3
+from kvoperator.model.requests import newest_answers
 from kvoperator.plugin.cluster import Cluster
 from kvoperator.plugin.kubectl import KubectlError, at
 from kvoperator.plugin.waiting import WaitOptions
 
-__all__ = ["request"]
+__all__ = ["check_not_reverted", "request"]
 
 _DROPPED_AFTER_S: Final = 30.0
 """A request counts as dropped if its annotation is gone and no work has begun for this long."""
@@ -31,6 +32,9 @@ def request(
 
     ``has_begun`` returns whether the operator has started on the request, or has finished it.
     """
+    if cluster.annotation(annotation) == value:
+        # A manifest may have put it there. Only a change makes this command the annotation's author.
+        cluster.annotate(annotation, None)
     earlier_refusals = _refusals(cluster, annotation, value) if wait.is_on else {}
     cluster.annotate(annotation, value)
     last_active_s = time.monotonic()
@@ -57,6 +61,16 @@ def request(
 
     withdrawal = f"kubectl annotate kvcluster {cluster.name} {annotation}- -n {cluster.namespace}"
     return wait.for_cluster(cluster, poll, f"\nTo withdraw it, unless the operator has begun: {withdrawal}")
+
+
+def check_not_reverted(before: Cluster, latest: Cluster, annotation: str, token: str) -> None:
+    """Raise CommandFailedError if the annotation has its former value, and ``token`` was never answered."""
+    is_reverted = latest.annotation(annotation) == before.annotation(annotation)
+    if is_reverted and token not in newest_answers([latest.live]).of(annotation):
+        raise CommandFailedError(
+            f"somebody has undone the change of {annotation} before the operator answered it. "
+            "If a manifest has this annotation, remove it there. Then repeat this command"
+        )
 
 
 def _refusals(cluster: Cluster, annotation: str, value: str) -> dict[str, str]:

@@ -40,6 +40,8 @@ class UserCluster:
     """The voters that are ready according to the status."""
     obstacle: str
     """Why its users can't be changed now; empty if they can."""
+    rest: Reason | None
+    """The obstacle's reason, if the spec asks for that state."""
     is_closed: bool
     """It has woken or was restored, and still looks for the accounts of deleted KVUsers."""
     user_quotas: Mapping[str, Manifest]
@@ -133,11 +135,12 @@ async def _read_cluster(tools: Tools, cluster: Manifest) -> UserCluster:
     cluster_id = previous_status.cluster_id
     ready = (member["name"] for member in status.get("members") or () if member.get("ready"))
     ordinals = tuple(ordinal for pod in ready if (ordinal := names.ordinal_of(name, pod)) is not None)
-    obstacle = ""
+    obstacle, rest = "", None
     if spec.is_paused or spec.is_hibernated:
         obstacle = "is paused" if spec.is_paused else "is hibernated"
+        rest = Reason.PAUSED if spec.is_paused else Reason.HIBERNATED
     elif is_following(spec.follow, previous_status):
-        obstacle = "has the users of its source until it is promoted"
+        obstacle, rest = "has the users of its source until it is promoted", Reason.FOLLOWING
     elif cluster_id is None or not ordinals:
         obstacle = "has no ready member"
     return UserCluster(
@@ -147,6 +150,7 @@ async def _read_cluster(tools: Tools, cluster: Manifest) -> UserCluster:
         cluster_id=cluster_id,
         ordinals=ordinals,
         obstacle=obstacle,
+        rest=rest,
         is_closed=previous_status.reason(ConditionType.USERS_MATCH)
         in (Reason.PENDING, Reason.SERVICE_CLOSED),
         user_quotas={

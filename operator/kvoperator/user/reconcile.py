@@ -24,6 +24,7 @@ from kvoperator.user.cluster import Clusters, UserCluster
 from kvoperator.user.spec import parse_user_spec, within_grant
 from kvoperator.user.status import BlockedError, write_status
 from kvoperator.user.sync import UserSync
+from kvoperator.user.unlisted import delete_if_unlisted
 from kvoperator.user.wakeups import Wakeups
 
 __all__ = ["UserReconciler"]
@@ -73,6 +74,8 @@ class UserReconciler:
         tools = self._tools
         retry_s = _POLL_S
         try:
+            if await delete_if_unlisted(tools, user):
+                return _RETRY_CONFLICT_S
             identity = identity_of(user)
             cluster = await self._clusters.find(user, identity)
             async with tools.known_auth[cluster.key].lock(identity):
@@ -106,9 +109,8 @@ class UserReconciler:
                 state.renewed_s = tools.clock()
                 with suppress(BlockedError):  # the status shows the obstacle instead
                     await sync.renew_certificate()
-            await write_status(
-                tools, user, Reason.CLUSTER_NOT_READY, f"KVCluster {cluster.name} {cluster.obstacle}"
-            )
+            message = f"KVCluster {cluster.name} {cluster.obstacle}"
+            await write_status(tools, user, Reason.CLUSTER_NOT_READY, message, rest=cluster.rest)
         elif cluster.is_closed and is_new(user):
             # The cluster must first remove any account that a deleted KVUser of this name has left.
             raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {cluster.name} is checking its users")

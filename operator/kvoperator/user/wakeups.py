@@ -12,8 +12,14 @@ from kvoperator.model.tls import client_ca_secret
 from kvoperator.model.users import cluster_namespace, identity_of
 from kvoperator.user.cluster import Clusters, UserCluster
 from kvoperator.user.quotas import is_rule_set, shown_usage
+from kvoperator.user.unlisted import is_unlisted
 
 __all__ = ["Wakeups"]
+
+
+def _belongs_to(user: Manifest, namespace: str, name: str) -> bool:
+    clusters = user["spec"]["clusterRef"]["name"], (user.get("status") or {}).get("cluster")
+    return cluster_namespace(user) == namespace and name in clusters
 
 
 class Wakeups:
@@ -26,12 +32,8 @@ class Wakeups:
 
     async def outdated(self, namespace: str, name: str) -> list[Key]:
         """The KVUsers of this cluster whose inputs have changed since the last call."""
-        users = [
-            user
-            for user in self._tools.cache.everywhere(USERS)
-            if cluster_namespace(user) == namespace
-            and name in (user["spec"]["clusterRef"]["name"], (user.get("status") or {}).get("cluster"))
-        ]
+        all_users = list(self._tools.cache.everywhere(USERS))
+        users = [user for user in all_users if _belongs_to(user, namespace, name)]
         common: object = None
         own: dict[Key, object] = dict.fromkeys(map(key_of, users))
         manifest = await self._tools.cache.get(CLUSTERS, namespace, name)
@@ -44,7 +46,8 @@ class Wakeups:
         old_common, old_own = self._inputs.pop((namespace, name), (None, {}))
         if users and manifest is not None:
             self._inputs[namespace, name] = common, own
-        return list(own) if common != old_common else [key for key in own if own[key] != old_own.get(key)]
+        changed = [key for key in own if common != old_common or own[key] != old_own.get(key)]
+        return changed + [key_of(user) for user in all_users if is_unlisted(user, manifest)]
 
     async def _common_inputs(self, cluster: UserCluster) -> object:
         cache, namespace = self._tools.cache, cluster.namespace

@@ -7,7 +7,7 @@ from math import inf
 import pytest
 from kvoperator.clients.kube import CLAIMS, EVENTS, PODS, STATEFUL_SETS, Manifest, ResourceType
 from kvoperator.model import names
-from kvtest.operator.admin import Administrator
+from kvtest.operator.gitops import kubectl_annotate
 from kvtest.operator.mistakes import turns
 from kvtest.operator.world import NAME, NAMESPACE, World, on_lost_node
 
@@ -36,7 +36,7 @@ class Outage(World):
         await self.turns(9, seconds=10)
 
     def recover_from(self, ordinal: int) -> None:
-        Administrator(self)._annotate(names.ANNOTATION_RECOVER_FROM, f"demo-{ordinal}")
+        kubectl_annotate(self, names.ANNOTATION_RECOVER_FROM, f"demo-{ordinal}")
 
     def edit_stateful_set(self, **spec: object) -> None:
         self.kube.update(STATEFUL_SETS, self.get(STATEFUL_SETS), lambda one: one["spec"].update(spec))

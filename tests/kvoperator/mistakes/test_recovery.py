@@ -7,8 +7,8 @@ import pytest
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, EVENTS, PODS, SERVICES, STATEFUL_SETS
 from kvoperator.model import names
 from kvtest.operator.admin import Administrator, recover
+from kvtest.operator.gitops import kubectl_annotate
 from kvtest.operator.mistakes import (
-    annotate,
     identities,
     pod_uids,
     scale_stateful_set,
@@ -28,7 +28,7 @@ async def test_no_member_continues_alone_while_the_others_were_only_scaled_down(
     scale_stateful_set(world, 0)
     world.run_stateful_set()
     world.run_controllers()
-    annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-1")
+    kubectl_annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-1")
     await turns(world, 3)
     await world.settle()
     assert identities(world) == before
@@ -54,7 +54,7 @@ async def test_a_backup_with_one_volume_of_three_can_be_recovered_from() -> None
     assert message.startswith(f"1 of 3 members run; 2 are needed; {causes}. Applied log entries: ")
     assert "recover-from=demo-1" in message
     assert world.status()["advice"]["recoverFrom"] == "demo-1"
-    annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-1")
+    kubectl_annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-1")
     await turns(world, 3)
     await world.settle()
     assert identities(world)["data-demo-1"] == before["data-demo-1"]
@@ -77,7 +77,7 @@ async def test_if_the_member_to_recover_from_can_not_start_another_one_can_be_ch
     last = world.kube.find(PODS, NAMESPACE, "demo-2")
     assert last is not None
     world._stop(last["metadata"]["uid"])
-    annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-1")
+    kubectl_annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-1")
     await world.operator_pass()
     refusals = [
         one["message"] for one in world.kube.all(EVENTS, NAMESPACE) if one["reason"] == "RequestRefused"
@@ -85,11 +85,11 @@ async def test_if_the_member_to_recover_from_can_not_start_another_one_can_be_ch
     assert ["its data is damaged" in message for message in refusals] == [True]
     # This time it has ended before it could tell.
     world._show_exit(world.kube.find(PODS, NAMESPACE, "demo-1"), 137)
-    annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-1")
+    kubectl_annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-1")
     await world.operator_pass()
     await turns(world, 100)
     assert "waiting for demo-1 to start as the only member" in world.condition("Progressing")["message"]
-    annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-2")
+    kubectl_annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-2")
     await turns(world, 3)
     await world.settle()
     assert identities(world)["data-demo-2"] == before["data-demo-2"]
@@ -108,7 +108,7 @@ async def test_members_that_a_recovery_gave_up_never_start_again() -> None:
         await turns(world, 100)
 
     await stop(1, 2)
-    annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-0")
+    kubectl_annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-0")
     await turns(world, 100)
     # While the only member is away, every volume gets a pod, because the quorum may need it.
     await stop(0)
@@ -125,7 +125,7 @@ async def recovering_without_labels() -> World:
     for claim in list(world.kube.all(CLAIMS, NAMESPACE)):
         world.kube.update(CLAIMS, claim, lambda one: one["metadata"].update(labels={}))
     await turns(world, 100)
-    annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-2")
+    kubectl_annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-2")
     return world
 
 
@@ -236,7 +236,7 @@ async def test_an_image_that_hangs_can_be_corrected_during_a_recovery() -> None:
     before = identities(world)
     world.change_spec({"version": HANGING_VERSION, "upgrade": {"forceVersion": HANGING_VERSION}})
     await turns(world, 15, seconds=10)
-    annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-0")
+    kubectl_annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-0")
     await turns(world, 15, seconds=10)
     assert world.status()["operation"]["type"] == "Recover"
     world.change_spec({"version": "2"})
@@ -281,7 +281,7 @@ async def test_no_member_is_given_up_while_all_run_but_can_not_reach_each_other(
     pods, world.cluster.leader = pod_uids(world), None
     monkeypatch.setattr(world, "elect", lambda: None)
     await turns(world, 90)
-    annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-0")
+    kubectl_annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-0")
     await turns(world, 10)
     assert pod_uids(world) == pods
 

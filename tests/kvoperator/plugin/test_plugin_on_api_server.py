@@ -16,6 +16,7 @@ import pytest
 import yaml
 from kvoperator.manifests.metadata import short_hash
 from kvoperator.model.readers import reader_labels
+from kvoperator.model.requests import set_by_command
 from kvoperator.model.status import from_timestamp
 from kvoperator.plugin import waiting
 from kvoperator.plugin.app import run
@@ -282,6 +283,54 @@ def test_a_refused_switch_fails_and_can_be_tried_again(apps: Namespace) -> None:
         "promote --yes", lambda: apps.report(follow={"phase": "Promoted"})
     )
     assert apps.live()["spec"]["follow"]["promote"] == "Switch"
+
+
+def managers(apps: Namespace, field: str) -> set[str]:
+    entries = apps.live()["metadata"]["managedFields"]
+    return {entry["manager"] for entry in entries if f'"f:{field}"' in json.dumps(entry["fieldsV1"])}
+
+
+def test_a_request_is_the_plugins_own_even_if_a_manifest_has_set_it(apps: Namespace) -> None:
+    """Flux removes the fields of kubectl, and the operator refuses a value that a manifest repeats."""
+    name = "kvcluster.dev/replace-member"
+    apps.create("KVCluster", "demo", metadata={"name": "demo", "annotations": {name: "demo-1"}}, spec={})
+    apps.report()
+    assert not set_by_command(apps.live()["metadata"])
+    apps.succeeds("replace demo-1 --yes --no-wait")
+    assert set_by_command(apps.live()["metadata"]) == {name}
+    assert managers(apps, name) == {"kvcluster-plugin"}
+
+
+def test_a_promotion_survives_flux_only_until_it_is_done(apps: Namespace) -> None:
+    metadata = {"name": "demo", "labels": {"kustomize.toolkit.fluxcd.io/name": "stores"}}
+    apps.create(
+        "KVCluster", "demo", metadata=metadata, spec={"follow": {"endpoints": ["http://a.invalid:1"]}}
+    )
+    apps.report(follow={"phase": "Following", "revision": 7})
+
+    def promote() -> None:
+        assert managers(apps, "promote") == {"kvcluster-plugin"}
+        apps.report(follow={"phase": "Promoted"})
+
+    apps.succeeds("promote --yes", promote)
+    assert (apps.live()["spec"]["follow"]["promote"], managers(apps, "promote")) == (
+        "Switch",
+        {"kubectl-patch"},
+    )
+
+
+def test_a_command_fails_at_once_if_a_manifest_undoes_it(apps: Namespace) -> None:
+    in_git = {"annotations": {f"kvcluster.dev/{name}": "old" for name in ("restartedAt", "backup-now")}}
+    spec = {"hibernated": False, "backup": {"target": {"pvc": {"claimName": "backups"}}}}
+    apps.create("KVCluster", "demo", metadata={"name": "demo", **in_git}, spec=spec)
+    apps.report(backup={"lastRequest": "old"})
+
+    def sync() -> None:
+        apps.request("PATCH", "kvclusters/demo", {"metadata": in_git, "spec": spec})
+
+    assert "undone the change of kvcluster.dev/restartedAt" in apps.fails("restart", sync)
+    assert "undone the change of kvcluster.dev/backup-now" in apps.fails("backup", sync)
+    assert "changed spec.hibernated back" in apps.fails("hibernate --yes", sync)
 
 
 def test_a_timeout_says_how_to_withdraw_the_request(apps: Namespace) -> None:

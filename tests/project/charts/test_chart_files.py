@@ -6,6 +6,7 @@ import health_checks
 import pytest
 import yaml
 from kvnode import __version__
+from kvtest.helm import guide_blocks
 
 ROOT = Path(__file__).resolve().parents[3]
 CHART = ROOT / "charts" / "kvcluster"
@@ -31,6 +32,13 @@ def test_the_chart_has_the_version_of_the_project():
 def test_the_health_checks_have_the_severities_of_the_reasons():
     for path, text in health_checks.files().items():
         assert path.read_text() == text, "run `make reference`"
+
+
+def test_the_guide_for_flux_has_the_charts_health_checks():
+    checks = yaml.safe_load((CHART / "files/flux-health.yaml").read_text())["spec"]["healthCheckExprs"]
+    objects = (one for block in guide_blocks("gitops.md") for one in yaml.safe_load_all(block))
+    shown = [one["spec"]["healthCheckExprs"] for one in objects if "healthCheckExprs" in one.get("spec", ())]
+    assert shown == [checks[:2]] * 2
 
 
 def test_the_schema_has_every_value():

@@ -90,7 +90,8 @@ def test_the_guides_values_always_give_the_same_objects_without_hooks_or_secrets
         ("KVCluster", "demo-kvstore"),
         ("KVUser", "demo-kvstore-shop"),
     ]
-    assert not any("annotations" in each["metadata"] for each in objects)
+    annotations = [each["metadata"].get("annotations") for each in objects]
+    assert annotations == [{"kvcluster.dev/listed-users": "demo-kvstore-shop"}, None]
     assert spec_of(objects)["auth"] == {"managed": True}
     assert "retention" not in spec_of(objects)["storage"]
 
@@ -158,6 +159,10 @@ def test_a_user_of_the_parent_chart_can_change_everything(tmp_path: Path) -> Non
     assert one(objects, "KVUser")["spec"] == user
     for kind in ("KVCluster", "KVUser", "Secret"):
         assert one(objects, kind)["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
+    of_cluster, of_user = (one(objects, kind)["metadata"]["annotations"] for kind in ("KVCluster", "KVUser"))
+    assert of_cluster["kvcluster.dev/listed-users"] == "release-etcd-app"
+    assert of_user["kvcluster.dev/listed-by"] == "release-etcd"
+    assert of_user["argocd.argoproj.io/sync-options"] == "Delete=false"
 
 
 @pytest.mark.parametrize(

@@ -6,15 +6,16 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 from kvoperator.model.tls import IssuerRef
-from kvtest import pki
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import Kubernetes, eventually
 from kvtest.e2e.timeline import Timeline
 from kvtest.e2e.tls_writer import POD, start_tls_writer
+from kvtest.helm import guide_blocks
 
 pytestmark = pytest.mark.nightly
 
@@ -85,16 +86,13 @@ def test_a_missing_issuer_is_named(cluster: Cluster, cert_manager: None):
 
 
 def test_the_cluster_starts_once_the_issuer_exists(cluster: Cluster, cert_manager: None):
-    authority, metadata = pki.authority("company", days=(-1, 365)), {"name": "company"}
-    data = {"tls.crt": authority.pem.decode(), "tls.key": authority.key_pem().decode()}
-    issuer = {"kind": "Issuer", "metadata": metadata, "spec": {"ca": {"secretName": "company"}}}
-    cluster.kubernetes.apply(
-        {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": data},
-        {"apiVersion": "cert-manager.io/v1", **issuer},
-    )
+    (issuers,) = (block for block in guide_blocks("tls.md") if "cert-manager.io" in block)
+    cluster.kubernetes.kubectl("apply", "-f", "-", stdin=issuers)
     cluster.wait_settled(3, 300)
     assert cluster.condition("Ready")["reason"] == "AllGood"
     assert cluster.condition("PeersProtected")["status"] == "True"
+    renewal = cluster.kubernetes.get("certificate", "company-ca")["status"]["renewalTime"]
+    assert datetime.fromisoformat(renewal) - datetime.now(UTC) > timedelta(days=5 * 365)
 
 
 def test_a_clients_certificate_from_the_same_issuer_does_not_open_the_peer_port(cluster: Cluster):

@@ -15,7 +15,9 @@ pytestmark = pytest.mark.nightly
 def test_the_guide_works(workload: Kubernetes, tmp_path: Path):
     cluster = Cluster(kubernetes=workload, name="guide")
     for block in blocks("sh", "yaml"):
-        if block.document != "docs/guides/tls.md":
+        if (
+            block.document != "docs/guides/tls.md" or "cert-manager.io" in block.text
+        ):  # see test_cert_manager.py
             continue
         text = block.text.replace("demo", cluster.name).replace(".default.", f".{workload.namespace}.")
         if text.startswith("apiVersion"):

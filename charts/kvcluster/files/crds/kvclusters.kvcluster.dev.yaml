@@ -2023,6 +2023,15 @@ spec:
                   type: integer
                   format: int64
                   description: metadata.generation of the spec that this status describes.
+                settledGeneration:
+                  type: integer
+                  format: int64
+                  description: >-
+                    The last generation that has gone through: it was Ready, paused or hibernated, or it met only a
+                    problem that is older. The health check for Flux waits for this.
+                olderProblem:
+                  type: string
+                  description: Ready's reason before the last edit, if that was a problem. Removed once the edit has gone through.
                 checkTime:
                   type: string
                   format: date-time

@@ -202,7 +202,7 @@ def context_of(
     images = observed.status.images or observed.default_images
     storage = storage_goal(spec, observed, view, mode, now_s)
     state = past.initial_state(observed)
-    restarted_at = observed.annotations.get(names.ANNOTATION_RESTARTED_AT, "")
+    restarted_at = observed.requests.get(names.ANNOTATION_RESTARTED_AT) or ""
     return Context(
         spec=spec,
         observed=observed,

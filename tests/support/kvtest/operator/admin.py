@@ -12,6 +12,7 @@ import argparse
 import asyncio
 import logging
 import random
+import re
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ProcessPoolExecutor
 from copy import deepcopy
@@ -38,6 +39,7 @@ from kvtest.operator.archiver import BACKUP, POD
 from kvtest.operator.drills import DRILLS
 from kvtest.operator.fake_kube import FakeKube
 from kvtest.operator.follower import FOLLOW, FOLLOWER
+from kvtest.operator.gitops import GitController
 from kvtest.operator.mistakes import grow_claim, the_cluster
 from kvtest.operator.site import THREE_ZONES, Site, production_spec
 from kvtest.operator.tls import change_tls
@@ -71,6 +73,7 @@ class Administrator:
         self.random = world.random
         self._old_status: dict[str, Any] | None = None
         self._old_accounts: Accounts | None = None
+        self._git = GitController(world)
 
     def act(self, name: str = "") -> None:
         """Make one change, by default a random one."""
@@ -91,6 +94,8 @@ class Administrator:
             if remedy["outcome"] == "MayLoseWrites" and self._may_return():
                 return ""
             advice.run(world, remedy)
+            # The administrator commits each request too, and never takes it out again.
+            self._git.annotations |= re.findall(r"^kubectl annotate \S+ \S+ (\S+)=(\S+)", command)
             return f"follows the advice: {message}"
         return ""
 
@@ -203,12 +208,9 @@ class Administrator:
         assert live is not None
         return live
 
-    def _annotate(self, name: str, value: str) -> None:
-        self.world.kube.update(
-            CLUSTERS,
-            self._cluster(),
-            lambda one: one["metadata"].setdefault("annotations", {}).update({name: value}),
-        )
+    def _sync_git(self) -> str:
+        self._git.sync()
+        return f"lets Flux apply {self._git.annotations}" if self._git.annotations else ""
 
     def _resize(self) -> str:
         """Ask for other volumes. The operator replaces the StatefulSet, and perhaps the volumes too."""
@@ -483,6 +485,7 @@ ACTS: Final[Mapping[str, Callable[[Administrator], str]]] = {
     "change readers": Administrator._change_readers,
     "switch something off or on": Administrator._switch_off_or_on,
     "forbid something": Administrator._forbid,
+    "put requests back": Administrator._sync_git,
     _ADVICE: Administrator.follow_advice,
 }
 """Each makes one change and describes it, or returns "" if there is nothing to change."""

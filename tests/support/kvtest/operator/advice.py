@@ -18,6 +18,7 @@ from kvoperator.clients.kube import (
 from kvoperator.model.advice import Outcome
 from kvtest.operator.accounts import Accounts
 from kvtest.operator.follower import SimulatedFollower
+from kvtest.operator.gitops import kubectl_annotate
 from kvtest.operator.mistakes import the_cluster, turns
 from kvtest.operator.world import NAME, NAMESPACE, InvariantError, World
 
@@ -80,7 +81,7 @@ def run(world: World, remedy: Mapping[str, str]) -> None:
         match shlex.split(command.replace(f" -n {NAMESPACE}", "")):
             case ["kubectl", "annotate", "kvcluster", "demo", annotation, *_]:
                 key, _, value = annotation.removesuffix("-").partition("=")
-                _patch(world, {"metadata": {"annotations": {key: value or None}}})
+                kubectl_annotate(world, key, value or None)
             case ["kubectl", "patch", "kvcluster", "demo", "--type=merge", "-p", patch]:
                 _patch(world, json.loads(patch))
             case ["kubectl", "label", "pvc", name, label]:

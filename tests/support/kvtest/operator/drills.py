@@ -9,7 +9,8 @@ from kvtest.operator.accounts import add_user, pods_that_admit_users, read_secre
 from kvtest.operator.advice import await_advice, follow_to_outcome, remedies, run
 from kvtest.operator.archiver import BACKUP, POD
 from kvtest.operator.follower import FOLLOWER
-from kvtest.operator.mistakes import annotate, scale_stateful_set, the_cluster, turns
+from kvtest.operator.gitops import kubectl_annotate
+from kvtest.operator.mistakes import scale_stateful_set, the_cluster, turns
 from kvtest.operator.site import Site
 from kvtest.operator.world import NAME, NAMESPACE, InvariantError, World
 
@@ -84,7 +85,7 @@ async def lose_quorum(world: Site, survivor: str = "") -> None:
             world.kube.mark_deleted(CLAIMS, world.claim_of(pod))
             world.kube.mark_deleted(PODS, pod)
     await turns(world, 5, seconds=30)
-    annotate(world, names.ANNOTATION_RECOVER_FROM, survivor)
+    kubectl_annotate(world, names.ANNOTATION_RECOVER_FROM, survivor)
     await world.settle()
     for unit, places in (("Node", world.zones), ("Zone", set(world.zones.values()))):
         if len(places) >= 3 and not world.truth.survives(unit):

@@ -33,6 +33,7 @@ from kvtest.operator.accounts import add_user, set_secret, unmet_promise
 from kvtest.operator.archiver import BACKUP
 from kvtest.operator.copies import become_copy
 from kvtest.operator.follower import FOLLOW, SOURCE_LOGIN
+from kvtest.operator.gitops import kubectl_annotate
 from kvtest.operator.mistakes import annotate, storage_classes, the_cluster
 from kvtest.operator.site import Site
 from kvtest.operator.tls import own_secrets, run_cert_manager
@@ -355,14 +356,7 @@ def _claim(world: World, ordinal: int) -> Manifest:
 
 
 def _annotated(name: str, value: str) -> Callable[[FailpointWorld], None]:
-    def annotate(world: FailpointWorld) -> None:
-        live = world.kube.find(CLUSTERS, NAMESPACE, NAME)
-        assert live is not None
-        world.kube.update(
-            CLUSTERS, live, lambda one: one["metadata"].setdefault("annotations", {}).update({name: value})
-        )
-
-    return annotate
+    return lambda world: kubectl_annotate(world, name, value)
 
 
 def _wipe(world: FailpointWorld) -> None:

@@ -73,6 +73,7 @@ def the_cluster(world: World) -> Manifest:
 
 
 def annotate(world: World, name: str, value: str) -> None:
+    """Set an annotation, as an unknown writer. To repeat a request, use `gitops.kubectl_annotate`."""
     world.kube.update(
         CLUSTERS,
         the_cluster(world),

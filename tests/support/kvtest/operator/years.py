@@ -25,6 +25,7 @@ from kvoperator.model.status import to_timestamp
 from kvoperator.snapshot.kind import KIND as SNAPSHOT_KIND
 from kvtest.operator.accounts import add_user, set_secret, unmet_promise
 from kvtest.operator.archiver import BACKUP, POD
+from kvtest.operator.gitops import kubectl_annotate
 from kvtest.operator.growth import outgrown, sizes
 from kvtest.operator.mistakes import annotate, pod_uids
 from kvtest.operator.site import Site
@@ -296,7 +297,7 @@ def _finish(world: Site, job: dict) -> dict:
 
 
 async def practise_replacement(calendar: Calendar) -> None:
-    annotate(
+    kubectl_annotate(
         calendar.world, names.ANNOTATION_REPLACE_MEMBER, names.pod_name(NAME, calendar.random.randrange(3))
     )
 

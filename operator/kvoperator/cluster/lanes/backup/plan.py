@@ -164,7 +164,7 @@ def _pod_changes(
         yield replacement
     elif is_own(context, pod):
         # Remove a request that is done, or the container would repeat it after a restart.
-        request = context.observed.annotations.get(ANNOTATION_BACKUP_NOW, "").strip()
+        request = (context.observed.requests.get(ANNOTATION_BACKUP_NOW) or "").strip()
         pending_request = request if request not in ("", completed_request) else None
         if annotations.get(ANNOTATION_BACKUP_NOW) != pending_request:
             verb = "asking for a snapshot at" if pending_request else "removing the last request from"

@@ -6,7 +6,7 @@ from typing import Final
 from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import CLAIMS, PODS, STATEFUL_SETS, KubeReader, resource_of, stem_of
-from kvoperator.cluster.lanes.metadata.plan import Relabel, common_changes, revision_changes
+from kvoperator.cluster.lanes.metadata.plan import Relabel, answer_changes, common_changes, revision_changes
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
@@ -38,7 +38,8 @@ async def _propose(context: Context, kube: KubeReader) -> Proposal[Relabel]:
                 )
     labels = {**names.selector_labels(name), names.LABEL_CLUSTER_UID: context.observed.uid}
     claims = await kube.list(CLAIMS, namespace, labels=labels, stem=stem_of(names.claim_name(name, 0)))
-    return Proposal(changes=(*changes, *common_changes(spec.common_metadata, claims, {})))
+    changes += common_changes(spec.common_metadata, claims, {})
+    return Proposal(changes=(*answer_changes(context.observed.answers, claims), *changes))
 
 
 async def _act(action: Relabel, context: Context, tools: Tools) -> Sequence[Event]:

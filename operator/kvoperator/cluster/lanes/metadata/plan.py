@@ -1,4 +1,4 @@
-"""Plans patches for existing pods and claims: `spec.commonMetadata`, and the label of a pod's revision.
+"""Plans patches for existing pods and claims: `spec.commonMetadata`, revisions and answered requests.
 
 A StatefulSet's templates affect only new pods and claims.
 """
@@ -11,8 +11,9 @@ from kvoperator.cluster.plan.changes import PATCH_RETRY_S, Change
 from kvoperator.manifests.metadata import Manifest, is_owned_by
 from kvoperator.model import names
 from kvoperator.model.common_metadata import CommonMetadata
+from kvoperator.model.requests import Answers
 
-__all__ = ["Relabel", "common_changes", "revision_changes"]
+__all__ = ["Relabel", "answer_changes", "common_changes", "revision_changes"]
 
 _REVISION_LABEL: Final = "controller-revision-hash"
 _RESTART_ANNOTATIONS: Final = (names.ANNOTATION_SPEC_HASH, names.ANNOTATION_KUBECTL_RESTART)
@@ -36,6 +37,16 @@ def common_changes(
             yield _relabel(obj, patch, "the keys of spec.commonMetadata")
 
 
+def answer_changes(answers: Answers, claims: Iterable[Manifest]) -> Iterator[Change[Relabel]]:
+    """Copy the record of answered requests to the claims, which outlive the KVCluster."""
+    wanted = {names.ANNOTATION_ANSWERED: answers.encode()}
+    for claim in claims if answers.serial else ():
+        metadata = claim["metadata"]
+        is_current = wanted.items() <= (metadata.get("annotations") or {}).items()
+        if not (is_current or "deletionTimestamp" in metadata):
+            yield _routine(_relabel(claim, {"annotations": wanted}, "the answered requests"), "answers")
+
+
 def revision_changes(workload: Manifest, pods: Iterable[Manifest]) -> Iterator[Change[Relabel]]:
     """Let Kubernetes count the pods that need no restart as updated.
 
@@ -54,8 +65,12 @@ def revision_changes(workload: Manifest, pods: Iterable[Manifest]) -> Iterator[C
         stays = "deletionTimestamp" not in metadata and is_owned_by(pod, workload["metadata"]["uid"])
         if is_current and stays and metadata["labels"].get(_REVISION_LABEL) != revision:
             change = _relabel(pod, {"labels": {_REVISION_LABEL: revision}}, "its StatefulSet's revision")
-            subject = f"revision of {change.subject}"
-            yield replace(change, subject=subject, is_brief=True, is_routine=True, is_best_effort=True)
+            yield replace(_routine(change, "revision"), is_brief=True)
+
+
+def _routine(change: Change[Relabel], what: str) -> Change[Relabel]:
+    subject = f"{what} of {change.subject}"
+    return replace(change, subject=subject, is_routine=True, is_best_effort=True)
 
 
 def _relabel(obj: Manifest, patch: Mapping[str, Any], what: str) -> Change[Relabel]:

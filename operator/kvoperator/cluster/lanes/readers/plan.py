@@ -76,7 +76,7 @@ class Readers:
             spec = replace(spec, image=with_image(spec.image, context.upgrade.old_image))
         self._image = node_image(spec.image, context.images.node)
         self._size = _volume_size(context)
-        restarted_at = observed.annotations.get(names.ANNOTATION_RESTARTED_AT, "")
+        restarted_at = observed.requests.get(names.ANNOTATION_RESTARTED_AT) or ""
         pods_hash = spec_hash(spec, context.images, restarted_at)
         self._hash = short_hash([pods_hash, self._size, context.storage.quota_bytes])
         must_stop = "readers" in MODES[context.mode].stops

@@ -72,7 +72,7 @@ def _is_unmarked_copy(observed: Observed) -> bool:
     is_from_other_namespace = original_id is not None
     is_from_other_name = any(claim.cluster_name not in (None, observed.name) for claim in observed.claims)
     # By choosing the member to detach from, the user declares that the volumes are a copy.
-    chosen_member = observed.annotations.get(names.ANNOTATION_DETACH_FROM)
+    chosen_member = observed.requests.get(names.ANNOTATION_DETACH_FROM)
     is_declared = any(
         names.pod_name(observed.name, claim.ordinal) == chosen_member for claim in observed.claims
     )

@@ -33,11 +33,11 @@ def current_upgrade(spec: EffectiveSpec, observed: Observed, images: Images) -> 
     """The upgrade in the status, or the one that the spec now asks for."""
     target_image = node_image(spec.image, images.node)
     recorded = observed.status.upgrade
-    attempt = observed.annotations.get(ANNOTATION_RETRY, "")
+    attempt = observed.requests.get(ANNOTATION_RETRY) or ""
     workload = observed.workload
     if observed.status.cluster_id is None or is_copy(observed):
         return None
-    wanted_hash = spec_hash(spec, images, observed.annotations.get(names.ANNOTATION_RESTARTED_AT, ""))
+    wanted_hash = spec_hash(spec, images, observed.requests.get(names.ANNOTATION_RESTARTED_AT) or "")
     if recorded is None:
         return _new_upgrade(observed, target_image, wanted_hash, attempt)
     is_rolled_back = recorded.has_failed and workload is not None and workload.image == recorded.old_image

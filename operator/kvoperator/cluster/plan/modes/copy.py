@@ -48,7 +48,7 @@ _INVALID_STATE: Final = "copy"
 
 def chosen_claim(observed: Observed) -> ObservedClaim | None:
     """The volume of the member that the user has named, if this is a copy."""
-    member_name = observed.annotations.get(_DETACH_REQUEST)
+    member_name = observed.requests.get(_DETACH_REQUEST)
     named = (
         claim
         for claim in _usable_claims(observed)
@@ -114,7 +114,7 @@ def _mark_or_stop(context: Context, stopping: Decision | None) -> Decision | Non
 
 
 def _refuse(context: Context, annotation: str, why: str) -> Decision | None:
-    value = context.observed.annotations.get(annotation)
+    value = context.observed.requests.get(annotation)
     if value is None:
         return None
     refusal = f"{annotation}={value[:80]} is refused: {why}"
@@ -276,7 +276,7 @@ def _finish(context: Context, kept_claim: ObservedClaim) -> Decision:
         context, kept_claim.ordinal, _other_claims(context, kept_claim)
     ):
         return decision
-    if (value := observed.annotations.get(_DETACH_REQUEST)) is not None:
+    if (value := observed.requests.get(_DETACH_REQUEST)) is not None:
         if value == context.pod_name(kept_claim.ordinal):
             return act(
                 ConsumeAnnotation(name=_DETACH_REQUEST, value=value), "the copy is detached", reason=_REASON

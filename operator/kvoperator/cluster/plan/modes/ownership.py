@@ -42,7 +42,7 @@ def _belongs_to(claim: ObservedClaim, former_cluster: str) -> bool:
 def adopt_volumes(context: Context) -> Decision | None:
     """Before a cluster is bootstrapped, adopt the volumes of the former cluster that the user named."""
     observed = context.observed
-    former_cluster = observed.annotations.get(names.ANNOTATION_ADOPT_VOLUMES)
+    former_cluster = observed.requests.get(names.ANNOTATION_ADOPT_VOLUMES)
     if former_cluster is None:
         return _adopt_restored_volumes(observed)
     is_new = observed.workload is None

@@ -1,6 +1,6 @@
 """Whether a restore in place begins: on request, or because all volumes are lost.
 
-The request is an annotation. Unlike other requests, it is never removed, because GitOps might put it back.
+The request is an annotation that is never removed. `status.restore` has the answer.
 """
 
 from collections.abc import Sequence
@@ -35,7 +35,7 @@ _NEEDED_REVISIONS: Final = 2_000_000_000
 
 def new_request(observed: Observed) -> str:
     """The text of the restore annotation, or "" if the operator has already accepted or refused it."""
-    text = observed.annotations.get(ANNOTATION_RESTORE, "")
+    text = observed.requests.get(ANNOTATION_RESTORE)
     progress = observed.last_restore
     if not text or (progress is not None and progress.request == text):
         return ""

@@ -1,8 +1,8 @@
 """One-time requests: annotations by which a user names a member to replace or to recover from.
 
 A request either becomes the current operation or is refused. In both cases the operator removes the
-annotation, so that it answers each request once. Before that, it writes the operation to the status, so that
-no request is lost.
+annotation and records it (`model.requests`). Before that, it writes the operation to the status, so that no
+request is lost.
 """
 
 from dataclasses import dataclass
@@ -35,7 +35,7 @@ class Request:
 
 
 def request_of(context: Context, annotation: str, operation_type: OperationType) -> Request | None:
-    value = context.observed.annotations.get(annotation)
+    value = context.observed.requests.get(annotation)
     if value is None:
         return None
     return Request(
