@@ -2,7 +2,8 @@
 
 This is a fast path for a healthy endpoint, on a second connection.  `Connections` still chooses the endpoint,
 logs in and retries calls.  At least once a second a call goes through it, and only a quick answer there
-enables the fast path for the next second.  The second connection is used only if it reaches the same cluster.
+enables the fast path for the next second.  The second connection is used only if it reaches a member of the
+same cluster that answers a linearizable read.
 
 No lock is used, because a signal handler may interrupt a call and make its own.
 """
@@ -54,7 +55,7 @@ class _Channel:
         self.stubs: dict[str, Any] = {}
         self.grpc: Any = None
         self._was_ready = False
-        self._is_same_cluster: bool | None = None
+        self._serves: bool | None = None
         assert connection.open_blocking is not None
         with suppress(OSError, ValueError):  # The TLS files are being replaced.
             self.grpc = connection.open_blocking()
@@ -77,17 +78,18 @@ class _Channel:
         return False
 
     def reaches(self, cluster_id: int, token: str, timeout_s: float) -> bool:
-        """Whether this cluster answers.  Only the first call asks the server."""
-        if self._is_same_cluster is None:
+        """Whether a member of this cluster serves.  Only the first call asks the server."""
+        if self._serves is None:
             try:
                 ask = self.grpc.unary_unary(MEMBER_LIST.path, MEMBER_LIST.serialize, MEMBER_LIST.deserialize)
-                answer = ask(rpc_pb2.MemberListRequest(), timeout_s, token_metadata(token) or None)
-                self._is_same_cluster = may_be_same(cluster_id, cluster_id_of(answer))
+                request = rpc_pb2.MemberListRequest(linearizable=True)
+                answer = ask(request, timeout_s, (("hasleader", "true"), *token_metadata(token)))
+                self._serves = may_be_same(cluster_id, cluster_id_of(answer))
             except grpc.RpcError as error:
-                self._is_same_cluster = error.code() is grpc.StatusCode.UNIMPLEMENTED
+                self._serves = error.code() is grpc.StatusCode.UNIMPLEMENTED
             except ValueError:  # It is closed.
-                self._is_same_cluster = False
-        return self._is_same_cluster
+                self._serves = False
+        return self._serves
 
     def close(self) -> None:
         if self.grpc is not None:

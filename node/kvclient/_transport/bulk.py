@@ -1,13 +1,14 @@
 """Gives large requests and long downloads a second channel to their endpoint.
 
 The first channel is quick to give up on a silent member, and mistakes bulk data for silence (see `Traffic`).
-The name or a load balancer may lead elsewhere by now, so a second channel is used only if the same cluster
-answers on both.  Without one, the first channel carries the data.
+The name or a load balancer may lead elsewhere by now, perhaps to a member that is cut off.  So a second
+channel must reach the same member as the first, or one of the same cluster that answers a linearizable read.
+Its data is then at least as new as all earlier answers.  Without such a channel, the first carries the data.
 """
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from math import inf
 from typing import Final
 
@@ -16,7 +17,7 @@ from kvnode.pb import rpc_pb2
 
 from kvclient._transport.channel import Connection, call_once
 from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc, missed_ping, went_silent
-from kvclient._transport.identity import cluster_id_of, may_be_same
+from kvclient._transport.identity import cluster_id_of, may_be_same, member_id_of
 from kvclient._transport.options import Traffic
 from kvclient.errors import ConnectionFailedError
 from kvclient.methods import MEMBER_LIST
@@ -25,6 +26,10 @@ __all__ = ["BulkConnection"]
 
 #: The pause after a second channel has failed to open, so that not every large request waits for a dial.
 _PAUSE_S: Final = 10.0
+#: Behind a Service, the next dial may reach a better member.
+_DIALS: Final = 3
+#: A member that needs longer for a linearizable read is passed over.
+_PROBE_S: Final = 1.0
 
 
 class BulkConnection(Connection):
@@ -98,9 +103,7 @@ class BulkConnection(Connection):
         The first channel is asked first.  It waits for a member that only stalls, and soon finds a dead one.
         """
         try:
-            wanted = await _cluster_id(
-                first, token, inf if traffic is Traffic.UPLOAD else self._dial_timeout_s
-            )
+            wanted = await _identify(first, token, inf if traffic is Traffic.UPLOAD else self._dial_timeout_s)
         except aio.AioRpcError as failure:
             if traffic is Traffic.UPLOAD and token and failure.code() is StatusCode.UNAUTHENTICATED:
                 raise  # The request would be refused too.  The caller logs in again, and then comes back.
@@ -110,27 +113,39 @@ class BulkConnection(Connection):
                 reason = f"{error.text}. {error.advice}" if error.advice else error.text
                 raise ConnectionFailedError([(self.endpoint.text, reason)]) from None
             return None
-        timeout_s = min(self._dial_timeout_s, (deadline_s - asyncio.get_running_loop().time()) / 2)
-        channel = None
-        is_usable = False
-        try:
-            channel = await self._open_channel(traffic)
-            self._users[channel] = 1
-            is_usable = may_be_same(wanted, await _cluster_id(channel, token, timeout_s))
-        except (aio.AioRpcError, ConnectionFailedError):
-            pass
-        finally:
-            if channel is not None and not is_usable:
-                await self._release(channel)
-        return channel if is_usable else None
+        now = asyncio.get_running_loop().time
+        # Leave half of the time for the first channel to carry the request.
+        give_up_s = now() + min(self._dial_timeout_s, (deadline_s - now()) / 2)
+        with suppress(aio.AioRpcError, ConnectionFailedError):
+            for _ in range(_DIALS):
+                async with AsyncExitStack() as stack:
+                    channel = await self._open_channel(traffic)
+                    self._users[channel] = 1
+                    stack.push_async_callback(self._release, channel)
+                    found = await _identify(channel, token, give_up_s - now())
+                    if not may_be_same(cluster_id_of(wanted), cluster_id_of(found)):
+                        break
+                    is_same_member = member_id_of(found) == member_id_of(wanted)
+                    if is_same_member or await _is_current(channel, token, min(_PROBE_S, give_up_s - now())):
+                        stack.pop_all()
+                        return channel
+        return None
 
 
-async def _cluster_id(channel: aio.Channel, token: str, timeout_s: float) -> int:
+async def _identify(channel: aio.Channel, token: str, timeout_s: float) -> rpc_pb2.MemberListResponse | None:
+    """Return an answer whose header names the member.  That needs no quorum."""
     try:
-        return cluster_id_of(
-            await call_once(channel, MEMBER_LIST, rpc_pb2.MemberListRequest(), timeout_s, token)
-        )
+        return await call_once(channel, MEMBER_LIST, rpc_pb2.MemberListRequest(), timeout_s, token)
     except aio.AioRpcError as error:
         if error.code() is StatusCode.UNIMPLEMENTED:
-            return 0
+            return None
         raise
+
+
+async def _is_current(channel: aio.Channel, token: str, timeout_s: float) -> bool:
+    request = rpc_pb2.MemberListRequest(linearizable=True)
+    try:
+        await call_once(channel, MEMBER_LIST, request, timeout_s, token, ("hasleader", "true"))
+    except aio.AioRpcError:
+        return False
+    return True
