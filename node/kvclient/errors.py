@@ -115,7 +115,8 @@ class KvClientError(_Picklable):
 
     @cached_property  # unlike a property, it lets a subclass set an attribute of this name
     def is_temporary(self) -> bool:
-        return is_temporary(self)
+        # The client itself repeats only what the function accepts.  The rest is for the caller to decide.
+        return is_temporary(self) or _asks_to_try_again(self)
 
     def __str__(self) -> str:
         text = f"{self.text} (endpoint {self.endpoint})" if self.endpoint else self.text
@@ -272,6 +273,17 @@ def is_temporary(error: KvClientError) -> bool:
     """Whether the same call may succeed once the cluster answers again."""
     is_unanswered = error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
     return is_unanswered or error.is_maybe_applied or was_refused(error.text)
+
+
+def _asks_to_try_again(error: KvClientError) -> bool:
+    if isinstance(error, QuotaExceededError):
+        return error.retry_s is not None
+    return (
+        isinstance(error, LockHeldError | LearnerNotReadyError)
+        or ReasonCode.LEVEL_DELAY.numbers_in(error.text) is not None
+        # Members give a passing shortage of memory the same code as a lasting one, and no tag.
+        or (error.code is StatusCode.RESOURCE_EXHAUSTED and "; try again" in error.text)
+    )
 
 
 def was_refused(text: str) -> bool:
