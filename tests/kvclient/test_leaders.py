@@ -5,6 +5,7 @@ from contextlib import aclosing
 
 import pytest
 from kvclient import ConnectionFailedError, aio, sync
+from kvclient._services import lease
 from kvclient.aio import _job
 from kvclient.txn import op_put
 from kvtest.processes import ClusterProcesses
@@ -117,6 +118,91 @@ async def test_the_next_leader_starts_only_after_the_job_has_cleaned_up(
         await asyncio.wait([leaving])
     assert events == ["a starts", "a is cancelled", "a ends", "b starts", "b is cancelled", "b ends"]
     assert await candidates(client, space) == []
+
+
+@pytest.mark.parametrize("how", ["resign", "cancelled resign", "block"])
+async def test_resigning_waits_for_the_cleanup_and_the_job_campaigns_again(client, space, caplog, how):
+    events = []
+    a, b = (Worker(client, space, value, events) for value in "ab")
+    async with a.job:
+        await until(lambda: events)
+        async with b.job:
+            await has_candidates(client, space, "a", "b")
+            a.may_end.clear()
+            leaving = asyncio.create_task(a.election.__aexit__() if how == "block" else a.election.resign())
+            await until(lambda: "a is cancelled" in events)
+            if how == "cancelled resign":
+                leaving.cancel()
+            assert (await client.txn([a.election.held_condition], [op_put(space[:-1], "")])).succeeded
+            a.may_end.set()
+            await asyncio.wait([leaving])
+            await has_candidates(client, space, "b", "a")
+            await until(lambda: "b starts" in events)
+            assert events == ["a starts", "a is cancelled", "a ends", "b starts"]
+    assert not caplog.messages
+
+
+async def test_a_job_can_resign_in_its_work_and_in_its_cleanup(client, space):
+    election, held = client.election(space), []
+
+    async def work():
+        try:
+            await election.resign()
+            held.append("not cancelled")
+        finally:
+            await election.resign()
+            held.append((await client.txn([election.held_condition], [])).succeeded)
+
+    async with election.job(work, "a"):
+        await until(lambda: len(held) >= 2)
+    assert held[:2] == [True, True]
+
+
+@pytest.mark.parametrize("is_cleaning_up", [False, True])
+def test_the_end_of_asyncio_run_cuts_no_cleanup_and_no_renewal(single, space, monkeypatch, is_cleaning_up):
+    monkeypatch.setattr(lease, "_RENEWALS_PER_TTL", 6000)
+    monkeypatch.setattr(lease, "_MIN_PAUSE_S", 0.01)
+    seen = []
+
+    async def main():
+        async def work():
+            session = election._election._session
+            try:
+                is_at_work.set()
+                await asyncio.Event().wait()
+            finally:
+                is_at_work.clear()
+                await until(lambda: seen)
+                expires_s = session._expires_s
+                await until(lambda: session._expires_s > expires_s + 0.05, what="the lease is renewed")
+                seen.append((await client.txn([election.held_condition], [])).succeeded)
+
+        async def serve():
+            async with client, election.job(work, "a"):
+                await asyncio.Event().wait()
+
+        client, is_at_work = aio.Client(single.endpoints), asyncio.Event()
+        election = client.election(space, ttl_s=300)
+        tasks = [asyncio.create_task(serve())]
+        await is_at_work.wait()
+        if is_cleaning_up:
+            tasks.append(asyncio.create_task(election.resign()))
+            await until(lambda: not is_at_work.is_set())
+        seen.append("main ends")
+
+    asyncio.run(main())
+    with sync.Client(single.endpoints) as kv:
+        assert (seen, kv.count_prefix(space)) == (["main ends", True], 0)
+
+
+async def test_a_plain_function_and_a_job_without_a_block_are_named(client, space, caplog):
+    calls = []
+    async with (job := client.election(space).job(lambda: calls.append(1), "a")):
+        await asyncio.wait([job._task])
+        assert (calls, await candidates(client, space)) == ([1], [])
+    client.election(space).job(asyncio.Event().wait, "a")
+    assert "is a plain function" in caplog.messages[0]
+    assert "was never started" in caplog.messages[1]
 
 
 async def test_a_waiting_candidate_leaves_at_once(client, space):

@@ -9,7 +9,12 @@ from functools import lru_cache
 
 from kvnode.pb import rpc_pb2
 
-__all__ = ["warn_of_denied_receipts", "warn_of_dropped_lease", "warn_of_unused_registration"]
+__all__ = [
+    "warn_of_denied_receipts",
+    "warn_of_dropped_lease",
+    "warn_of_unused_job",
+    "warn_of_unused_registration",
+]
 
 logger = logging.getLogger("kvclient._mistakes")
 
@@ -20,6 +25,10 @@ def warn_of_denied_receipts(prefix: str) -> None:
         " Pass a prefix that it may write as receipts=, or None if you mean it",
         prefix,
     )
+
+
+def warn_of_unused_job(name: str) -> None:
+    logger.warning("the job of %r was never started: use it in an `async with` block", name)
 
 
 def warn_of_unused_registration(key: str) -> None:

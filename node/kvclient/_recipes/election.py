@@ -67,6 +67,8 @@ class Election(Tenure):
                     await self.proclaim(encoded_value)
                 if not place.is_first:
                     await self._wait_to_lead(place, timeout_s)
+                if self._place is None:  # `resign` was called just as the wait ended.
+                    raise NotElectedError("election: not leader")
             except BaseException as error:
                 self._place = None
                 with contextlib.suppress(KvClientError):
@@ -90,7 +92,7 @@ class Election(Tenure):
         if not response.succeeded:
             self._place = None
             if self._held_place:
-                self._lose()
+                self._displace(self._held_place)
             raise NotElectedError("election: not leader")
         return response
 

@@ -26,6 +26,7 @@ __all__ = [
     "Place",
     "delete_place",
     "find",
+    "find_first",
     "first_in",
     "join",
     "key_in",
@@ -33,6 +34,7 @@ __all__ = [
     "wait_for_older",
     "wait_to_be_first",
     "wait_until_gone",
+    "wait_while_first",
 ]
 
 logger = logging.getLogger("kvclient.queueing")
@@ -51,6 +53,8 @@ class Place:
     is_first: bool
     value: bytes
     """The key's value.  It may differ from the one passed to ``join`` if the lease already had a place."""
+    is_new: bool = False
+    """Whether ``join`` is sure to have created the key."""
 
 
 def key_in(name: str | bytes, lease_id: int) -> bytes:
@@ -114,7 +118,7 @@ async def join(
         value = mine.value
     owners = response.responses[1].response_range.kvs
     is_first = not owners or owners[0].create_revision == create_revision
-    return Place(key, create_revision, response.header, is_first, value)
+    return Place(key, create_revision, response.header, is_first, value, response.succeeded)
 
 
 async def wait_for_older(client: Client, name: str | bytes, create_revision: int) -> None:
@@ -148,6 +152,26 @@ async def wait_to_be_first(client: Client, name: str | bytes, place: Place) -> r
 async def wait_until_gone(client: Client, place: Place) -> None:
     while header := await find(client, place):
         await _wait_for_deletion(client, place.key, header.revision + 1)
+
+
+async def wait_while_first(client: Client, name: str | bytes, place: Place) -> None:
+    while header := await find_first(client, name, place):
+        await _wait_for_deletion(client, place.key, header.revision + 1)
+
+
+async def find_first(client: Client, name: str | bytes, place: Place) -> rpc_pb2.ResponseHeader | None:
+    """Like `find`, but also return None if there is an older key.  A restore can bring one back."""
+    first = await client.range(
+        _queue(name),
+        limit=1,
+        sort_order=rpc_pb2.RangeRequest.ASCEND,
+        sort_target=rpc_pb2.RangeRequest.CREATE,
+        max_create_revision=place.create_revision,
+    )
+    is_first = [(pair.key, pair.create_revision) for pair in first.kvs] == [
+        (place.key, place.create_revision)
+    ]
+    return first.header if is_first else None
 
 
 async def find(client: Client, place: Place) -> rpc_pb2.ResponseHeader | None:

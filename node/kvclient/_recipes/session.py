@@ -9,6 +9,7 @@ from weakref import WeakValueDictionary
 from kvclient._base import real_time as time
 from kvclient._base.arguments import NO_LEASE_YET, whole_seconds
 from kvclient._base.tasks import in_background
+from kvclient._recipes.former_places import FormerPlaces
 from kvclient._services.client import Client, asynchronous
 from kvclient._services.lease import LeaseKeeper
 from kvclient._transport.retry import is_temporary
@@ -52,6 +53,7 @@ class Session(LeaseKeeper):
         self._held_names: dict[object, bytes] = {}
         #: By name, the tasks that delete a key which an unanswered request may have left in the queue.
         self._sweeps: WeakValueDictionary[bytes, asyncio.Task[None]] = WeakValueDictionary()
+        self._former_places = FormerPlaces()
 
     async def start(self) -> None:
         """Get a lease and begin to renew it, unless the session has started already."""
@@ -113,6 +115,20 @@ class Session(LeaseKeeper):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
+    def _on_new_stream(self) -> None:
+        self._delete_former_places()
+
+    def _delete_former_places(self) -> None:
+        """Do that in the background, for as long as the lease is renewed."""
+        if self._former_places and (renewal_task := self._task) is not None:
+            deletion = in_background(self._former_places.delete_returned(self.client, self.lease_id))
+            in_background(_cancel_after(renewal_task, deletion))
+
+    def _resume_renewing(self) -> None:
+        """Go on if ``asyncio.run`` has cancelled all tasks at its end, but the lease is still needed."""
+        if self._task is not None and self._task.cancelling():
+            self._start_renewing(self._expires_s, self._ttl_s)
+
     async def _revoke(self, lease_id: int, was_lost: bool) -> bool:
         try:
             await self.client.lease.revoke(lease_id)
@@ -136,3 +152,8 @@ class Session(LeaseKeeper):
                 except KvClientError as error:
                     if not is_temporary(error):
                         return
+
+
+async def _cancel_after(limit: asyncio.Task[None], work: asyncio.Task[None]) -> None:
+    await asyncio.wait([limit, work], return_when=asyncio.FIRST_COMPLETED)
+    work.cancel()

@@ -3,12 +3,15 @@
 Contenders wait in a queue of keys (see `queueing`).  A `Place` is one key in it, and the oldest key wins.
 The winner's key may be deleted, or its lease may expire, at any time.  So two tasks act as monitors: a watch
 on the key, and the session's lease renewal.  If either task ends, the lock is lost.
+
+A restore from backup may bring back an older key.  That key wins again, so the lock is lost then too.
 """
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Final, TypeAlias
 
 from kvnode.backoff import Backoff
@@ -18,17 +21,16 @@ from kvclient._base.arguments import check_type
 from kvclient._base.tasks import in_background
 from kvclient._recipes.queueing import (
     Place,
-    delete_place,
     find,
-    join,
+    find_first,
     key_in,
     wait_to_be_first,
-    wait_until_gone,
+    wait_while_first,
 )
 from kvclient._recipes.session import Session
 from kvclient._services.callbacks import check_callback, notify_async
 from kvclient._transport.retry import is_temporary
-from kvclient.errors import KvClientError
+from kvclient.errors import KvClientError, LeaseNotFoundError
 from kvclient.keys import as_text
 from kvclient.txn import compare_create
 
@@ -44,7 +46,7 @@ _WATCH_AFTER_S: Final = 0.25
 _CLEANUP_POLL_S: Final = 0.01
 # How many times `_sweep` looks for a leftover key.  With pauses that grow to 2 s, that takes a minute.
 _SWEEP_READS: Final = 35
-_DEFAULT_LOSS_REASON: Final = "its lease has ended, or its key was deleted"
+_DEFAULT_LOSS_REASON: Final = "its lease has ended, its key was deleted, or the cluster was restored"
 
 
 class Tenure:
@@ -58,6 +60,11 @@ class Tenure:
         self._on_lost = on_lost
         self._held_place: Place | None = None
         self._was_lost = False
+        #: The cluster has shown that the held place is gone, or is no longer the first.
+        self._was_displaced = False
+        #: Whether the owner ends the session after a loss, as soon as its work has stopped.  Until then, a
+        #: key that still exists keeps the next holder waiting.
+        self._ends_session_after_loss = False
         #: The task that watches the key, and then the session's renewal task.
         self._monitors: list[asyncio.Task[None]] = []
 
@@ -75,17 +82,22 @@ class Tenure:
         """
         if (place := self._held_place) is None:
             raise RuntimeError("the lock is not held")
+        if self._was_displaced:
+            return compare_create(place.key, "<", 0)  # Never true.  After a restore, the key may exist.
         return compare_create(place.key, "=", place.create_revision)
 
     async def owned(self) -> bool:
         """Ask the cluster whether this session holds the lock, or leads."""
+        return await self._confirm(partial(find_first, self._session.client, self._name))
+
+    async def _confirm(self, look_up: Callable[[Place], Awaitable[object]]) -> bool:
         place = self._held_place
         if place is None or self.is_lost:
             return False
-        is_there = await find(self._session.client, place) is not None
-        if not is_there and place is self._held_place:
-            self._lose()
-        return is_there
+        is_held = await look_up(place) is not None
+        if not is_held:
+            self._displace(place)
+        return is_held
 
     @asynccontextmanager
     async def _attempt(self) -> AsyncIterator[None]:
@@ -111,7 +123,9 @@ class Tenure:
 
     async def _join(self, value: bytes) -> Place:
         session = self._session
-        return await join(session.client, self._name, await session.granted_id(), value, self._start_sweep)
+        return await session._former_places.join(
+            session.client, self._name, await session.granted_id(), value, self._start_sweep
+        )
 
     async def _wait_for_turn(self, place: Place) -> rpc_pb2.ResponseHeader | None:
         """Wait until ``place`` is first in the queue.
@@ -166,13 +180,14 @@ class Tenure:
                 found = await session.client.get(key_in(name, session.lease_id))
                 is_in_use = name in session._attempts or name in session._held_names.values()
                 if found and not is_in_use and session._task is renewal_task:
-                    await delete_place(session.client, found.key, found.create_revision)
+                    await session._former_places.leave(session.client, found.key, found.create_revision)
                 reads += 1
             await asyncio.wait([renewal_task], timeout=backoff.take_s())
 
     def _begin(self, place: Place, *, was_lost: bool = False) -> None:
         self._stop_monitoring()
         self._held_place, self._was_lost = place, was_lost
+        self._was_displaced &= was_lost
         self._session._held_names[self] = self._name
         self._monitors = [in_background(self._watch_key(place)), *filter(None, [self._session._task])]
         for monitor in self._monitors:
@@ -199,13 +214,17 @@ class Tenure:
             raise
         if was_there is None:
             was_there = not was_lost
+        if held and self._was_displaced:
+            was_there = False
         if held and not was_there:
             self._lose()
         return was_there
 
     async def _delete(self, place: Place) -> bool | None:
         try:
-            return await delete_place(self._session.client, place.key, place.create_revision)
+            return await self._session._former_places.leave(
+                self._session.client, place.key, place.create_revision
+            )
         except (KvClientError, asyncio.CancelledError):
             self._start_sweep()
             raise
@@ -218,7 +237,8 @@ class Tenure:
         try:
             # If the check fails, rely on the last renewal, which shows that the lease is alive.
             with suppress(KvClientError):
-                if self._held_place and not await self.owned():
+                # Unlike `owned`, this doesn't read the whole queue, which would slow down a busy lock.
+                if self._held_place and not await self._confirm(partial(find, self._session.client)):
                     self._lose()
         finally:
             self._held_place = None
@@ -229,12 +249,26 @@ class Tenure:
             with suppress(KvClientError, TimeoutError):
                 # A watch on a frozen member is silent, so restart it at the lease's renewal interval.
                 async with asyncio.timeout(max(self._session._ttl_s / 3, 1)):
-                    return await wait_until_gone(self._session.client, place)
+                    await wait_while_first(self._session.client, self._name, place)
+                    break
+        self._displace(place)
+
+    def _displace(self, place: Place) -> None:
+        """Give up a held place that is gone, or is no longer the first."""
+        if place is not self._held_place:
+            return
+        self._was_displaced = True
+        if not self._ends_session_after_loss:
+            # If its key stayed, it would become the first again, and nobody would know.
+            self._session._former_places.add(place.key, place.create_revision)
+            self._session._delete_former_places()
+        self._lose()
 
     def _on_monitor_done(self, monitor: asyncio.Task[None]) -> None:
         if monitor not in self._monitors:
             return
         if not monitor.cancelled() and isinstance(error := monitor.exception(), KvClientError | None):
+            self._was_displaced |= isinstance(error, LeaseNotFoundError)
             self._lose(str(error or _DEFAULT_LOSS_REASON))
         else:  # The program itself has closed the session or the client.
             self._was_lost = True

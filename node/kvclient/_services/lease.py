@@ -33,6 +33,7 @@ logger = logging.getLogger("kvclient.lease")
 
 _BACKOFF_S: Final = 0.1
 _MIN_PAUSE_S: Final = 0.5
+_RENEWALS_PER_TTL: Final = 3
 # While users and roles are being changed, a new token may be outdated before it is used.
 _TOKEN_RENEWALS: Final = 3
 
@@ -123,19 +124,9 @@ class LeaseCalls:
             LeaseNotFoundError: The lease is gone.
             KvClientError: The lease could not be renewed within its TTL.
         """
-        loop = asyncio.get_running_loop()
-        async with _RenewalStream(self._connections, lease_id) as stream:
-            deadline_s = loop.time() + (ttl_s or self._connections.timeout_s)
-            while True:
-                sent_at_s = loop.time()
-                response = await stream.renew(deadline_s)
-                # Count from before the request, so that the deadline is never after the server's.
-                deadline_s = sent_at_s + response.TTL
-                if on_renewal:
-                    on_renewal(deadline_s - loop.time())
+        async with aclosing(_RenewalStream(self._connections, lease_id).renewals(ttl_s, on_renewal)) as each:
+            async for response in each:
                 yield response
-                pause_s = max(response.TTL / 3, _MIN_PAUSE_S)
-                await asyncio.sleep(max(sent_at_s + pause_s - loop.time(), 0))
 
     def keep(self, lease_id: int) -> "LeaseKeeper":
         """Return a keeper that renews the lease in the background during an ``async with`` block."""
@@ -197,14 +188,20 @@ class LeaseKeeper:
         self._task = in_background(self._renew_forever(ttl_s))
 
     async def _renew_forever(self, ttl_s: int) -> None:
-        renewals = self._calls.keep_alive(self.lease_id, ttl_s=ttl_s, on_renewal=self._on_renewal)
+        stream = _RenewalStream(self._calls._connections, self.lease_id)
+        openings = 0
         try:
-            async with aclosing(renewals):
+            async with aclosing(stream.renewals(ttl_s, self._on_renewal)) as renewals:
                 async for _ in renewals:
-                    pass
+                    if openings != stream.openings:
+                        openings = stream.openings
+                        self._on_new_stream()
         except KvClientError as error:
             self._warn_of_loss(str(error))
             raise
+
+    def _on_new_stream(self) -> None:
+        """Called after the first renewal on each stream.  The cluster may have been restored before it."""
 
     def _warn_of_loss(self, reason: str) -> None:
         if not self._loss_reporters:
@@ -225,12 +222,28 @@ class _RenewalStream:
         self._endpoint = ""
         self._token = ""
         self._restarts = connections.restarts
+        #: How often the stream was opened.
+        self.openings = 0
 
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self._drop()
+    async def renewals(
+        self, ttl_s: int, on_renewal: Callable[[float], None] | None
+    ) -> AsyncGenerator[rpc_pb2.LeaseKeepAliveResponse, None]:
+        """See `LeaseCalls.keep_alive`."""
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + (ttl_s or self._connections.timeout_s)
+        try:
+            while True:
+                sent_at_s = loop.time()
+                response = await self.renew(deadline_s)
+                # Count from before the request, so that the deadline is never after the server's.
+                deadline_s = sent_at_s + response.TTL
+                if on_renewal:
+                    on_renewal(deadline_s - loop.time())
+                yield response
+                pause_s = max(response.TTL / _RENEWALS_PER_TTL, _MIN_PAUSE_S)
+                await asyncio.sleep(max(sent_at_s + pause_s - loop.time(), 0))
+        finally:
+            await self._drop()
 
     async def renew(self, deadline_s: float) -> rpc_pb2.LeaseKeepAliveResponse:
         """Renew once, and retry until ``deadline_s`` on the loop's clock."""
@@ -287,6 +300,7 @@ class _RenewalStream:
                 metadata=aio.Metadata(*token_metadata(self._token))
             )
             self._stack.callback(stream.cancel)
+            self.openings += 1
         try:
             with self._connections.gate.uninterrupted():
                 await isolated(stream.write(self._request))

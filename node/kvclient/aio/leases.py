@@ -168,7 +168,7 @@ class Candidate(_AsyncLeased, BaseElection):
     def __init__(self, client: Client, name: str, ttl_s: int, on_lost: OnLost | None) -> None:
         super().__init__(client, name, ttl_s, on_lost)
         self._join_lock = asyncio.Lock()
-        self._campaigns: set[asyncio.Task[None]] = set()
+        self._jobs: set[LeaderJob] = set()
 
     async def campaign(self, value: str | bytes, *, timeout_s: float | None = None) -> bool:
         await self._join()
@@ -184,13 +184,8 @@ class Candidate(_AsyncLeased, BaseElection):
         await self._require_leader().proclaim(value)
 
     async def resign(self) -> None:
-        self._is_elected = False
-        if self._own_holder():
-            try:
-                await self._election.resign()
-            finally:
-                if not self._is_in_block:
-                    await self._leave()
+        """Let the next candidate lead.  A running `job` is cancelled first, and later campaigns again."""
+        await self._after_job(self._resign)
 
     async def leader(self) -> Record:
         return Record.from_message((await self._election.leader()).kvs[0])
@@ -211,12 +206,13 @@ class Candidate(_AsyncLeased, BaseElection):
         The block starts at once in every process, and the campaign outlasts outages.  The function starts
         once in each term.  It is cancelled when the lead is lost or the block ends, and this process resigns
         only after the function has ended.  If it raises, that is logged, and this process resigns and
-        campaigns again.  If it returns, this process goes on leading.
+        campaigns again.  If it returns, this process goes on leading.  A function that returns nothing to
+        await is logged as an error, and ends the campaign.
         """
         check_callback("function", function)
         term = partial(self._term, as_value(value))
         return LeaderJob(
-            as_text(self._name), term, function, lambda: self._client._connections.releases, self._campaigns
+            as_text(self._name), term, function, lambda: self._client._connections.releases, self._jobs
         )
 
     async def __aenter__(self) -> Self:
@@ -225,14 +221,34 @@ class Candidate(_AsyncLeased, BaseElection):
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._is_in_block = False
-        await self._leave()
+        await self._after_job(self._exit)
 
     @asynccontextmanager
     async def _term(self, value: bytes) -> AsyncIterator[Tenure]:
-        async with self:
+        await self.__aenter__()
+        try:
             await self.campaign(value)
+            self._election._ends_session_after_loss = True
             yield self._election
+        finally:
+            await self._exit()
+
+    async def _after_job(self, leave: Callable[[], Awaitable[None]]) -> None:
+        job = next(iter(self._jobs), None)
+        await (job.end_term(leave) if job else leave())
+
+    async def _resign(self) -> None:
+        self._is_elected = False
+        if self._own_holder():
+            try:
+                await self._election.resign()
+            finally:
+                if not self._is_in_block:
+                    await self._leave()
+
+    async def _exit(self) -> None:
+        self._is_in_block = False
+        await self._leave()
 
     async def _join(self) -> None:
         async with self._join_lock:
