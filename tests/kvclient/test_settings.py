@@ -1,5 +1,7 @@
 """Typed live settings."""
 
+import asyncio
+import gc
 import json
 import subprocess
 import sys
@@ -7,10 +9,14 @@ import traceback
 from dataclasses import dataclass
 
 import pytest
-from kvclient import sync
+from kvclient import aio, sync
 from kvclient.txn import op_put
+from kvtest.processes import ClusterProcesses
+from kvtest.programs import program
 from kvtest.waiting import DEADLINE_S, until, wait_until
 from pydantic import BaseModel, Json, model_validator
+
+ETCD = program("etcd")
 
 
 class Database(BaseModel):
@@ -151,3 +157,56 @@ os._exit(0)
 
 def test_a_forked_worker_logs_bad_edits_too(single, space):
     subprocess.run([sys.executable, "-c", FORKS, single.endpoints[0], space], check=True, timeout=DEADLINE_S)
+
+
+IDLE_WORKER = """
+import logging, os, sys
+from kvclient.sync import Client
+
+logging.disable(logging.ERROR)
+kv = Client(sys.argv[1], timeout_s=120, dial_timeout_s=120)
+kv.put("s/db", "old")
+settings = kv.settings("s/", lambda values: (values["db"], int(values.get("n", 1))))
+reader, writer = os.pipe()
+if not (pid := os.fork()):
+    os.read(reader, 1)
+    os._exit(settings.current != ("new", 1))
+kv.put("s/db", "between")
+kv._thread.run(kv._client.compact(kv.put("elsewhere", "")))
+for key, value in ("s/db", "new"), ("s/n", "bad"), ("s/db", "too late"), ("elsewhere", ""):
+    kv.put(key, value)
+os.write(writer, b"!")
+sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+"""
+
+
+@pytest.mark.parametrize(
+    "command", [None, pytest.param([ETCD], marks=pytest.mark.skipif(not ETCD, reason="no etcd"))]
+)
+def test_an_idle_forked_worker_has_the_last_good_settings(tmp_path, command):
+    with ClusterProcesses(tmp_path, command=command) as cluster:
+        subprocess.run(
+            [sys.executable, "-c", IDLE_WORKER, *cluster.endpoints], check=True, timeout=DEADLINE_S
+        )
+
+
+async def test_a_good_edit_counts_even_if_a_bad_one_follows_at_once(single, kv, space):
+    async with aio.Client(single.endpoints) as client, client.settings(space, Shop) as of_task:
+        with kv.settings(space, Shop) as of_thread:
+            for low in range(1, 4):
+                kv.delete(space + "high")  # These calls block the event loop, so its view skips states.
+                kv.put(space + "low", str(low))
+                kv.put(space + "high", "many")
+                await until(lambda low=low: of_task.current == of_thread.current == Shop(low=low))
+                await until(lambda: of_task.problem and of_thread.problem)
+
+
+async def test_dropped_settings_end_but_a_view_with_a_callback_goes_on(client, kv, space):
+    seen = []
+    kv.view(space, callback=lambda state: seen.append(state.text("low", "")))
+    of_thread, of_task = kv.settings(space, Shop), await client.settings(space, Shop).start()
+    thread, tasks = of_thread._calling, [of_task._callback_task, of_task._tracker._task]
+    del of_thread, of_task
+    await until(lambda: gc.collect() >= 0 and not thread.is_alive() and all(map(asyncio.Task.done, tasks)))
+    kv.put(space + "low", "1")
+    await until(lambda: "1" in seen)

@@ -1,15 +1,20 @@
 """Turns the states of a view into typed settings, for the sync and async `Settings`.
 
-pydantic is no dependency.  Its models and errors are recognized by their methods.
+pydantic is no dependency.  Its models and errors are recognized by their attributes.
 """
 
+import codecs
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from itertools import accumulate
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, Final, Generic, TypeAlias, TypeVar
 
+from kvclient._recipes.model_input import Folder, ModelInput, Names, shape
 from kvclient._recipes.state import State
+from kvclient._recipes.tracker import Tracker
 from kvclient.keys import as_bytes, as_text
+from kvclient.records import Record
 
 __all__ = ["LastGood", "Model"]
 
@@ -17,6 +22,10 @@ logger = logging.getLogger("kvclient.settings")
 
 T = TypeVar("T")
 Model: TypeAlias = type[T] | Callable[[dict[str, Any]], T]
+
+# A prefix may have thousands of keys for other programs.
+_LOGGED_KEYS: Final = 20
+_BYTE_ORDER_MARKS: Final = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 
 class LastGood(Generic[T]):
@@ -27,9 +36,14 @@ class LastGood(Generic[T]):
         if not callable(parse):
             raise TypeError(f"model must be a pydantic model, or a function that takes a dict, not {model!r}")
         self._parse: Callable[[dict[str, Any]], T] = parse
+        self._model = model
         self._prefix = as_text(as_bytes(start))
         self._seen = State()
+        #: No good state up to this revision has been overlooked.
+        self._examined = 0
         self._good: tuple[State, T] | None = None
+        #: The keys without a field that have been logged.
+        self._ignored: set[str] = set()
         #: Why the newest state was refused, or "".
         self.problem = ""
 
@@ -44,55 +58,150 @@ class LastGood(Generic[T]):
         """
         if self._good is None or (state is not self._seen and state.changes_since(self._seen)):
             try:
-                self._good = state, self._parse(self._nested(state))
-                self.problem = ""
-            except Exception as error:
-                self.problem = self._describe(error, state)
+                settings, ignored = self._validate(state)
+            except _RefusedError as error:
+                self.problem = str(error)
                 if self._good is None:
                     # Without the cause, because pydantic's errors show the values, which may be passwords.
                     raise ValueError(f"the settings are invalid: {self.problem}") from None
                 logger.error("the settings are invalid, so the last good ones stay: %s", self.problem)
+            else:
+                self._good, self.problem = (state, settings), ""
+                self._log_ignored(ignored)
         self._seen = state
+        if not self.problem:
+            self._examined = state.revision
         return self._good[1]
 
-    def _nested(self, state: State) -> dict[str, Any]:
-        """Return the values as text.  The name ``db/host`` becomes ``{"db": {"host": ...}}``."""
-        values: dict[str, Any] = {}
+    def overlooked(self, tracker: Tracker) -> tuple[int, int] | None:
+        """Return the arguments for `Tracker.history` if a good state may have come before the invalid one.
+
+        A view skips states during a burst of edits, an outage, or before a forked child's first read.  Each
+        process would then keep other settings.
+        """
+        examined, seen = self._examined, self._seen
+        if not self.problem or seen.is_stale:
+            return None
+        if seen.revision <= examined or tracker.has_changed_at_most_once(examined):
+            self._examined = seen.revision
+            return None
+        return examined, seen.revision
+
+    def reconsider(self, history: Sequence[State] | None, until_revision: int) -> None:
+        """Take the newest good state of the history up to a revision."""
+        if history is None or self._examined >= until_revision:
+            return
+        self._examined = until_revision
+        for state in reversed(history):
+            with suppress(_RefusedError):
+                self._good = state, self._validate(state)[0]
+                return
+
+    def _validate(self, state: State) -> tuple[T, set[str]]:
+        """Return the settings, and the names of the keys that have no field."""
+        keys, unreadable = self._nested(state)
+        schema = getattr(self._model, "__pydantic_core_schema__", None)
+        if schema is None and unreadable:  # Nothing tells which keys a function needs.
+            raise _RefusedError(next(iter(unreadable.values())))
+        try:
+            shaped = ModelInput(keys) if schema is None else shape(schema, keys, makes_lists=True)
+            unread = set(shaped.ignored)
+            ignored = {name for name in state if unread and not unread.isdisjoint(_folders_of(name))}
+            for name, reason in unreadable.items():
+                if name not in ignored:
+                    raise _RefusedError(reason)
+            try:
+                return self._parse_shaped(shaped), ignored
+            except Exception:
+                # A validator of the model may turn a folder into a list by itself.
+                with suppress(Exception):
+                    if schema is not None and (plain := shape(schema, keys, makes_lists=False)) != shaped:
+                        return self._parse_shaped(plain), ignored
+                raise
+        except _RefusedError:
+            raise
+        except Exception as error:
+            raise _RefusedError(self._describe(error, state)) from None
+
+    def _parse_shaped(self, shaped: ModelInput) -> T:
+        settings = self._parse(shaped.value)
+        shaped.restore_kept(settings)
+        return settings
+
+    def _nested(self, state: State) -> tuple[Folder, dict[str, str]]:
+        """Return the values as text, and why some keys can't be read.
+
+        The name ``db/host`` becomes ``{"db": {"host": ...}}``.
+        """
+        values: Folder = {}
+        unreadable: dict[str, str] = {}
         for name, record in state.items():  # In key order, "db" comes before "db/host".
             if name.startswith("/") and self._prefix and not self._prefix.endswith("/"):
                 # A model would ignore the folder "", so every field would silently keep its default.
-                raise _InvalidKeyError(f"{record.key}: to read this key, use the prefix '{self._prefix}/'")
+                raise _RefusedError(f"{record.key}: to read this key, use the prefix '{self._prefix}/'")
             *folders, last = name.split("/")
             inner = values
             for folder in folders:
                 inner = inner.setdefault(folder, {})
                 if not isinstance(inner, dict):
-                    raise _InvalidKeyError(f"{record.key}: its folder {folder!r} is also a key")
-            try:
-                inner[last] = record.text
-            except UnicodeDecodeError:
-                raise _InvalidKeyError(f"{record.key}: the value is not UTF-8") from None
-        return values
+                    unreadable[name] = f"{record.key}: its folder {folder!r} is also a key"
+                    break
+            else:
+                try:
+                    inner[last] = record.text
+                except UnicodeDecodeError:
+                    inner[last] = ""
+                    unreadable[name] = f"{record.key}: the value is not UTF-8{_hints([record])}"
+        return values, unreadable
+
+    def _log_ignored(self, ignored: set[str]) -> None:
+        new, self._ignored = sorted(ignored - self._ignored), ignored
+        if new:
+            keys = ", ".join(self._prefix + name for name in new[:_LOGGED_KEYS])
+            more = f", and {len(new) - _LOGGED_KEYS} more" if len(new) > _LOGGED_KEYS else ""
+            logger.warning("the settings have no field for these keys, and ignore them: %s%s", keys, more)
 
     def _describe(self, error: Exception, state: State) -> str:
-        if isinstance(error, _InvalidKeyError):
-            return str(error)
         # If the error names no field, the cause is among the keys that have changed.
-        changes = state.changes_since(self._good[0]) if self._good else []
-        suspects = ", ".join(change.record.key for change in changes) or self._prefix
+        changed = [change.record for change in state.changes_since(self._good[0])] if self._good else []
+        suspects = ", ".join(record.key for record in changed) or self._prefix
+        hints = _hints(changed or state.values())
+
+        def describe(location: Sequence[object], text: str) -> str:
+            if not location:
+                return f"{suspects}: {text}{hints}"
+            name = _name_at(location, state)
+            return f"{self._prefix}{name}: {text}{_hints([state[name]] if name in state else [])}"
+
         try:
-            details = error.errors()  # type: ignore[attr-defined]
-            return "; ".join(
-                f"{self._key_of(one['loc'], state) or suspects}: {one['msg']}" for one in details
-            )
+            return "; ".join(describe(one["loc"], one["msg"]) for one in error.errors())  # type: ignore[attr-defined]
         except (AttributeError, LookupError, TypeError):  # The error is not pydantic's.
-            return f"{suspects}: {type(error).__name__}: {error}"
-
-    def _key_of(self, location: Sequence[object], state: State) -> str:
-        """Return the key of a field.  The location may go on into the key's value, or name a missing key."""
-        names = list(accumulate(map(str, location), "{}/{}".format))
-        return self._prefix + next((name for name in names if name in state), names[-1]) if names else ""
+            return describe((), f"{type(error).__name__}: {error}")
 
 
-class _InvalidKeyError(ValueError):
-    """The keys can't be passed to the model."""
+class _RefusedError(ValueError):
+    """The keys are invalid.  The message names them."""
+
+
+def _folders_of(name: str) -> Iterable[Names]:
+    """Return the key itself, and each folder that contains it."""
+    return accumulate((part,) for part in name.split("/"))
+
+
+def _name_at(location: Sequence[object], state: State) -> str:
+    """Return the name of a field's key.  The location may go on into its value, or name a missing key."""
+    names = list(accumulate(map(str, location), "{}/{}".format))
+    return next((name for name in names if name in state), names[-1])
+
+
+def _hints(records: Iterable[Record]) -> str:
+    """Name the characters that `kvctl get` doesn't show.  `echo` and some editors add them."""
+    hints = []
+    for record in records:
+        if record.value.startswith(_BYTE_ORDER_MARKS):
+            hints.append(f"{record.key} begins with a byte order mark (BOM)")
+        if record.value.endswith((b"\n", b"\r")):
+            hints.append(f"{record.key} ends with a line break")
+        elif b"\n" in record.value or b"\r" in record.value:
+            hints.append(f"{record.key} has a line break")
+    return f" (the value of {'; the value of '.join(hints[:_LOGGED_KEYS])})" if hints else ""

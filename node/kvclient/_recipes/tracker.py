@@ -7,8 +7,10 @@ no such check succeeds for ``stale_after_s``, the state is marked as stale.
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from itertools import groupby
 from typing import Final
 
 from kvnode.backoff import Backoff
@@ -40,6 +42,8 @@ _PROGRESS_RETRY_S: Final = 0.25
 _FIRST_PAGE_KEYS: Final = 64
 _MAX_PAGE_KEYS: Final = 2000
 _PAGE_BYTES: Final = 4 << 20
+# `history` returns at most this many states.
+_MAX_HISTORY: Final = 1000
 
 
 class Tracker:
@@ -66,6 +70,8 @@ class Tracker:
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._stale_timer: asyncio.TimerHandle | None = None
+        #: Since the first of these revisions, the keys have changed only in the second, if at all.
+        self._last_step = (0, 0)
 
     async def start(self) -> None:
         """Return when there is a state."""
@@ -88,6 +94,54 @@ class Tracker:
         if self._task is not None and not self._task.done():
             self._task.cancel()
             await asyncio.wait([self._task])
+
+    def close_soon(self) -> None:
+        """Like `close`.  Any thread may call this, and so may the garbage collector."""
+        if self._task is not None:
+            with suppress(RuntimeError):  # The loop is closed.
+                self._task.get_loop().call_soon_threadsafe(self._task.cancel)
+
+    def has_changed_at_most_once(self, since_revision: int) -> bool:
+        """Whether that is certain.  Any thread may call this."""
+        return since_revision >= self._last_step[0]
+
+    async def history(self, since_revision: int, until_revision: int) -> list[State] | None:
+        """Return the keys at one revision, and after each change up to another, unless that is compacted.
+
+        Return None if the cluster doesn't answer in time.
+        """
+        with suppress(KvClientError, TimeoutError):
+            async with asyncio.timeout(self._client._connections.timeout_s):
+                while since_revision < until_revision:
+                    try:
+                        return await first_of(self._replay(since_revision, until_revision), self._closed())
+                    except CompactedError as error:
+                        since_revision = max(error.compact_revision or 0, since_revision + 1)
+                return []
+        return None
+
+    async def _closed(self) -> list[State]:
+        await self._wait_until(lambda _: False)
+        raise ClientClosedError
+
+    async def _replay(self, since_revision: int, until_revision: int) -> list[State]:
+        # The watch is read first, because only its error says how far the history is compacted.
+        events: list[kv_pb2.Event] = []
+        async with self._client.watch(
+            self._keys, start_revision=since_revision + 1, timeout_s=_PROGRESS_RETRY_S
+        ) as watcher:
+            while watcher.next_revision <= until_revision:
+                try:
+                    if (batch := await anext(watcher, None)) is None:
+                        raise ClientClosedError
+                    events += batch.events
+                except TimeoutError:
+                    await watcher.request_progress()
+        states = deque([await self._read(since_revision)], _MAX_HISTORY)
+        for revision, same in groupby(events, lambda event: event.kv.mod_revision):
+            if revision <= until_revision:
+                states.append(states[-1]._after(self._writes(same), revision, False))
+        return list(states)
 
     async def wait(
         self, condition: Callable[[State], object], timeout_s: float | None = None
@@ -166,6 +220,7 @@ class Tracker:
             nonlocal base_revision
             state = await self._read()
             base_revision = state.revision
+            self._last_step = base_revision, base_revision
             self._publish_fresh(state, asyncio.get_running_loop().time())
             apply_pending()
             while True:
@@ -175,8 +230,8 @@ class Tracker:
         async with watcher:
             await first_of(follow(), read_and_check())
 
-    async def _read(self) -> State:
-        state = State()
+    async def _read(self, revision: int = 0) -> State:
+        state = State(None, revision)
         rest = self._keys
         limit = _FIRST_PAGE_KEYS
         while True:
@@ -193,16 +248,20 @@ class Tracker:
             limit = min(4 * limit, _MAX_PAGE_KEYS, limit * _PAGE_BYTES // page.ByteSize() + 1)
 
     def _apply(self, batch: WatchBatch, base_revision: int) -> None:
-        writes = (
-            (
-                self._name_of(event.kv),
-                None if event.type == kv_pb2.Event.DELETE else Record.from_message(event.kv),
-            )
-            for event in batch.events
-            if event.kv.mod_revision > base_revision and self._is_visible(event.kv)
-        )
+        events = [event for event in batch.events if event.kv.mod_revision > base_revision]
         revision = batch.events[-1].kv.mod_revision if batch.events else batch.revision
-        self._publish(self.state._after(writes, max(revision, base_revision), self.state.is_stale))
+        if events:
+            is_one_step = events[0].kv.mod_revision == revision
+            self._last_step = self._last_step[1] if is_one_step else revision, revision
+        self._publish(
+            self.state._after(self._writes(events), max(revision, base_revision), self.state.is_stale)
+        )
+
+    def _writes(self, events: Iterable[kv_pb2.Event]) -> Iterator[tuple[str, Record | None]]:
+        for event in events:
+            if self._is_visible(event.kv):
+                is_deletion = event.type == kv_pb2.Event.DELETE
+                yield self._name_of(event.kv), None if is_deletion else Record.from_message(event.kv)
 
     async def _check_freshness(self, watcher: Watcher) -> None:
         """Confirm the state, or raise if the keys must be read again."""

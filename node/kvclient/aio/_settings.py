@@ -1,11 +1,14 @@
 """Typed settings for asyncio."""
 
+import weakref
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Generic, Self, TypeVar
 
 from kvclient._recipes.settings import LastGood
 from kvclient._recipes.tracker import Tracker
 from kvclient.aio._view import View
+from kvclient.errors import ClientClosedError
 
 __all__ = ["Settings"]
 
@@ -20,8 +23,11 @@ class Settings(View, Generic[T]):
             print(limits.current.max_items)
     """
 
+    _owns_callback = True
+
     def __init__(self, new_tracker: Callable[[], Tracker], last_good: LastGood[T]) -> None:
-        super().__init__(new_tracker, lambda _: self.current)
+        reference = weakref.ref(self)  # Otherwise settings that the program has dropped would never end.
+        super().__init__(new_tracker, lambda _: (settings := reference()) and settings._catch_up())
         self._last_good = last_good
 
     @property
@@ -44,3 +50,11 @@ class Settings(View, Generic[T]):
             await self.close()
             raise
         return self
+
+    async def _catch_up(self) -> None:
+        """Take the newest state.  If it is invalid, look for a good one that the view has skipped."""
+        tracker, last_good = self._tracker, self._last_good
+        last_good.take(tracker.state)
+        if revisions := last_good.overlooked(tracker):
+            with suppress(ClientClosedError):
+                last_good.reconsider(await tracker.history(*revisions), revisions[1])

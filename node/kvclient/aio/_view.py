@@ -21,6 +21,9 @@ class View:
             print(settings.state.text("color", "blue"))
     """
 
+    #: Whether the callback is the view's own, and ends with it.  A program's callback goes on.
+    _owns_callback = False
+
     def __init__(
         self, new_tracker: Callable[[], Tracker], callback: Callable[[State], object] | None
     ) -> None:
@@ -57,6 +60,10 @@ class View:
         if self._callback is not None and self._callback_task is None:
             self._callback_task = in_background(_run_callbacks(self._tracker, self._callback))
         return self
+
+    def __del__(self) -> None:
+        if hasattr(self, "_callback") and (self._callback is None or self._owns_callback):
+            self._tracker.close_soon()
 
     def __contains__(self, name: object) -> bool:
         return name in self.state

@@ -2,12 +2,16 @@
 
 import os
 import threading
+import weakref
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from contextlib import suppress
+from functools import partial
+from typing import Any, Generic, TypeVar
 
 from kvclient._recipes.settings import LastGood
 from kvclient._recipes.state import State
 from kvclient._recipes.tracker import Tracker
+from kvclient.errors import ClientClosedError
 from kvclient.sync._view import View
 from kvclient.sync.runner import Runner
 
@@ -24,8 +28,7 @@ class Settings(View, Generic[T]):
         print(limits.current.max_items)
     """
 
-    # Otherwise a forked worker would notice an invalid edit only when it reads `current`.
-    _calls_back_after_fork = True
+    _owns_callback = True
 
     def __init__(
         self, runner: Runner, new_tracker: Callable[[State | None], Tracker], last_good: LastGood[T]
@@ -33,10 +36,12 @@ class Settings(View, Generic[T]):
         self._last_good = last_good
         # One lock per PID, because a fork may copy a lock while another thread holds it.
         self._parsing: dict[int, threading.RLock] = {}
+        #: The last process in which `_catch_up` has run.
+        self._caught_up_pid = os.getpid()
         super().__init__(runner, new_tracker, None)
         try:
             self._take()
-            self._callback = lambda _: self._take()
+            self._callback = partial(_catch_up_if_alive, weakref.ref(self))
             self.start()
         except BaseException:
             self.close()
@@ -55,5 +60,29 @@ class Settings(View, Generic[T]):
 
     def _take(self) -> T:
         tracker = self._tracker()
-        with self._parsing.setdefault(os.getpid(), threading.RLock()):
+        if self._caught_up_pid != os.getpid():
+            self._catch_up()
+        with self._lock():
             return self._last_good.take(tracker.state)
+
+    def _catch_up(self) -> None:
+        """Take the newest state.  If it is invalid, look for a good one that this process has missed."""
+        tracker, last_good = self._current, self._last_good
+        with self._lock():
+            last_good.take(tracker.state)
+            revisions = last_good.overlooked(tracker)
+        if revisions:
+            with suppress(ClientClosedError):
+                history = self._runner.run(tracker.history(*revisions))
+                with self._lock():
+                    last_good.reconsider(history, revisions[1])
+        self._caught_up_pid = os.getpid()
+
+    def _lock(self) -> "threading.RLock":
+        return self._parsing.setdefault(os.getpid(), threading.RLock())
+
+
+def _catch_up_if_alive(reference: weakref.ref[Settings[Any]], _: State) -> None:
+    """With a strong reference, settings that the program has dropped would never end."""
+    if (settings := reference()) is not None:
+        settings._catch_up()

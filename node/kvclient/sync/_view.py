@@ -28,7 +28,9 @@ class View:
         print(settings.state.text("color", "blue"))
     """
 
-    _calls_back_after_fork = False
+    #: Whether the callback is the view's own.  It then runs in forked children too, and ends with the view.
+    #: A program's callback keeps its view alive instead.
+    _owns_callback = False
 
     def __init__(
         self,
@@ -108,12 +110,6 @@ class View:
             while (state := self._runner.run(self._tracker().news(state))) is not None:
                 yield state
 
-    def _call(self, tracker: Tracker, callback: Callable[[State], object]) -> None:
-        with suppress(ClientClosedError):
-            state = None
-            while (state := self._runner.run(tracker.news(state, raises=False))) is not None:
-                notify(callback, state)
-
     def _tracker(self) -> Tracker:
         """Return the tracker, after restarting it if the client was reopened or the process has forked."""
         if self._restarts not in (None, self._runner.restarts):
@@ -138,8 +134,18 @@ class View:
         self._started_pid = self._pid
         if not tracker.is_closed:
             self._restarts = self._runner.restarts
-        calls_back = is_explicit or self._calls_back_after_fork
+        calls_back = is_explicit or self._owns_callback
         if calls_back and self._callback is not None and self._calling is None:
-            calling = threading.Thread(target=self._call, args=[tracker, self._callback], daemon=True)
+            arguments = self._runner, tracker, self._callback, None if self._owns_callback else self
+            calling = threading.Thread(target=_run_callbacks, args=arguments, daemon=True)
             calling.start()
             self._calling = calling
+
+
+def _run_callbacks(
+    runner: Runner, tracker: Tracker, callback: Callable[[State], object], _kept_alive: View | None
+) -> None:
+    with suppress(ClientClosedError):
+        state = None
+        while (state := runner.run(tracker.news(state, raises=False))) is not None:
+            notify(callback, state)

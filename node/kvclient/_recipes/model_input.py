@@ -1,0 +1,271 @@
+"""Shapes the keys of settings for a pydantic model.
+
+Keys are only text in folders.  The model's fields decide what they mean: which folder is a list, which key
+has no field, and which default fills the rest of a nested model.  This reads the fields from the model's
+core schema, which has the same form for models, dataclasses and typed dicts, and needs no import of pydantic.
+Validation is left to the model.
+"""
+
+import json
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from copy import deepcopy
+from dataclasses import dataclass, field
+from typing import Any, Final, TypeAlias
+
+__all__ = ["Folder", "ModelInput", "Names", "shape"]
+
+Folder: TypeAlias = dict[str, Any]
+#: The parts of a key, without the prefix of the settings.
+Names: TypeAlias = tuple[str, ...]
+_Schema: TypeAlias = Mapping[str, Any]
+
+_ANY: Final[_Schema] = {"type": "any"}
+_LISTS: Final = ("list", "tuple", "set", "frozenset", "deque", "generator")
+_CLASSES: Final = ("model", "dataclass", "typed-dict")
+#: Validators that get the input before the schema does.
+_EARLY_VALIDATORS: Final = ("function-before", "function-wrap")
+#: The schemas that only wrap another, and their entry for it.
+_WRAPPERS: Final = {
+    **dict.fromkeys(("default", "nullable", "custom-error", "function-after", *_EARLY_VALIDATORS), "schema"),
+    "json-or-python": "json_schema",  # The other one is often code, which can't be read.
+    "lax-or-strict": "lax_schema",
+}
+_MISSING: Final = object()
+
+
+@dataclass
+class ModelInput:
+    """What to validate, and what was found while shaping it."""
+
+    value: Any
+    #: The keys and folders that no field reads.
+    ignored: list[Names] = field(default_factory=list)
+    #: Counts the reasons to expect a refusal, to choose among the types of a union.
+    misfits: int = 0
+    #: Values from a default that a validator may change a second time, by their attributes and positions.
+    kept: list[tuple[tuple[str | int, ...], object]] = field(default_factory=list)
+
+    def restore_kept(self, result: object) -> None:
+        for (*steps, attribute), value in self.kept:
+            with suppress(AttributeError, LookupError, TypeError):  # A validator has changed the shape.
+                owner: Any = result
+                for step in steps:
+                    if isinstance(owner, Mapping):
+                        owner = list(owner.values())[step] if isinstance(step, int) else owner[step]
+                    else:
+                        owner = owner[step] if isinstance(step, int) else getattr(owner, step)
+                object.__setattr__(owner, str(attribute), value)  # The model may be frozen.
+
+    def _include(self, part: "ModelInput", name: str | None, step: str | int) -> Any:
+        self.ignored += [names if name is None else (name, *names) for names in part.ignored]
+        self.misfits += part.misfits
+        self.kept += [((step, *steps), value) for steps, value in part.kept]
+        return part.value
+
+
+def shape(schema: _Schema, keys: Folder, *, makes_lists: bool) -> ModelInput:
+    """Return the input for a model.  Without ``makes_lists``, all folders stay dicts."""
+    return _Shaper(makes_lists).shape(schema, keys, None)
+
+
+class _Shaper:
+    def __init__(self, makes_lists: bool) -> None:
+        self._makes_lists = makes_lists
+        self._definitions: dict[str, _Schema] = {}
+
+    def shape(self, schema: _Schema, value: str | Folder, default: object) -> ModelInput:
+        """``default`` is what the field would be without any key."""
+        *wrappers, schema = self._layers(schema)
+        kind = schema["type"]
+        if kind in ("union", "tagged-union"):
+            shaped = self._union(schema, value, default)
+        elif kind in _CLASSES:
+            shaped = self._class(schema, value, default)
+        elif kind in _LISTS:
+            shaped = self._list(schema, value)
+        elif kind in ("dict", "ordered-dict", "counter", "frozendict"):
+            shaped = self._dict(schema, value)
+        elif isinstance(value, str):
+            shaped = _choice(schema, value) if kind in ("literal", "enum") else ModelInput(value)
+        elif kind == "json":  # The field wants one key, but an import has made a folder.
+            shaped = self.shape(schema["schema"], value, default) if "schema" in schema else ModelInput(value)
+            shaped.value = json.dumps(shaped.value)
+        else:
+            shaped = ModelInput(deepcopy(value), misfits=kind not in ("any", "function-plain"))
+        if any(wrapper["type"] in _EARLY_VALIDATORS for wrapper in wrappers):
+            shaped.ignored = [names for names in shaped.ignored if len(names) > 1]  # It may read any name.
+        return shaped
+
+    def _layers(self, schema: _Schema) -> Iterator[_Schema]:
+        """Yield a schema's wrappers, and last what they wrap."""
+        while True:
+            kind = schema["type"]
+            if kind == "definitions":
+                self._definitions.update({each["ref"]: each for each in schema["definitions"]})
+                schema = schema["schema"]
+            elif kind == "definition-ref":
+                schema = self._definitions.get(schema["schema_ref"], _ANY)
+            else:
+                yield schema
+                if kind not in _WRAPPERS:
+                    return
+                schema = schema[_WRAPPERS[kind]]
+
+    def _union(self, schema: _Schema, value: str | Folder, default: object) -> ModelInput:
+        def rank(choice: _Schema) -> tuple[tuple[int, ...], ModelInput]:
+            shaped = self.shape(choice, value, default)
+            is_default_type = list(self._layers(choice))[-1].get("cls") is type(default)
+            # Where both fit, a folder stays a dict, and "[]" becomes a list.
+            form = 0 if isinstance(shaped.value, dict) else 1 if isinstance(shaped.value, list) else 2
+            return (shaped.misfits, len(shaped.ignored), not is_default_type, form), shaped
+
+        choices = schema["choices"]
+        labelled = choices.values() if isinstance(choices, Mapping) else choices
+        ranked = [rank(each[0] if isinstance(each, tuple) else each) for each in labelled]
+        return min(ranked, key=lambda pair: pair[0])[1]
+
+    def _list(self, schema: _Schema, value: str | Folder) -> ModelInput:
+        folder = {} if value == "[]" else value
+        if not (self._makes_lists and isinstance(folder, dict) and _is_list(folder)):
+            return ModelInput(deepcopy(value), misfits=1)
+        items = schema.get("items_schema") or _ANY
+        schemas = items if isinstance(items, list) else [items]  # A tuple has one for each position.
+        shaped = ModelInput([])
+        for index in range(len(folder)):
+            item = self.shape(schemas[min(index, len(schemas) - 1)], folder[str(index)], None)
+            shaped.value.append(shaped._include(item, str(index), index))
+        return shaped
+
+    def _dict(self, schema: _Schema, value: str | Folder) -> ModelInput:
+        folder = {} if value == "{}" and self._makes_lists else value
+        if isinstance(folder, str):
+            return ModelInput(value, misfits=1)
+        shaped = ModelInput({})
+        for index, (name, inner) in enumerate(folder.items()):
+            item = self.shape(schema.get("values_schema", _ANY), inner, None)
+            shaped.value[name] = shaped._include(item, name, index)
+        return shaped
+
+    def _class(self, schema: _Schema, value: str | Folder, default: object) -> ModelInput:
+        if schema.get("root_model"):
+            shaped = ModelInput(None)
+            root = self.shape(schema["schema"], value, getattr(default, "root", None))
+            shaped.value = shaped._include(root, None, "root")
+            return shaped
+        folder = {} if value == "{}" and self._makes_lists else value
+        if isinstance(folder, str):
+            return ModelInput(value, misfits=1)
+        *wrappers, body = [schema] if schema["type"] == "typed-dict" else self._layers(schema["schema"])
+        config = schema.get("config", {})
+        if not isinstance(default, Mapping) and (body is schema or not isinstance(default, schema["cls"])):
+            default = None
+        fields = body.get("fields", {})
+        shaped = ModelInput(deepcopy(folder))
+        unread = dict.fromkeys(folder)
+        for name, info in fields.items() if isinstance(fields, Mapping) else [(f["name"], f) for f in fields]:
+            if info.get("init") is False:
+                continue
+            paths = _input_paths(name, info, config)
+            for path in paths:
+                unread.pop(path[0], None)
+            self._field(shaped, name, info, paths, default)
+        extra = body.get("extra_behavior") or config.get("extra_fields_behavior", "ignore")
+        if extra == "forbid":
+            shaped.misfits += len(unread)
+        elif extra == "ignore" and not any(wrapper["type"] in _EARLY_VALIDATORS for wrapper in wrappers):
+            shaped.ignored += [(name,) for name in unread]
+        return shaped
+
+    def _field(
+        self, shaped: ModelInput, name: str, info: _Schema, paths: list[list[Any]], parent: object
+    ) -> None:
+        """Shape the keys of one field.  Without any, take its value from ``parent``, the model's default."""
+        schema, folder = info["schema"], shaped.value
+        inherited = _value_in(parent, name, paths)
+        if path := next((path for path in paths if path[0] in folder), None):
+            if len(path) == 1:
+                value = folder[path[0]]
+                is_known = inherited is not _MISSING or (isinstance(value, str) and value != "{}")
+                part = self.shape(schema, value, inherited if is_known else _default_of(schema))
+                folder[path[0]] = shaped._include(part, path[0], name)
+            return
+        layers = list(self._layers(schema))
+        kinds = [layer["type"] for layer in layers]
+        # A union needs its tag in the input, even if that is the default.
+        is_plain_default = kinds[-1] != "literal" and schema.get("default", _MISSING) is inherited
+        if inherited is _MISSING or (not is_plain_default and _is_unset(parent, name, schema, kinds[-1])):
+            shaped.misfits += kinds[0] != "default" and info.get("required", True)
+        elif not is_plain_default:
+            if not _is_hashable(inherited):  # pydantic copies such defaults too.
+                inherited = deepcopy(inherited)
+            if not isinstance(parent, Mapping):
+                if any(kind.startswith(("function", "json")) for kind in kinds):
+                    shaped.kept.append(((name,), inherited))
+                if kinds[-1] == "json":
+                    inherited = _as_json(parent, name)
+            *folders, last = paths[0]
+            for part_name in folders:
+                folder = folder.setdefault(part_name, {})
+            folder[last] = inherited
+
+
+def _is_list(folder: Folder) -> bool:
+    return all(str(index) in folder for index in range(len(folder)))
+
+
+def _choice(schema: _Schema, text: str) -> ModelInput:
+    """Return the value of a Literal or an Enum that ``text`` spells.  pydantic doesn't convert it."""
+    values = [getattr(each, "value", each) for each in schema.get("expected") or schema.get("members", ())]
+    if text in values:
+        return ModelInput(text)
+    for value in values:
+        if isinstance(value, int | float) and json.dumps(value) == text:
+            # An IntEnum takes the text.  In a union, it may be meant for another type.
+            return ModelInput(text if schema.get("sub_type") else value)
+    return ModelInput(text, misfits=1)
+
+
+def _input_paths(name: str, info: _Schema, config: _Schema) -> list[list[Any]]:
+    """Return where a field looks for its value, in order."""
+    alias = info.get("validation_alias") if config.get("validate_by_alias", True) else None
+    if not alias:
+        return [[name]]
+    paths = [[alias]] if isinstance(alias, str) else alias if isinstance(alias[0], list) else [alias]
+    return [*paths, [name]] if config.get("validate_by_name") or config.get("populate_by_name") else paths
+
+
+def _default_of(schema: _Schema) -> object:
+    if "default_factory" not in schema:
+        return schema.get("default")
+    with suppress(Exception):  # It needs the other fields, or it fails, as a model with required fields does.
+        return schema["default_factory"]()
+    return None
+
+
+def _value_in(parent: object, name: str, paths: list[list[Any]]) -> Any:
+    if isinstance(parent, Mapping):
+        return parent.get(paths[0][0], parent.get(name, _MISSING))
+    return _MISSING if parent is None else getattr(parent, name, _MISSING)
+
+
+def _is_unset(parent: object, name: str, schema: _Schema, kind: str) -> bool:
+    """Whether a model has only its class's default for the field."""
+    return (
+        kind != "literal" and "default" in schema and name not in getattr(parent, "model_fields_set", [name])
+    )
+
+
+def _is_hashable(value: object) -> bool:
+    try:
+        hash(value)
+    except TypeError:
+        return False
+    return True
+
+
+def _as_json(parent: Any, name: str) -> object:
+    if hasattr(parent, "model_dump"):
+        for text in parent.model_dump(include={name}, round_trip=True).values():
+            return text
+    return json.dumps(getattr(parent, name))

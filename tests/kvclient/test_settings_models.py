@@ -1,0 +1,277 @@
+"""How the keys of settings become the fields of a pydantic model."""
+
+import json
+import random
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import Enum
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+import pytest
+import yaml
+from kvclient import Record
+from kvclient._recipes.settings import LastGood
+from kvclient._recipes.state import State
+from kvclient.sync import Client
+from kvtest.effort import effort
+from pydantic import (
+    AfterValidator,
+    AliasChoices,
+    AliasPath,
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    Json,
+    RootModel,
+    SecretStr,
+    create_model,
+    model_validator,
+)
+from typing_extensions import TypedDict
+
+
+def state_of(keys):
+    values = {name: value.encode() if isinstance(value, str) else value for name, value in keys.items()}
+    return State({name: Record(f"s/{name}", value, 1, 1, 1, 0) for name, value in values.items()}, 1)
+
+
+def read(model, keys):
+    return LastGood("s/", model).take(state_of(keys))
+
+
+def field(kind, default, keys):
+    """The value of a model's only field, ``x``."""
+    return read(create_model("One", x=(kind, default)), keys).x
+
+
+class Level(Enum):
+    LOW = 1
+    HIGH = 2
+
+
+class Documents:
+    """Makes a random type, and a function that makes documents for it."""
+
+    NAMES = ("0", "1", "2", "10", "a", "host", "größe", "a b", "a.b")
+    TEXTS = ("", "a", "no", "010", "1.10", "[]", "{}", "null", "true", "two\nlines\n", " ä ", '{"a": 1}')
+
+    def __init__(self, rng):
+        self.rng = rng
+
+    def scalar(self):
+        rng = self.rng
+        return rng.choice(
+            [
+                (str, lambda: rng.choice(self.TEXTS)),
+                (int, lambda: rng.choice([0, -1, rng.getrandbits(70)])),
+                (float, lambda: rng.choice([0.5, -3, 1e-7, rng.random()])),
+                (bool, lambda: rng.random() < 0.5),
+                (Literal["a", 1, 2], lambda: rng.choice(["a", 1, 2])),
+                (Level, lambda: rng.choice([1, 2])),
+            ]
+        )
+
+    def any(self, depth):
+        rng = self.rng
+        form = rng.choice(["scalar", "list", "set", "pair", "dict", "optional", "model", "union"])
+        if not depth or form == "scalar":
+            return self.scalar()
+        if form == "model":
+            return self.model(depth - 1)
+        kind, make = self.scalar() if form == "set" else self.any(depth - 1)
+
+        def items():
+            return [make() for _ in range(rng.choice([0, 1, 2, 12 if depth == 1 else 3]))]
+
+        if form == "list":
+            return rng.choice([list[kind], tuple[kind, ...], Sequence[kind], deque[kind]]), items
+        if form == "set":
+            return rng.choice([set, frozenset])[kind], items
+        if form == "pair":
+            other, make_other = self.any(depth - 1)
+            return tuple[kind, other], lambda: [make(), make_other()]
+        if form == "dict":
+            return dict[str, kind], lambda: {name: make() for name in self.NAMES[: rng.randrange(10)]}
+        if form == "union":
+            return list[kind] | int, lambda: rng.choice([items(), 7])
+        return kind | None, make
+
+    def model(self, depth):
+        rng = self.rng
+        fields, makers = {}, {}
+        for number, key in enumerate(rng.sample(self.NAMES, rng.randint(1, 4))):
+            kind, make = self.any(depth)
+            is_required = rng.random() < 0.6
+            fields[f"field_{number}"] = kind, Field(... if is_required else None, alias=key)
+            makers[key] = make, is_required
+
+        def document():
+            found = {key: make() for key, (make, must) in makers.items() if must or rng.random() < 0.7}
+            return found | ({"stray": [1, {"a": 2}]} if rng.random() < 0.2 else {})
+
+        return create_model("Model", **fields), document
+
+
+@pytest.mark.parametrize(("suffix", "dump"), [("json", json.dumps), ("yaml", yaml.safe_dump)])
+def test_settings_equal_the_model_of_an_imported_document(
+    single, kvctl, space, tmp_path, seed_offset, suffix, dump
+):
+    print("seed", seed := f"{suffix}-{seed_offset + 1}")
+    models = [Documents(random.Random(f"{seed}-{number}")).model(3) for number in range(effort(150))]
+    documents = {f"n{number}": make() or {"stray": 1} for number, (_, make) in enumerate(models)}
+    (file := tmp_path / f"file.{suffix}").write_text(dump(documents))
+    done = kvctl("import", str(file), "--under", space, "--yes")
+    assert done.code == 0, done.error_text
+    with Client(single.endpoints) as kv:
+        for (model, _), (name, document) in zip(models, documents.items(), strict=True):
+            with kv.settings(f"{space}{name}/", model) as settings:
+                assert settings.current == model.model_validate(document), document
+
+
+class Tls(BaseModel):
+    cert: Path = Path("cert")
+    key: SecretStr = SecretStr("")
+
+
+class Db(BaseModel):
+    model_config = ConfigDict(frozen=True, extra="forbid")
+    user: str = Field(alias="userName")
+    port: int = 5432
+    wait_ms: Annotated[int, AfterValidator(lambda seconds: seconds * 1000)] = 0
+    zones: Json[list[str]] = []
+    pool: int = Field(1, validation_alias=AliasChoices(AliasPath("pool", "size"), "poolSize"))
+    stamp: float = Field(default_factory=random.random)
+    tls: Tls = Tls()
+
+
+PROD = Db(userName="shop", wait_ms=2, zones='["a"]', poolSize=9, tls=Tls(key="hunter2"))
+
+
+@pytest.mark.parametrize("default", [PROD, Field(default_factory=lambda: PROD)], ids=["value", "factory"])
+@pytest.mark.parametrize("kind", [Db, Db | None, Db | str], ids=["plain", "optional", "union"])
+def test_an_edit_of_a_nested_model_changes_only_its_field(kind, default):
+    assert field(kind, default, {"x/port": "1"}) == PROD.model_copy(update={"port": 1})
+    tls = Tls(cert="new", key="hunter2")
+    assert field(kind, default, {"x/tls/cert": "new"}) == PROD.model_copy(update={"tls": tls})
+    assert field(kind, default, {"x/poolSize": "2"}) == PROD.model_copy(update={"pool": 2})
+
+
+def test_dataclasses_typed_dicts_and_items_keep_their_other_fields_too():
+    @dataclass
+    class Plain:
+        host: str
+        port: int = 1
+
+    class Typed(TypedDict):
+        host: str
+        port: int
+
+    class Item(BaseModel):
+        plain: Plain = Plain("prod")
+
+    assert field(Plain, Plain("prod"), {"x/port": "2"}) == Plain("prod", 2)
+    assert field(Json[Plain], Plain("prod"), {"x/port": "2"}) == Plain("prod", 2)
+    assert field(Typed, {"host": "prod", "port": 1}, {"x/port": "2"}) == {"host": "prod", "port": 2}
+    assert field(list[Item], [], {"x/0/plain/port": "2"}) == [Item(plain=Plain("prod", 2))]
+
+
+def test_a_union_keeps_its_default_until_the_tag_changes():
+    class Disk(BaseModel, extra="forbid"):
+        kind: Literal["disk"] = "disk"
+        path: str = ""
+        size: int = 0
+
+    class Bucket(BaseModel, extra="forbid"):
+        kind: Literal["bucket"] = "bucket"
+        size: int = 0
+
+    for kind in Bucket | Disk, Annotated[Bucket | Disk, Field(discriminator="kind")]:
+        assert field(kind, Disk(path="/data"), {"x/size": "1"}) == Disk(path="/data", size=1)
+        assert field(kind, Disk(path="/data"), {"x/kind": "bucket"}) == Bucket()
+
+
+NUMBERED = {"x/0": "a", "x/1": "b"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "default", "expected"),
+    [
+        (list[str], ["c", "d", "e"], ["a", "b"]),
+        (Json[list[str]], [], ["a", "b"]),
+        (RootModel[list[str]], None, RootModel[list[str]](["a", "b"])),
+        (dict[int, str], {5: "c"}, {0: "a", 1: "b"}),
+        (Any, None, {"0": "a", "1": "b"}),
+        (Annotated[list[str], BeforeValidator(lambda folder: list(folder.values()))], [], ["a", "b"]),
+    ],
+)
+def test_the_field_decides_whether_numbered_keys_are_a_list(kind, default, expected):
+    assert field(kind, default, NUMBERED) == expected
+
+
+def test_a_function_gets_folders_as_dicts_and_a_list_may_have_no_gap():
+    assert read(lambda values: values, NUMBERED) == {"x": {"0": "a", "1": "b"}}
+    with pytest.raises(ValueError, match="s/x: Input should be a valid list"):
+        field(list[str], [], {"x/0": "a", "x/2": "c"})
+
+
+def test_a_model_may_contain_itself():
+    class Tree(BaseModel):
+        children: list["Tree"] = []
+
+    assert read(Tree, {"children/0/children/0": "{}"}) == Tree(children=[Tree(children=[Tree()])])
+
+
+class App(BaseModel):
+    debug: bool = False
+    tls: Tls = Tls()
+
+
+def test_keys_without_a_field_change_nothing_and_are_logged_once(caplog):
+    strays = {"DEBUG": "1", "icon": b"\xff", "notes": "", "notes/a": "", "tls.cert": "", "tls/crt": b"\xff"}
+    last_good = LastGood("s/", App)
+    assert last_good.take(state_of(strays)) == App()
+    assert last_good.take(state_of(strays | {"debug": "1"})) == App(debug=True)
+    last_good.take(state_of(strays | {"debgu": "1"}))
+    logged = [message.rpartition(": ")[2] for message in caplog.messages]
+    assert logged == [", ".join(f"s/{name}" for name in strays), "s/debgu"]
+
+
+def test_a_model_that_takes_or_forbids_any_key_ignores_none(caplog):
+    class Renames(App):
+        @model_validator(mode="before")
+        @classmethod
+        def rename(cls, values):
+            return {"debug": values["verbose"]}
+
+    class Allows(App, extra="allow"):
+        pass
+
+    class Forbids(App, extra="forbid"):
+        pass
+
+    assert (read(Renames, {"verbose": "1"}).debug, read(Allows, {"verbose": "1"}).verbose) == (True, "1")
+    assert not caplog.messages
+    with pytest.raises(ValueError, match="s/verbose: Extra inputs"):
+        read(Forbids, {"verbose": "1"})
+    for model in Renames, Allows, Forbids, lambda values: values:
+        with pytest.raises(ValueError, match="s/verbose: the value is not UTF-8"):
+            read(model, {"verbose": b"\xff"})
+
+
+@pytest.mark.parametrize("model", [App, lambda values: {"true": True}[values["debug"]]])
+@pytest.mark.parametrize(
+    ("value", "hint"),
+    [
+        ("true\n", "ends with a line break"),
+        ("true\r\n", "ends with a line break"),
+        ("tr\nue", "has a line break"),
+        ("\ufefftrue", "begins with a byte order mark"),
+        ("true".encode("utf-16"), "begins with a byte order mark"),
+    ],
+)
+def test_a_refused_value_names_its_invisible_characters(model, value, hint):
+    with pytest.raises(ValueError, match=f"the value of s/debug {hint}"):
+        read(model, {"debug": value})
