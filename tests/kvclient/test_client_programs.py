@@ -48,6 +48,11 @@ def test_a_client_works_on_both_sides_of_a_fork(single: ClusterProcesses, space:
     run(PROGRAMS / "forks.py", single.endpoints[0], space, forks)
 
 
+@pytest.mark.parametrize("part", ["pool", "workers"])
+def test_pools_work_beside_a_view_and_workers_take_their_registrations_along(single, space, part) -> None:
+    run(PROGRAMS / "pools.py", part, single.endpoints[0], space)
+
+
 def test_a_leftover_folder_does_not_hide_a_moved_package(tmp_path: Path) -> None:
     (tmp_path / "cli" / "__pycache__").mkdir(parents=True)
     setup = "import sys, kvclient; kvclient.__path__.append(sys.argv[1])"

@@ -118,3 +118,19 @@ def test_no_celery_task_fails_and_the_count_is_exact(site, tmp_path):
         leader.kill()
         wait_until(lambda: len(list(results())) == REQUESTS)
     check([json.loads(path.read_text())["result"] for path in results()], kv)
+
+
+@pytest.mark.nightly
+def test_workers_of_celery_take_their_registrations_along(site, tmp_path, monkeypatch):
+    _, kv = site
+    monkeypatch.setenv("REGISTERS", "1")
+    for name in "queue", "results":
+        (tmp_path / name).mkdir()
+    with running("celery --app celery_tasks worker --concurrency 2", tmp_path):
+        wait_until(lambda: kv.count_prefix("/shop/workers/") == 2)
+        # Wait until Celery has started completely, so that it stops in the normal way.
+        subprocess.run(
+            [sys.executable, "-c", "from celery_tasks import task; task.delay()"], cwd=tmp_path, check=True
+        )
+        wait_until(lambda: list((tmp_path / "results").iterdir()))
+    assert kv.count_prefix("/shop/workers/") == 0

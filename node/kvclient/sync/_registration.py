@@ -1,6 +1,5 @@
 """The registration of the synchronous client."""
 
-import atexit
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -8,6 +7,7 @@ from typing import Self
 
 from kvclient._recipes import registration as _registration
 from kvclient.errors import ClientClosedError
+from kvclient.sync._at_exit import AT_EXIT
 from kvclient.sync.runner import Runner
 
 __all__ = ["Registration"]
@@ -37,15 +37,14 @@ class Registration:
     def start(self) -> Self:
         """Write the key, and keep it until the registration or its client is closed, or Python exits."""
         self._runner.run(self._begin(_registration.Registration.start))
-        atexit.unregister(self.close)
-        atexit.register(self.close)
+        AT_EXIT.add(self.close)
         return self
 
     def close(self) -> None:
         """Delete the key."""
         if self._pid == os.getpid():
             inner, self._pid = self._inner, 0
-            atexit.unregister(self.close)
+            AT_EXIT.discard(self.close)
             self._runner.let_go(self)
             with suppress(ClientClosedError):  # Then the key expires.
                 self._runner.run(inner.close())
