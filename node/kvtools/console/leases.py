@@ -5,6 +5,7 @@ import heapq
 import re
 from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
 from typing import Final
 
 from kvclient.errors import KvClientError, PermissionDeniedError
@@ -132,7 +133,8 @@ def _is_queue_key(key: bytes, lease_id: int) -> bool:
     return lease_id != 0 and key.endswith(b"/%x" % lease_id)
 
 
-async def _queue_keys(store: Store) -> AsyncIterator[bytes]:
+async def _queue_keys(store: Store, seconds_left: dict[int, int]) -> AsyncIterator[bytes]:
+    """Yield the keys.  Add the leases that are looked up on the way to ``seconds_left``."""
     ids = await _lease_ids(store)
     if ids is None:
         async for key, lease_id in _leased_keys(store):
@@ -144,6 +146,7 @@ async def _queue_keys(store: Store) -> AsyncIterator[bytes]:
         async for lease, has_keys in _each_lease(store, ids):
             if not has_keys:
                 break
+            seconds_left[lease.ID] = lease.TTL
             keys += [key for key in lease.keys if _is_queue_key(key, lease.ID)]
         else:
             for key in sorted(keys):
@@ -157,19 +160,37 @@ async def _queue_keys(store: Store) -> AsyncIterator[bytes]:
                 yield record.key
 
 
-async def _queue_records(store: Store) -> AsyncIterator[kv_pb2.KeyValue]:
-    async for key in _queue_keys(store):
+async def _queue_records(store: Store, seconds_left: dict[int, int]) -> AsyncIterator[kv_pb2.KeyValue]:
+    async for key in _queue_keys(store, seconds_left):
         for record in (await store.get(key)).kvs:
             if _is_queue_key(key, record.lease):
                 yield record
 
 
+async def _add_time_left(store: Store, places: Sequence[Json], seconds_left: dict[int, int]) -> None:
+    """Add ``left_s``, which shows whether the owner still renews its lease.  Only a leader knows it."""
+    ids = [int(place["lease"], 16) for place in places]
+    missing = sorted(set(ids) - seconds_left.keys()) if store.has_quorum else []
+    with suppress(KvClientError):  # The next poll asks again.
+        for first in range(0, len(missing), _PARALLEL_CALLS):
+            batch = missing[first:][:_PARALLEL_CALLS]
+            for lease in await asyncio.gather(*map(store.client.lease.time_to_live, batch)):
+                seconds_left[lease.ID] = lease.TTL
+    for place, lease_id in zip(places, ids, strict=True):
+        if lease_id in seconds_left:
+            place["left_s"] = max(seconds_left[lease_id], 0)
+
+
 async def locks(store: Store) -> Answers:
-    """Answer with each queue in the order of arrival.  The first in a queue holds the lock, or leads."""
+    """Answer with each queue in the order of arrival.
+
+    The first in a queue holds the lock, or leads, unless it ``waits_for`` an older key of another kind.
+    """
+    seconds_left: dict[int, int] = {}
     queues: defaultdict[bytes, list[Json]] = defaultdict(list)
     count = 0
     is_cut = False
-    async for record in _queue_records(store):
+    async for record in _queue_records(store, seconds_left):
         name = record.key.rpartition(b"/")[0]
         count += 1
         if is_cut := count > _MAX_QUEUE_KEYS:
@@ -194,10 +215,15 @@ async def locks(store: Store) -> Answers:
         }
         for name, queue in queues.items()
     ]
+    firsts = {from_wire(row["name"]): row["queue"][0]["since"] for row in rows if row["is_whole"]}
+    blockers = await store.lock_blockers.of(store.client, firsts, has_quorum=store.has_quorum)
+    await _add_time_left(store, [row["queue"][0] for row in rows], seconds_left)
     places = []
     for row in rows:
+        if blocker := blockers.get(from_wire(row["name"])):
+            row["waits_for"] = to_wire(blocker)
         for position, place in enumerate(row["queue"]):
-            is_holder = position == 0 and row["is_whole"]
+            is_holder = position == 0 and row["is_whole"] and not blocker
             places.append((place, Place(from_wire(row["name"]), place["since"], is_holder)))
     times = await store.lock_times.of(store.client, [key for _, key in places], may_ask=store.has_quorum)
     for place, key in places:

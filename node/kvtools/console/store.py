@@ -10,6 +10,7 @@ from kvclient.keys import KeyRange, everything, prefix
 from kvnode.pb import kv_pb2, rpc_pb2
 from kvnode.status import StatusCode
 
+from kvtools.console.lock_blockers import LockBlockers
 from kvtools.console.lock_times import LockTimes
 
 __all__ = ["NO_END", "Cursor", "Store", "merged", "overlap"]
@@ -74,6 +75,7 @@ class Store:
     #: console guards each write with a comparison, which needs read permission.
     writable: Sequence[KeyRange] = (everything(),)
     lock_times: LockTimes = field(default_factory=LockTimes)
+    lock_blockers: LockBlockers = field(default_factory=LockBlockers)
 
     def sees_all(self, folder: bytes) -> bool:
         return self.ranges(folder) == [prefix(folder)]

@@ -194,6 +194,12 @@ def test_an_edit_shows_a_conflict_and_keeps_the_lease(page: Page, kv: Client) ->
     expect(page.get_by_role("row", name="worker-1")).to_contain_text("holder")
     since = page.get_by_role("row", name="worker-1").locator("time")
     expect(since).to_have_text(re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|revision [\d,]+"))
+    expect(page.get_by_role("row", name="worker-1")).to_contain_text(re.compile(r"(min|h|s) left"))
+    kv.put("people/alice", "")
+    kv.put(f"people/{lease_id:x}", "worker-2", lease_id=lease_id)
+    expect(page.get_by_role("row", name="worker-2")).to_contain_text(
+        re.compile(r"waiter 1\s*waits for people/alice")
+    )
 
 
 @pytest.mark.parametrize(

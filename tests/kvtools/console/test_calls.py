@@ -278,6 +278,29 @@ async def test_locks_show_their_process_and_since_when_they_are_held(
     await second.release()
 
 
+@pytest.mark.parametrize("asked_leases", [1000, 0], ids=["by lease", "by key"])
+async def test_locks_that_wait_for_another_kind_of_key_have_no_holder(
+    store: Store, monkeypatch: pytest.MonkeyPatch, asked_leases: int
+) -> None:
+    async def standings() -> dict[str, tuple[str | None, bool]]:
+        rows = (await last(leases.locks(store)))["locks"]
+        assert all(6000 < row["queue"][0]["left_s"] <= 7000 for row in rows)
+        return {row["name"]: (row.get("waits_for"), "held_since" in row["queue"][0]) for row in rows}
+
+    monkeypatch.setattr(leases, "_MAX_LEASE_LOOKUPS", asked_leases)
+    client = store.client
+    lease_id = (await client.lease.grant(7000)).ID
+    await client.put("jobs/z")
+    for name in "jobs/nightly", "jobs":
+        await client.put(f"{name}/{lease_id:x}", lease_id=lease_id)
+    await client.put("jobs/nightly/later")
+    assert await standings() == {"jobs": ("jobs/z", False), "jobs/nightly": (None, True)}
+    await client.delete("jobs/z")
+    assert (await standings())["jobs"] == (f"jobs/nightly/{lease_id:x}", False)
+    await client.delete(f"jobs/nightly/{lease_id:x}")
+    assert await standings() == {"jobs": (None, True)}
+
+
 async def test_the_overview_names_what_a_member_runs(cluster: ClusterProcesses, has_times: bool) -> None:
     def is_known(state: Json) -> bool:
         return any(not row.get("runs", "API").startswith("API") for row in state["members"])

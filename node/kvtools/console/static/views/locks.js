@@ -1,7 +1,7 @@
 // Locks and elections: who holds each, and who waits.
 import { useCall } from "../api.js";
-import { dateAndClock, label, link, number } from "../format.js";
-import { Card, LeaseLink, Table } from "../parts/controls.js";
+import { dateAndClock, duration, label, link, number } from "../format.js";
+import { Card, KeyLink, LeaseLink, Table } from "../parts/controls.js";
 import { ConfinedNotice, Empty, Notice, Result } from "../parts/states.js";
 import { html } from "../preact.js";
 
@@ -12,17 +12,24 @@ function Since({ place: { since, held_since, since_s, is_earlier } }) {
   return html`<time title=${is_earlier ? "The earlier history is compacted." : revision}>${text}</time>`;
 }
 
-const Place = ({ name, place, position, isWhole }) => html`
+function Standing({ position, isWhole, waitsFor }) {
+  if (!isWhole) return html`<span class="badge" title="You may read only a part of this queue.">unknown</span>`;
+  if (!waitsFor) return html`<span class="badge ${position ? "" : "good"}">${position ? `waiter ${position}` : "holder"}</span>`;
+  return html`
+    <span class="badge">waiter ${position + 1}</span>
+    ${!position && html`<div>waits for <${KeyLink} name=${waitsFor} /></div>`}`;
+}
+
+const Place = ({ name, place, position, isWhole, waitsFor }) => html`
   <tr class=${position ? "continued" : ""}>
     <td class="wraps">${!position && html`<a class="mono" href=${link("keys", `${name}/`)}>${label(name) || "/"}</a>`}</td>
-    <td>
-      ${isWhole
-        ? html`<span class="badge ${position ? "" : "good"}">${position ? `waiter ${position}` : "holder"}</span>`
-        : html`<span class="badge" title="You may read only a part of this queue.">unknown</span>`}
-    </td>
+    <td class=${waitsFor ? "wraps" : ""}><${Standing} position=${position} isWhole=${isWhole} waitsFor=${waitsFor} /></td>
     <td class="mono wraps">${label(place.value) || html`<span class="faint">unnamed</span>`}</td>
     <td><${Since} place=${place} /></td>
-    <td><${LeaseLink} id=${place.lease} /></td>
+    <td>
+      <${LeaseLink} id=${place.lease} />
+      ${place.left_s !== undefined && html`<div class="faint">${duration(place.left_s)} left</div>`}
+    </td>
   </tr>`;
 
 export function Locks({ session }) {
@@ -32,8 +39,8 @@ export function Locks({ session }) {
     ${is_cut && html`<${Notice}>There are too many locks or waiters to show all.<//>`}
     ${locks.length > 0 && html`
       <${Table} columns=${["Name", "Place", "Who", "Since", "Lease"]}>
-        ${locks.map(({ name, queue, is_whole }) => queue.map((place, position) => html`
-          <${Place} key=${place.key} name=${name} place=${place} position=${position} isWhole=${is_whole} />`))}
+        ${locks.map(({ name, queue, is_whole, waits_for }) => queue.map((place, position) => html`
+          <${Place} key=${place.key} name=${name} place=${place} position=${position} isWhole=${is_whole} waitsFor=${waits_for} />`))}
       <//>`}
     ${!locks.length && !is_cut && html`
       <${Empty} icon="locks" title=${session.is_confined ? "No locks among your keys" : "Nobody holds a lock"}>Take one with <code>kvctl lock NAME</code>.<//>`}`;
