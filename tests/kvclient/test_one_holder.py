@@ -360,10 +360,12 @@ async def test_two_holders_are_never_at_work(store, tmp_path, seed_offset):
             contenders.append(kinds[name](name, link, journal, random.Random(rng.random())))
             await stack.enter_async_context(contenders[-1].running())
         day = Day(store, journal, contenders, rng)
+        # Only now is everybody sure to be in the queue. A waiter whose key a restore has removed may notice
+        # that only when its turn comes.
+        await store.has_queue(len(contenders))
         for _ in range(effort(10)):
             for each in contenders:
                 each.wake()
-            await store.has_queue(len(contenders))
             steps = [day.give_up] * len(contenders) + [day.short_cut, day.short_cut, day.long_cut]
             rng.shuffle(steps)
             steps.insert(rng.randrange(len(steps)), store.save)

@@ -178,6 +178,15 @@ def test_dataclasses_typed_dicts_and_items_keep_their_other_fields_too():
     assert field(list[Item], [], {"x/0/plain/port": "2"}) == [Item(plain=Plain("prod", 2))]
 
 
+def test_a_validator_that_takes_only_text_does_not_get_the_default_again():
+    class Mail(BaseModel):
+        to: Annotated[list[str], BeforeValidator(lambda text: text.split(","))] = []
+        ports: list[int] = []
+
+    found = field(Mail, Mail(to="a,b"), {"x/ports/0": "25"})
+    assert found == Mail(to="a,b", ports=[25])
+
+
 def test_a_union_keeps_its_default_until_the_tag_changes():
     class Disk(BaseModel, extra="forbid"):
         kind: Literal["disk"] = "disk"

@@ -64,14 +64,20 @@ class ModelInput:
         return part.value
 
 
-def shape(schema: _Schema, keys: Folder, *, makes_lists: bool) -> ModelInput:
-    """Return the input for a model.  Without ``makes_lists``, all folders stay dicts."""
-    return _Shaper(makes_lists).shape(schema, keys, None)
+def shape(schema: _Schema, keys: Folder, *, converts: bool = True, omits_parsed: bool = False) -> ModelInput:
+    """Return the input for a model.  The options are for validators that expect the keys as they are.
+
+    Args:
+        converts: Without this, folders stay dicts, and values stay text.
+        omits_parsed: Keep a default's values from such validators, and set them only afterwards.
+    """
+    return _Shaper(converts, omits_parsed).shape(schema, keys, None)
 
 
 class _Shaper:
-    def __init__(self, makes_lists: bool) -> None:
-        self._makes_lists = makes_lists
+    def __init__(self, converts: bool, omits_parsed: bool) -> None:
+        self._converts = converts
+        self._omits_parsed = omits_parsed
         self._definitions: dict[str, _Schema] = {}
 
     def shape(self, schema: _Schema, value: str | Folder, default: object) -> ModelInput:
@@ -88,11 +94,12 @@ class _Shaper:
             shaped = self._dict(schema, value)
         elif isinstance(value, str):
             shaped = _choice(schema, value) if kind in ("literal", "enum") else ModelInput(value)
+            shaped.value = shaped.value if self._converts else value
         elif kind == "json":  # The field wants one key, but an import has made a folder.
             shaped = self.shape(schema["schema"], value, default) if "schema" in schema else ModelInput(value)
             shaped.value = json.dumps(shaped.value)
         else:
-            shaped = ModelInput(deepcopy(value), misfits=kind not in ("any", "function-plain"))
+            shaped = ModelInput(value, misfits=kind not in ("any", "function-plain"))
         if any(wrapper["type"] in _EARLY_VALIDATORS for wrapper in wrappers):
             shaped.ignored = [names for names in shaped.ignored if len(names) > 1]  # It may read any name.
         return shaped
@@ -127,8 +134,8 @@ class _Shaper:
 
     def _list(self, schema: _Schema, value: str | Folder) -> ModelInput:
         folder = {} if value == "[]" else value
-        if not (self._makes_lists and isinstance(folder, dict) and _is_list(folder)):
-            return ModelInput(deepcopy(value), misfits=1)
+        if not (self._converts and isinstance(folder, dict) and _is_list(folder)):
+            return ModelInput(value, misfits=1)
         items = schema.get("items_schema") or _ANY
         schemas = items if isinstance(items, list) else [items]  # A tuple has one for each position.
         shaped = ModelInput([])
@@ -138,7 +145,7 @@ class _Shaper:
         return shaped
 
     def _dict(self, schema: _Schema, value: str | Folder) -> ModelInput:
-        folder = {} if value == "{}" and self._makes_lists else value
+        folder = {} if value == "{}" and self._converts else value
         if isinstance(folder, str):
             return ModelInput(value, misfits=1)
         shaped = ModelInput({})
@@ -153,7 +160,7 @@ class _Shaper:
             root = self.shape(schema["schema"], value, getattr(default, "root", None))
             shaped.value = shaped._include(root, None, "root")
             return shaped
-        folder = {} if value == "{}" and self._makes_lists else value
+        folder = {} if value == "{}" and self._converts else value
         if isinstance(folder, str):
             return ModelInput(value, misfits=1)
         *wrappers, body = [schema] if schema["type"] == "typed-dict" else self._layers(schema["schema"])
@@ -161,7 +168,7 @@ class _Shaper:
         if not isinstance(default, Mapping) and (body is schema or not isinstance(default, schema["cls"])):
             default = None
         fields = body.get("fields", {})
-        shaped = ModelInput(deepcopy(folder))
+        shaped = ModelInput(dict(folder))
         unread = dict.fromkeys(folder)
         for name, info in fields.items() if isinstance(fields, Mapping) else [(f["name"], f) for f in fields]:
             if info.get("init") is False:
@@ -202,6 +209,8 @@ class _Shaper:
             if not isinstance(parent, Mapping):
                 if any(kind.startswith(("function", "json")) for kind in kinds):
                     shaped.kept.append(((name,), inherited))
+                if self._omits_parsed and kinds[0] == "default" and "function-before" in kinds:
+                    return
                 if kinds[-1] == "json":
                     inherited = _as_json(parent, name)
             *folders, last = paths[0]

@@ -5,7 +5,7 @@ pydantic is no dependency.  Its models and errors are recognized by their attrib
 
 import codecs
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import accumulate
 from typing import Any, Final, Generic, TypeAlias, TypeVar
@@ -104,7 +104,7 @@ class LastGood(Generic[T]):
         if schema is None and unreadable:  # Nothing tells which keys a function needs.
             raise _RefusedError(next(iter(unreadable.values())))
         try:
-            shaped = ModelInput(keys) if schema is None else shape(schema, keys, makes_lists=True)
+            shaped = ModelInput(keys) if schema is None else shape(schema, keys)
             unread = set(shaped.ignored)
             ignored = {name for name in state if unread and not unread.isdisjoint(_folders_of(name))}
             for name, reason in unreadable.items():
@@ -112,16 +112,28 @@ class LastGood(Generic[T]):
                     raise _RefusedError(reason)
             try:
                 return self._parse_shaped(shaped), ignored
-            except Exception:
-                # A validator of the model may turn a folder into a list by itself.
-                with suppress(Exception):
-                    if schema is not None and (plain := shape(schema, keys, makes_lists=False)) != shaped:
-                        return self._parse_shaped(plain), ignored
+            except Exception as error:
+                for other in self._other_shapes(schema, state, shaped, error) if schema is not None else ():
+                    with suppress(Exception):
+                        return self._parse_shaped(other), ignored
                 raise
         except _RefusedError:
             raise
         except Exception as error:
             raise _RefusedError(self._describe(error, state)) from None
+
+    def _other_shapes(
+        self, schema: Mapping[str, Any], state: State, first: ModelInput, error: Exception
+    ) -> Iterator[ModelInput]:
+        """Yield the inputs for a model whose own validators take only text and folders."""
+        # Values may be omitted only if a validator has crashed.  A check across fields must see them.
+        has_crashed = not isinstance(error, ValueError)
+        tried = [first]
+        for converts in True, False:
+            other = shape(schema, self._nested(state)[0], converts=converts, omits_parsed=has_crashed)
+            if other not in tried:
+                tried.append(other)
+                yield other
 
     def _parse_shaped(self, shaped: ModelInput) -> T:
         settings = self._parse(shaped.value)
