@@ -1834,8 +1834,8 @@ spec:
                       minimum: 300
                       description: >-
                         How many seconds a member's node may be lost before the operator deletes the member's volume
-                        and replaces the member on another node. The minimum is 300. By default, the operator waits
-                        for the node without a limit.
+                        and replaces the member on another node. A deleted Node counts as lost while the member's pod
+                        can't be scheduled. The minimum is 300. By default, the operator waits without a limit.
                     lostNodeTimeout:
                       type: string
                       maxLength: 16
@@ -2175,6 +2175,9 @@ spec:
                       ready:
                         type: boolean
                         description: Whether the member's pod is ready.
+                      node:
+                        type: string
+                        description: The node on which the member runs, or last ran.
                       message:
                         type: string
                         description: Why the member doesn't serve requests.

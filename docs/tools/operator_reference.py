@@ -34,7 +34,8 @@ Each reason has one severity. A cluster has that of Ready's reason, or a worse o
 | needs a person | It doesn't end by itself. | Degraded | yes |
 | broken | Something doesn't work. The operator keeps trying. | Degraded | yes |
 
-A pod may wait for its node, volume and image for `spec.progressDeadlineSeconds`. Then it needs a person."""
+A pod may wait for its node, and then for its volume and image, for `spec.progressDeadlineSeconds` each. A failure to create,
+pull or start it shows in the message at once, and becomes the reason after two minutes or the fourth crash."""
 
 
 def conditions_page(table: _Table) -> Iterator[str]:

@@ -1,11 +1,14 @@
 """Every pod that uses the backup's bucket gets the archiver's identity, unless it has its own."""
 
+from types import SimpleNamespace
+
 import pytest
 from kvoperator.manifests.archiver import Archiver
 from kvoperator.manifests.workload import STATE_EXISTING, STATE_NEW, WorkloadInputs, stateful_set
 from kvoperator.model.names import ANNOTATION_BORROWS_IDENTITY
 from kvoperator.model.snapshot import parse_snapshot_spec
 from kvoperator.model.status import Images
+from kvoperator.plugin.restore_identity import identity_fields
 from kvoperator.snapshot.job import snapshot_job
 from kvtest.operator.specs import settled_spec
 
@@ -119,3 +122,10 @@ def test_other_places_get_nothing(target):
     assert identity_of(snapshot(backup("cloud"), target)) == (None, None, None)
     raw = backup("cloud") | {"bootstrap": {"restore": {"archive": target}}}
     assert identity_of(members(raw)) == ("demo", None, None)
+
+
+def test_the_plugin_restores_a_snapshot_with_the_account_that_wrote_it():
+    raw = backup("kv-backups") | {"podTemplate": {"spec": {"serviceAccountName": "kv-members"}}}
+    kubectl = SimpleNamespace(find=lambda *_: {"spec": {"clusterRef": {"name": "demo"}, "target": TARGET}})
+    fields = identity_fields(kubectl, SimpleNamespace(name="demo", spec=raw), {"snapshotRef": {"name": "s"}})
+    assert fields["serviceAccountName"] == identity_of(snapshot(raw))[0] == "kv-backups"

@@ -225,3 +225,30 @@ def test_a_proxy_needs_consent_if_it_could_read_the_snapshot(scheme):
     bucket = {"bucket": "backups", "endpoint": f"{scheme}://store.example", "proxySecretName": "own"}
     missing = consent_for_snapshot(cluster, {"target": {"s3": bucket}})
     assert ("secret/own" in missing.entries) == (scheme == "http")
+
+
+@pytest.mark.parametrize(
+    ("prefix", "proxy", "account", "needs_consent"),
+    [
+        ("kv/team", "theirs", None, True),
+        ("kv/team", "ours", None, False),
+        ("kv/team", "theirs", "team", False),
+        ("elsewhere", "theirs", None, False),
+    ],
+)
+def test_a_job_with_the_backups_identity_needs_consent_for_another_proxy(
+    prefix, proxy, account, needs_consent
+):
+    def target(prefix, proxy):
+        return {"s3": {"bucket": "b", "prefix": prefix, "proxySecretName": proxy}}
+
+    def pod(account):
+        return {"podTemplate": {"spec": {"serviceAccountName": account}}} if account else {}
+
+    allowed = {ALLOW_SNAPSHOTS: "s3://b/kv/team,s3://b/elsewhere,serviceaccount/team"}
+    cluster = {
+        "metadata": {"name": "demo", "namespace": NAMESPACE, "annotations": allowed},
+        "spec": {"backup": {"continuous": True, "target": target("kv", "ours"), **pod("kv-backups")}},
+    }
+    missing = consent_for_snapshot(cluster, {"target": target(prefix, proxy), **pod(account)})
+    assert (missing and missing.entries) == (("secret/theirs",) if needs_consent else None)

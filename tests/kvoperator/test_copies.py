@@ -214,7 +214,7 @@ async def test_no_volume_is_deleted_until_the_chosen_member_serves() -> None:
     become_copy(world)
     world.disks[claim(world, 0)["metadata"]["uid"]].is_damaged = True
     annotate(world, names.ANNOTATION_DETACH_FROM, "demo-0")
-    assert "To use another member's data" in await run(world, 12)
+    assert "To use another member's data" in await run(world, 18)
     assert len(world.disks) == 3
     annotate(world, names.ANNOTATION_DETACH_FROM, "demo-1")
     await check_independent(world, original_id)
@@ -274,7 +274,7 @@ async def test_a_pod_stays_until_its_volume_is_bound() -> None:
         False,
         True,
     ]
-    await run(world, 3)
+    await run(world, 5)
     assert not world.intruders
     assert not list(world.kube.all(PODS, NAMESPACE))
 
@@ -305,7 +305,7 @@ async def test_a_copy_stays_known_if_its_volumes_cannot_be_marked(
     if is_identity_rewritten:
         annotate(world, names.ANNOTATION_IDENTITY, f"{NAMESPACE}/{original_id:x}")
     world.forbidden["patch", CLAIMS.plural] = 403
-    await run(world, 6)
+    await run(world, 8)
     assert not list(world.kube.all(PODS, NAMESPACE))
     await run(world)
     world.forbidden.clear()

@@ -35,7 +35,6 @@ from kvoperator.model.conditions import Condition
 from kvoperator.model.observed import (
     ChildKind,
     ClusterId,
-    ContainerExit,
     MemberId,
     Membership,
     MemberStatus,
@@ -45,6 +44,8 @@ from kvoperator.model.observed import (
     ObservedPod,
     ObservedWorkload,
 )
+from kvoperator.model.pod_life import ContainerExit
+from kvoperator.model.reasons import Reason
 from kvoperator.model.spec import EffectiveSpec
 from kvoperator.model.status import Images, Operation, OperationType, PreviousStatus, Step, to_timestamp
 from kvtest.operator.specs import settled_spec
@@ -827,7 +828,7 @@ def test_the_next_restart_waits_until_the_last_restarted_member_is_ready() -> No
 def test_a_pod_that_cannot_start_is_replaced_by_the_new_spec_even_without_a_quorum() -> None:
     old, new = make_spec(1), make_spec(1, image={"tag": "fixed"})
     observed = replace(settled(new, ordinals=(0,)), membership=None, statuses={})
-    stuck = pod(0, old, is_ready=False, is_running=False, phase="Pending", waiting_reason="ImagePullBackOff")
+    stuck = pod(0, old, is_ready=False, is_running=False, phase="Pending", cause=Reason.IMAGE_PULL_FAILED)
     action = decide(new, with_pod(observed, stuck)).action
     assert isinstance(action, DeletePod)
 

@@ -13,7 +13,9 @@ import pytest
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, EVENTS, PODS, SNAPSHOTS, STATEFUL_SETS
 from kvoperator.model.names import LABEL_ROLE
 from kvoperator.model.status import to_timestamp
+from kvtest.operator.cloud import slow_down
 from kvtest.operator.gitops import kubectl_annotate
+from kvtest.operator.pace import pace_of_seed
 from kvtest.operator.seeds import sampled
 from kvtest.operator.world import NAME, NAMESPACE, InvariantError, World
 
@@ -43,6 +45,7 @@ async def run_with_faults(world: World, steps: int, sizes: list[int]) -> None:
 async def test_no_rule_is_broken_and_the_cluster_settles(seed: int, seed_offset: int) -> None:
     seed += seed_offset
     world = World(seed, replicas=3)
+    slow_down(world, seed, pace_of_seed(seed))
     world.fault_rate = 0.03
     try:
         await run_with_faults(world, 300, [1, 3, 5, 7])

@@ -131,12 +131,14 @@ async def test_a_failed_job_stays_until_the_same_snapshot_succeeds(
         "metadata": {"name": "before", "namespace": NAMESPACE},
         "spec": {"clusterRef": {"name": cluster}, "target": {"pvc": {"claimName": claim}}},
     }
-    stage.kube.put(SNAPSHOTS, failed | {"status": status})
+    owner = {"uid": stage.kube.put(SNAPSHOTS, failed | {"status": status})["metadata"]["uid"]}
     metadata = {"name": "kvs-before", "namespace": NAMESPACE, "labels": {LABEL_SNAPSHOT: "before"}}
-    stage.kube.put(JOBS, {"metadata": metadata})
+    stage.kube.put(JOBS, {"metadata": metadata | {"ownerReferences": [owner]}})
+    stage.kube.put(JOBS, {"metadata": metadata | {"name": "a-users-copy"}})
     await stage.run()
     assert stage.status()["phase"] == "Succeeded"
-    assert [job["metadata"]["name"] for job in stage.jobs()] == ["kvs-before"] * is_kept + ["kvs-daily"]
+    left = ["a-users-copy", *["kvs-before"] * is_kept, "kvs-daily"]
+    assert [job["metadata"]["name"] for job in stage.jobs()] == left
     assert stage.kube.find(SNAPSHOTS, NAMESPACE, "before")["status"] == status
 
 

@@ -53,6 +53,9 @@ hunt-administrator: $(VENV)/.installed ## simulate an administrator who changes 
 hunt-storage-edits: $(VENV)/.installed ## edit, revert and grow the storage of simulated clusters at random; SEEDS=2000
 	$(BIN)/python -m kvtest.operator.storage_edits --seeds $(SEEDS) --first $(or $(FIRST),0)
 
+hunt-slow-cloud: $(VENV)/.installed ## run each flow of the operator with pods and volumes that take minutes; SEEDS=20, ONLY='wake upgrade'
+	ONLY='$(ONLY)' $(BIN)/python -m kvtest.operator.slow_flows --seeds $(SEEDS) --first $(or $(FIRST),0)
+
 hunt-access: $(VENV)/.installed ## edit KVUsers, grants and labels of simulated clusters at random, while API calls fail; SEEDS=2000
 	$(BIN)/python -m kvtest.operator.access --seeds $(SEEDS) --first $(or $(FIRST),0)
 

@@ -14,7 +14,8 @@ from kvoperator.clients.cache import Cache
 from kvoperator.clients.connect import ConnectMembers
 from kvoperator.clients.events import EventRecorder
 from kvoperator.clients.kube import KubeApi, Labels, Manifest, ResourceType
-from kvoperator.clients.zones import Zones
+from kvoperator.clients.nodes import Zones
+from kvoperator.clients.pod_judge import PodJudge
 from kvoperator.model.consent import ConsentPolicy
 from kvoperator.model.quotas import QuotaCheck
 from kvoperator.model.status import Images
@@ -47,6 +48,7 @@ class Tools:
     operator_namespace: str = "kvcluster-system"
     lease_name: str = "kvcluster"
     zones: Zones = field(default_factory=Zones)
+    pods: PodJudge = field(default_factory=PodJudge)
     sight: Sight = field(default_factory=Sight)
     consent: ConsentPolicy = field(default_factory=ConsentPolicy)
     metrics: Metrics = field(default_factory=Metrics)

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Mapping
+from dataclasses import fields
 from typing import Any, Final
 
 from kvoperator.clients.pod_state import PodState
@@ -19,6 +20,7 @@ from kvoperator.model.observed import (
     ObservedPod,
     ObservedWorkload,
 )
+from kvoperator.model.pod_life import REPEATS, PodLife, judged
 from kvoperator.model.quantity import parse_quantity
 from kvoperator.model.readers import all_members_selector
 from kvoperator.model.status import from_timestamp, parse_id
@@ -26,11 +28,10 @@ from kvoperator.model.users import AWAITED_ROLE_VARIABLE
 
 __all__ = ["claim_from", "mounts_claim", "pod_from", "workload_from"]
 
-# If a pod still exists this long after its grace period, its kubelet is gone.
-_OVERDUE_S: Final = 30.0
 _RESIZE_ERRORS: Final = ("ControllerResizeError", "NodeResizeError")
 """Other conditions of a claim have messages too, but they are not errors."""
 _VOLUME_SOURCE_FIELDS: Final = ("volumeName", "dataSource", "dataSourceRef", "selector")
+_LIFE_FIELDS: Final = tuple(field.name for field in fields(PodLife))
 _OWN_INIT_CONTAINERS: Final = (*restore.INIT_CONTAINERS, names.DETACH_CONTAINER)
 
 
@@ -43,34 +44,23 @@ def mounts_claim(pod: Mapping[str, Any], name: str) -> bool:
 def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod | None:
     """Convert a pod of this cluster; None for any other pod."""
     metadata = pod["metadata"]
-    status = pod.get("status") or {}
     ordinal = names.ordinal_of(cluster, metadata["name"])
     if ordinal is None:
         return None
     labels, annotations = metadata.get("labels") or {}, metadata.get("annotations") or {}
     state = PodState(pod, names.CONTAINER)
-    cause, message = state.explain()
-    created_s = from_timestamp(metadata.get("creationTimestamp"))
-    is_overdue = state.is_terminating and now_s - from_timestamp(metadata["deletionTimestamp"]) > _OVERDUE_S
+    life = judged(state.life(), now_s)
     owners = {owner.get("kind") for owner in metadata.get("ownerReferences") or ()}
     return ObservedPod(
-        name=metadata["name"],
-        uid=metadata["uid"],
+        **{name: getattr(life, name) for name in _LIFE_FIELDS},
         ordinal=ordinal,
-        phase=status.get("phase") or "Pending",
         image=_member_image(pod["spec"]),
         unlimited_request_bytes=_unlimited_request_bytes(pod["spec"]),
         placement=_placement(pod["spec"]),
-        node=pod["spec"].get("nodeName") or "",
         zone=labels.get(LABEL_ZONE, ""),
-        is_ready=state.is_ready,
-        is_terminating=state.is_terminating,
-        is_running=state.main.is_running,
         is_owned_by_cluster="KVCluster" in owners,
         is_orphan="StatefulSet" not in owners,
-        waiting_reason=state.waiting_reason,
         lacks_room=is_about_other_pods(state.why_unscheduled),
-        last_exit=state.main.last_exit,
         transport=transport_in(pod),
         quota=annotations.get(names.ANNOTATION_QUOTA),
         awaited_role=_env_value(pod["spec"], AWAITED_ROLE_VARIABLE),
@@ -91,31 +81,28 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
             container["name"] not in _OWN_INIT_CONTAINERS
             for container in pod["spec"].get("initContainers") or ()
         ),
-        restore=_restore_run(annotations, state),
+        restore=_restore_run(annotations, state, life),
         init_failure=_init_failure(state),
-        restore_inputs=_restore_inputs(pod["spec"]),
+        restore_inputs=_restore_inputs(pod["spec"], annotations),
         serving=labels.get(LABEL_SERVING),
         role=labels.get(names.LABEL_ROLE),
         is_selected=(names.selector_labels(cluster) | all_members_selector(cluster)).items()
         <= labels.items(),
         initial_state=annotations.get(names.ANNOTATION_INITIAL_STATE),
-        created_s=created_s,
-        started_s=state.main.started_s,
-        unready_since_s=None if state.is_ready else state.ready_changed_s or created_s,
-        is_node_lost=state.is_node_unreachable or is_overdue,
-        cause=cause,
-        message=message,
+        unready_since_s=None if life.is_ready else state.ready_changed_s or life.created_s,
     )
 
 
-def _restore_run(annotations: Mapping[str, str], state: PodState) -> restore.RestoreRun:
+def _restore_run(annotations: Mapping[str, str], state: PodState, life: PodLife) -> restore.RestoreRun:
     step = annotations.get(names.ANNOTATION_RESTORE_STEP, "")
     agent = next((container for container in state.init if container.name == restore.RESTORE_CONTAINER), None)
-    if agent is None:
+    # An eviction kills the agent, which says nothing about the backup. The next pod tries again.
+    if agent is None or (agent.failure and (life.is_terminating or life.phase == "Failed")):
         return restore.RestoreRun(step=step)
     result = restore.json_object(agent.last_exit.last_line) if agent.last_exit else {}
     if agent.failure and "error" not in result:
-        result = {"error": f"the agent exited with {agent.failure.code}: {agent.failure.message}".strip(": ")}
+        error = f"the agent exited with {agent.failure.code}: {agent.failure.message}".strip(": ")
+        result = {"error": error} if agent.restarts >= REPEATS else {}
     return restore.RestoreRun(step=step, is_running=agent.is_running, result=result)
 
 
@@ -126,13 +113,18 @@ def _init_failure(state: PodState) -> str:
     return next((str(result.get("code", "")) for result in results), "")
 
 
-def _restore_inputs(pod_spec: Mapping[str, Any]) -> Mapping[str, Any] | None:
+def _restore_inputs(pod_spec: Mapping[str, Any], annotations: Mapping[str, str]) -> Mapping[str, Any] | None:
     """The settings of the restoring init container, except its image, which a webhook may rewrite."""
     for container in pod_spec.get("initContainers") or ():
         if container["name"] == restore.RESTORE_CONTAINER:
             mounted = {mount["name"] for mount in container.get("volumeMounts") or ()}
             volumes = [volume for volume in pod_spec.get("volumes") or () if volume.get("name") in mounted]
-            return {"args": container.get("args"), "env": container.get("env"), "volumes": volumes}
+            return {
+                "args": container.get("args"),
+                "env": container.get("env"),
+                "volumes": volumes,
+                "identity": annotations.get(names.ANNOTATION_BORROWS_IDENTITY, "none"),
+            }
     return None
 
 
@@ -199,7 +191,7 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
         has_init_containers=any(
             container["name"] in _OWN_INIT_CONTAINERS for container in pod_spec.get("initContainers") or ()
         ),
-        restore_inputs=_restore_inputs(pod_spec),
+        restore_inputs=_restore_inputs(pod_spec, template),
         awaited_role=_env_value(pod_spec, AWAITED_ROLE_VARIABLE),
         spec_hash=template.get(names.ANNOTATION_SPEC_HASH),
         initial_state=template.get(names.ANNOTATION_INITIAL_STATE),

@@ -1,17 +1,25 @@
-"""Reads the pod status of a member, an archiver, a follower or a snapshot's Job."""
+"""Reads the status of a pod: a member's, an archiver's, a replicator's or a Job's."""
 
 import json
 from collections.abc import Mapping
-from typing import Any, Final
+from math import inf
+from typing import Any, Final, NamedTuple
 
-from kvoperator.model.causes import is_about_timeout, pod_cause_in
 from kvoperator.model.conditions import Reason
-from kvoperator.model.observed import ContainerExit, ExitCode
+from kvoperator.model.pod_life import ContainerExit, ExitCode, PodLife
 from kvoperator.model.status import from_timestamp
 
 __all__ = ["ContainerState", "PodState", "error_in"]
 
-_STARTING: Final = (None, "ContainerCreating", "PodInitializing")
+_STARTING: Final = ("ContainerCreating", "PodInitializing")
+_PULL_FAILURES: Final = (
+    "ErrImageNeverPull",
+    "ErrImagePull",
+    "ImageInspectError",
+    "ImagePullBackOff",
+    "InvalidImageName",
+    "RegistryUnavailable",
+)
 
 
 class ContainerState:
@@ -27,21 +35,30 @@ class ContainerState:
         self.last_exit = _last_exit(status)
         self.failure = self.last_exit if self.last_exit and self.last_exit.code else None
         self.waiting_reason: str | None = waiting.get("reason")
-        self.is_stuck = self.waiting_reason not in _STARTING
         self.waiting_text = f"{self.waiting_reason}: {waiting.get('message') or ''}".strip(": ")
         self._image = status.get("image")
 
     @property
-    def cannot_start(self) -> bool:
-        """Whether the container is stuck, and not just waiting for a retry after a crash or a timeout."""
-        is_retried = self.waiting_reason == "CrashLoopBackOff" or is_about_timeout(self.waiting_text)
-        return self.is_stuck and not is_retried
+    def refusal(self) -> Reason | None:
+        """Why the kubelet can't start the container."""
+        if self.waiting_reason in (None, "CrashLoopBackOff", *_STARTING):
+            return None
+        return Reason.IMAGE_PULL_FAILED if self.waiting_reason in _PULL_FAILURES else Reason.CONTAINER_FAILED
 
     @property
     def short_waiting_text(self) -> str:
-        """`waiting_text` without the kubelet's message, which changes with each attempt."""
+        """`waiting_text` without those messages of the kubelet that change with each attempt."""
         reason = self.waiting_reason or ""
-        return f"{reason}: {self._image}" if "Image" in reason and self._image else reason
+        if reason == "CreateContainerConfigError":
+            return self.waiting_text
+        return f"{reason}: {self._image}" if reason in _PULL_FAILURES and self._image else reason
+
+
+class _Explanation(NamedTuple):
+    cause: Reason | None = None
+    message: str = ""
+    """It has no counters or times, because they would change the status in every reconciliation."""
+    container: ContainerState | None = None
 
 
 class PodState:
@@ -49,90 +66,117 @@ class PodState:
 
     def __init__(self, pod: Mapping[str, Any] | None, main: str) -> None:
         pod = pod or {}
+        self._metadata, self._spec = pod.get("metadata") or {}, pod.get("spec") or {}
         self._status = status = pod.get("status") or {}
         containers = {container.get("name"): container for container in status.get("containerStatuses") or ()}
         self.main = ContainerState(containers.pop(main, {}))
         self.sidecars = [ContainerState(container) for container in containers.values()]
-        self.init = [ContainerState(container) for container in status.get("initContainerStatuses") or ()]
-        self.is_terminating = "deletionTimestamp" in pod.get("metadata", ())
-        conditions = {condition.get("type"): condition for condition in status.get("conditions") or ()}
-        ready, scheduled = conditions.get("Ready") or {}, conditions.get("PodScheduled") or {}
-        self.is_ready: bool = ready.get("status") == "True"
-        self.ready_changed_s = from_timestamp(ready.get("lastTransitionTime"))
-        self.is_unscheduled: bool = scheduled.get("status") == "False"
-        self.why_unscheduled: str = (scheduled.get("message") or "") if self.is_unscheduled else ""
-        # Detect a failed node from the pod alone. The node controller sets Ready to False but leaves
-        # ContainersReady True. A kubelet can report the same pair, but then gives its own reason.
-        self.is_node_unreachable: bool = ready.get("status") == "Unknown" or (
+        # A native sidecar is an init container that keeps running. While it does, its last exit is history.
+        native = {
+            one["name"]
+            for one in self._spec.get("initContainers") or ()
+            if one.get("restartPolicy") == "Always"
+        }
+        inits = map(ContainerState, status.get("initContainerStatuses") or ())
+        self.init = [init for init in inits if not (init.is_running and init.name in native)]
+        self.is_terminating = "deletionTimestamp" in self._metadata
+        self._conditions = {condition.get("type"): condition for condition in status.get("conditions") or ()}
+        scheduled = self._condition("PodScheduled")
+        self.ready_changed_s = from_timestamp(self._condition("Ready").get("lastTransitionTime"))
+        self._is_unscheduled: bool = scheduled.get("status") == "False"
+        self.why_unscheduled: str = (scheduled.get("message") or "") if self._is_unscheduled else ""
+
+    def life(self) -> PodLife:
+        """The facts from which `judged` decides."""
+        cause, message, container = self._explain()
+        created_s = from_timestamp(self._metadata.get("creationTimestamp"))
+        ends_s = (one.last_exit.finished_s for one in (self.main, *self.init) if one.last_exit)
+        return PodLife(
+            name=self._metadata.get("name", ""),
+            uid=self._metadata.get("uid", ""),
+            phase=self._status.get("phase") or "Pending",
+            node=self._spec.get("nodeName") or "",
+            is_ready=self._condition("Ready").get("status") == "True",
+            is_terminating=self.is_terminating,
+            is_running=self.main.is_running,
+            is_initializing=any(init.is_running for init in self.init),
+            is_node_unreachable=self._is_node_unreachable(),
+            waiting_reason="Unschedulable" if self._is_unscheduled else self.main.waiting_reason,
+            last_exit=self.main.last_exit,
+            created_s=created_s,
+            placed_s=self._placed_s(created_s, has_tried=container is not None),
+            started_s=self.main.started_s,
+            waiting_since_s=max(created_s, self.ready_changed_s, *ends_s),
+            stop_due_s=from_timestamp(self._metadata["deletionTimestamp"]) if self.is_terminating else inf,
+            cause=cause,
+            message=message,
+            detail=container.waiting_text if container and container.refusal else message,
+            container=container.name if container else "",
+            restarts=(container or self.main).restarts,
+        )
+
+    def _condition(self, kind: str) -> Mapping[str, Any]:
+        return self._conditions.get(kind) or {}
+
+    def _is_node_unreachable(self) -> bool:
+        # The node controller sets Ready to False but leaves ContainersReady True. A kubelet can report the
+        # same pair, but then gives its own reason.
+        ready = self._condition("Ready")
+        return ready.get("status") == "Unknown" or (
             ready.get("status") == "False"
-            and (conditions.get("ContainersReady") or {}).get("status") == "True"
+            and self._condition("ContainersReady").get("status") == "True"
             and ready.get("reason") in (None, "NodeNotReady")
         )
 
-    @property
-    def waiting_reason(self) -> str | None:
-        if self.is_unscheduled:
-            return "Unschedulable"
-        if self.main.waiting_reason == "PodInitializing" and all(
-            container.is_waiting for container in self.init
-        ):
-            return "ContainerCreating"  # it may wait for a volume, like a pod without init containers
-        return self.main.waiting_reason
+    def _placed_s(self, created_s: float, *, has_tried: bool) -> float | None:
+        if sandbox := self._condition("PodReadyToStartContainers"):
+            is_placed = sandbox.get("status") == "True"
+            return from_timestamp(sandbox.get("lastTransitionTime")) if is_placed else None
+        # That condition can be switched off.
+        if has_tried or self.main.last_exit:
+            return created_s
+        return self.main.started_s if self.main.is_running else None
 
-    def crash(self, since_s: float) -> ContainerExit | None:
-        """The main container's failure, if it doesn't run, or has failed again after ``since_s``."""
-        main = self.main
-        if main.failure is None or self.is_terminating:
-            return None
-        is_looping = main.restarts > 1 and main.failure.finished_s > since_s
-        return main.failure if is_looping or not main.is_running else None
-
-    def explain(self) -> tuple[Reason | None, str]:
-        """Why a member's pod doesn't serve, and one line that says so.
-
-        The line contains no counters or times, because they would change the status in every pass.
-        """
-        main = self.main
-        cause = self._main_cause()
+    def _explain(self) -> _Explanation:
+        """Why the main container doesn't run."""
         if reason := self._status.get("reason"):
             text = f"{reason}: {self._status.get('message') or ''}".strip(": ")[:256]
-            return cause or pod_cause_in(text), text
-        if self.is_unscheduled:
-            cause = (
-                Reason.VOLUME_PENDING if "unbound immediate" in self.why_unscheduled else Reason.UNSCHEDULABLE
-            )
-            return cause, f"not scheduled: {self.why_unscheduled}"[:256]
+            return _Explanation(self._explain_main().cause, text)
+        if self._is_unscheduled:
+            is_unbound = "unbound immediate" in self.why_unscheduled
+            cause = Reason.VOLUME_PENDING if is_unbound else Reason.UNSCHEDULABLE
+            return _Explanation(cause, f"not scheduled: {self.why_unscheduled}"[:256])
+        if self.main.is_running:
+            return _Explanation()
         for init in self.init:
+            if init.refusal:
+                text = f"init container {init.name}: {init.short_waiting_text}"
+                return _Explanation(init.refusal, text[:256], init)
             if init.failure:
                 # Allow a longer message here: a restore's error ends with the nearest restorable point.
                 error = error_in(init.failure.message) or init.failure.code
-                return Reason.INIT_FAILED, f"init container {init.name} failed: {error}"[:900]
-            if init.waiting_reason and init.waiting_reason != "PodInitializing":
-                text = f"init container {init.name}: {init.short_waiting_text}"
-                return pod_cause_in(init.waiting_reason) or cause, text[:256]
-        if main.is_running:
-            return None, ""
-        if main.failure:
-            return cause, f"exited with {main.failure.code}: {main.failure.message}".strip(": ")[:256]
-        if main.is_stuck:
-            return cause, main.short_waiting_text[:256]
-        return None, next(
-            (
-                f"init container {container.name} is running"
-                for container in self.init
-                if container.is_running
-            ),
-            "",
-        )
+                return _Explanation(
+                    Reason.INIT_FAILED, f"init container {init.name} failed: {error}"[:900], init
+                )
+            if init.is_running:
+                return _Explanation(None, f"init container {init.name} is running")
+        return self._explain_main()
 
-    def _main_cause(self) -> Reason | None:
-        reason, failure = self.main.waiting_reason, self.main.failure
-        if reason and (cause := pod_cause_in(reason)):
-            return cause
-        # A member that exits with an `ExitCode` hasn't crashed: it asks to be replaced.
-        if failure is None or failure.code in tuple(ExitCode):
-            return None
-        return Reason.OUT_OF_MEMORY if failure.is_out_of_memory else Reason.CRASH_LOOP
+    def _explain_main(self) -> _Explanation:
+        main, failure = self.main, self.main.failure
+        if main.refusal:
+            return _Explanation(main.refusal, main.short_waiting_text[:256], main)
+        if failure is None:
+            is_looping = main.waiting_reason == "CrashLoopBackOff"
+            return _Explanation(Reason.CRASH_LOOP, "CrashLoopBackOff", main) if is_looping else _Explanation()
+        text = f"exited with {failure.code}: {failure.message}".strip(": ")[:256]
+        if failure.code in tuple(ExitCode):
+            return _Explanation(None, text, main)
+        if main.waiting_reason in _STARTING:
+            return _Explanation()  # the node has restarted, and sets the pod up again
+        return _Explanation(
+            Reason.OUT_OF_MEMORY if failure.is_out_of_memory else Reason.CRASH_LOOP, text, main
+        )
 
 
 def error_in(message: str) -> str:

@@ -1,23 +1,33 @@
 """Finds out why Kubernetes doesn't create a pod or a volume. It gives the reason only in Events."""
 
 import contextlib
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, TypeVar
 
 from kvoperator.clients.kube import EVENTS, KubeReader
 from kvoperator.errors import KubeError
 from kvoperator.model.causes import NO_CLASS, pod_cause_in
-from kvoperator.model.observed import Observed, ObservedClaim, ObservedPod
+from kvoperator.model.observed import Observed, ObservedClaim
+from kvoperator.model.pod_life import PodLife
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import from_timestamp
 
-__all__ = ["WarningReader", "latest_warnings"]
+__all__ = ["WarningEvent", "WarningReader", "latest_warnings", "with_warning"]
 
 _GRACE_S: Final = 10.0
 """Pods and volumes normally appear within this time, so don't read Events before."""
 _MAX_AGE_S: Final = 1800.0
 """Kubernetes tries again at least every 1000 s, and then repeats its warning. An older one is outdated."""
+
+
+_P = TypeVar("_P", bound=PodLife)
+
+
+class WarningEvent(NamedTuple):
+    message: str = ""
+    time_s: float = 0.0
 
 
 class WarningReader:
@@ -35,7 +45,7 @@ class WarningReader:
         now_s = self._clock()
         if workload is None or not (
             len(observed.pods) < workload.replicas
-            or any(map(_is_pending_without_reason, observed.pods))
+            or any(map(_is_pending_without_reason, (*observed.pods, *observed.readers.pods.values())))
             or any(_is_unfinished(claim, spec) for claim in observed.claims)
         ):
             self._last_complete_s = now_s
@@ -44,16 +54,15 @@ class WarningReader:
             return observed
         # Earlier warnings had other causes.
         since_s = max(self._last_complete_s or 0.0, now_s - _MAX_AGE_S)
-        warnings_by_uid: Mapping[str, str] = {}
-        # Continue without warnings if Events can't be read. An older Helm chart may not grant that right.
-        with contextlib.suppress(KubeError):
-            warnings_by_uid = await latest_warnings(self._kube, observed.namespace, since_s)
+        warnings = await latest_warnings(self._kube, observed.namespace, since_s)
+        readers = {n: with_warning(pod, warnings) for n, pod in observed.readers.pods.items()}
         return replace(
             observed,
-            workload=replace(workload, warning=warnings_by_uid.get(workload.uid, "")),
-            pods=tuple(_with_warning(pod, warnings_by_uid.get(pod.uid, "")[:256]) for pod in observed.pods),
+            workload=replace(workload, warning=warnings[workload.uid].message),
+            pods=tuple(with_warning(pod, warnings) for pod in observed.pods),
+            readers=replace(observed.readers, pods=readers),
             claims=tuple(
-                replace(claim, warning=warnings_by_uid.get(claim.uid, _own_warning(claim)))
+                replace(claim, warning=warnings[claim.uid].message or _own_warning(claim))
                 for claim in observed.claims
             ),
         )
@@ -69,20 +78,27 @@ def _own_warning(claim: ObservedClaim) -> str:
     return NO_CLASS if claim.phase == "Pending" and not claim.storage_class else claim.warning
 
 
-def _with_warning(pod: ObservedPod, warning: str) -> ObservedPod:
-    return (
-        replace(pod, cause=pod_cause_in(warning), message=warning) if _is_pending_without_reason(pod) else pod
-    )
+def with_warning(pod: _P, warnings: Mapping[str, WarningEvent]) -> _P:
+    """Explain the pod by its latest warning, if its status doesn't."""
+    message, time_s = warnings[pod.uid]
+    if not (message and _is_pending_without_reason(pod)):
+        return pod
+    return replace(pod, cause=pod_cause_in(message), message=message[:256], detail=message, warned_s=time_s)
 
 
-def _is_pending_without_reason(pod: ObservedPod) -> bool:
+def _is_pending_without_reason(pod: PodLife) -> bool:
     """Whether the pod's status doesn't say why it hasn't started. For example, a Secret may be missing."""
-    return pod.phase == "Pending" and not (pod.is_running or pod.message)
+    return pod.phase == "Pending" and not (pod.is_running or pod.message) and pod.placed_s is None
 
 
-async def latest_warnings(kube: KubeReader, namespace: str, since_s: float = 0.0) -> Mapping[str, str]:
-    """The latest warning about each object, by uid."""
-    events = await kube.list(EVENTS, namespace)
+async def latest_warnings(
+    kube: KubeReader, namespace: str, since_s: float = 0.0
+) -> Mapping[str, WarningEvent]:
+    """The latest warning about each object, by uid. An object without any has an empty one."""
+    events = []
+    # Continue without warnings if Events can't be read. An older Helm chart may not grant that right.
+    with contextlib.suppress(KubeError):
+        events = await kube.list(EVENTS, namespace)
     warnings = [
         event
         for event in events
@@ -94,10 +110,11 @@ async def latest_warnings(kube: KubeReader, namespace: str, since_s: float = 0.0
         # Most Events have their time in whole seconds, so compare with whole seconds.
         and _time_s(event) >= int(since_s)
     ]
-    return {
-        event["involvedObject"].get("uid", ""): str(event.get("message") or "").strip()
-        for event in sorted(warnings, key=_time_s)
-    }
+    latest = defaultdict[str, WarningEvent](WarningEvent)
+    for event in sorted(warnings, key=_time_s):
+        message = str(event.get("message") or "").strip()
+        latest[event["involvedObject"].get("uid", "")] = WarningEvent(message, _time_s(event))
+    return latest
 
 
 def _time_s(event: Mapping[str, Any]) -> float:

@@ -2,13 +2,13 @@
 
 import contextlib
 from collections import Counter
-from collections.abc import Mapping
 from dataclasses import replace
 
+from kvoperator.base.kind import Tools
 from kvoperator.clients.kube import CLAIMS, JOBS, PODS, RESOURCE_QUOTAS, VOLUMES, KubeReader, Manifest
 from kvoperator.clients.pod_state import PodState
-from kvoperator.clients.warning_events import latest_warnings
-from kvoperator.errors import KubeError, KubeRefusedError
+from kvoperator.clients.warning_events import latest_warnings, with_warning
+from kvoperator.errors import KubeRefusedError
 from kvoperator.manifests.metadata import is_owned_by
 from kvoperator.manifests.trial import TRIAL, trial_labels, trial_name
 from kvoperator.model.causes import means_missing_class, means_quota_exceeded
@@ -16,6 +16,7 @@ from kvoperator.model.conditions import Reason
 from kvoperator.model.names import ANNOTATION_APPLIED_HASH
 from kvoperator.model.observed import Observed
 from kvoperator.model.quantity import parse_quantity
+from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import from_timestamp
 from kvoperator.model.storage import ObservedTrial, claim_usage
 
@@ -47,8 +48,8 @@ async def with_storage_room(kube: KubeReader, observed: Observed) -> Observed:
     return replace(observed, storage_room={key: limit - used[key[1]] for key, limit in limits.items()})
 
 
-async def with_trial(cache: KubeReader, kube: KubeReader, observed: Observed) -> Observed:
-    namespace = observed.namespace
+async def with_trial(tools: Tools, observed: Observed, spec: ClusterSpec) -> Observed:
+    cache, kube, namespace = tools.cache, tools.kube, observed.namespace
     labels = trial_labels(observed.name)
     jobs = await cache.list(JOBS, namespace, labels=labels)
     if not jobs:
@@ -63,7 +64,7 @@ async def with_trial(cache: KubeReader, kube: KubeReader, observed: Observed) ->
     # A sidecar may keep the Job from succeeding.
     last_exit = PodState(pod, TRIAL).main.last_exit
     has_passed = bool((job.get("status") or {}).get("succeeded") or (last_exit and last_exit.code == 0))
-    cause, obstacle = (None, "") if has_passed else await _why_not_passed(cache, namespace, job, pod)
+    cause, obstacle = (None, "") if has_passed else await _why_not_passed(tools, spec, job, pod)
     trial = ObservedTrial(
         name=metadata["name"],
         uid=metadata["uid"],
@@ -106,19 +107,24 @@ def _restricts_nodes(volume: Manifest) -> bool:
 
 
 async def _why_not_passed(
-    kube: KubeReader, namespace: str, job: Manifest, pod: Manifest | None
+    tools: Tools, spec: ClusterSpec, job: Manifest, pod: Manifest | None
 ) -> tuple[Reason | None, str]:
-    warnings: Mapping[str, str] = {}
-    with contextlib.suppress(KubeError):  # the operator may lack the right to read Events
-        warnings = await latest_warnings(kube, namespace)
-    warning = warnings.get((pod or job)["metadata"]["uid"], "")
-    claim = await _claim_of(kube, namespace, pod)
-    if pod is None or claim is None:
+    """The cause and its text. A failure is named as the cause only once it has lasted."""
+    namespace, uid = job["metadata"]["namespace"], job["metadata"]["uid"]
+    now_s, deadline_s = tools.clock(), spec.progress_deadline_s
+    warnings = await latest_warnings(tools.cache, namespace)
+    claim = await _claim_of(tools.cache, namespace, pod)
+    warning = warnings[(pod or job)["metadata"]["uid"]].message
+    is_stuck = tools.pods.is_creation_stuck(uid, warning if claim is None else None, now_s, deadline_s)
+    if claim is None:
         refusal = Reason.QUOTA_EXCEEDED if means_quota_exceeded(warning) else Reason.REFUSED
-        return refusal if warning else None, warning
-    failure = warnings.get(claim["metadata"]["uid"])
+        return refusal if warning and is_stuck else None, warning
+    failure = warnings[claim["metadata"]["uid"]].message
     if failure and (claim.get("status") or {}).get("phase") != "Bound":
         is_missing = means_missing_class(failure)
         return Reason.STORAGE_CLASS_MISSING if is_missing else Reason.PROVISIONING_FAILED, failure
-    cause, message = PodState(pod, TRIAL).explain()
-    return cause, message or warning
+    life = with_warning(PodState(pod, TRIAL).life(), warnings)
+    life = await tools.pods.judge(life, tools.kube, now_s, deadline_s)
+    # The Job's container isn't restarted, so its failure is final.
+    is_passing = life.is_failing and not life.is_stuck and life.phase != "Failed"
+    return None if is_passing else life.cause, life.message

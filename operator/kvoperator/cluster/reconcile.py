@@ -15,8 +15,8 @@ from typing import Any, Final
 from kvoperator.base.kind import Tools
 from kvoperator.clients.cache import LiveReader
 from kvoperator.clients.kube import CLUSTERS, KubeReader, Manifest
+from kvoperator.clients.nodes import with_cordons
 from kvoperator.clients.warning_events import WarningReader
-from kvoperator.clients.zones import with_cordons
 from kvoperator.cluster.act import act, act_on_cluster
 from kvoperator.cluster.deletion import continue_deletion
 from kvoperator.cluster.execute import (
@@ -194,9 +194,10 @@ class _Pass:
         )
         observed = await tools.zones.add_to(observed, tools.kube, now_s)
         observed = await with_cordons(observed, tools.kube)
-        observed = await with_trial(tools.cache, tools.kube, observed)
+        observed = await with_trial(tools, observed, spec)
         observed = await with_storage_room(tools.kube, observed)
         observed = await self._history.warnings.add_to(observed, spec)
+        observed = await tools.pods.add_to(observed, spec, tools.kube, now_s)
         observed = self._history.with_refused_resizes(observed, spec, now_s)
         return observed, context_of(spec, observed, now_s, self._history.attempts[SERIAL])
 

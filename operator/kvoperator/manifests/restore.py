@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kvoperator.manifests.agent import AgentStorage, agent_container, secret_env, storage_of
-from kvoperator.manifests.metadata import Manifest
+from kvoperator.manifests.metadata import Manifest, short_hash
 from kvoperator.model import names, restore
 from kvoperator.model.backup import BackupSpec
 from kvoperator.model.backup_status import MAX_REVISION
@@ -55,7 +55,11 @@ class RestorePodParts:
         if account != pod["serviceAccountName"] or identity.labels or identity.annotations:
             pod["serviceAccountName"] = account
             labels = {**identity.labels, **labels}
-            annotations = {**identity.annotations, **annotations, names.ANNOTATION_BORROWS_IDENTITY: "true"}
+            # Webhooks add credentials only when a pod is created, so another identity needs a new pod.
+            digest = short_hash(
+                [account, sorted(identity.labels.items()), sorted(identity.annotations.items())]
+            )
+            annotations = {**identity.annotations, **annotations, names.ANNOTATION_BORROWS_IDENTITY: digest}
         if self.step is not None:
             annotations[names.ANNOTATION_RESTORE_STEP] = self.step.value
         if self.step is Phase.PREPARING:

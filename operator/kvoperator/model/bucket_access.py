@@ -9,7 +9,7 @@ from kvoperator.model.places import S3Object, VolumeFile, read_folder
 from kvoperator.model.reading import Reader, SpecError
 from kvoperator.model.spec import ClusterSpec
 
-__all__ = ["members_identity", "restore_identity", "snapshot_identity"]
+__all__ = ["borrows_backup_identity", "members_identity", "restore_identity", "snapshot_identity"]
 
 _Place = S3Object | VolumeFile
 
@@ -33,6 +33,11 @@ def snapshot_identity(spec: ClusterSpec, target: _Place, own: Identity) -> Ident
     # The archiver's role may cover only the backup's folder. But the snapshot before an upgrade has no
     # `podTemplate`, so that role is its last resort.
     return own.over(agents).over(archiver if _is_for_upgrade(spec, target) else Identity())
+
+
+def borrows_backup_identity(spec: ClusterSpec, target: _Place, own: Identity) -> bool:
+    """Whether a snapshot's Job gets anything from `backup.podTemplate`."""
+    return snapshot_identity(spec, target, own) != own.over(Identity(spec.agents.service_account))
 
 
 def _is_for_upgrade(spec: ClusterSpec, target: _Place) -> bool:

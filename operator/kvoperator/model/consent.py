@@ -11,9 +11,12 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote
 
+from kvoperator.model.bucket_access import borrows_backup_identity
+from kvoperator.model.identity import Identity, read_pod_metadata
 from kvoperator.model.names import ALLOW_SNAPSHOTS, ALLOW_USERS
 from kvoperator.model.places import S3Object, VolumeFile, read_folder
 from kvoperator.model.reading import Reader
+from kvoperator.model.spec import parse_cluster_spec
 from kvoperator.model.tls import IssuerRef
 
 __all__ = ["ConsentPolicy", "MissingConsent", "consent_for_snapshot", "consent_for_user"]
@@ -66,18 +69,39 @@ def consent_for_snapshot(cluster: _Json, spec: _Json) -> MissingConsent | None:
     """The consent that this KVSnapshot spec lacks. The cluster's own backup settings need no consent.
 
     Raises:
-        SpecError: a target is invalid.
+        SpecError: a target or the cluster's spec is invalid.
     """
     snapshot, cluster_spec = Reader(spec, "spec"), Reader(cluster["spec"], "spec")
     target = read_folder(snapshot.section("target"))
     needed = _target_entries(target) | _pod_entries(snapshot)
+    if _proxy_entries(target) and _borrows_identity(cluster, snapshot, target):
+        needed |= _proxy_entries(target)  # a proxy sees how the pod fetches its credentials
     for section, field in (
         (cluster_spec.section("backup"), "target"),
         (cluster_spec.section("upgrade"), "snapshotTarget"),
     ):
-        if section.has(field) and read_folder(section.section(field)) == target:
+        if not section.has(field):
+            continue
+        own_target = read_folder(section.section(field))
+        if own_target == target:
             needed -= _target_entries(target) | _pod_entries(section)
+        needed -= _proxy_entries(own_target) - _target_entries(target)
     return _missing_consent(cluster, "KVCluster", ALLOW_SNAPSHOTS, needed, "snapshots with")
+
+
+def _proxy_entries(target: S3Object | VolumeFile) -> set[str]:
+    name = target.bucket.proxy_secret if isinstance(target, S3Object) else None
+    return {_escaped(f"secret/{name}")} if name else set()
+
+
+def _borrows_identity(cluster: _Json, snapshot: Reader, target: S3Object | VolumeFile) -> bool:
+    pod = snapshot.section("podTemplate")
+    own = Identity(
+        pod.section("spec").text("serviceAccountName"), *read_pod_metadata(pod.section("metadata"))
+    )
+    return borrows_backup_identity(
+        parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"]), target, own
+    )
 
 
 def _missing_consent(

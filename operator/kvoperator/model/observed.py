@@ -6,14 +6,15 @@ can report a member as unhealthy, by an exit code or a container that doesn't ru
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from enum import IntEnum, StrEnum
+from enum import StrEnum
 from math import inf
 from typing import Any, Final, NewType
 
 from kvoperator.model.common_metadata import CommonMetadata
-from kvoperator.model.conditions import ConditionType, Reason
+from kvoperator.model.conditions import ConditionType
 from kvoperator.model.inspection import Inspection
 from kvoperator.model.network import NamespacePolicy
+from kvoperator.model.pod_life import PodLife
 from kvoperator.model.requests import Answers, Requests
 from kvoperator.model.restore import Progress, RestoreRun
 from kvoperator.model.serving import SERVING
@@ -28,8 +29,6 @@ __all__ = [
     "Ailment",
     "ChildKind",
     "ClusterId",
-    "ContainerExit",
-    "ExitCode",
     "MemberId",
     "MemberStatus",
     "MemberView",
@@ -62,15 +61,6 @@ class Role(StrEnum):
     LEARNER = "learner"
 
 
-class ExitCode(IntEnum):
-    """Exit codes of a member that can no longer use the data on its volume."""
-
-    DATA_LOST = 10
-    FOREIGN_DATA = 11
-    REMOVED = 12
-    DATA_DAMAGED = 13
-
-
 class ChildKind(StrEnum):
     """The objects that a cluster owns and that the operator applies as a whole."""
 
@@ -83,44 +73,26 @@ class ChildKind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ContainerExit:
-    """How a container last ended."""
+class ObservedPod(PodLife):
+    """The pod of a voter, learner or reader. Its main container is the member."""
 
-    code: int
-    finished_s: float
-    message: str = ""
-    last_line: str = ""
-    """The last line of the full termination message, which may be the tail of the log."""
-    is_out_of_memory: bool = False
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ObservedPod:
-    name: str
-    uid: str
     ordinal: int
-    phase: str
     image: str = ""
     """The member's image."""
     unlimited_request_bytes: int = 0
     """The member's memory request if it has no memory limit, or else 0."""
     placement: Mapping[str, object] = field(default_factory=dict)
     """The node constraints in the pod's spec."""
-    node: str = ""
     zone: str = ""
     """Empty if it is unknown."""
-    is_ready: bool = False
-    is_terminating: bool = False
-    is_running: bool = False
-    """The kubelet last reported that the member's container runs."""
     is_owned_by_cluster: bool = False
     """The KVCluster is one of its owners."""
     is_orphan: bool = False
     """No StatefulSet owns it."""
-    waiting_reason: str | None = None
     lacks_room: bool = False
     """The pod is unschedulable because of other pods: their resources, anti-affinity or topology spread."""
-    last_exit: ContainerExit | None = None
+    is_last_node_deleted: bool = False
+    """The pod is unschedulable, and the Node on which its member last ran no longer exists."""
     spec_hash: str | None = None
     quota: str | None = None
     awaited_role: str = ""
@@ -144,35 +116,19 @@ class ObservedPod:
     init_failure: str = ""
     """The agent's code for the failure of an init container, if it has one."""
     restore_inputs: Mapping[str, object] | None = None
-    """The arguments, variables and volumes of the init container that restores."""
+    """The arguments, variables, volumes and identity of the init container that restores."""
     role: str | None = None
     serving: str | None = None
     """The value of the label `kvcluster.dev/serving`."""
     is_selected: bool = True
     """The pod has the labels by which the StatefulSet and the Services select it."""
     initial_state: str | None = None
-    created_s: float = 0.0
-    started_s: float = 0.0
-    """When the member's container started; 0 while it doesn't run."""
     unready_since_s: float | None = None
-    is_node_lost: bool = False
-    """The kubelet has stopped reporting, or the pod still exists long after its deletion's grace period."""
-    cause: Reason | None = None
-    message: str = ""
-    """Why the pod doesn't serve, as text for people. Planners use ``cause`` instead."""
 
     @property
     def is_drained(self) -> bool:
         """Whether the operator has taken the pod out of the client Service and the disruption budget."""
         return self.serving not in (None, SERVING)
-
-    @property
-    def has_failed(self) -> bool:
-        """Whether the member doesn't run because it or an init container has ended with an error."""
-        if self.is_terminating:
-            return False  # the kubelet reports the containers that it kills as failed
-        has_exited = self.last_exit is not None and self.last_exit.code != 0
-        return self.cause is Reason.INIT_FAILED or (has_exited and not self.is_running)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -255,6 +211,8 @@ class ObservedWorkload:
     """The StatefulSet's owner is this KVCluster, judged by uid."""
     warning: str = ""
     """Why Kubernetes doesn't create a pod or a volume claim for it."""
+    is_stuck: bool = False
+    """A pod has been missing for too long."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

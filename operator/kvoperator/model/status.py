@@ -89,6 +89,8 @@ class PreviousStatus:
     upgrade: Upgrade | None = None
     member_ids: Mapping[int, int | None] = field(default_factory=dict)
     """The member of each pod, by ordinal; None for a member whose ID is unknown."""
+    member_nodes: Mapping[int, str] = field(default_factory=dict)
+    """The node that each member's pod last had, by ordinal."""
     conditions: tuple[Condition, ...] = ()
     sections: Sections = field(default_factory=Sections)
 
@@ -110,11 +112,17 @@ class MemberSummary:
     id: str | None = None
     role: str | None = None
     is_ready: bool = False
+    node: str = ""
     message: str = ""
 
     def to_json(self) -> dict[str, object]:
         fields: dict[str, object] = {"name": self.name, "health": self.health, "ready": self.is_ready}
-        for key, value in (("id", self.id), ("role", self.role), ("message", self.message)):
+        for key, value in (
+            ("id", self.id),
+            ("role", self.role),
+            ("node", self.node),
+            ("message", self.message),
+        ):
             if value:
                 fields[key] = value
         return fields
@@ -218,12 +226,13 @@ def parse_previous_status(cluster: str, status: Mapping[str, object]) -> Previou
     reader = Reader(status, "status")
     images = reader.section("images")
     node, agent = images.text("node"), images.text("agent")
-    member_ids = {}
+    member_ids, member_nodes = {}, {}
     for member in reader.values("members"):
         if isinstance(member, Mapping):
             ordinal = ordinal_of(cluster, str(member.get("name")))
             if ordinal is not None:
                 member_ids[ordinal] = parse_id(str(member.get("id") or ""))
+                member_nodes[ordinal] = str(member.get("node") or "")
     # The API server has checked their fields against the CRD.
     sections = {key: status[key] for key in Sections.__annotations__ if isinstance(status.get(key), Mapping)}
     return PreviousStatus(
@@ -232,6 +241,7 @@ def parse_previous_status(cluster: str, status: Mapping[str, object]) -> Previou
         operation=_parse_operation(cluster, reader.section("operation")),
         upgrade=parse_upgrade(reader.section("upgrade")),
         member_ids=dict(sorted(member_ids.items())),
+        member_nodes=member_nodes,
         conditions=parse_conditions(reader.values("conditions")),
         sections=cast(Sections, sections),
     )

@@ -29,7 +29,7 @@ def _of_snapshot(snapshot: Json, source: Cluster | None) -> Identity:
         with suppress(SpecError):  # a disaster may have left the spec invalid
             target = read_folder(Reader(snapshot, "spec").section("target"))
             spec = parse_cluster_spec(source.spec, source.name)
-            return own.over(members_identity(spec)).over(snapshot_identity(spec, target, own))
+            return snapshot_identity(spec, target, own).over(members_identity(spec))
     return own
 
 

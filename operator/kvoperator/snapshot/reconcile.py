@@ -165,7 +165,8 @@ class SnapshotReconciler:
                     labels = {names.LABEL_SNAPSHOT: other["metadata"]["name"]}
                     for job in await self._cache.list(JOBS, namespace, labels=labels):
                         metadata = job["metadata"]
-                        await self._cache.delete(JOBS, namespace, metadata["name"], uid=metadata["uid"])
+                        if is_owned_by(job, other["metadata"]["uid"]):
+                            await self._cache.delete(JOBS, namespace, metadata["name"], uid=metadata["uid"])
 
     async def _bounded_resources(self, namespace: str) -> frozenset[str]:
         """The resources for which a LimitRange sets a minimum or a ratio."""
@@ -233,12 +234,9 @@ class SnapshotReconciler:
         observed = job_from(job, pods, uid)
         if not (observed.is_running or observed.agent_message or observed.pod_message):
             # Only Events say why a pod can't be created, or can't mount a volume.
-            with contextlib.suppress(KubeError):
-                warnings = await latest_warnings(self._cache, namespace)
-                uids = [obj["metadata"]["uid"] for obj in (job, *pods)]
-                observed = replace(
-                    observed, pod_message=next((warnings[key] for key in uids if key in warnings), "")[:512]
-                )
+            warnings = await latest_warnings(self._cache, namespace)
+            messages = (warnings[obj["metadata"]["uid"]].message for obj in (job, *pods))
+            observed = replace(observed, pod_message=next(filter(None, messages), "")[:512])
         return observed
 
     async def _write_status(self, snapshot: Manifest, planned: SnapshotPlan) -> Manifest:
@@ -296,10 +294,8 @@ def job_from(job: Manifest, pods: list[Manifest], owner_uid: str) -> ObservedJob
             lingering_pod = (pod["metadata"]["name"], pod["metadata"]["uid"])
             agent_exit_code = last_exit.code
         is_running = is_running or state.main.is_running
-        if state.is_unscheduled:
-            pod_message = f"not scheduled: {state.why_unscheduled}"
-        elif state.main.is_stuck:
-            pod_message = state.main.waiting_text
+        if last_exit is None and (life := state.life()).cause is not None:
+            pod_message = life.detail
     is_last_try = status.get("failed", 0) >= job.get("spec", {}).get("backoffLimit", 0)
     return ObservedJob(
         uid=job["metadata"]["uid"],

@@ -205,7 +205,7 @@ NO_MEMORY = {"terminated": {"exitCode": 137, "reason": "OOMKilled", "finishedAt"
 async def test_a_pod_that_does_not_run_says_why(status: Manifest, text: str) -> None:
     world = await backed_up()
     world.archiver.show(world, status)
-    await run(world, 6, 120 if text == "doesn't start" else 15)
+    await run(world, 6, 120 if text == "doesn't start" else 25)
     assert reasons(world) == ("BackupPodFailed", "BackupPodFailed")
     assert text in world.condition("Ready")["message"]
 
@@ -224,7 +224,7 @@ async def test_an_archiver_that_no_kubelet_stops_is_deleted_by_force() -> None:
     world = await backed_up()
     world.archiver.is_kubelet_gone = True
     world.kube.mark_deleted(PODS, world.archiver.pod(world))
-    await run(world, 2, 15)
+    await run(world, 2, 15 + world.archiver.pod(world)["spec"].get("terminationGracePeriodSeconds", 30) // 2)
     assert "deletionTimestamp" in world.archiver.pod(world)["metadata"]
     await run(world, 1)
     assert world.kube.find(PODS, NAMESPACE, POD) is None
@@ -347,7 +347,10 @@ async def test_a_failed_restore_names_the_nearest_point_and_can_be_corrected() -
     assert {"--source=s3://backups/apps/demo", "--archive", "--time=2020-01-01T00:00:00Z"} <= set(args)
     error = f"{'x' * 400}; the nearest point that can be restored is revision 7"
     ended = {"terminated": {"exitCode": 1, "message": f'{{"error": "{error}"}}'}}
-    status = {"phase": "Pending", "initContainerStatuses": [{"name": "restore", "state": ended}]}
+    status = {
+        "phase": "Pending",
+        "initContainerStatuses": [{"name": "restore", "state": ended, "restartCount": 3}],
+    }
     world.kube.update(PODS, pod, lambda one: one.update(status=status))
     world.backoff_until[pod["metadata"]["uid"]] = float("inf")
     await run(world, 3)

@@ -392,6 +392,9 @@ async def test_a_failed_follower_is_explained(state: Manifest, text: str) -> Non
     world = await following()
     world.follower.show(world, {"state": state})
     await run(world, 1)
+    assert shown(world) == ("Pending", "Stopped")
+    world.now_s += 120
+    await run(world, 1)
     assert shown(world) == ("FollowerFailed", "Stopped")
     assert text in message(world)
 

@@ -10,6 +10,7 @@ from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.model import names
 from kvoperator.model.conditions import Condition, Reason
 from kvoperator.model.observed import ObservedPod
+from kvtest.operator.cloud import severity
 from kvtest.operator.mistakes import annotate, lose_node, settled, turns
 from kvtest.operator.world import NAME, NAMESPACE, World
 
@@ -27,7 +28,7 @@ def unscheduled(message: str) -> dict[str, object]:
     return {"conditions": [{"type": "PodScheduled", "status": "False", "message": message}]}
 
 
-FAILED_INIT = {"name": "restore", "state": {"terminated": {"exitCode": 1, "message": "no such key"}}}
+FAILED_INIT = {"name": "vault", "state": {"terminated": {"exitCode": 1, "message": "no such key"}}}
 NO_SECRET = 'MountVolume.SetUp failed for volume "extra" : secret "typo" not found'
 #: By reason: the pod's status, the kubelet's warning, and words that the message must have.
 STUCK = {
@@ -68,7 +69,10 @@ async def test_a_pod_that_is_stuck(reason: str, when: str) -> None:
         world.set_replicas(3)
     elif when == "restarted":
         annotate(world, names.ANNOTATION_RESTARTED_AT, "now")
-    await turns(world, 12, seconds=3)
+    await turns(world, 16, seconds=3)
+    assert words in world.condition("Ready")["message"]
+    assert not severity(world).is_problem, "it may still pass"
+    await turns(world, 4, seconds=30)
     assert shown(world) == ("False", reason)
     assert words in world.condition("Ready")["message"]
 
@@ -84,6 +88,8 @@ async def test_a_quota() -> None:
     world = World(5)
     world.max_claims = 0
     await turns(world, 12, seconds=3)
+    assert "exceeded quota" in world.condition("Ready")["message"]
+    await turns(world, 4, seconds=30)
     assert shown(world) == ("False", "QuotaExceeded")
 
 
@@ -94,7 +100,7 @@ async def test_a_policy_that_refuses_pods(name: str) -> None:
     world.run_stateful_set = lambda: None
     await turns(world, 8)
     world._warn(world.kube.find(STATEFUL_SETS, NAMESPACE, NAME), "FailedCreate", refusal)
-    await turns(world, 6, seconds=5)
+    await turns(world, 6, seconds=25)
     assert shown(world) == ("False", "Refused")
     assert world.condition("StorageReady")["message"] == refusal, "no advice fits"
 
@@ -109,11 +115,30 @@ async def test_a_policy_that_refuses_pods(name: str) -> None:
     ],
 )
 def test_names_and_logs_do_not_change_the_cause(status: dict[str, object], cause: Reason | None) -> None:
-    assert PodState({"status": status}, names.CONTAINER).explain()[0] is cause
+    assert PodState({"status": status}, names.CONTAINER).life().cause is cause
+
+
+@pytest.mark.parametrize(
+    ("main", "cause"),
+    [
+        (crashed(exitCode=137, reason="OOMKilled"), Reason.OUT_OF_MEMORY),
+        (waiting("PodInitializing"), None),
+        ({"containerStatuses": [{"name": names.CONTAINER, "state": {"running": {}}}]}, None),
+    ],
+)
+def test_a_native_sidecar_that_runs_again_hides_no_cause(
+    main: dict[str, object], cause: Reason | None
+) -> None:
+    proxy = {"name": "proxy", "state": {"running": {}}, "lastState": {"terminated": {"exitCode": 255}}}
+    spec = {"initContainers": [{"name": "proxy", "restartPolicy": "Always"}]}
+    life = PodState(
+        {"spec": spec, "status": {**main, "initContainerStatuses": [proxy]}}, names.CONTAINER
+    ).life()
+    assert (life.cause, life.is_initializing) == (cause, False)
 
 
 def test_a_pod_that_is_being_stopped_has_not_failed() -> None:
-    pod = ObservedPod(name="demo-0", uid="1", ordinal=0, phase="Pending", cause=Reason.INIT_FAILED)
+    pod = ObservedPod(name="demo-0", uid="1", ordinal=0, cause=Reason.INIT_FAILED, is_stuck=True)
     assert pod.has_failed
     assert not replace(pod, is_terminating=True).has_failed
 

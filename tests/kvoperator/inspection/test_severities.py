@@ -1,6 +1,7 @@
 """Nothing that needs a person is silent, and nothing planned is red, even at a cloud's pace."""
 
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 from kvoperator.clients.kube import PODS
@@ -9,6 +10,7 @@ from kvoperator.model.reasons import Severity
 from kvtest.operator.archiver import BACKUP
 from kvtest.operator.cloud import severity, slow_down
 from kvtest.operator.mistakes import annotate, pod_uids, settled, turns
+from kvtest.operator.pace import SLOW
 from kvtest.operator.world import NAMESPACE, World
 
 
@@ -28,10 +30,10 @@ async def stays_calm(world: World, is_done: Callable[[], bool]) -> set[str]:
 
 @pytest.mark.costly
 async def test_a_new_cluster_and_its_archiver_start_slowly() -> None:
-    world = World(5, spec={"backup": BACKUP})
-    slow_down(world)
+    world = World(5, spec={"backup": BACKUP, "storage": {"size": "1Gi", "storageClassName": "standard"}})
+    slow_down(world, pace=replace(SLOW, hiccup_odds=1, new_node_odds=1))
     seen = await stays_calm(world, lambda: world.condition("BackupReady")["reason"] == "BackedUp")
-    assert {"ProvisioningFailed", "MountFailed"} <= seen, "Ready names what it waits for"
+    assert {"ProvisioningFailed", "Unschedulable"} <= seen, "Ready names what it waits for"
 
 
 @pytest.mark.parametrize("replicas", [1, pytest.param(3, marks=pytest.mark.costly)])
@@ -75,10 +77,7 @@ async def test_waking_slowly_with_one_member_last() -> None:
     await turns(world, 6)
     assert (world.condition("Ready")["reason"], severity(world)) == ("Hibernated", Severity.FINE)
     slow_down(world)
-    run_kubelet, late_s = world.run_kubelet, world.now_s + 450
-    world.run_kubelet = lambda pod: (
-        None if pod["metadata"]["name"] == "demo-2" and world.now_s < late_s else run_kubelet(pod)
-    )
+    world.lifecycle.times_s["node", "demo-2"] = world.now_s + 450
     world.change_spec({"hibernated": False})
     assert "Waking" in await stays_calm(world, lambda: True)
 
@@ -112,12 +111,12 @@ async def test_a_restore_may_take_longer_than_the_deadline() -> None:
     assert severity(world) is Severity.IN_PROGRESS
 
 
-async def test_a_rollout_that_cannot_work_is_red_at_once() -> None:
+async def test_a_rollout_that_cannot_work_is_red_after_some_crashes() -> None:
     world = await settled(1)
     world.change_spec({"version": "crashes"})
     seen = set()
     for _ in range(12):
-        await turns(world, 1)
+        await turns(world, 1, seconds=12)
         seen.add(severity(world))
     assert Severity.BROKEN in seen
 

@@ -89,6 +89,7 @@ async def test_a_deletion_needs_no_operator_while_the_stateful_set_is_replaced()
     while world.kube.find(STATEFUL_SETS, NAMESPACE, NAME) is not None:
         await world.operator_pass()
     world.kube.mark_deleted(CLUSTERS, the_cluster(world))
-    world.run_controllers()
+    for _ in range(2):
+        world.run_controllers()
     assert world.kube.find(CLUSTERS, NAMESPACE, NAME) is None
     assert not pod_uids(world)

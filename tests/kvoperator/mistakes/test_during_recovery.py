@@ -264,8 +264,11 @@ async def test_an_event_and_the_status_tell_that_a_recovery_has_begun() -> None:
 
 
 @pytest.mark.parametrize("gets_room", [False, True], ids=["to the end", "until the operator deletes a claim"])
-async def test_a_recovery_finishes_if_only_one_pod_fits_on_the_last_node(gets_room: bool) -> None:
+@pytest.mark.parametrize("node", ["its own", "another"])
+async def test_a_recovery_finishes_if_only_one_pod_fits_on_the_last_node(gets_room: bool, node: str) -> None:
     world = await healthy()
+    survivor = world.kube.find(PODS, NAMESPACE, "demo-2")
+    world.kube.update(PODS, survivor, lambda one: one["spec"].update(nodeName="its own"))
     await world.lose(0, 1)
     world.recover_from(2)
     await world.reach("StartPod")
@@ -283,12 +286,14 @@ async def test_a_recovery_finishes_if_only_one_pod_fits_on_the_last_node(gets_ro
         ):
             world.run_kubelet = run_kubelet  # type: ignore[method-assign]
         if pod["metadata"]["uid"] == queue[0] or "deletionTimestamp" in pod["metadata"]:
-            run_kubelet(pod)
+            world.kube.update(PODS, pod, lambda one: one["spec"].update(nodeName=node))
+            run_kubelet(world.kube.find(PODS, NAMESPACE, pod["metadata"]["name"]))
         else:
             world.kube.update(PODS, pod, lambda one: one.update(status=unscheduled))
 
     world.run_kubelet = run_first_pod  # type: ignore[method-assign]
-    await world.turns(5 * PASSES, seconds=3)
+    # Without evidence that the survivor needs this node, the operator first waits for a new one.
+    await world.turns(6 * PASSES, seconds=3 if node == "its own" else 8)
     assert world.status().get("operation", {}).get("type") != "Recover", world.describe()
     world.run_kubelet = run_kubelet  # type: ignore[method-assign]
     await world.settle()

@@ -168,6 +168,7 @@ async def test_a_pod_without_its_secret_is_made_again_once_the_spec_names_the_ri
         waiting = {"reason": "PodInitializing" if init else "ContainerCreating"}
         container = {"name": names.CONTAINER, "state": {"waiting": waiting}}
         status = {"phase": "Pending", "containerStatuses": [container], **init}
+        world._warn(pod, "FailedMount", 'MountVolume.SetUp failed: configmap "wrong" not found')
         world.kube.update(PODS, pod, lambda one: one.update(status=status))
 
     world.run_kubelet = run_with_secret  # type: ignore[method-assign]

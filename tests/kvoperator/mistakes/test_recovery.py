@@ -164,12 +164,13 @@ async def half_recovered() -> World:
 async def test_a_volume_that_shows_the_recovery_is_deleted_last() -> None:
     world = await half_recovered()
     mark = names.ANNOTATION_FORCED_MEMBER
-    _, marked, erased = world.kube.all(CLAIMS, NAMESPACE)
-    assert marked["metadata"]["annotations"][mark]
+    marked, erased = (
+        one for one in world.kube.all(CLAIMS, NAMESPACE) if one["metadata"]["annotations"].get(mark)
+    )
     world.kube.update(CLAIMS, erased, lambda one: one["metadata"]["annotations"].pop(mark))
     await world.settle()
     deleted = [line.split()[-1] for line in world.log if "operator: delete persistentvolumeclaims" in line]
-    assert deleted[-2:] == ["data-demo-2", "data-demo-1"]
+    assert deleted[-2:] == [erased["metadata"]["name"], marked["metadata"]["name"]]
 
 
 async def test_no_member_is_given_up_until_its_volume_can_be_marked() -> None:

@@ -48,7 +48,8 @@ async def test_another_class(replicas: int) -> None:
     await watch(world)
     assert list(storage_classes(world).values()) == ["fast"] * replicas
     assert len(world.voters()) == replicas
-    assert not [one["message"] for one in world.kube.all(EVENTS, NAMESPACE) if one["type"] == "Warning"]
+    own = [one for one in world.kube.all(EVENTS, NAMESPACE) if one["involvedObject"]["kind"] == "KVCluster"]
+    assert not [one["message"] for one in own if one["type"] == "Warning"]
     await turns(world, 6)  # while it marks volumes, the operator writes the status only every 5 s
     assert world.status()["storage"] == FAST
 

@@ -180,6 +180,10 @@ async def test_the_survivor_starts_again_if_0_3_0_has_stopped_it_before_the_dele
     (survivor,) = world.voters()
     if operation == "detach":
         claim, mark = world.kube.find(CLAIMS, NAMESPACE, "data-demo-1"), {names.ANNOTATION_HOME: "detached"}
+        mark |= {
+            names.ANNOTATION_MEMBER_ID: f"{survivor.id:x}",
+            names.ANNOTATION_CLUSTER_ID: f"{world.cluster.id:x}",
+        }
         world.kube.update(CLAIMS, claim, lambda one: one["metadata"]["annotations"].update(mark))
         world.kube.remove(STATEFUL_SETS, world.kube.find(STATEFUL_SETS, NAMESPACE, "demo"))
     else:

@@ -13,6 +13,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 import pytest
+from kvtest.e2e.backup_uses import BackupUses
 from kvtest.e2e.cluster import TOOLS_POD, Cluster
 from kvtest.e2e.diagnostics import describe
 from kvtest.e2e.faults import Faults
@@ -24,7 +25,9 @@ from kvtest.e2e.sharing import Sharing
 from kvtest.e2e.store import Store
 from kvtest.e2e.timeline import Step, Timeline
 from kvtest.e2e.tutorial import install_operator
+from kvtest.e2e.watched import watching
 from kvtest.e2e.writer import Writer, start_writer
+from kvtest.operator.pod_states import SIMULATED_STATES, states_of
 from kvtest.released.checkouts import RELEASES, unpack
 from xdist.workermanage import WorkerController
 
@@ -238,6 +241,28 @@ def faults(environment: Environment) -> Faults:
     if environment.lab is None:
         pytest.skip("only the lab can stop nodes and kill the processes of a pod")
     return Faults(environment.lab)
+
+
+@pytest.fixture
+def backup_uses(
+    workload: Kubernetes, faults: Faults, timeline: Timeline, environment: Environment, tmp_path: Path
+) -> BackupUses:
+    return BackupUses(workload, faults, timeline, tmp_path, environment.node_image)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def only_simulated_states(environment: Environment) -> Iterator[None]:
+    """Fail if Kubernetes reports a state that the operator's simulation never shows."""
+    unknown = {}
+
+    def note(obj: JsonObject) -> None:
+        metadata = obj["metadata"]
+        if any(label.startswith("kvcluster.dev/") for label in metadata.get("labels", ())):
+            unknown.update(dict.fromkeys(set(states_of(obj)) - SIMULATED_STATES, metadata["name"]))
+
+    with watching("/api/v1/pods", note), watching("/api/v1/persistentvolumeclaims", note):
+        yield
+    assert not unknown, "add these states to kvtest.operator.lifecycle and to SIMULATED_STATES"
 
 
 @pytest.fixture(scope="session")

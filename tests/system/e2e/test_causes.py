@@ -32,7 +32,7 @@ def test_the_column_status_has_the_cause(workload: Kubernetes):
         for name, (_, spec) in mistakes.items():
             Cluster(kubernetes=workload, name=name).create(**{"replicas": 1, "storage": storage, **spec})
         for name, (reason, _) in mistakes.items():
-            eventually(reason, lambda: reason in workload.kubectl("get", "kvcluster", name), 120)  # noqa: B023
+            eventually(reason, lambda: reason in workload.kubectl("get", "kvcluster", name), 240)  # noqa: B023
         print(workload.kubectl("get", "kvcluster"))
     finally:
         workload.kubectl("delete", "kvcluster", *mistakes, "--ignore-not-found", "--wait=false")

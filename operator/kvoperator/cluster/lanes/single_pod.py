@@ -8,14 +8,12 @@ from typing import Final, TypeVar
 from kvoperator.cluster.plan.changes import Change
 from kvoperator.manifests.metadata import Manifest, drift, is_owned_by
 from kvoperator.model import names
-from kvoperator.model.status import from_timestamp
+from kvoperator.model.pod_life import PodLife
 
 __all__ = ["Apply", "Delete", "change", "correction", "deletion", "eviction", "is_own", "replacement"]
 
 _COOLDOWN_S: Final = 2.0
 """Seconds between two corrections of an object. Another program may change it back each time."""
-_OVERDUE_S: Final = 30.0
-"""If a pod still exists this long after its grace period, its kubelet is gone."""
 
 _A = TypeVar("_A")
 
@@ -64,15 +62,15 @@ def deletion(obj: Manifest, why: str) -> Iterator[Change[Delete]]:
         yield change(action, kind, f"deleting {kind} {action.name}: {why}", is_routine=False)
 
 
-def eviction(pod: Manifest, now_s: float, *, is_silent: bool) -> Change[Delete] | None:
-    """The forced deletion of a pod on a lost node. ``is_silent``: neither the pod nor its node responds.
+def eviction(pod: Manifest, life: PodLife, *, is_silent: bool) -> Change[Delete] | None:
+    """The forced deletion of a pod on a lost node. ``is_silent``: the pod itself doesn't respond.
 
     The pod may still run. That does no harm, because an archive accepts changes only from the newest
     archiver, and members only from the newest follower.
     """
     metadata, name = pod["metadata"], pod["metadata"]["name"]
-    is_overdue = now_s - (from_timestamp(metadata.get("deletionTimestamp")) or now_s) > _OVERDUE_S
-    if not (is_silent or is_overdue) or metadata.get("deletionGracePeriodSeconds") == 0:
+    is_lost = life.is_node_lost and (is_silent or life.is_terminating)
+    if not is_lost or metadata.get("deletionGracePeriodSeconds") == 0:
         return None
     action = Delete("Pod", name, metadata["uid"], is_forced=True)
     return change(action, name, f"replacing pod {name}: its node is lost")

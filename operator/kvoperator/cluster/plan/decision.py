@@ -17,9 +17,9 @@ from kvoperator.manifests.metadata import Manifest
 from kvoperator.model import names
 from kvoperator.model.actions import Action
 from kvoperator.model.advice import Advice, Diagnosis, Remedy, advise
-from kvoperator.model.causes import is_transient
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason, condition
 from kvoperator.model.observed import ClusterId, Observed, ObservedClaim, ObservedPod
+from kvoperator.model.pod_life import REPEATS
 from kvoperator.model.spec import EffectiveSpec
 from kvoperator.model.status import Images, Operation, OperationType, Step, from_timestamp
 from kvoperator.model.storage import StorageGoal
@@ -124,9 +124,16 @@ class Context:
             return 0.0
         return self.now_s - from_timestamp(last.last_transition)
 
-    def start_timeout_s(self, warning: str) -> float:
-        """How long a pod may take to start, given Kubernetes' latest warning about it."""
-        return self.spec.progress_deadline_s if is_transient(warning) else START_S
+    def is_on_its_way(self, ordinal: int) -> bool:
+        """Whether the member's pod is stopping or starting normally, or has only just begun to run."""
+        pod, workload = self.observed.pod(ordinal), self.observed.workload
+        if pod is None:
+            return workload is None or not workload.is_stuck
+        if pod.is_stuck or pod.is_node_lost:
+            return False
+        if pod.is_terminating or not pod.is_running:
+            return True
+        return pod.restarts < REPEATS and self.now_s - max(pod.created_s, pod.started_s) < START_S
 
     def condition(
         self,
@@ -142,9 +149,11 @@ class Context:
         """Whether the pod needs a restart: for changed settings, or to clean up after a restore."""
         workload = self.observed.workload
         restarted_at = workload.restarted_at if workload is not None else None
-        # Once the cluster has an ID, the restore is over, and the pod must unmount the backup's volume. Most
-        # volumes can be mounted on one node only, and the next snapshot may run on another node.
-        keeps_backup = pod.has_backup_access and self.observed.status.cluster_id is not None
+        # After a restore, the pod must unmount the backup's volume. Most volumes can be mounted on one node
+        # only, and the next snapshot may run on another node. A new cluster gets its ID when its restore is
+        # over, but an existing one has an ID all along.
+        is_restoring = self.observed.status.cluster_id is None or self.observed.active_restore is not None
+        keeps_backup = pod.has_backup_access and not is_restoring
         return (
             pod.spec_hash != self.wanted_hash or restarted_at not in (None, pod.restarted_at) or keeps_backup
         )

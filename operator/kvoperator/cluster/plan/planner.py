@@ -146,7 +146,8 @@ def _is_brief(context: Context, decision: Decision, changes: Collection[Change[A
     if not all(change.is_brief for change in changes):
         return False
     if decision.action is not None:
-        return isinstance(decision.action, BriefAction)
+        begins_operation = context.operation is None and decision.operation not in (KEEP, None)
+        return isinstance(decision.action, BriefAction) and not begins_operation
     keeps_status = decision.operation in (KEEP, context.operation) and decision.upgrade is KEEP
     return bool(changes) and keeps_status and decision.cluster_id is None
 

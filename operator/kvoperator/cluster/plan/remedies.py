@@ -10,9 +10,18 @@ from typing import Final
 from kvoperator.model import names
 from kvoperator.model.advice import Outcome, Remedy
 from kvoperator.model.observed import Observed
+from kvoperator.model.places import S3Object, VolumeFile
 from kvoperator.model.spec import ClusterSpec
 
-__all__ = ["by_annotating", "by_deleting", "by_patch", "by_recreating", "by_request", "fresh_start"]
+__all__ = [
+    "by_annotating",
+    "by_deleting",
+    "by_patch",
+    "by_recreating",
+    "by_renewing_identity",
+    "by_request",
+    "fresh_start",
+]
 
 _COMMANDS: Final = {
     names.ANNOTATION_DETACH_FROM: ("detach", Outcome.MAY_LOSE_WRITES),
@@ -47,6 +56,15 @@ def by_deleting(
     observed: Observed, purpose: str, objects: str, outcome: Outcome = Outcome.KEEPS_DATA
 ) -> Remedy:
     return Remedy(purpose, f"kubectl delete {objects} -n {observed.namespace}", outcome)
+
+
+def by_renewing_identity(observed: Observed, place: S3Object | VolumeFile | None, pod: str) -> list[Remedy]:
+    """For a pod that fails to use a bucket without keys. Only a new pod gets its account's credentials."""
+    if not isinstance(place, S3Object) or place.bucket.credentials_secret:
+        return []
+    return [
+        by_deleting(observed, "If you have bound its service account since the pod was made", f"pod {pod}")
+    ]
 
 
 def by_recreating(observed: Observed, purpose: str, outcome: Outcome) -> Remedy:

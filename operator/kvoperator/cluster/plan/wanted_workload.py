@@ -19,7 +19,7 @@ from kvoperator.model.standbys import ignored_standbys
 from kvoperator.model.status import Images
 from kvoperator.model.storage import StorageGoal
 
-__all__ = ["wanted_workload"]
+__all__ = ["restore_source", "wanted_workload"]
 
 
 def wanted_workload(
@@ -38,7 +38,7 @@ def wanted_workload(
     An existing one keeps its replica count and its claim template, which other rules change.
     """
     workload = observed.workload
-    source, sha256 = _restore_source(spec, observed)
+    source, sha256 = restore_source(spec, observed)
     # Use the operator's current agent image: the cluster's original one may lack commands and fixes.
     pod_images = replace(images, agent=observed.default_images.agent)
     starts_together = initial_state == STATE_NEW and past.starts_together(spec, pod_images)
@@ -100,7 +100,7 @@ def _ip_families(observed: Observed) -> tuple[str, ...]:
     return tuple((service.get("spec") or {}).get("ipFamilies") or ("IPv4",))
 
 
-def _restore_source(
+def restore_source(
     spec: EffectiveSpec, observed: Observed
 ) -> tuple[VolumeFile | S3Object | None, str | None]:
     if spec.restore is None:

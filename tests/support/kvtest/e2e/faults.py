@@ -29,6 +29,14 @@ class Faults:
         """Drop a pod's packets from and to a port, as a broken network plugin does."""
         self._run("pod-cut", uid, str(port))
 
+    @contextmanager
+    def late_pods(self, namespace: str, seconds: int) -> Iterator[None]:
+        self._run("pod-delay", namespace, str(seconds))
+        try:
+            yield
+        finally:
+            self._run("pod-delay", namespace, "0")
+
     def stop_node(self, name: str) -> None:
         """Stop a node as if its power failed. It sends no further packets."""
         self._run("node-stop", name)

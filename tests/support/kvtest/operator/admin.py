@@ -36,11 +36,13 @@ from kvoperator.model import auth, names
 from kvtest.operator import advice
 from kvtest.operator.accounts import Accounts, add_user, set_secret, unmet_promise
 from kvtest.operator.archiver import BACKUP, POD
+from kvtest.operator.cloud import slow_down
 from kvtest.operator.drills import DRILLS
 from kvtest.operator.fake_kube import FakeKube
 from kvtest.operator.follower import FOLLOW, FOLLOWER
 from kvtest.operator.gitops import GitController
 from kvtest.operator.mistakes import grow_claim, the_cluster
+from kvtest.operator.pace import pace_of_seed
 from kvtest.operator.site import THREE_ZONES, Site, production_spec
 from kvtest.operator.tls import change_tls
 from kvtest.operator.world import CRASHING_VERSION, NAME, NAMESPACE, InvariantError, Member, World
@@ -504,6 +506,7 @@ async def spend_day(seed: int, steps: int = 300) -> None:
         spec, zones = production_spec(), THREE_ZONES
         spec["backup"] |= deepcopy(BACKUP)  # the simulated bucket, and a fixed time for snapshots
     world = Site(seed, zones=zones, spec=spec)
+    slow_down(world, seed, pace_of_seed(seed))
     if "auth" in spec:
         add_user(world, passwordGracePeriodSeconds=20)
     try:

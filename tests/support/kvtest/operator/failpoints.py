@@ -23,7 +23,7 @@ from itertools import repeat
 from typing import Any, Final
 
 from kvoperator.clients.events import EventRecorder
-from kvoperator.clients.kube import CLAIMS, CLUSTERS, JOBS, PODS, SNAPSHOTS, STATEFUL_SETS, USERS, Manifest
+from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, SNAPSHOTS, STATEFUL_SETS, USERS, Manifest
 from kvoperator.errors import KubeError, KubeUnavailableError, MemberError
 from kvoperator.model import names
 from kvoperator.model.names import ALLOW_SNAPSHOTS
@@ -445,39 +445,13 @@ def _have_snapshot(world: FailpointWorld) -> None:
 
 async def _take_snapshot(world: FailpointWorld) -> None:
     async def work() -> bool:
-        for job in list(world.kube.all(JOBS, NAMESPACE)):
-            _finish(world, job)
+        world.lifecycle.run_snapshot_jobs(world, NAMESPACE)
         await world.snapshots.run_pass(NAMESPACE, SNAPSHOT)
         snapshot = world.kube.find(SNAPSHOTS, NAMESPACE, SNAPSHOT)
         assert snapshot is not None
         return (snapshot.get("status") or {}).get("phase") == "Succeeded"
 
     await world.survive(work)
-
-
-def _finish(world: FailpointWorld, job: Manifest) -> None:
-    """Write the agent's termination message and complete the Job, as the Job controller would."""
-    if job.get("status"):
-        return
-    result = {"bytes": 4096, "sha256": "ab" * 32, "revision": 12, "clusterID": "c0ffee"}
-    ended = {"terminated": {"exitCode": 0, "message": json.dumps(result)}}
-    world.kube.put(
-        PODS,
-        {
-            "apiVersion": "v1",
-            "kind": "Pod",
-            "metadata": {
-                "name": f"{job['metadata']['name']}-x",
-                "namespace": NAMESPACE,
-                "labels": job["spec"]["template"]["metadata"]["labels"],
-                "ownerReferences": [{"uid": job["metadata"]["uid"]}],
-            },
-            "spec": {},
-            "status": {"containerStatuses": [{"name": "snapshot", "state": ended}]},
-        },
-    )
-    complete = {"conditions": [{"type": "Complete", "status": "True"}]}
-    world.kube.update(JOBS, job, lambda one: one.update(status=complete))
 
 
 async def _upgrade_after_snapshot(world: FailpointWorld) -> None:

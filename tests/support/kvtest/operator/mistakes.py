@@ -121,5 +121,6 @@ def lose_node(world: World, name: str) -> None:
     )
     pod = world.kube.find(PODS, NAMESPACE, name)
     assert pod is not None
+    world.lifecycle.abandoned.add(pod["metadata"]["uid"])
     world._stop(pod["metadata"]["uid"])
     world.kube.update(PODS, pod, lambda one: one["status"].update(conditions=on_lost_node(world.now_s)))

@@ -250,6 +250,7 @@ class ServerWorld(World):
     """A `World` on a real API server. Create it in a running event loop, and call `close` at the end."""
 
     kube: ServerKube
+    has_scheduler = True
 
     def __init__(self, server: ApiServer, client: KubeClient, seed: int, *, replicas: int = 3) -> None:
         self._news = asyncio.Event()
@@ -315,11 +316,8 @@ class ServerWorld(World):
             self.disks.setdefault(claim["metadata"]["uid"], None)
             self._provision(claim)
 
-    def run_kubelet(self, pod: Manifest) -> None:
-        if not pod["spec"].get("nodeName"):
-            self.kube.bind(pod)
-            # A pod without a node is deleted at once, so it may be gone. Nothing would stop its member then.
-            bound = self.kube.find(PODS, NAMESPACE, pod["metadata"]["name"])
-            if bound is None or bound["metadata"]["uid"] != pod["metadata"]["uid"]:
-                return
-        super().run_kubelet(pod)
+    def is_held_up(self, pod: Manifest) -> bool:
+        if pod["spec"].get("nodeName"):
+            return super().is_held_up(pod)
+        self.kube.bind(pod)
+        return True

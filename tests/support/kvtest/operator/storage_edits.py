@@ -17,8 +17,9 @@ from kvoperator.clients.kube import CLAIMS, PODS, STATEFUL_SETS, Manifest
 from kvoperator.cluster.plan.modes.storage.quota import VOLUME_PARTS
 from kvoperator.model import names
 from kvoperator.model.quantity import parse_quantity
-from kvtest.operator.cloud import severity
+from kvtest.operator.cloud import severity, slow_down
 from kvtest.operator.mistakes import grow_claim, the_cluster
+from kvtest.operator.pace import pace_of_seed
 from kvtest.operator.seeds import hunt
 from kvtest.operator.site import THREE_ZONES, Site
 from kvtest.operator.world import NAME, NAMESPACE, InvariantError, World
@@ -128,14 +129,14 @@ class _EditedSite(Site):
             if self.is_settled() and quiet_passes:
                 self.edited.clear()
                 return True
-            if quiet_passes >= 4:
+            if quiet_passes >= 4 and not self.lifecycle.is_busy(self):
                 return True
         return False
 
     # -- the rules -------------------------------------------------------------
 
     async def _turn(self, seconds: int) -> None:
-        self.now_s += seconds
+        self.now_s += max(seconds, 2 * self.lifecycle.pace.turn_s)
         self.run_controllers()
         claims = await self.kube.list(CLAIMS, NAMESPACE)
         self.proven.update(_kind_of(claim) for claim in claims if _capacity(claim) >= _kind_of(claim)[1])
@@ -208,6 +209,7 @@ async def play(seed: int) -> None:
     spec = {"antiAffinity": affinity, "storage": {"size": "6Gi", "storageClassName": choose(_CLASSES)}}
     world = await _EditedSite.founded(0, replicas=replicas, spec=spec)
     world.random.seed(seed + 2**32)
+    slow_down(world, seed, pace_of_seed(seed))
     world.log.clear()
     try:
         for _ in range(choose([3, 4, 5, 6])):

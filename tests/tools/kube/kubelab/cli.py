@@ -27,6 +27,8 @@
                              find a silent node lost after Kubernetes' 50 s, or after 16 s as at first
     kube name-servers [NODE...]
                              run CoreDNS in pods on these nodes; or on no node, as at first
+    kube pod-delay NAMESPACE SECONDS
+                             start the pods of a namespace this late, as on a cloud
     kube pod-kill UID        kill the processes of a pod's containers (SIGKILL); its kubelet restarts them
     kube pod-throttle UID RATE
                              limit how fast a pod can send, for example to 4mbit
@@ -254,6 +256,11 @@ def _parser() -> argparse.ArgumentParser:
     command = commands.add_parser("name-servers")
     command.add_argument("nodes", nargs="*")
     command.set_defaults(run=lambda given: addons.move_name_servers(given.nodes))
+
+    command = commands.add_parser("pod-delay")
+    command.add_argument("namespace")
+    command.add_argument("seconds", type=int)
+    command.set_defaults(run=lambda given: nodes.delay_pods(given.namespace, given.seconds))
 
     command = commands.add_parser("pod-kill")
     command.add_argument("uid")

@@ -22,6 +22,7 @@ PIDS = STATE / "run"
 NODES = STATE / "nodes"
 VOLUMES = STATE / "volumes"
 ADMIN_KUBECONFIG = STATE / "admin.kubeconfig"
+POD_DELAYS = STATE / "pod-delays"
 HAS_FIREWALL = STATE / "has-firewall"
 """This file exists if the nodes enforce NetworkPolicies."""
 

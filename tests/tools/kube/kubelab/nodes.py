@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import signal
+import sys
 import textwrap
 import time
 from pathlib import Path
@@ -18,6 +19,7 @@ def create_node(name: str) -> None:
     for directory in ("cni", "kubelet", "containerd", "run", "log"):
         (home / directory).mkdir(parents=True, exist_ok=True)
     (home / "cni" / "10-lab.conflist").write_text(json.dumps(_pod_network(home, index)))
+    _install_network_plugins(home / "cni-bin")
     (home / "containerd.toml").write_text(_containerd_config(home))
     (home / "kubelet.json").write_text(json.dumps(_kubelet_config(name, home)))
     keys.issue(
@@ -178,6 +180,34 @@ def _container_pids(name: str) -> set[int]:
     return pids
 
 
+def delay_pods(namespace: str, seconds: int) -> None:
+    """From now on, the pods of this namespace get their network this late."""
+    layout.POD_DELAYS.mkdir(exist_ok=True)
+    (layout.POD_DELAYS / namespace).write_text(str(seconds))
+
+
+def _install_network_plugins(folder: Path) -> None:
+    """Debian's plugins, and one that waits for `delay_pods` and then passes their result on."""
+    folder.mkdir(exist_ok=True)
+    for plugin in Path("/usr/lib/cni").iterdir():
+        (folder / plugin.name).symlink_to(plugin)
+    (folder / "delay").write_text(
+        textwrap.dedent(f"""\
+            #!{sys.executable} -IS
+            import json, os, pathlib, time
+
+            if os.environ["CNI_COMMAND"] == "VERSION":
+                print('{{"cniVersion": "1.0.0", "supportedVersions": ["1.0.0"]}}')
+            elif os.environ["CNI_COMMAND"] == "ADD":
+                pod = dict(pair.partition("=")[::2] for pair in os.environ["CNI_ARGS"].split(";"))
+                delay = pathlib.Path("{layout.POD_DELAYS}", pod["K8S_POD_NAMESPACE"])
+                time.sleep(int(delay.read_text() or 0) if delay.exists() else 0)
+                print(json.dumps(json.load(open(0))["prevResult"]))
+            """)
+    )
+    (folder / "delay").chmod(0o755)
+
+
 def _pod_network(home: Path, index: int) -> dict[str, object]:
     ipam = {
         "type": "host-local",
@@ -194,7 +224,7 @@ def _pod_network(home: Path, index: int) -> dict[str, object]:
         "ipam": ipam,
     }
     port_map = {"type": "portmap", "capabilities": {"portMappings": True}}
-    return {"cniVersion": "1.0.0", "name": "lab", "plugins": [bridge, port_map]}
+    return {"cniVersion": "1.0.0", "name": "lab", "plugins": [bridge, port_map, {"type": "delay"}]}
 
 
 def _containerd_config(home: Path) -> str:
@@ -209,7 +239,7 @@ def _containerd_config(home: Path) -> str:
           disable_apparmor = true
           restrict_oom_score_adj = true
           [plugins."io.containerd.grpc.v1.cri".cni]
-            bin_dir = "/usr/lib/cni"
+            bin_dir = "{home}/cni-bin"
             conf_dir = "{home}/cni"
           [plugins."io.containerd.grpc.v1.cri".containerd]
             snapshotter = "overlayfs"

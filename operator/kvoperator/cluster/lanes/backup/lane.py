@@ -12,7 +12,6 @@ from typing import Final
 from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import NETWORK_POLICIES, PODS, SECRETS, SERVICES, STATEFUL_SETS
-from kvoperator.clients.pod_state import PodState
 from kvoperator.cluster.lanes.backup.others import archive_conditions, sole_writer_conditions
 from kvoperator.cluster.lanes.backup.plan import (
     Action,
@@ -24,7 +23,7 @@ from kvoperator.cluster.lanes.backup.plan import (
     is_own,
 )
 from kvoperator.cluster.lanes.backup.report import report
-from kvoperator.cluster.lanes.single_pod_requests import apply_or_delete, latest_warning
+from kvoperator.cluster.lanes.single_pod_requests import apply_or_delete, life_of
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import Context
@@ -109,17 +108,13 @@ async def _observe(context: Context, tools: Tools) -> ObservedArchiver:
     if pod is None and should_run:
         pod = await cache.get(PODS, namespace, f"{name}-0")
     address = ((pod or {}).get("status") or {}).get("podIP")
-    state = PodState(pod, ARCHIVER_CONTAINER)
-    live = replace(live, pod=pod, is_node_lost=state.is_node_unreachable)
-    if address and state.main.is_running:
-        if state.is_terminating:
-            return live
+    life = await life_of(pod, ARCHIVER_CONTAINER, workload, context, tools)
+    live = replace(live, pod=pod, life=life)
+    if address and life.is_running and not life.is_terminating:
         try:
             return replace(live, report=await tools.ask_archiver(address))
         except OperatorError as error:
             return replace(live, problem=str(error))
-    if should_run:
-        return replace(live, problem=await latest_warning(pod or workload, context, tools))
     return live
 
 

@@ -1,7 +1,7 @@
 """Keeps the StatefulSet, pod and NetworkPolicy of the archiver, which writes backups, as the spec asks."""
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from kvoperator.cluster.lanes import single_pod
@@ -18,6 +18,7 @@ from kvoperator.model.follow import awaits_fill
 from kvoperator.model.names import ANNOTATION_BACKUP_NOW
 from kvoperator.model.observed import ChildKind
 from kvoperator.model.places import VolumeFile
+from kvoperator.model.pod_life import PodLife
 from kvoperator.model.restore import Phase
 
 __all__ = [
@@ -55,11 +56,11 @@ class ObservedArchiver:
     policy: Manifest | None = None
     service: Manifest | None = None
     pod: Manifest | None = None
-    is_node_lost: bool = False
+    life: PodLife = field(default_factory=PodLife)
     secrets_hash: str = ""
     report: ArchiverReport | None = None
     problem: str = ""
-    """Why a running archiver didn't answer, or Kubernetes' warning about an archiver that doesn't run."""
+    """Why a running archiver didn't answer."""
 
 
 def archiver_of(context: Context) -> Archiver | None:
@@ -141,8 +142,7 @@ def changes(context: Context, live: ObservedArchiver) -> Iterator[Change[Action]
     yield from correction(wanted, live.workload)
     if live.pod is None or live.workload is None:
         return
-    is_silent = live.is_node_lost and live.report is None
-    eviction = single_pod.eviction(live.pod, context.now_s, is_silent=is_silent)
+    eviction = single_pod.eviction(live.pod, live.life, is_silent=live.report is None)
     if eviction and is_own(context, live.pod):
         yield eviction
     elif "deletionTimestamp" not in live.pod["metadata"]:

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from kvoperator.clients.pod_state import PodState, error_in
+from kvoperator.clients.pod_state import error_in
 from kvoperator.cluster.lanes.backup.plan import (
     ObservedArchiver,
     archiver_of,
@@ -19,10 +19,10 @@ from kvoperator.cluster.lanes.backup.plan import (
 )
 from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.cluster.plan.facts.mode import Mode
-from kvoperator.cluster.plan.remedies import by_annotating
+from kvoperator.cluster.plan.remedies import by_annotating, by_renewing_identity
 from kvoperator.manifests.archiver import Archiver
 from kvoperator.model.advice import Diagnosis, advise
-from kvoperator.model.backup import ARCHIVER_CONTAINER, ARCHIVER_PORT, BackupSpec, archiver_name
+from kvoperator.model.backup import ARCHIVER_PORT, BackupSpec, archiver_name
 from kvoperator.model.backup_status import PROOF_JOB, ArchiverReport
 from kvoperator.model.conditions import (
     MAX_MESSAGE_LENGTH,
@@ -224,17 +224,16 @@ def _diagnose(
     if archive is not None and (
         errors := {job: error for job, error in archive.errors.items() if job != PROOF_JOB}
     ):
-        return Reason.BACKUP_FAILING, "; ".join(
-            f"{job} failed: {error}" for job, error in sorted(errors.items())
-        )
+        problem = "; ".join(f"{job} failed: {error}" for job, error in sorted(errors.items()))
+        remedies = by_renewing_identity(context.observed, backup.target, live.life.name)
+        return advise(Reason.BACKUP_FAILING, problem, *remedies)
     if archive is None or not archive.location:
         return _diagnose_without_report(context, live, old_condition)
     if archive.refusal:
         return Reason.BACKUP_FAILING, f"{archive.refusal}. Taking a new snapshot"
     if backup.is_continuous and archive.lag_ms > 1000 * _MAX_LAG_S:
         return Reason.BACKUP_LAGGING, f"the archive is more than {_MAX_LAG_S:.0f} s behind the cluster"
-    started_s = PodState(live.pod, ARCHIVER_CONTAINER).main.started_s
-    if context.now_s - max(archive.due_ms / 1000, started_s) > _MAX_SNAPSHOT_S:
+    if context.now_s - max(archive.due_ms / 1000, live.life.started_s) > _MAX_SNAPSHOT_S:
         return Reason.BACKUP_OVERDUE, "a snapshot has been due for more than an hour"
     if failed_proof:
         return failed_proof
@@ -269,24 +268,24 @@ def _pod_failure(context: Context, live: ObservedArchiver) -> str:
     name = archiver_name(context.observed.name)
     if live.workload is not None and not is_own(context, live.workload):
         return f"the operator needs the name of StatefulSet {name}, which it did not make"
-    pod = PodState(live.pod, ARCHIVER_CONTAINER)
+    pod = live.life
     if pod.is_node_unreachable and live.report is None:
         return f"the node of {name}-0 doesn't report"
-    if pod.main.cannot_start:
-        return f"{name}-0: {pod.main.waiting_text}"
-    if crash := pod.crash(context.now_s - _CRASH_WINDOW_S):
+    if crash := pod.crash_loop(context.now_s - _CRASH_WINDOW_S):
         advice = ". Raise spec.backup.resources" if crash.is_out_of_memory else ""
         return f"{name}-0 exited with {crash.code}: {error_in(crash.message)}".strip(": ") + advice
-    return ""
+    if not pod.is_stuck:
+        return ""
+    if pod.is_terminating:
+        return f"{name}-0 doesn't stop. Check its node and its finalizers"
+    why = pod.detail or f"see kubectl describe pod {name}-0 -n {context.observed.namespace}"
+    return f"{name}-0 doesn't start: {why}"
 
 
 def _waited_s(context: Context, live: ObservedArchiver, old_condition: Condition | None) -> float:
-    """For how many seconds the operator has been waiting for the archiver's report."""
-    created = [obj["metadata"].get("creationTimestamp") for obj in (live.workload, live.pod) if obj]
-    times_s = [from_timestamp(timestamp) for timestamp in created]
-    times_s.append(PodState(live.pod, ARCHIVER_CONTAINER).main.started_s)
-    # The condition has been Unknown since bootstrap began, but the archiver is created only afterwards.
-    if old_condition is None or old_condition.status == ConditionStatus.TRUE or live.workload is None:
+    """For how many seconds the operator has been waiting for the running archiver's report."""
+    times_s = [live.life.created_s, live.life.started_s]
+    if old_condition is None or old_condition.status == ConditionStatus.TRUE:
         times_s.append(context.now_s)
     elif old_condition.status == ConditionStatus.UNKNOWN:
         times_s.append(from_timestamp(old_condition.last_transition))
@@ -301,31 +300,20 @@ def _diagnose_without_report(
     A starting pod gets some time. An earlier failure stays until the archiver itself clears it.
     """
     name = f"{archiver_name(context.observed.name)}-0"
-    namespace = context.observed.namespace
-    pod = PodState(live.pod, ARCHIVER_CONTAINER)
-    obstacle = pod.why_unscheduled or live.problem
-    is_waiting = live.pod is not None and not (pod.main.is_running or pod.is_terminating)
-    if _waited_s(context, live, old_condition) < (
-        context.start_timeout_s(obstacle) if is_waiting else START_S
-    ):
+    pod = live.life
+    if not pod.is_running or pod.is_terminating or _waited_s(context, live, old_condition) < START_S:
         if (
             old_condition is not None
             and old_condition.status == ConditionStatus.FALSE
             and old_condition.reason in set(Reason)
         ):
             return Reason(old_condition.reason), old_condition.message
-        return Reason.PENDING, f"waiting for pod {name}" + (
-            f": {obstacle}" if is_waiting and obstacle else ""
-        )
-    if pod.is_terminating:
-        return Reason.BACKUP_POD_FAILED, f"{name} doesn't stop. Check its node and its finalizers"
+        obstacle = "" if pod.is_terminating else error_in(pod.message)
+        return Reason.PENDING, f"waiting for pod {name}" + (obstacle and f": {obstacle}")
     if live.report is not None:
         return Reason.BACKUP_FAILING, "neither the members nor the store have answered the archiver yet"
-    if pod.main.is_running:
-        advice = f"Check its node, and that the operator may connect to its port {ARCHIVER_PORT}"
-        return Reason.BACKUP_UNREACHABLE, f"{name} doesn't answer: {live.problem}. {advice}"
-    why = obstacle or f"see kubectl describe pod {name} -n {namespace}"
-    return Reason.BACKUP_POD_FAILED, f"{name} doesn't start: {why}"
+    advice = f"Check its node, and that the operator may connect to its port {ARCHIVER_PORT}"
+    return Reason.BACKUP_UNREACHABLE, f"{name} doesn't answer: {live.problem}. {advice}"
 
 
 def _metrics(

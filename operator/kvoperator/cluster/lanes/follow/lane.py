@@ -14,11 +14,10 @@ from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
 from kvoperator.clients.following import FollowingApi
 from kvoperator.clients.kube import PODS, SECRETS, STATEFUL_SETS
-from kvoperator.clients.pod_state import PodState
 from kvoperator.cluster.lanes.follow import plan
 from kvoperator.cluster.lanes.follow.report import summarize
 from kvoperator.cluster.lanes.single_pod import Apply, Delete
-from kvoperator.cluster.lanes.single_pod_requests import apply_or_delete, latest_warning
+from kvoperator.cluster.lanes.single_pod_requests import apply_or_delete, life_of
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import Context
@@ -137,11 +136,8 @@ async def _with_pod(live: plan.ObservedFollower, context: Context, tools: Tools)
     if workload is None or not plan.is_own(context, workload) or not workload["spec"]["replicas"]:
         return replace(live, workload=workload)
     pod = await cache.get(PODS, namespace, f"{name}-0")
-    state = PodState(pod, FOLLOWER_CONTAINER)
-    live = replace(live, workload=workload, pod=pod, is_node_lost=state.is_node_unreachable)
-    if not state.main.is_running:
-        return replace(live, warning=await latest_warning(pod or workload, context, tools))
-    return live
+    life = await life_of(pod, FOLLOWER_CONTAINER, workload, context, tools)
+    return replace(live, workload=workload, pod=pod, life=life)
 
 
 async def _with_secrets(

@@ -5,7 +5,7 @@ the standby after blocking the source's writes. A forced switch doesn't involve 
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from kvoperator.cluster.lanes import single_pod
@@ -17,6 +17,7 @@ from kvoperator.manifests.follower import Follower, selector_labels
 from kvoperator.manifests.metadata import Manifest
 from kvoperator.model.follow import FollowReport, FollowSpec, Phase, Promotion, Stage
 from kvoperator.model.images import node_image
+from kvoperator.model.pod_life import PodLife
 from kvoperator.model.sections import FollowStatus
 
 __all__ = [
@@ -62,9 +63,7 @@ class ObservedFollower:
     """None if the members don't answer."""
     workload: Manifest | None = None
     pod: Manifest | None = None
-    is_node_lost: bool = False
-    warning: str = ""
-    """What Kubernetes says about a follower that doesn't run."""
+    life: PodLife = field(default_factory=PodLife)
     source_tls_keys: tuple[str, ...] = ()
     secrets_hash: str = ""
     secret_problem: str = ""
@@ -205,8 +204,7 @@ def _follower_changes(
         return
     is_own_pod = is_own(context, pod)
     has_follower = report is not None and report.has_follower
-    is_silent = live.is_node_lost and not has_follower
-    if is_own_pod and (eviction := single_pod.eviction(pod, context.now_s, is_silent=is_silent)):
+    if is_own_pod and (eviction := single_pod.eviction(pod, live.life, is_silent=not has_follower)):
         yield eviction
     elif "deletionTimestamp" not in pod["metadata"]:
         # The source may refuse writes until the follower has finished a switch.

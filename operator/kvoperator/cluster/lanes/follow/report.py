@@ -11,7 +11,6 @@ from typing import Any, Final, NamedTuple
 
 from kvnode.status import ReasonCode
 
-from kvoperator.clients.pod_state import PodState
 from kvoperator.cluster.lanes.follow.plan import (
     MAX_LAG_S,
     ObservedFollower,
@@ -21,13 +20,12 @@ from kvoperator.cluster.lanes.follow.plan import (
     is_refused,
     previous_status,
 )
-from kvoperator.cluster.plan.decision import START_S, Context
+from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.remedies import by_patch, by_recreating
 from kvoperator.model.advice import Outcome, Remedy
 from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Condition, ConditionType, Reason
 from kvoperator.model.follow import (
-    FOLLOWER_CONTAINER,
     FollowReport,
     FollowSpec,
     Phase,
@@ -347,7 +345,16 @@ def _interruption(context: Context, live: ObservedFollower, report: FollowReport
     if report.has_follower and not report.problem:
         return None
     failure = _pod_failure(context, live)
-    if find_reason(ReasonCode.OTHER_SOURCE, report.problem + failure) is not None:
+    if (
+        find_reason(
+            ReasonCode.OTHER_SOURCE,
+            report.problem
+            + (
+                live.life.last_exit.last_line if live.life.last_exit and not live.life.is_running else failure
+            ),
+        )
+        is not None
+    ):
         return _diagnose_other_source(context, report)
     return failed._replace(message=failure) if failure else _diagnose_without_follower(context, live, report)
 
@@ -366,22 +373,12 @@ def _diagnose_other_source(context: Context, report: FollowReport) -> _Diagnosis
 def _diagnose_without_follower(context: Context, live: ObservedFollower, report: FollowReport) -> _Diagnosis:
     name = f"{follower_name(context.observed.name)}-0"
     namespace = context.observed.namespace
-    pod = PodState(live.pod, FOLLOWER_CONTAINER)
-    is_running = pod.main.is_running
-    times = [obj["metadata"].get("creationTimestamp") for obj in (live.workload, live.pod) if obj]
-    age_s = context.now_s - max([pod.main.started_s, *map(from_timestamp, times)])
-    is_replaced = live.pod is None or pod.is_terminating
-    obstacle = pod.why_unscheduled or live.warning
-    start_timeout_s = START_S if is_replaced else context.start_timeout_s(obstacle)
-    is_starting = age_s < (_CONNECT_S if is_running else start_timeout_s) or (
-        is_replaced and not live.warning
-    )
-    if is_starting or live.workload is None:
+    pod = live.life
+    is_new = context.now_s - max(pod.created_s, pod.started_s) < _CONNECT_S
+    if is_new or not pod.is_running or pod.is_terminating:
         phase = Phase.STOPPED if report.stage is Stage.FOLLOWING else Phase.FILLING
+        obstacle = "" if pod.is_terminating else pod.message
         return _Diagnosis(phase, Reason.PENDING, f"waiting for pod {name}" + (obstacle and f": {obstacle}"))
-    if not is_running:
-        why = obstacle or f"see kubectl describe pod {name} -n {namespace}"
-        return _Diagnosis(Phase.STOPPED, Reason.FOLLOWER_FAILED, f"{name} doesn't start: {why}")
     unreachable = f"{name} doesn't reach the members; see kubectl logs {name} -n {namespace}"
     return _Diagnosis(Phase.STOPPED, Reason.FOLLOW_INTERRUPTED, report.problem or unreachable)
 
@@ -391,11 +388,10 @@ def _pod_failure(context: Context, live: ObservedFollower) -> str:
     name = follower_name(context.observed.name)
     if live.workload is not None and not is_own(context, live.workload):
         return f"the operator needs the name of StatefulSet {name}, which it did not make"
-    pod = PodState(live.pod, FOLLOWER_CONTAINER)
-    if pod.main.cannot_start:
-        return f"{name}-0: {pod.main.waiting_text}"
-    if (crash := pod.crash(context.now_s - _CRASH_WINDOW_S)) is None:
-        return ""
+    pod = live.life
+    if (crash := pod.crash_loop(context.now_s - _CRASH_WINDOW_S)) is None:
+        why = pod.detail or f"see kubectl describe pod {name}-0 -n {context.observed.namespace}"
+        return f"{name}-0 doesn't {'stop' if pod.is_terminating else 'start'}: {why}" if pod.is_stuck else ""
     if crash.is_out_of_memory:
         return f"{name}-0 ran out of memory. Raise spec.follow.resources"
     return f"{name}-0 exited with {crash.code}: {crash.last_line.removeprefix('Error: ')}".strip(": ")

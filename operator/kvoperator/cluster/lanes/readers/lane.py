@@ -15,7 +15,7 @@ from kvoperator.cluster.act import act_on_cluster, healthy_endpoints
 from kvoperator.cluster.inspection.checks import CertificateUse, check
 from kvoperator.cluster.lanes.readers.plan import Action, AddReader, Readers
 from kvoperator.cluster.lanes.readers.refusals import refusal_text
-from kvoperator.cluster.lanes.readers.report import readers_condition, readers_status
+from kvoperator.cluster.lanes.readers.report import Warnings, readers_condition, readers_status
 from kvoperator.cluster.lanes.single_pod import Apply, Delete
 from kvoperator.cluster.lanes.single_pod_requests import apply_or_delete, recent_warnings
 from kvoperator.cluster.lanes.table import Lane
@@ -76,35 +76,31 @@ async def _certificate_problem(context: Context, tools: Tools) -> str:
     return ""
 
 
-async def _warnings(readers: Readers, tools: Tools) -> dict[int, str]:
-    """What Kubernetes says about the readers that have no pod, or whose pods don't start, by ordinal."""
-    uids_by_ordinal = {
-        n: uids for n in range(readers.replicas) if (uids := await _involved_uids(readers, n, tools))
-    }
-    warnings_by_uid = await recent_warnings(readers.context, tools) if uids_by_ordinal else {}
-    return {
-        n: next((warnings_by_uid[uid] for uid in uids if uid in warnings_by_uid), "")
-        for n, uids in uids_by_ordinal.items()
-    }
+async def _warnings(readers: Readers, tools: Tools) -> Warnings:
+    """What Kubernetes says about the readers that lack a pod or a volume."""
+    context, workload = readers.context, readers.workload
+    uids = {n: uid for n in range(readers.replicas) if (uid := await _involved_uid(readers, n, tools))}
+    events = await recent_warnings(context, tools) if uids else {}
+    by_ordinal = {ordinal: events[uid].message for ordinal, uid in uids.items()}
+    refusal = next((text for ordinal, text in by_ordinal.items() if ordinal not in readers.pods), None)
+    is_stuck = workload is not None and tools.pods.is_creation_stuck(
+        workload["metadata"]["uid"], refusal, context.now_s, context.spec.progress_deadline_s
+    )
+    return Warnings(by_ordinal, is_creation_stuck=is_stuck)
 
 
-async def _involved_uids(readers: Readers, ordinal: int, tools: Tools) -> list[str]:
-    """The uids of the objects whose Events may explain why a reader doesn't start, the likeliest first."""
+async def _involved_uid(readers: Readers, ordinal: int, tools: Tools) -> str:
+    """The uid of the object whose Events may explain why a reader doesn't start, or ""."""
     context = readers.context
     pod = readers.pods.get(ordinal)
     if pod is None:
-        return [readers.workload["metadata"]["uid"]] if readers.workload is not None else []
-    if pod.is_running or context.now_s - pod.created_s < START_S:
-        return []
-    if pod.waiting_reason not in (None, "Unschedulable"):
-        return [] if pod.message else [pod.uid]
-    # The pod may be waiting for its volume. The scheduler doesn't say why a volume is missing, so look at the
-    # claim's Events.
+        return readers.workload["metadata"]["uid"] if readers.workload is not None else ""
+    is_unplaced = pod.waiting_reason in (None, "Unschedulable") and not pod.is_running
+    if not is_unplaced or context.now_s - pod.created_s < START_S:
+        return ""
+    # The pod may be waiting for its volume. The scheduler doesn't say why a volume is missing.
     claim = await tools.cache.get(CLAIMS, context.observed.namespace, f"{pod.name}-data")
-    if claim is None:
-        return [pod.uid]
-    # A recreated pod often has a stale warning about the previous pod's claim.
-    return [claim["metadata"]["uid"], *([] if pod.message else [pod.uid])]
+    return claim["metadata"]["uid"] if claim is not None else pod.uid
 
 
 async def _act(action: Action, context: Context, tools: Tools) -> Sequence[Event]:

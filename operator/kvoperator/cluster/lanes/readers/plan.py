@@ -245,7 +245,9 @@ class Readers:
         elif self._may_catch_up(pod):
             return True
         else:
-            since_s = max(pod.created_s, self.context.observed.readers.added_s.get(pod.name, 0))
+            since_s = max(
+                pod.created_s, pod.placed_s or 0, self.context.observed.readers.added_s.get(pod.name, 0)
+            )
         return not self.is_serving(ordinal) and now_s - since_s < self.context.spec.progress_deadline_s
 
     def _url(self, ordinal: int, *, has_tls: bool) -> str:

@@ -1,21 +1,28 @@
 """Computes the condition ReadersReady and `status.readers`. Readers are members that never vote."""
 
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvoperator.cluster.lanes.readers.plan import Readers
 from kvoperator.cluster.lanes.readers.refusals import read_refusal
 from kvoperator.cluster.plan.decision import START_S
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.network import network_hint
+from kvoperator.model.causes import means_missing_class
 from kvoperator.model.conditions import Condition, ConditionType, Reason
 from kvoperator.model.observed import hex_id
 from kvoperator.model.readers import reader_name
 
-__all__ = ["readers_condition", "readers_status"]
+__all__ = ["Warnings", "readers_condition", "readers_status"]
 
 
-def readers_status(readers: Readers, warnings: Mapping[int, str]) -> Mapping[str, Any]:
+class Warnings(NamedTuple):
+    by_ordinal: Mapping[int, str]
+    """Kubernetes' latest warnings about the readers' missing pods and volumes."""
+    is_creation_stuck: bool = False
+
+
+def readers_status(readers: Readers, warnings: Warnings) -> Mapping[str, Any]:
     context = readers.context
     ids = {ordinal: member.id for ordinal, member in reversed(readers.members)}
     members = []
@@ -34,11 +41,8 @@ def readers_status(readers: Readers, warnings: Mapping[int, str]) -> Mapping[str
     return counts | ({"members": members} if members else {})
 
 
-def readers_condition(readers: Readers, warnings: Mapping[int, str], *, work: str) -> Condition:
-    """``warnings`` are the latest from Kubernetes about pods that are missing or don't start, by ordinal.
-
-    ``work`` describes the lane's next change, if it has one.
-    """
+def readers_condition(readers: Readers, warnings: Warnings, *, work: str) -> Condition:
+    """``work`` describes the lane's next change, if it has one."""
     context = readers.context
     kind = ConditionType.READERS_READY
     order = list(Reason)
@@ -54,7 +58,7 @@ def readers_condition(readers: Readers, warnings: Mapping[int, str], *, work: st
     return context.condition(kind, True, Reason.READERS_SERVING, count)
 
 
-def _problems(readers: Readers, warnings: Mapping[int, str]) -> Iterator[tuple[Reason, str]]:
+def _problems(readers: Readers, warnings: Warnings) -> Iterator[tuple[Reason, str]]:
     context = readers.context
     blocker = readers.blocker
     wanted = context.spec.readers
@@ -73,14 +77,14 @@ def _problems(readers: Readers, warnings: Mapping[int, str]) -> Iterator[tuple[R
             yield Reason.READERS_CHANGING, f"{name}: waiting for its restart"
 
 
-def _why_not_serving(readers: Readers, ordinal: int, warnings: Mapping[int, str]) -> tuple[Reason, str]:
+def _why_not_serving(readers: Readers, ordinal: int, warnings: Warnings) -> tuple[Reason, str]:
     """Why a reader doesn't serve."""
     context = readers.context
     pod = readers.pods.get(ordinal)
-    warning = warnings.get(ordinal, "")
+    warning = warnings.by_ordinal.get(ordinal, "")
     changing, unhealthy = Reason.READERS_CHANGING, Reason.READERS_UNHEALTHY
     if pod is None:
-        return (unhealthy, warning) if warning else (changing, "waiting for its pod")
+        return unhealthy if warnings.is_creation_stuck else changing, warning or "waiting for its pod"
     if pod.is_node_lost:
         return unhealthy, "its node is unreachable"
     if pod.is_terminating or ordinal >= readers.replicas:
@@ -90,15 +94,17 @@ def _why_not_serving(readers: Readers, ordinal: int, warnings: Mapping[int, str]
     is_member = any(n == ordinal for n, _ in readers.members)
     if not is_member and (refusal := context.observed.readers.refusals.get(pod.name)):
         return read_refusal(refusal)
-    age_s = context.now_s - pod.created_s
     if not pod.is_running:
-        obstacle = warning or pod.message
-        start_timeout_s = START_S if pod.has_failed else context.start_timeout_s(obstacle)
-        return changing if age_s < start_timeout_s else unhealthy, obstacle or "starting"
+        is_stuck = pod.is_stuck or means_missing_class(warning)
+        return unhealthy if is_stuck else changing, warning or pod.message or "starting"
     if not is_member:
         return changing, "waiting to be added"
     # NetworkPolicies that were written for the voters may not know the readers' labels.
-    hint = "" if age_s < START_S else network_hint(context.spec, context.observed)
+    hint = (
+        ""
+        if context.now_s - max(pod.created_s, pod.started_s) < START_S
+        else network_hint(context.spec, context.observed)
+    )
     if readers.is_starting(ordinal):
         return changing, f"catching up{hint}"
     return unhealthy, f"it lags behind the voters, or can't reach them{hint}"

@@ -8,8 +8,9 @@ from kvoperator.cluster.plan.facts.origin import is_copy
 from kvoperator.cluster.plan.facts.past import initial_state
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.manifests.workload import STATE_EXISTING
-from kvoperator.model.observed import ExitCode, Observed, ObservedPod
+from kvoperator.model.observed import Observed, ObservedPod
 from kvoperator.model.old_releases import find_reason
+from kvoperator.model.pod_life import ExitCode
 
 __all__ = [
     "Fault",

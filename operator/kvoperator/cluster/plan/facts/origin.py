@@ -14,8 +14,9 @@ from kvnode.status import ReasonCode
 
 from kvoperator.cluster.plan.facts.claims import ELSEWHERE, Home, Volume, classify, own_claims
 from kvoperator.model import names
-from kvoperator.model.observed import ExitCode, Observed, ObservedPod
+from kvoperator.model.observed import Observed, ObservedPod
 from kvoperator.model.old_releases import find_reason
+from kvoperator.model.pod_life import ExitCode
 from kvoperator.model.status import parse_id
 
 __all__ = [

@@ -1,31 +1,27 @@
 """Finds out which change of the members' image is under way."""
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from kvoperator.cluster.plan.facts.faults import fault_of
 from kvoperator.cluster.plan.facts.origin import is_copy
 from kvoperator.manifests.workload import spec_hash
 from kvoperator.model import names
 from kvoperator.model.images import node_image, version_of
 from kvoperator.model.names import ANNOTATION_RETRY
 from kvoperator.model.observed import Observed, ObservedPod
+from kvoperator.model.reasons import Reason
 from kvoperator.model.spec import ClusterSpec, EffectiveSpec
 from kvoperator.model.status import Images
 from kvoperator.model.upgrade import Upgrade, UpgradePhase, may_be_downgrade
 
 __all__ = ["current_upgrade", "is_broken", "is_upgrade_forced", "needs_feature_level_check"]
 
-_BROKEN_IMAGE_REASONS: Final = frozenset(
-    {
-        "CrashLoopBackOff",
-        "CreateContainerError",
-        "ErrImageNeverPull",
-        "ErrImagePull",
-        "ImagePullBackOff",
-        "InvalidImageName",
-        "RunContainerError",
-    }
+_IMAGE_CAUSES: Final = (
+    Reason.IMAGE_PULL_FAILED,
+    Reason.CONTAINER_FAILED,
+    Reason.CRASH_LOOP,
+    Reason.OUT_OF_MEMORY,
 )
 
 
@@ -41,7 +37,7 @@ def current_upgrade(spec: EffectiveSpec, observed: Observed, images: Images) -> 
     if recorded is None:
         return _new_upgrade(observed, target_image, wanted_hash, attempt)
     is_rolled_back = recorded.has_failed and workload is not None and workload.image == recorded.old_image
-    if is_rolled_back and _working_image(observed) == target_image:
+    if is_rolled_back and _working_image(observed, is_broken) == target_image:
         # The rollback doesn't work, and all members that serve have the wanted image. So roll forward.
         return Upgrade(
             old_image=target_image, new_image=target_image, attempt=attempt, phase=UpgradePhase.ROLLING_OUT
@@ -52,7 +48,7 @@ def current_upgrade(spec: EffectiveSpec, observed: Observed, images: Images) -> 
 
 def _new_upgrade(observed: Observed, target_image: str, wanted_hash: str, attempt: str) -> Upgrade | None:
     workload = observed.workload
-    working_image = _working_image(observed)
+    working_image = _working_image(observed, _may_be_broken)
     if workload is not None and working_image and target_image in (workload.image, working_image):
         # The status was lost in the middle of a rollout.
         return Upgrade(
@@ -96,18 +92,23 @@ def _continue_upgrade(
     return upgrade
 
 
-def _working_image(observed: Observed) -> str:
-    """The image that all ready pods share, if every pod with the template's image is broken; else ""."""
+def _working_image(observed: Observed, is_bad: Callable[[ObservedPod], bool]) -> str:
+    """The image that all ready pods share, if every pod with the template's image is bad; else ""."""
     updated_pods = [
         pod for pod in observed.pods if observed.workload and pod.image == observed.workload.image
     ]
     ready = {pod.image for pod in observed.pods if pod.is_ready and pod.is_running}
-    return ready.pop() if len(ready) == 1 and updated_pods and all(map(is_broken, updated_pods)) else ""
+    return ready.pop() if len(ready) == 1 and updated_pods and all(map(is_bad, updated_pods)) else ""
 
 
 def is_broken(pod: ObservedPod) -> bool:
-    """Whether the container can't run, and the image may be the cause."""
-    return not pod.is_running and pod.waiting_reason in _BROKEN_IMAGE_REASONS and fault_of(pod) is None
+    """Whether the container keeps failing to run, and the image may be the cause."""
+    return pod.is_stuck and _may_be_broken(pod)
+
+
+def _may_be_broken(pod: ObservedPod) -> bool:
+    is_misconfigured = pod.waiting_reason == "CreateContainerConfigError"
+    return pod.is_failing and pod.cause in _IMAGE_CAUSES and not is_misconfigured
 
 
 def is_upgrade_forced(spec: ClusterSpec, upgrade: Upgrade) -> bool:

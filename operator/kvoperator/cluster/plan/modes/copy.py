@@ -15,14 +15,19 @@ Annotations on the KVCluster and its claims record the progress, so these steps 
 from dataclasses import replace
 from typing import Final
 
-from kvoperator.cluster.plan.decision import Context, Decision, act, wait
+from kvoperator.cluster.plan.decision import Context, Decision, act, continue_operation, wait
 from kvoperator.cluster.plan.facts.claims import DETACHED, ELSEWHERE, Content, Home, home_of
 from kvoperator.cluster.plan.facts.origin import is_copy, only_pods_show_copy
 from kvoperator.cluster.plan.modes import ownership
 from kvoperator.cluster.plan.remedies import by_deleting, by_patch, by_request
 from kvoperator.cluster.plan.steps.marks import home_mark
 from kvoperator.cluster.plan.steps.pods import wait_for_pods
-from kvoperator.cluster.plan.steps.start_again import SurvivorSteps, suggest_other_survivor, with_data
+from kvoperator.cluster.plan.steps.start_again import (
+    SurvivorSteps,
+    suggest_if_doubtful,
+    suggest_other_survivor,
+    with_data,
+)
 from kvoperator.cluster.plan.steps.workload import apply_workload
 from kvoperator.model import names
 from kvoperator.model.actions import ConsumeAnnotation, DeleteObject, DeletePod, PatchClaim, PatchPod
@@ -31,6 +36,7 @@ from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import Observed, ObservedClaim, ObservedPod, hex_id
 from kvoperator.model.old_releases import is_format_refused
 from kvoperator.model.restore import Failure
+from kvoperator.model.status import OperationType, Step
 
 __all__ = ["chosen_claim", "detach", "keep_copies_out"]
 
@@ -263,11 +269,11 @@ def _wait_for_member(context: Context, ordinal: int) -> Decision:
     if pod.init_failure == Failure.NO_SPACE:
         edit = f"kubectl edit pvc {names.claim_name(observed.name, ordinal)} -n {observed.namespace}"
         return wait(f"{message}. Make room for the data a second time: {edit}", reason=Reason.COPY)
-    if pod.has_failed or pod.is_node_lost or pod.cause in (Reason.UNSCHEDULABLE, Reason.MOUNT_FAILED):
+    if pod.is_stuck or pod.is_node_lost:
         return wait(message, *suggest_other_survivor(observed, _DETACH_REQUEST, ordinal), reason=Reason.COPY)
     if context.spec.has_tls and pod.is_ready:
         message += f". Check that the certificates are for the names in namespace {observed.namespace}"
-    return wait(message, reason=_REASON)
+    return wait(message, *suggest_if_doubtful(context, _DETACH_REQUEST, ordinal), reason=_REASON)
 
 
 def _finish(context: Context, kept_claim: ObservedClaim) -> Decision:
@@ -291,4 +297,8 @@ def _finish(context: Context, kept_claim: ObservedClaim) -> Decision:
         labels={**names.selector_labels(observed.name), names.LABEL_CLUSTER_UID: observed.uid},
         annotations={names.ANNOTATION_HOME: home_of(observed)},
     )
-    return act(action, f"taking over volume claim {kept_claim.name}", reason=_REASON)
+    # The member now restarts without its init container, and is the only one until it serves again.
+    restart = continue_operation(
+        context, OperationType.ROLLOUT, kept_claim.ordinal, Step.RESTART_POD, member_id=kept_claim.member_id
+    )
+    return act(action, f"taking over volume claim {kept_claim.name}", reason=_REASON, operation=restart)

@@ -47,6 +47,8 @@ def last_known_members(context: Context) -> Mapping[int, int | None]:
     }
     if status.member_ids or not ids_on_claims:
         return known_ids
+    if (operation := status.operation) and ids_on_claims == {operation.ordinal: operation.member_id}:
+        return ids_on_claims  # a copy that has just been detached
     # Some volumes may be lost, so the annotated claims alone don't tell how many members make a quorum.
     count = max(context.spec.replicas, max(ids_on_claims) + 1)
     return {ordinal: ids_on_claims.get(ordinal) for ordinal in range(count)}

@@ -18,13 +18,19 @@ from kvoperator.cluster.plan.facts.faults import pod_of_deleted_claim
 from kvoperator.cluster.plan.facts.quorum import tolerates_restart
 from kvoperator.cluster.plan.modes.recover_request import has_lost_volume, how_to_keep_volume
 from kvoperator.cluster.plan.remedies import by_deleting
-from kvoperator.cluster.plan.steps.start_again import SurvivorSteps, suggest_other_survivor, with_data
+from kvoperator.cluster.plan.steps.start_again import (
+    SurvivorSteps,
+    suggest_if_doubtful,
+    suggest_other_survivor,
+    with_data,
+)
 from kvoperator.cluster.plan.steps.volumes import deletion_of
 from kvoperator.model.actions import Action, DeletePod, PatchClaim
 from kvoperator.model.advice import Outcome
 from kvoperator.model.conditions import Reason
 from kvoperator.model.names import ANNOTATION_FORCED_MEMBER, ANNOTATION_RECOVER_FROM, pod_name
 from kvoperator.model.observed import Membership, Observed, ObservedPod
+from kvoperator.model.pod_life import NODE_WAIT_S
 from kvoperator.model.status import Operation, OperationType, Step
 
 __all__ = [
@@ -179,7 +185,7 @@ def _continue_alone(context: Context, operation: Operation) -> Decision | None:
         return None
     problem = observed.obstacle(ordinal).rstrip(".")
     message = f"waiting for {context.pod_name(ordinal)} to start as the only member: {problem or 'starting'}"
-    remedies = suggest_other_survivor(observed, ANNOTATION_RECOVER_FROM, ordinal) if problem else []
+    remedies = suggest_if_doubtful(context, ANNOTATION_RECOVER_FROM, ordinal)
     return replace(wait(message, *remedies, reason=_REASON), action=_free_node(context, operation))
 
 
@@ -187,7 +193,7 @@ def _free_node(context: Context, operation: Operation) -> Action | None:
     """Delete a pod without a member that may have taken the only node on which the chosen member can run.
 
     A StatefulSet creates the pods with lower ordinals first. Their new, empty volumes would tie them to that
-    node.
+    node. A pod on the chosen member's last node goes at once. Others go only once no new node has come.
     """
     observed = context.observed
     chosen = observed.pod(operation.ordinal)
@@ -196,7 +202,11 @@ def _free_node(context: Context, operation: Operation) -> Action | None:
     if context.now_s >= operation.deadline_s:
         return None  # it hasn't helped
     why = f"it has no member, and may keep {chosen.name} from being scheduled"
+    last_node = observed.status.member_nodes.get(operation.ordinal)
+    has_waited = context.now_s - chosen.created_s >= min(NODE_WAIT_S, context.spec.progress_deadline_s / 2)
     for pod in observed.pods:
+        if not (has_waited or (pod.node and pod.node == last_node)):
+            continue
         is_scheduled = pod.waiting_reason != "Unschedulable" and not pod.is_terminating
         if not is_scheduled or pod.ordinal in observed.statuses:
             continue

@@ -19,8 +19,9 @@ from kvoperator.model.conditions import Reason
 from kvoperator.model.follow import is_following
 from kvoperator.model.images import node_image
 from kvoperator.model.names import ANNOTATION_RESTORE, LABEL_CLUSTER_UID
-from kvoperator.model.observed import ExitCode, Observed, ObservedClaim, ObservedPod, hex_id
+from kvoperator.model.observed import Observed, ObservedClaim, ObservedPod, hex_id
 from kvoperator.model.old_releases import is_version_0_1, max_revision
+from kvoperator.model.pod_life import ExitCode
 from kvoperator.model.reading import SpecError
 from kvoperator.model.restore import Failure, Phase, RestoreRequest, before_archive, in_gap, parse_request
 from kvoperator.model.status import from_timestamp, parse_id

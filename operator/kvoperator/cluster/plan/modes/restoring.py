@@ -137,11 +137,13 @@ def _timeout_message(context: Context, progress: Progress) -> str:
     """The error message if the current phase has timed out, or "".
 
     If the bare quorum fails during Gathering, the timeout is only START_S, because clients then need the
-    members that were stopped.
+    members that were stopped. For the same reason, Preparing ends as soon as its pod is stuck.
     """
     observed = context.observed
     is_down = progress.phase is Phase.GATHERING and context.view.membership is None
     is_overdue = context.now_s - progress.since_s > context.spec.progress_deadline_s
+    if progress.phase is Phase.PREPARING:  # after an eviction, the next pod gets its own time
+        is_overdue = not context.is_on_its_way(0)
     if not (is_overdue or (is_down and context.unavailable_s >= START_S)):
         return ""
     ordinals = range(observed.workload.replicas if observed.workload else 0)[: names.MAX_MEMBERS]

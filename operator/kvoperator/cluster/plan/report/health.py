@@ -1,6 +1,5 @@
 """The conditions about the members and the mode: Available, Degraded, Progressing, Paused and Hibernated."""
 
-import re
 import textwrap
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
@@ -21,7 +20,7 @@ from kvoperator.cluster.plan.report.restarts import with_restart_cause
 from kvoperator.cluster.plan.report.restore import restore_diagnosis
 from kvoperator.cluster.plan.steps.sickness import ailment_of
 from kvoperator.model.advice import Diagnosis, Remedy, advise
-from kvoperator.model.causes import is_transient
+from kvoperator.model.causes import means_pinned_volume
 from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
 from kvoperator.model.observed import ChildKind, Observed
@@ -49,7 +48,7 @@ class ClusterHealth(NamedTuple):
 def health_of(
     context: Context, decision: Decision, operation: Operation | None, refusal: str
 ) -> ClusterHealth:
-    overdue_operation = operation if operation is not None and context.now_s >= operation.deadline_s else None
+    overdue_operation = operation if operation is not None and _is_overdue(context, operation) else None
     available = _available(context, decision)
     degraded = _degraded(context, decision, overdue_operation)
     progressing = _progressing(context, decision, overdue_operation)
@@ -78,6 +77,13 @@ def health_of(
         **dict(_paused_and_hibernated(context, decision)),
     }
     return ClusterHealth(conditions, symptom, is_explained=known_cause is not None)
+
+
+def _is_overdue(context: Context, operation: Operation) -> bool:
+    """A step may wait for a node, a volume and an image in turn. While it advances, it gets more time."""
+    pod = context.observed.pod(operation.ordinal)
+    is_advancing = pod is not None and not pod.is_ready and context.is_on_its_way(operation.ordinal)
+    return context.now_s >= operation.deadline_s + is_advancing * context.spec.progress_deadline_s
 
 
 def _symptom(
@@ -110,14 +116,19 @@ def _planned_stop(context: Context, decision: Decision, *, is_available: bool) -
 
 def _planned_start(context: Context, decision: Decision) -> Diagnosis | None:
     """Explain an expected loss of the quorum: after hibernation, or while a sole member restarts."""
-    status = context.observed.status
-    ordinals = list(status.member_ids)
-    are_starting = bool(ordinals) and all(_is_starting(context, ordinal) for ordinal in ordinals)
-    obstacle = next(filter(None, map(context.observed.obstacle, ordinals)), "")
-    if status.reason(ConditionType.AVAILABLE) in (*HIBERNATION_REASONS, Reason.WAKING):
-        if context.unavailable_s < START_S or are_starting:
+    observed = context.observed
+    ordinals = list(observed.status.member_ids)
+    starting = {ordinal for ordinal in ordinals if _is_starting(context, ordinal)}
+    obstacle = next(filter(None, map(observed.obstacle, ordinals)), "")
+    if observed.status.reason(ConditionType.AVAILABLE) in (*HIBERNATION_REASONS, Reason.WAKING):
+        # The first member may have run for minutes when the second gets its node.
+        running = {pod.ordinal for pod in observed.pods if pod.is_running and not pod.is_node_lost}
+        may_form_quorum = len(starting | running.intersection(ordinals)) >= quorum_of(len(ordinals))
+        if context.unavailable_s < START_S or (starting and may_form_quorum):
             return Diagnosis(Reason.WAKING, "the members are starting" + (obstacle and f": {obstacle}"))
-    elif are_starting and len(ordinals) == 1 and decision.reason.severity is not Severity.NEEDS_PERSON:
+    elif len(ordinals) == len(starting) == 1 and decision.reason.severity is not Severity.NEEDS_PERSON:
+        if context.mode is Mode.RECOVERING:
+            return decision.diagnosis
         message = f"{context.pod_name(ordinals[0])} restarts, and is the only member"
         return Diagnosis(Reason.ROLLING_OUT, message + (obstacle and f": {obstacle}"))
     return None
@@ -222,7 +233,7 @@ def _degraded(context: Context, decision: Decision, overdue_operation: Operation
         diagnosis := _refused_writes(context.observed)
         or _lost_data(context)
         or overdue
-        or _failed_voters(context)
+        or (None if decision.reason is Reason.DETACHING else _failed_voters(context))
     ):
         return True, diagnosis
     if context.view.membership is None and context.observed.status.cluster_id is not None:
@@ -290,8 +301,7 @@ def _voter_remedies(context: Context, ordinal: int, why: str) -> list[Remedy]:
     has_answered = ordinal in observed.ailments
     if ailment and has_answered and not ailment.is_catching_up and pod and not must_keep_pod(context, pod):
         remedies.append(by_deleting(observed, "To give it a new pod and network now", f"pod {pod.name}"))
-    # Kubernetes says that no other node can mount the volume.
-    if (pod is not None and pod.is_node_lost) or re.search("[vV]olume('s)? node affinity", why):
+    if (pod is not None and pod.is_node_lost) or means_pinned_volume(why):
         purpose = "If its node is gone for good, replace the member"
         remedies.append(by_request(observed, purpose, ANNOTATION_REPLACE_MEMBER, ordinal))
     return remedies
@@ -305,24 +315,15 @@ def _is_starting(context: Context, ordinal: int) -> bool:
     """Whether the operator has just restarted, promoted or woken this member, and nothing has gone wrong."""
     operation = context.operation
     pod = context.observed.pod(ordinal)
-    obstacle = context.observed.obstacle(ordinal)
-    deadline_s = context.spec.progress_deadline_s
     is_restarted = (
         operation is not None
-        and operation.type in (OperationType.ROLLOUT, OperationType.SCALE_OUT)
+        and operation.type in (OperationType.ROLLOUT, OperationType.SCALE_OUT, OperationType.RECOVER)
         and operation.ordinal == ordinal
-        and context.now_s < operation.deadline_s
+        and not _is_overdue(context, operation)
     )
-    if not (is_restarted or _was_waking(context)):
-        return False
-    if pod is None:
-        # `unavailable_s` is 0 while the cluster is available.
-        return not obstacle and (is_restarted or 0 < context.unavailable_s < START_S)
-    if pod.is_node_lost or pod.has_failed:
-        return False
-    if pod.is_terminating:
-        return is_restarted
-    if pod.is_running:
-        # Each crash resets the container's start time, so after a crash count from the pod's creation.
-        return context.now_s - max(pod.created_s, 0 if pod.last_exit else pod.started_s) < START_S
-    return is_transient(obstacle) and context.now_s - pod.created_s < deadline_s
+    # While the cluster wakes, a pod that stops or is missing for long was deleted by somebody else.
+    # `unavailable_s` is 0 while the cluster is available.
+    is_woken = _was_waking(context) and (
+        0 < context.unavailable_s < START_S if pod is None else not pod.is_terminating
+    )
+    return (is_restarted or is_woken) and context.is_on_its_way(ordinal)

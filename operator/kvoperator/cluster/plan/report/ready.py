@@ -13,11 +13,13 @@ from kvnode.status import ReasonCode
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.modes.founding import is_founder_unresponsive
 from kvoperator.cluster.plan.report.health import ClusterHealth, ConditionState
+from kvoperator.cluster.plan.report.restore import failed_restore
 from kvoperator.model.advice import Diagnosis
 from kvoperator.model.causes import means_missing_class, means_quota_exceeded
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason, Trait
 from kvoperator.model.observed import ObservedPod
 from kvoperator.model.reasons import Severity, severity_of
+from kvoperator.model.restore import RESTORE_CONTAINER
 
 __all__ = ["ready_condition"]
 
@@ -42,10 +44,9 @@ _GENERIC_REASONS: Final = frozenset(
 )
 """Reasons that name a symptom but not its cause."""
 _GRACE_S: Final = 10.0
-"""How old a pod or an unmet condition must be before its fault is reported as a cause.
+"""How old a pod or an unmet condition must be before Ready names what it waits for.
 
-A new pod normally waits a few seconds for its volume and Secrets, and may need two attempts to join.
-`_CAUSES_WITHOUT_GRACE` are reported at once.
+A new pod normally waits a few seconds for its volume and Secrets.
 """
 _PLATFORM_LIMITS: Final = (Reason.SINGLE_NODE, Reason.SHARED_ZONE, Reason.OTHER_STORAGE_CLASS)
 """Weaknesses that the user may be unable to fix, such as having only one Kubernetes node.
@@ -53,7 +54,6 @@ _PLATFORM_LIMITS: Final = (Reason.SINGLE_NODE, Reason.SHARED_ZONE, Reason.OTHER_
 They don't count as problems, so Ready stays True. Ready still shows them as its reason, because AllGood would
 hide the weakness.
 """
-_CAUSES_WITHOUT_GRACE: Final = (Reason.IMAGE_PULL_FAILED, Reason.INIT_FAILED, Reason.CONTAINER_FAILED)
 
 
 def ready_condition(context: Context, health: ClusterHealth, features: Iterable[Condition]) -> ConditionState:
@@ -73,7 +73,10 @@ def ready_condition(context: Context, health: ClusterHealth, features: Iterable[
         return True, next(_warnings(context, ranked), all_good)
     if health.symptom.reason not in _GENERIC_REASONS:
         return False, _with_cause(health.symptom, causes)._replace(reason=health.symptom.reason)
-    diagnosis = _with_cause(health.symptom, causes + _pod_and_lane_causes(context, unmet))
+    # A failure that may pass must not turn the status red. If it is red anyway, name that failure.
+    is_red = health.conditions[ConditionType.DEGRADED][0] is True or _is_problem(health.symptom.reason)
+    calm_reason = None if is_red else health.symptom.reason
+    diagnosis = _with_cause(health.symptom, causes + _pod_and_lane_causes(context, unmet, calm_reason))
     return False, diagnosis._replace(
         reason=_reported_reason(context, health, health.symptom.reason, diagnosis.reason)
     )
@@ -90,12 +93,7 @@ def _reported_reason(context: Context, health: ClusterHealth, symptom: str, caus
         return cause
     if _is_problem(symptom):
         return symptom
-    # An init container, such as a restore's, may take as long as it needs.
-    waiting = (pod for pod in context.observed.pods if pod.waiting_reason != "PodInitializing")
-    deadline_s = context.spec.progress_deadline_s
-    is_overdue = any(
-        pod.phase == "Pending" and context.now_s - pod.created_s >= deadline_s for pod in waiting
-    )
+    is_overdue = any(pod.is_stuck and pod.phase == "Pending" for pod in context.observed.pods)
     return Reason.DEADLINE_EXCEEDED if is_overdue else cause
 
 
@@ -138,17 +136,18 @@ def _certificate_causes(context: Context, unmet: Sequence[Condition]) -> list[Di
     return issuers + [Diagnosis(fault.reason, fault.message) for fault in faults]
 
 
-def _pod_and_lane_causes(context: Context, unmet: Sequence[Condition]) -> list[Diagnosis]:
+def _pod_and_lane_causes(
+    context: Context, unmet: Sequence[Condition], calm_reason: str | None
+) -> list[Diagnosis]:
     """Possible causes from the pods and from the unmet conditions, best explanation first.
 
     The conditions outrank SecretMissing and Unreachable: a lane may know why a Secret is missing or a
-    member doesn't answer.
+    member doesn't answer. A failure that hasn't lasted gets ``calm_reason``, if there is one.
     """
-    pod_causes = [*_object_causes(context), *_member_causes(context)]
+    pod_causes = [*_object_causes(context, calm_reason), *_member_causes(context, calm_reason)]
     pod_causes.sort(key=lambda cause: not _is_problem(cause.reason))
-    definite_causes = [
-        cause for cause in pod_causes if cause.reason not in (Reason.SECRET_MISSING, Reason.UNREACHABLE)
-    ]
+    vague = (Reason.SECRET_MISSING, Reason.UNREACHABLE, calm_reason)
+    definite_causes = [cause for cause in pod_causes if cause.reason not in vague]
     return (
         definite_causes
         + [_diagnosis_of(feature) for feature in unmet if _can_be_cause(context, feature)]
@@ -172,7 +171,7 @@ def _can_be_cause(context: Context, problem: Condition) -> bool:
     return not is_normal and context.unmet_for_s(problem.type) >= _GRACE_S
 
 
-def _object_causes(context: Context) -> Iterator[Diagnosis]:
+def _object_causes(context: Context, calm_reason: str | None) -> Iterator[Diagnosis]:
     observed, workload = context.observed, context.observed.workload
     source = observed.snapshot_source
     if source is not None and source.is_missing:
@@ -185,38 +184,47 @@ def _object_causes(context: Context) -> Iterator[Diagnosis]:
                 claim.warning,
             )
     if workload is not None and workload.warning and len(observed.pods) < workload.replicas:
-        yield Diagnosis(
-            Reason.QUOTA_EXCEEDED if means_quota_exceeded(workload.warning) else Reason.REFUSED,
-            workload.warning,
-        )
+        refusal = Reason.QUOTA_EXCEEDED if means_quota_exceeded(workload.warning) else Reason.REFUSED
+        yield Diagnosis(refusal if workload.is_stuck else calm_reason or refusal, workload.warning)
 
 
-def _member_causes(context: Context) -> Iterator[Diagnosis]:
+def _member_causes(context: Context, calm_reason: str | None) -> Iterator[Diagnosis]:
     observed = context.observed
-    for pod in (candidate for candidate in observed.pods if not _awaits_its_turn(context, candidate)):
+    pods = (pod for pod in observed.pods if not _awaits_its_turn(context, pod))
+    for pod in sorted(pods, key=lambda pod: not (pod.is_stuck or pod.is_node_lost)):
         exit_message = pod.last_exit.last_line if pod.last_exit and not pod.is_ready else ""
         if pod.is_node_lost:
             yield Diagnosis(Reason.NODE_LOST, f"{pod.name}: its node doesn't report")
         elif ReasonCode.MEMORY_TOO_SMALL.numbers_in(exit_message) is not None:
             yield Diagnosis(Reason.MEMORY_TOO_SMALL, f"{pod.name}: {exit_message}")
         elif not (pod.is_running or pod.is_terminating) and (cause := _pod_cause(pod, context.now_s)):
-            yield Diagnosis(cause, f"{pod.name}: {pod.message}")
+            yield _pod_diagnosis(context, pod, cause, calm_reason)
     if context.unmet_for_s(ConditionType.READY) >= _GRACE_S and observed.lacks_secret:
         yield Diagnosis(Reason.SECRET_MISSING, observed.member_problem)
     if is_founder_unresponsive(context):
         yield Diagnosis(Reason.UNREACHABLE, "")
 
 
+def _pod_diagnosis(context: Context, pod: ObservedPod, cause: Reason, calm_reason: str | None) -> Diagnosis:
+    problem = f"{pod.name}: {pod.message}"
+    if calm_reason and pod.is_failing and not pod.is_stuck:
+        return Diagnosis(calm_reason, problem)
+    return (
+        failed_restore(context, pod, problem) if cause is Reason.RESTORE_FAILED else Diagnosis(cause, problem)
+    )
+
+
 def _awaits_its_turn(context: Context, pod: ObservedPod) -> bool:
-    """Whether the pod crashes only because its member waits for earlier ones to join."""
-    operation, view = context.operation, context.view
-    is_next = operation is None or operation.ordinal == pod.ordinal
-    is_non_member = view.membership is not None and pod.ordinal not in view.by_ordinal
-    return pod.cause is Reason.CRASH_LOOP and is_non_member and not is_next
+    """Whether the pod has crashed only because it gave up waiting until its member was added."""
+    operation, member = context.operation, context.view.by_ordinal.get(pod.ordinal)
+    if pod.cause is not Reason.CRASH_LOOP or context.view.membership is None:
+        return False
+    is_older = operation is not None and pod.created_s < operation.started_s
+    return member is None or (is_older and not member.has_started)
 
 
 def _pod_cause(pod: ObservedPod, now_s: float) -> Reason | None:
     """Why a pod doesn't run; None while that is normal."""
-    if pod.cause is Reason.INIT_FAILED and pod.restore_inputs and "error" in pod.restore.result:
+    if pod.cause is Reason.INIT_FAILED and pod.container == RESTORE_CONTAINER:
         return Reason.RESTORE_FAILED
-    return pod.cause if pod.cause in _CAUSES_WITHOUT_GRACE or now_s - pod.created_s >= _GRACE_S else None
+    return pod.cause if pod.is_failing or now_s - pod.created_s >= _GRACE_S else None

@@ -10,16 +10,17 @@ from typing import Any, Final
 
 from kvoperator.cluster.plan.decision import Context, Decision
 from kvoperator.cluster.plan.modes.restore_request import new_request, refusal
-from kvoperator.cluster.plan.remedies import by_deleting
+from kvoperator.cluster.plan.remedies import by_deleting, by_renewing_identity
+from kvoperator.cluster.plan.wanted_workload import restore_source
 from kvoperator.manifests.metadata import short_hash
-from kvoperator.model.advice import Diagnosis, Outcome
+from kvoperator.model.advice import Diagnosis, Outcome, advise
 from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Reason
 from kvoperator.model.messages import shortened
 from kvoperator.model.names import ANNOTATION_RESTORE
-from kvoperator.model.observed import Observed, hex_id
+from kvoperator.model.observed import Observed, ObservedPod, hex_id
 from kvoperator.model.restore import BEGINS_EMPTY, Phase, Progress
 
-__all__ = ["restore_diagnosis", "restore_section", "why_empty"]
+__all__ = ["failed_restore", "restore_diagnosis", "restore_section", "why_empty"]
 
 _RESULT_FIELDS: Final = (
     "archive",
@@ -36,8 +37,8 @@ _RESULT_FIELDS: Final = (
 def restore_diagnosis(context: Context, decision: Decision) -> Diagnosis:
     observed, progress = context.observed, context.observed.active_restore
     if progress is None or progress.phase is not Phase.SWAPPING or not _is_stuck(context, progress):
-        has_failed = any(pod.has_failed for pod in observed.pods if pod.restore.step)
-        return decision.diagnosis._replace(reason=Reason.RESTORE_FAILED) if has_failed else decision.diagnosis
+        failed = next((pod for pod in observed.pods if pod.restore.step and pod.has_failed), None)
+        return failed_restore(context, failed, decision.message) if failed else decision.diagnosis
     # Member 0 is stuck in the Swapping phase. It may already have accepted writes on the restored data, or
     # may still be running, so the operator can't safely roll back. Suggest a command, and let the user
     # decide.
@@ -57,12 +58,22 @@ def restore_diagnosis(context: Context, decision: Decision) -> Diagnosis:
     return Diagnosis(Reason.RESTORE_FAILED, f"{decision.message}. {remedy}", (*decision.remedies, remedy))
 
 
+def failed_restore(context: Context, pod: ObservedPod, problem: str) -> Diagnosis:
+    """The diagnosis for a pod that keeps failing to restore."""
+    observed, spec = context.observed, context.spec
+    source = restore_source(spec, observed)[0] if observed.active_restore is None else None
+    place = source or (spec.backup.target if spec.backup else None)
+    remedies = by_renewing_identity(observed, place, pod.name) if "error" in pod.restore.result else []
+    return advise(Reason.RESTORE_FAILED, problem, *remedies)
+
+
 def _is_stuck(context: Context, progress: Progress) -> bool:
     pod = context.observed.pod(0)
     claim = context.observed.claims[0]
-    is_broken = pod is not None and (pod.is_node_lost or pod.has_failed)
+    is_broken = pod is not None and (pod.is_node_lost or pod.is_stuck)
     is_late = context.now_s - progress.since_s > context.spec.progress_deadline_s
-    return context.view.membership is None and (is_broken or is_late or claim.is_terminating)
+    is_stalled = is_late and not context.is_on_its_way(0)
+    return context.view.membership is None and (is_broken or is_stalled or claim.is_terminating)
 
 
 def restore_section(context: Context) -> Mapping[str, Any]:

@@ -216,10 +216,19 @@ def _members(context: Context) -> tuple[MemberSummary, ...]:
                 role=role,
                 health=health.value,
                 is_ready=pod is not None and pod.is_ready and not (pod.is_terminating or ailment),
+                node=_last_node(context, ordinal, member_id),
                 message=message,
             )
         )
     return tuple(summaries)
+
+
+def _last_node(context: Context, ordinal: int, member_id: int | None) -> str:
+    pod, status = context.observed.pod(ordinal), context.observed.status
+    if pod is not None and pod.node:
+        return pod.node
+    # A new member has no node yet, whatever its predecessor had.
+    return status.member_nodes.get(ordinal, "") if status.member_ids.get(ordinal) == member_id else ""
 
 
 def _peers_protected(context: Context) -> ConditionState:

@@ -1,7 +1,6 @@
 """Deleting pods that have ended, and pods that can't start because their spec is outdated."""
 
 from collections.abc import Sequence
-from typing import Final
 
 from kvoperator.cluster.plan.decision import Context, Decision, act, wait
 from kvoperator.cluster.plan.facts.faults import holds_deleted_volume
@@ -12,22 +11,6 @@ from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import ObservedPod
 
 __all__ = ["delete_ended_pods", "delete_stuck_outdated_pods", "restartable", "wait_for_pods"]
-
-_STUCK_REASONS: Final = frozenset(
-    {
-        "ImagePullBackOff",
-        "ErrImagePull",
-        "ErrImageNeverPull",
-        "InvalidImageName",
-        # Perhaps a Secret is missing that the new spec no longer names.
-        "ContainerCreating",
-        "CreateContainerConfigError",
-        "CreateContainerError",
-        "RunContainerError",
-        "CrashLoopBackOff",
-        "Unschedulable",
-    }
-)
 
 
 def delete_ended_pods(context: Context) -> Decision | None:
@@ -42,33 +25,30 @@ def delete_ended_pods(context: Context) -> Decision | None:
 def delete_stuck_outdated_pods(context: Context) -> Decision | None:
     """Delete pods that can't start with an outdated spec: the new spec may fix them.
 
-    Such a pod runs no member, so no quorum depends on it.
+    Such a pod runs no member, so no quorum depends on it. A pod that Kubernetes doesn't complain about is
+    left to start, and restarts in its turn.
     """
     for pod in restartable(context):
-        is_stuck = not pod.is_running and pod.waiting_reason in _STUCK_REASONS
-        if pod.waiting_reason == "ContainerCreating" and pod.last_exit is not None:
-            is_stuck = False  # its node has restarted, and the member comes back by itself
+        if pod.is_running or not (pod.cause or pod.is_stuck):
+            continue
         if _has_corrected_restore(context, pod):
             why = "its restore is stuck, and the spec has changed"
             return act(DeletePod(name=pod.name, uid=pod.uid, why=why), f"replacing pod {pod.name}")
-        if is_stuck and context.is_outdated(pod):
-            why = f"its spec is outdated, and its member doesn't run ({pod.waiting_reason})"
+        if context.is_outdated(pod):
+            why = f"its spec is outdated, and its member doesn't run ({pod.cause or pod.waiting_reason})"
             return act(DeletePod(name=pod.name, uid=pod.uid, why=why), f"replacing pod {pod.name}")
     return None
 
 
 def _has_corrected_restore(context: Context, pod: ObservedPod) -> bool:
-    """Whether the pod's restore is stuck or has failed, and its settings have been changed since.
+    """Whether the pod has yet to restore, and the restore's settings have been changed since it was made.
 
-    The spec's hash doesn't cover the restore's source, so this compares the pod with the template.
+    The spec's hash covers neither the source nor the identity, so this compares the pod with the template.
     """
     workload = context.observed.workload
     # If the member has run, the restore is over, even if the kubelet no longer shows its result.
-    has_begun = pod.restore.is_running or bool(pod.restore.result) or pod.last_exit is not None
-    is_stuck = pod.cause is not None and not has_begun
-    if pod.restore_inputs is None or pod.is_running or workload is None:
-        return False
-    if not (is_stuck or "error" in pod.restore.result):
+    is_over = pod.last_exit is not None or (bool(pod.restore.result) and "error" not in pod.restore.result)
+    if pod.restore_inputs is None or workload is None or is_over:
         return False
     return workload.restore_inputs is None or drift(workload.restore_inputs, pod.restore_inputs) is not None
 

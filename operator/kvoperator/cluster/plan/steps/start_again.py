@@ -18,10 +18,11 @@ from kvoperator.cluster.plan.steps.volumes import delete_volumes
 from kvoperator.cluster.plan.steps.workload import scale_to
 from kvoperator.model.actions import DeletePod
 from kvoperator.model.advice import Remedy
+from kvoperator.model.causes import means_pinned_volume
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import Observed, ObservedClaim, ObservedPod
 
-__all__ = ["SurvivorSteps", "suggest_other_survivor", "with_data"]
+__all__ = ["SurvivorSteps", "suggest_if_doubtful", "suggest_other_survivor", "with_data"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,3 +100,10 @@ def suggest_other_survivor(observed: Observed, annotation: str, chosen: int) -> 
     used = [claim.ordinal for claim in with_content(Content.DATA, others, observed)]
     used.sort(key=lambda ordinal: ordinal < chosen)  # wrap around, so that every member gets offered
     return [by_request(observed, "To use another member's data", annotation, ordinal) for ordinal in used[:1]]
+
+
+def suggest_if_doubtful(context: Context, annotation: str, chosen: int) -> list[Remedy]:
+    """Suggest another survivor, unless the chosen one is merely slow. Its node may be gone for good."""
+    observed, obstacle = context.observed, context.observed.obstacle(chosen)
+    is_doubtful = obstacle and (means_pinned_volume(obstacle) or not context.is_on_its_way(chosen))
+    return suggest_other_survivor(observed, annotation, chosen) if is_doubtful else []

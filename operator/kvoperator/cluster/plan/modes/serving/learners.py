@@ -62,7 +62,8 @@ def wait_to_add(context: Context) -> Decision | None:
 
 def wait_for_budget(context: Context) -> Decision | None:
     """Hold up a scale-out while drains could take the quorum of the larger cluster."""
-    if not is_budget_too_low(context):
+    # A single member has no protection from drains anyway, so its spare needs none.
+    if context.spec.replicas == 1 or not is_budget_too_low(context):
         return None
     message = (
         f"no member is added before minAvailable of PodDisruptionBudget {context.observed.name} is raised"

@@ -69,7 +69,7 @@ def _member_fault(context: Context, ordinal: int, member: MemberView) -> Fault |
     if (
         timeout_s is not None
         and pod is not None
-        and pod.is_node_lost
+        and (pod.is_node_lost or pod.is_last_node_deleted)
         and pod.unready_since_s is not None
         and context.now_s - pod.unready_since_s >= timeout_s
         and ordinal not in context.observed.statuses

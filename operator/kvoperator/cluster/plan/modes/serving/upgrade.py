@@ -10,7 +10,6 @@ from dataclasses import replace
 from kvoperator.cluster.plan.decision import (
     REQUEUE_ACTED_S,
     REQUEUE_IDLE_S,
-    START_S,
     Context,
     Decision,
     act,
@@ -176,13 +175,12 @@ def _take_snapshot(context: Context, upgrade: Upgrade) -> Decision | None:
 def _why_failed(context: Context, pod: ObservedPod) -> str:
     """The evidence from this pod that the new image doesn't work, or ""."""
     view = context.view
-    age_s = context.now_s - pod.created_s
     member = view.by_ordinal.get(pod.ordinal)
     if pod.is_terminating or pod.is_node_lost or fault_of(pod) is not None:
         return ""
     if view.membership is not None and member is None:
         return ""
-    if is_broken(pod) and age_s >= START_S:
+    if is_broken(pod):
         return f"{pod.name} doesn't start: {pod.message or pod.waiting_reason}"
     if member is not None and member.is_learner:
         return ""  # it may copy the data for as long as it needs
@@ -193,14 +191,16 @@ def _why_failed(context: Context, pod: ObservedPod) -> str:
 
 def _is_overdue(context: Context, pod: ObservedPod) -> bool:
     operation, deadline_s = context.operation, context.spec.progress_deadline_s
+    if pod.placed_s is None:
+        return False  # waiting for a node or a volume says nothing about the image
     if pod.unready_since_s is not None:
-        return context.now_s - pod.unready_since_s >= deadline_s
+        return context.now_s - max(pod.unready_since_s, pod.placed_s) >= deadline_s
     # A pod can be ready while its member doesn't serve. Blame it only if all other members serve.
     member = context.view.by_ordinal.get(pod.ordinal)
     return (
         operation is not None
         and operation.ordinal == pod.ordinal
-        and context.now_s >= max(operation.deadline_s, pod.created_s + deadline_s)
+        and context.now_s >= max(operation.deadline_s, max(pod.created_s, pod.placed_s) + deadline_s)
         and (member.id not in context.view.healthy_ids if member else len(context.observed.pods) == 1)
         and not_serving(context, besides=(pod.ordinal,)) is None
     )

@@ -28,7 +28,8 @@ from kvoperator.model.actions import CreateJob, DeleteObject, DeletePod
 from kvoperator.model.advice import Remedy
 from kvoperator.model.conditions import Reason
 from kvoperator.model.names import ANNOTATION_APPLIED_HASH, ANNOTATION_REPLACE_MEMBER
-from kvoperator.model.observed import Observed, ObservedClaim
+from kvoperator.model.observed import Observed, ObservedClaim, ObservedPod
+from kvoperator.model.pod_life import NODE_WAIT_S
 from kvoperator.model.quantity import parse_quantity, quantity_text
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import OperationType
@@ -96,11 +97,19 @@ def free_node(context: Context) -> Decision | None:
             continue
         for waiting in observed.pods:
             # The scheduler takes older pods first, so one deletion is enough.
-            if waiting.lacks_room and waiting.ordinal < pod.ordinal and waiting.created_s >= pod.created_s:
+            is_behind = waiting.ordinal < pod.ordinal and waiting.created_s >= pod.created_s
+            if is_behind and waiting.lacks_room and _is_urgent(context, waiting):
                 why = f"{waiting.name} may need its node"
                 action = DeletePod(name=pod.name, uid=pod.uid, why=why, has_clients=False)
                 return act(action, f"deleting the new pod {pod.name}")
     return None
+
+
+def _is_urgent(context: Context, waiting: ObservedPod) -> bool:
+    """Whether the pod is a voter's that is down, or has waited in vain for a new node."""
+    claim = context.observed.claim(waiting.ordinal)
+    has_data = claim is not None and not context.volume(claim).is_fresh
+    return has_data or context.now_s - waiting.created_s >= NODE_WAIT_S
 
 
 def remove_unneeded_spare(context: Context) -> Decision | None:
@@ -221,7 +230,7 @@ def replace_outdated(context: Context) -> Decision | None:
     may_be_down = (
         storage.method is not Method.IN_PLACE
         or (pod and not pod.node and is_changing_nodes(context.observed))
-        or (pod and pod.has_failed)
+        or (pod and pod.has_failed and pod.last_exit)
     )
     if unavailable_member := not_serving(context, besides=(ordinal,) if may_be_down else ()):
         message = f"waiting for {unavailable_member} before {context.pod_name(ordinal)} gets a new volume"

@@ -35,11 +35,11 @@ def _is_suspended(context: Context) -> bool:
 
 
 def _diagnose(context: Context, decision: Decision) -> Diagnosis:
-    observed, workload = context.observed, context.observed.workload
+    observed = context.observed
     if decision.reason in _STORAGE_REASONS:
         return decision.diagnosis
-    if workload is not None and workload.warning and len(observed.pods) < workload.replicas:
-        return Diagnosis(Reason.REFUSED, _with_advice(observed, workload.warning))
+    if refusal := _diagnose_missing_pod(context):
+        return refusal
     for claim in context.own_claims:
         if claim.is_terminating:
             return Diagnosis(Reason.TERMINATING, f"volume claim {claim.name} is being deleted")
@@ -54,6 +54,16 @@ def _diagnose(context: Context, decision: Decision) -> Diagnosis:
             reason = failure if claim.warning else unbound
             return Diagnosis(reason, _with_advice(observed, message))
     return _diagnose_sizes(context)
+
+
+def _diagnose_missing_pod(context: Context) -> Diagnosis | None:
+    observed, workload = context.observed, context.observed.workload
+    if workload is None or not workload.warning or len(observed.pods) >= workload.replicas:
+        return None
+    if workload.is_stuck:
+        return Diagnosis(Reason.REFUSED, _with_advice(observed, workload.warning))
+    is_deleting = any(claim.is_terminating for claim in context.own_claims)
+    return None if is_deleting else Diagnosis(Reason.PENDING, _with_advice(observed, workload.warning))
 
 
 def _diagnose_sizes(context: Context) -> Diagnosis:

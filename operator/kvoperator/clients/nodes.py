@@ -1,6 +1,7 @@
-"""Finds the zones and cordons of the members' nodes. It reads them one by one: there may be thousands."""
+"""Reads the nodes of pods: their zones, cordons and readiness. One by one, because there may be thousands."""
 
 import asyncio
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -8,7 +9,7 @@ from kvoperator.clients.kube import KubeReader, ResourceType
 from kvoperator.errors import KubeError, KubeRefusedError
 from kvoperator.model.observed import LABEL_ZONE, Observed
 
-__all__ = ["Zones", "with_cordons"]
+__all__ = ["Zones", "is_node_deleted", "is_node_ready", "with_cordons"]
 
 _NODES: Final = ResourceType("v1", "nodes", "Node")
 _CACHE_TTL_S: Final = 600.0
@@ -67,3 +68,21 @@ async def _is_cordoned(node: str, kube: KubeReader) -> bool:
     except (KubeError, TimeoutError):
         return True  # until a later pass knows better
     return bool(live and live.get("spec", {}).get("unschedulable"))
+
+
+async def is_node_ready(node: str, kube: KubeReader) -> bool | None:
+    """Whether the node's kubelet reports; None if that is unknown."""
+    live = None
+    with suppress(KubeError, TimeoutError):
+        async with asyncio.timeout(_TIMEOUT_S):
+            live = await kube.get(_NODES, "", node)
+    conditions = ((live or {}).get("status") or {}).get("conditions") or ()
+    return next((one.get("status") == "True" for one in conditions if one.get("type") == "Ready"), None)
+
+
+async def is_node_deleted(node: str, kube: KubeReader) -> bool:
+    """False also if that is unknown."""
+    with suppress(KubeError, TimeoutError):
+        async with asyncio.timeout(_TIMEOUT_S):
+            return await kube.get(_NODES, "", node) is None
+    return False

@@ -1,0 +1,94 @@
+"""Gives `judged` what a pod's status lacks: since when it has failed, and whether its node is ready.
+
+Kubernetes doesn't say when a failure began, so the operator remembers when it first saw it. After a restart
+of the operator, the time starts again, which only delays a verdict.
+"""
+
+from dataclasses import replace
+from typing import Final, NamedTuple, TypeVar
+
+from kvoperator.clients.kube import KubeReader
+from kvoperator.clients.nodes import is_node_deleted, is_node_ready
+from kvoperator.model.observed import Observed, ObservedPod
+from kvoperator.model.pod_life import LASTING_S, PodLife, judged
+from kvoperator.model.spec import ClusterSpec
+
+__all__ = ["PodJudge"]
+
+_FORGET_S: Final = 900.0
+"""A failure that nobody has seen for this long belonged to an object that is gone."""
+
+_P = TypeVar("_P", bound=PodLife)
+
+
+class _Failure(NamedTuple):
+    kind: object
+    first_s: float
+    seen_s: float
+
+
+class PodJudge:
+    def __init__(self) -> None:
+        self._failures: dict[str, _Failure] = {}
+        """By the uid of a pod, or of the StatefulSet or Job whose pod is missing."""
+
+    async def judge(self, pod: _P, kube: KubeReader, now_s: float, deadline_s: float) -> _P:
+        first_s = self._first_seen_s(pod.uid, (pod.cause, pod.container) if pod.is_failing else None, now_s)
+        is_late = pod.node and now_s > pod.stop_due_s and not pod.is_running
+        return judged(
+            pod,
+            now_s,
+            deadline_s=deadline_s,
+            failing_for_s=(pod.warned_s or now_s) - first_s,
+            is_node_ready=await is_node_ready(pod.node, kube) if is_late else None,
+        )
+
+    def is_creation_stuck(self, owner_uid: str, warning: str | None, now_s: float, deadline_s: float) -> bool:
+        """Whether a StatefulSet or Job has failed for too long to create a pod.
+
+        ``warning`` is its latest one, or None if it needn't or can't create a pod now.
+        """
+        first_s = self._first_seen_s(owner_uid, None if warning is None else bool(warning), now_s)
+        return warning is not None and now_s - first_s >= (LASTING_S if warning else deadline_s)
+
+    async def add_to(self, observed: Observed, spec: ClusterSpec, kube: KubeReader, now_s: float) -> Observed:
+        """Judge the pods of the voters, learners and readers."""
+        deadline_s = spec.progress_deadline_s
+        pods = [await self.judge(pod, kube, now_s, deadline_s) for pod in observed.pods]
+        if spec.lost_node_timeout_s is not None:
+            pods = [await _with_last_node(pod, observed, kube) for pod in pods]
+        readers = {
+            n: await self.judge(pod, kube, now_s, deadline_s) for n, pod in observed.readers.pods.items()
+        }
+        if workload := observed.workload:
+            warning = workload.warning if _lacks_pod(observed, workload.replicas) else None
+            is_stuck = self.is_creation_stuck(workload.uid, warning, now_s, deadline_s)
+            workload = replace(workload, is_stuck=is_stuck)
+        return replace(
+            observed, pods=tuple(pods), readers=replace(observed.readers, pods=readers), workload=workload
+        )
+
+    def _first_seen_s(self, uid: str, kind: object, now_s: float) -> float:
+        """Note the object's present kind of failure, or None. Return when that first appeared."""
+        known = self._failures.pop(uid, None)
+        if kind is None:
+            return now_s
+        self._failures = {key: one for key, one in self._failures.items() if now_s - one.seen_s < _FORGET_S}
+        first_s = known.first_s if known is not None and known.kind == kind else now_s
+        self._failures[uid] = _Failure(kind, first_s, now_s)
+        return first_s
+
+
+def _lacks_pod(observed: Observed, replicas: int) -> bool:
+    """Whether a pod is missing that the StatefulSet could create. It must wait for a deleted PVC to go."""
+    waiting = {claim.ordinal for claim in observed.claims if claim.is_terminating}
+    present = {pod.ordinal for pod in observed.pods}
+    return sum(ordinal < replicas for ordinal in waiting | present) < replicas
+
+
+async def _with_last_node(pod: ObservedPod, observed: Observed, kube: KubeReader) -> ObservedPod:
+    """A cloud deletes the Node of a lost machine, and its pods. Their successors can't be scheduled."""
+    node = observed.status.member_nodes.get(pod.ordinal)
+    if node and pod.waiting_reason == "Unschedulable" and await is_node_deleted(node, kube):
+        return replace(pod, is_last_node_deleted=True)
+    return pod

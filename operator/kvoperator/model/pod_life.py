@@ -1,0 +1,164 @@
+"""Decides whether a pod is starting, stopping or stuck. All kinds of pods are judged here.
+
+On a cloud, nodes and volumes take minutes, and a single attempt to pull or start often fails. So a failure
+counts only once it has lasted or repeated, and a wait only once it has reached the deadline.
+"""
+
+from dataclasses import dataclass, replace
+from enum import IntEnum
+from math import inf
+from typing import Final, TypeVar
+
+from kvoperator.model.reasons import Reason
+
+__all__ = ["LASTING_S", "NODE_WAIT_S", "REPEATS", "ContainerExit", "ExitCode", "PodLife", "judged"]
+
+LASTING_S: Final = 110.0
+"""A failure counts once it has lasted this long.
+
+The kubelet tries a pull again after 10 to 15 s, and keeps showing the failure while that pull runs.
+"""
+REPEATS: Final = 3
+"""A container's exit counts at once after this many restarts. Those take the kubelet at least 30 s."""
+NODE_WAIT_S: Final = 300.0
+"""An autoscaler may need this long for a node. Until then, no pod is deleted on the guess that it has one."""
+_KILL_S: Final = 30.0
+"""A kubelet that works has reported the containers' end this long after the grace period."""
+_CLEANUP_S: Final = 300.0
+"""It has released the pod's volumes and network this long after the grace period."""
+
+
+class ExitCode(IntEnum):
+    """Exit codes of a member that can no longer use the data on its volume."""
+
+    DATA_LOST = 10
+    FOREIGN_DATA = 11
+    REMOVED = 12
+    DATA_DAMAGED = 13
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ContainerExit:
+    """How a container last ended."""
+
+    code: int
+    finished_s: float
+    message: str = ""
+    last_line: str = ""
+    """The last line of the full termination message, which may be the tail of the log."""
+    is_out_of_memory: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PodLife:
+    """What Kubernetes reports about a pod. Its main container is the one that does its work."""
+
+    name: str = ""
+    uid: str = ""
+    phase: str = "Pending"
+    node: str = ""
+    is_ready: bool = False
+    is_terminating: bool = False
+    is_running: bool = False
+    """The kubelet last reported that the main container runs."""
+    is_initializing: bool = False
+    """An init container is at work. It may take as long as it needs."""
+    is_node_unreachable: bool = False
+    """The node controller has marked the pod."""
+    waiting_reason: str | None = None
+    last_exit: ContainerExit | None = None
+    """Of the main container."""
+    created_s: float = 0.0
+    placed_s: float | None = None
+    """Since when the pod has had its node, volumes and network; None while it waits for them."""
+    started_s: float = 0.0
+    """When the main container started; 0 while it doesn't run."""
+    waiting_since_s: float = 0.0
+    """When the pod last made a step: it was created, got its node, or ended a container."""
+    stop_due_s: float = inf
+    """The end of a deleted pod's grace period."""
+    cause: Reason | None = None
+    message: str = ""
+    """Why the pod doesn't run, as text for people. Planners use ``cause`` instead."""
+    detail: str = ""
+    """The same in the kubelet's words, which may change with each attempt."""
+    container: str = ""
+    """The container that ``cause`` is about."""
+    restarts: int = 0
+    """Of that container, or else of the main one."""
+    warned_s: float | None = None
+    """If only an Event shows ``cause``: when Kubernetes last repeated it. An Event outlives its cause."""
+    is_stuck: bool = False
+    """Waiting probably won't make the pod start or stop. `judged` sets this."""
+    is_node_lost: bool = False
+    """The kubelet has stopped reporting, or hasn't stopped the deleted pod. `judged` sets this."""
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the last attempt to start has failed. The next one may work."""
+        if self.is_running or self.is_terminating:
+            return False  # the kubelet reports the containers that it kills as failed
+        return self.has_given_up or (self.cause is not None and self.cause.severity.is_problem)
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the pod is stuck because of a failure, and not because it waits."""
+        return self.is_stuck and self.is_failing
+
+    @property
+    def has_given_up(self) -> bool:
+        """Whether a member has exited with an `ExitCode`. It hasn't crashed: it asks to be replaced."""
+        return self.last_exit is not None and self.last_exit.code in tuple(ExitCode)
+
+    def crash_loop(self, since_s: float) -> ContainerExit | None:
+        """The main container's failure, if it keeps exiting. It may be running between two crashes."""
+        last = self.last_exit
+        if last is None or not last.code or self.is_terminating:
+            return None
+        if self.is_running:
+            return last if self.restarts >= REPEATS and last.finished_s > since_s else None
+        return last if self.has_failed and self.cause in (None, *_EXITS) else None
+
+
+_EXITS: Final = (Reason.CRASH_LOOP, Reason.OUT_OF_MEMORY, Reason.INIT_FAILED)
+_P = TypeVar("_P", bound=PodLife)
+
+
+def judged(
+    pod: _P,
+    now_s: float,
+    *,
+    deadline_s: float = inf,
+    failing_for_s: float = 0.0,
+    is_node_ready: bool | None = None,
+) -> _P:
+    """The pod with `is_stuck` and `is_node_lost`. If it has neither, it runs, starts or stops normally.
+
+    Args:
+        deadline_s: How long a pod may wait for one thing, such as its node.
+        failing_for_s: How long its present failure has lasted, from its first appearance.
+        is_node_ready: What the Node says; None if nobody has read it.
+    """
+    is_lost, is_stuck = pod.is_node_unreachable, False
+    if pod.is_terminating:
+        is_lost = is_lost or _is_abandoned(pod, now_s - pod.stop_due_s, is_node_ready)
+        is_stuck = now_s - pod.stop_due_s > _CLEANUP_S
+    elif not pod.is_running:
+        has_repeated = pod.cause in _EXITS and pod.restarts >= REPEATS
+        has_lasted = pod.is_failing and (failing_for_s >= LASTING_S or has_repeated or pod.has_given_up)
+        is_stuck = has_lasted or (not pod.is_initializing and now_s - pod.waiting_since_s >= deadline_s)
+    if (is_stuck, is_lost) == (pod.is_stuck, pod.is_node_lost):
+        return pod
+    return replace(pod, is_stuck=is_stuck, is_node_lost=is_lost)
+
+
+def _is_abandoned(pod: PodLife, late_s: float, is_node_ready: bool | None) -> bool:
+    """Whether a deleted pod is still there because its kubelet is gone."""
+    if late_s <= _KILL_S:
+        return False
+    if pod.is_running or pod.is_initializing:
+        return True
+    # A kubelet that works may still be unmounting a volume, or pulling an image.
+    if is_node_ready is not None:
+        return not is_node_ready
+    return pod.phase not in ("Succeeded", "Failed") or late_s > _CLEANUP_S
