@@ -282,3 +282,36 @@ async def test_an_image_that_somebody_puts_into_the_stateful_set_is_no_upgrade()
     await turns(world, 5)
     assert world.is_settled()
     assert not list(world.kube.all(SNAPSHOTS, NAMESPACE))
+
+
+@pytest.mark.parametrize("way_on", ["forced", "cleared", "taken back"])
+async def test_a_skipped_command_stops_an_upgrade(way_on: str) -> None:
+    world = await settled()
+    world.change_spec({"version": "2"})
+    while "2" not in versions(world):
+        await turns(world, 1)
+    world.skips_s[world.voters()[-1].id] = int(world.now_s)
+    await turns(world, 30, seconds=30)
+    assert versions(world).count("2") == 1
+    assert (world.condition("Degraded")["status"], world.condition("Ready")["reason"]) == (
+        "True",
+        "CommandSkipped",
+    )
+    if way_on == "cleared":
+        world.skips_s.clear()
+    else:
+        world.change_spec({"upgrade": {"forceVersion": "2"}} if way_on == "forced" else {"version": "1"})
+    await turns(world, 40)
+    assert versions(world) == ["1" if way_on == "taken back" else "2"] * 3
+    assert (world.condition("Degraded")["reason"] == "CommandSkipped") == (way_on != "cleared")
+
+
+async def test_an_earlier_skip_is_shown_but_does_not_stop_the_upgrade_that_may_fix_it() -> None:
+    world = await settled(1)
+    world.skips_s[world.voters()[0].id] = int(world.now_s)
+    await turns(world, 2, seconds=10)
+    assert "demo-0 skip a command" in world.condition("Degraded")["message"]
+    world.change_spec({"version": "2"})
+    await turns(world, 20)
+    assert (versions(world), world.condition("Ready")["reason"]) == (["2"], "CommandSkipped")
+    assert "upgrade" not in world.status()

@@ -1706,6 +1706,7 @@ class StatusResponse(_message.Message):
     ISREADER_FIELD_NUMBER: _builtins.int
     MEMORYWARNING_FIELD_NUMBER: _builtins.int
     MEMORYBYTES_FIELD_NUMBER: _builtins.int
+    LASTSKIPTIME_FIELD_NUMBER: _builtins.int
     version: _builtins.str
     dbSize: _builtins.int
     leader: _builtins.int
@@ -1722,6 +1723,8 @@ class StatusResponse(_message.Message):
     """Not in etcd.  Empty unless the data nears the memory limit.  Tools take `errors` for an unhealthy member."""
     memoryBytes: _builtins.int
     """Not in etcd, and only if asked for.  The memory that the member uses for itself and its data."""
+    lastSkipTime: _builtins.int
+    """Not in etcd.  When a bug last made the member skip a command, in Unix seconds; 0 once a person has cleared that."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader: ...
     @_builtins.property
@@ -1747,10 +1750,11 @@ class StatusResponse(_message.Message):
         isReader: _builtins.bool = ...,
         memoryWarning: _builtins.str = ...,
         memoryBytes: _builtins.int = ...,
+        lastSkipTime: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["downgradeInfo", b"downgradeInfo", "header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dbSize", b"dbSize", "dbSizeInUse", b"dbSizeInUse", "dbSizeQuota", b"dbSizeQuota", "downgradeInfo", b"downgradeInfo", "errors", b"errors", "header", b"header", "isLearner", b"isLearner", "isReader", b"isReader", "leader", b"leader", "memoryBytes", b"memoryBytes", "memoryWarning", b"memoryWarning", "raftAppliedIndex", b"raftAppliedIndex", "raftIndex", b"raftIndex", "raftTerm", b"raftTerm", "storageVersion", b"storageVersion", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dbSize", b"dbSize", "dbSizeInUse", b"dbSizeInUse", "dbSizeQuota", b"dbSizeQuota", "downgradeInfo", b"downgradeInfo", "errors", b"errors", "header", b"header", "isLearner", b"isLearner", "isReader", b"isReader", "lastSkipTime", b"lastSkipTime", "leader", b"leader", "memoryBytes", b"memoryBytes", "memoryWarning", b"memoryWarning", "raftAppliedIndex", b"raftAppliedIndex", "raftIndex", b"raftIndex", "raftTerm", b"raftTerm", "storageVersion", b"storageVersion", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -64,6 +64,8 @@ class MemberStats:
         self.learner_promote_failures: dict[str, int] = {}
         self.slow_applies = 0
         self.commands_skipped = 0
+        #: In Unix seconds; 0 while ``commands_skipped`` is.
+        self.last_skip_s = 0
         self.apply_s = Histogram(APPLY_BUCKETS_S)
         self.read_indexes_failed = 0
         self.slow_read_indexes = 0

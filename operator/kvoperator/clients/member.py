@@ -104,6 +104,7 @@ def _status(answer: rpc_pb2.StatusResponse) -> MemberStatus:
         data_bytes=answer.dbSize,
         memory_warning=answer.memoryWarning,
         memory_bytes=answer.memoryBytes,
+        last_skip_s=answer.lastSkipTime,
         is_out_of_space=any("alarm:NOSPACE" in error for error in answer.errors),
         is_fenced=any(ReasonCode.SWITCHED.numbers_in(error) is not None for error in answer.errors),
         has_corrupt_alarm=any("memberID:0 alarm:CORRUPT" in error for error in answer.errors),

@@ -278,6 +278,8 @@ class MemberStatus:
     """What fills the member's memory, with a reason code; empty while there is enough."""
     memory_bytes: int = 0
     """What the member uses for itself and its data; 0 if it is unknown."""
+    last_skip_s: int = 0
+    """When a bug last made it skip a command of the log; 0 if none has, or a person has cleared that."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

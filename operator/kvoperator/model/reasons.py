@@ -101,6 +101,8 @@ class Reason(StrEnum):
         "The operator replaces it if the quorum allows that. With repair.mode Manual, replace it yourself.")
     OUT_OF_SPACE = ("OutOfSpace", _BROKEN, "The quota or a disk is full, so writes are refused.",
         "Delete keys and compact, or raise spec.config.quota and spec.storage.size.")
+    COMMAND_SKIPPED = ("CommandSkipped", _PERSON, "A bug made a member skip a command, so data may differ.",
+        "Save its log, and follow the runbook's entry KVClusterCommandSkipped.")
     MEMORY_LOW = "MemoryLow", _PERSON, "A member will soon have no memory for new keys.", _MEMORY
     MEMORY_ABOVE_REQUEST = ("MemoryAboveRequest", _PERSON, "A member without a limit outgrew its request.",
                             "Raise the memory request in spec.resources, and set a limit.")

@@ -33,12 +33,13 @@ async def test_each_command_counts_once_until_the_file_is_deleted(run, tmp_path)
     assert (stats.commands_skipped, path.exists()) == (0, False)
     record.add((7, 7))
     record, stats = run(path)
-    assert stats.commands_skipped == 2
+    assert (stats.commands_skipped, stats.last_skip_s) == (2, int(path.stat().st_mtime))
     record.add((7, 7, 9))  # Entry 7 is applied again.
     assert stats.commands_skipped == 3
     for index in (10, 11):
         path.unlink()
         await until(lambda: stats.commands_skipped == 0)
+        assert stats.last_skip_s == 0
         record.add((index,))
         assert stats.commands_skipped == 1
 

@@ -165,6 +165,7 @@ class MaintenanceService:
             isReader=member.state.is_reader,
             memoryWarning=member.memory.state.warning,
             memoryBytes=member.memory.own_bytes() if request.withMemory else 0,
+            lastSkipTime=member.stats.last_skip_s,
             storageVersion=str(cluster_version.version),
             # etcd uses -1 for "no quota".
             dbSizeQuota=-1 if quota_bytes is None else quota_bytes,

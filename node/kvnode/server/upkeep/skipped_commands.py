@@ -7,6 +7,7 @@ directory, and a person deletes that file after dealing with the skip.  The memb
 import asyncio
 import json
 import logging
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -63,6 +64,7 @@ class SkippedCommands:
         if not new:
             return
         self._unsaved += new
+        self._stats.last_skip_s = int(time.time())
         record = _Record(saved.commands + len(self._unsaved), (saved.entries + self._unsaved)[-MAX_ENTRIES:])
         try:
             write_file(self._path, json.dumps(record._asdict()).encode() + b"\n")
@@ -75,6 +77,8 @@ class SkippedCommands:
         """Update the metric from the file.  Return whether the file has any skips."""
         saved = self._read().commands
         self._stats.commands_skipped = saved + len(self._unsaved)
+        if not self._unsaved:
+            self._stats.last_skip_s = self._written_s() if saved else 0
         if saved:
             self._jobs.start("watching the record of skipped commands", self._wait_until_cleared)
         return saved > 0
@@ -86,6 +90,12 @@ class SkippedCommands:
             if not (await asyncio.to_thread(self._read)).commands and not self._refresh():
                 log.info("%s was deleted, so this member no longer reports skipped commands", self._path)
                 return
+
+    def _written_s(self) -> int:
+        try:
+            return max(int(self._path.stat().st_mtime), 1)
+        except OSError:
+            return 1
 
     def _read(self) -> _Record:
         try:

@@ -180,6 +180,7 @@ MODES: Final = {
             new_volumes.run_trial,
             # Restart members only when the membership is as specified.
             rollout.hold_restarts,
+            upgrade.stop_after_skip,
             upgrade.prepare,
             rollout.roll_out,
             upgrade.conclude,

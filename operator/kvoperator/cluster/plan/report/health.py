@@ -15,6 +15,7 @@ from kvoperator.cluster.plan.modes.hibernated import HIBERNATION_REASONS
 from kvoperator.cluster.plan.modes.recover_request import explain_lost_quorum
 from kvoperator.cluster.plan.modes.serving.repair import faults
 from kvoperator.cluster.plan.modes.serving.sick_members import must_keep_pod
+from kvoperator.cluster.plan.modes.serving.skips import skipped_commands
 from kvoperator.cluster.plan.remedies import by_deleting, by_request
 from kvoperator.cluster.plan.report.restarts import with_restart_cause
 from kvoperator.cluster.plan.report.restore import restore_diagnosis
@@ -234,6 +235,7 @@ def _degraded(context: Context, decision: Decision, overdue_operation: Operation
         or _lost_data(context)
         or overdue
         or (None if decision.reason is Reason.DETACHING else _failed_voters(context))
+        or _skipped_commands(context)
     ):
         return True, diagnosis
     if context.view.membership is None and context.observed.status.cluster_id is not None:
@@ -257,6 +259,11 @@ def _refused_writes(observed: Observed) -> Diagnosis | None:
         )
         return Diagnosis(Reason.OUT_OF_SPACE, message)
     return None
+
+
+def _skipped_commands(context: Context) -> Diagnosis | None:
+    problem = skipped_commands(context)
+    return Diagnosis(Reason.COMMAND_SKIPPED, problem) if problem else None
 
 
 def _lost_data(context: Context) -> Diagnosis | None:

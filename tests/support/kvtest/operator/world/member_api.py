@@ -64,6 +64,7 @@ class FakeMembers:
                 term=cluster.term,
                 applied_index=disk.match,
                 data_bytes=world.data_bytes,
+                last_skip_s=world.skips_s.get(process.member_id, 0),
                 is_learner=member.is_learner,
                 # A linearizable read succeeds only if the member has all committed entries.
                 is_linearizable=(

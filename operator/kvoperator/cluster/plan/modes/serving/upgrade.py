@@ -18,6 +18,7 @@ from kvoperator.cluster.plan.decision import (
 from kvoperator.cluster.plan.facts.faults import fault_of
 from kvoperator.cluster.plan.facts.upgrade import is_broken, is_upgrade_forced, needs_feature_level_check
 from kvoperator.cluster.plan.modes.serving.rollout import not_serving, roll_out
+from kvoperator.cluster.plan.modes.serving.skips import skipped_commands
 from kvoperator.cluster.plan.remedies import by_annotating, by_patch
 from kvoperator.cluster.plan.steps.pods import restartable
 from kvoperator.model.actions import CreateSnapshot, DeletePod
@@ -27,10 +28,18 @@ from kvoperator.model.images import node_image, version_of
 from kvoperator.model.names import ANNOTATION_RETRY
 from kvoperator.model.observed import ObservedPod
 from kvoperator.model.snapshot import SnapshotPhase
-from kvoperator.model.status import OperationType
+from kvoperator.model.status import OperationType, from_timestamp
 from kvoperator.model.upgrade import Upgrade, UpgradePhase, why_too_old
 
-__all__ = ["conclude", "is_on_trial", "prepare", "unblock_recovery", "upgrade_conditions", "watch"]
+__all__ = [
+    "conclude",
+    "is_on_trial",
+    "prepare",
+    "stop_after_skip",
+    "unblock_recovery",
+    "upgrade_conditions",
+    "watch",
+]
 
 
 def watch(context: Context) -> Decision | None:
@@ -85,6 +94,23 @@ def _roll_out_without_quorum(
     elif upgrade.phase is not UpgradePhase.REFUSED:
         return _replace_hung_pod(context, upgrade, pods)
     return None
+
+
+def stop_after_skip(context: Context) -> Decision | None:
+    """Restart no further member if one has skipped a command during the upgrade.
+
+    The versions may disagree on that command. A rollback wouldn't repair the data, and would lose the log.
+    """
+    upgrade, began = context.upgrade, context.observed.status.condition(ConditionType.UPGRADED)
+    if upgrade is None or began is None or upgrade.phase is not UpgradePhase.ROLLING_OUT:
+        return None
+    if upgrade.new_image == upgrade.old_image or is_upgrade_forced(context.spec, upgrade):
+        return None
+    if not (problem := skipped_commands(context, since_s=from_timestamp(began.last_transition))):
+        return None
+    message = f"{_upgrade_text(upgrade)} has stopped: {problem}"
+    stop = wait(message, _how_to_force(context, upgrade), reason=Reason.COMMAND_SKIPPED, operation=None)
+    return replace(stop, requeue_after_s=REQUEUE_IDLE_S)
 
 
 def prepare(context: Context) -> Decision | None:
