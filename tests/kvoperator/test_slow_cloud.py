@@ -4,7 +4,7 @@ import json
 from dataclasses import replace
 
 import pytest
-from kvoperator.clients.kube import CLAIMS, PODS, ResourceType
+from kvoperator.clients.kube import CLAIMS, PODS
 from kvoperator.model.names import ANNOTATION_RESTARTED_AT
 from kvoperator.model.pod_life import LASTING_S
 from kvoperator.model.status import to_timestamp
@@ -12,7 +12,7 @@ from kvtest.operator.advice import remedies
 from kvtest.operator.archiver import BACKUP, POD
 from kvtest.operator.cloud import severity, slow_down
 from kvtest.operator.follower import FOLLOW
-from kvtest.operator.lifecycle import MISSING_VERSION
+from kvtest.operator.lifecycle import MISSING_VERSION, NODES
 from kvtest.operator.mistakes import annotate, identities, pod_uids, settled, turns
 from kvtest.operator.pace import SLOW
 from kvtest.operator.pod_states import SIMULATED_STATES, starting_status, states_of
@@ -21,7 +21,6 @@ from kvtest.operator.site import Site
 from kvtest.operator.slow_flows import FLOWS, play
 from kvtest.operator.world import NAMESPACE, World
 
-NODES = ResourceType("v1", "nodes", "Node")
 MAIN_FLOWS = ("in-place-identity", "auto-pvc", "upgrade", "wake-upgrade", "replace", "recover-2", "detach")
 WITHOUT_KEYS = {"s3": {"bucket": "backups"}}
 
@@ -99,12 +98,12 @@ async def test_a_pod_without_a_node_does_not_count_against_its_version():
     assert world.status()["version"] == "2"
 
 
-async def test_a_restarted_operator_only_delays_the_verdict():
+async def test_a_restarted_operator_still_knows_that_a_pull_keeps_failing():
     world = World(1, replicas=1, spec={"version": MISSING_VERSION})
     await seconds_until(world, lambda: reason(world) == "ImagePullFailed")
     world.restart_operator()
-    await turns(world, 1)
-    assert await seconds_until(world, lambda: reason(world) == "ImagePullFailed") <= LASTING_S + 5
+    await turns(world, 3, seconds=5)
+    assert reason(world) == "ImagePullFailed"
 
 
 async def test_a_corrected_tag_replaces_its_pod_at_once():
@@ -155,9 +154,9 @@ async def test_a_warning_counts_only_while_kubernetes_repeats_it(is_repeated):
 async def test_a_pod_that_has_ended_but_stays(node_ready, noticed_s):
     world = await settled()
     slow_down(world, pace=replace(SLOW, stop_s=(500, 500)))
-    if node_ready:
-        status = {"conditions": [{"type": "Ready", "status": node_ready}]}
-        world.kube.put(NODES, {"metadata": {"name": "node-of-demo-2", "namespace": ""}, "status": status})
+    conditions = [{"type": "Ready", "status": node_ready}] if node_ready else []
+    node = world.kube.find(NODES, "", "node-of-demo-2")
+    world.kube.update(NODES, node, lambda live: live.update(status={"conditions": conditions}))
     world.kube.mark_deleted(PODS, world.kube.find(PODS, NAMESPACE, "demo-2"))
     began_s = world.now_s
     await seconds_until(world, lambda: reason(world) == "NodeLost" or world.now_s > began_s + 450)

@@ -1,7 +1,7 @@
 """Gives `judged` what a pod's status lacks: since when it has failed, and whether its node is ready.
 
-Kubernetes doesn't say when a failure began, so the operator remembers when it first saw it. After a restart
-of the operator, the time starts again, which only delays a verdict.
+Only some Events say when a failure began, so the operator remembers when it first saw it. After a restart of
+the operator, that time starts again, which only delays a verdict.
 """
 
 from dataclasses import replace
@@ -34,12 +34,12 @@ class PodJudge:
 
     async def judge(self, pod: _P, kube: KubeReader, now_s: float, deadline_s: float) -> _P:
         first_s = self._first_seen_s(pod.uid, (pod.cause, pod.container) if pod.is_failing else None, now_s)
-        is_late = pod.node and now_s > pod.stop_due_s and not pod.is_running
+        is_late = pod.node and now_s > pod.stop_due_s
         return judged(
             pod,
             now_s,
             deadline_s=deadline_s,
-            failing_for_s=(pod.warned_s or now_s) - first_s,
+            failing_since_s=first_s,
             is_node_ready=await is_node_ready(pod.node, kube) if is_late else None,
         )
 

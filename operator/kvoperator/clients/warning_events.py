@@ -11,6 +11,7 @@ from kvoperator.errors import KubeError
 from kvoperator.model.causes import NO_CLASS, pod_cause_in
 from kvoperator.model.observed import Observed, ObservedClaim
 from kvoperator.model.pod_life import PodLife
+from kvoperator.model.reasons import Reason
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import from_timestamp
 
@@ -27,7 +28,8 @@ _P = TypeVar("_P", bound=PodLife)
 
 class WarningEvent(NamedTuple):
     message: str = ""
-    time_s: float = 0.0
+    first_s: float = 0.0
+    last_s: float = 0.0
 
 
 class WarningReader:
@@ -45,7 +47,7 @@ class WarningReader:
         now_s = self._clock()
         if workload is None or not (
             len(observed.pods) < workload.replicas
-            or any(map(_is_pending_without_reason, (*observed.pods, *observed.readers.pods.values())))
+            or any(map(_has_warnings, (*observed.pods, *observed.readers.pods.values())))
             or any(_is_unfinished(claim, spec) for claim in observed.claims)
         ):
             self._last_complete_s = now_s
@@ -79,11 +81,18 @@ def _own_warning(claim: ObservedClaim) -> str:
 
 
 def with_warning(pod: _P, warnings: Mapping[str, WarningEvent]) -> _P:
-    """Explain the pod by its latest warning, if its status doesn't."""
-    message, time_s = warnings[pod.uid]
-    if not (message and _is_pending_without_reason(pod)):
+    """Explain the pod by its latest warning if its status doesn't, and note when that came."""
+    message, first_s, last_s = warnings[pod.uid]
+    if not (message and _has_warnings(pod)):
         return pod
-    return replace(pod, cause=pod_cause_in(message), message=message[:256], detail=message, warned_s=time_s)
+    if pod.cause is None:
+        pod = replace(pod, cause=pod_cause_in(message), message=message[:256], detail=message)
+    return replace(pod, first_warned_s=first_s, last_warned_s=last_s)
+
+
+def _has_warnings(pod: PodLife) -> bool:
+    """Whether Events may know more about the pod than its status."""
+    return _is_pending_without_reason(pod) or pod.cause is Reason.IMAGE_PULL_FAILED
 
 
 def _is_pending_without_reason(pod: PodLife) -> bool:
@@ -113,7 +122,8 @@ async def latest_warnings(
     latest = defaultdict[str, WarningEvent](WarningEvent)
     for event in sorted(warnings, key=_time_s):
         message = str(event.get("message") or "").strip()
-        latest[event["involvedObject"].get("uid", "")] = WarningEvent(message, _time_s(event))
+        first_s = from_timestamp(event.get("firstTimestamp") or event.get("eventTime")) or _time_s(event)
+        latest[event["involvedObject"].get("uid", "")] = WarningEvent(message, first_s, _time_s(event))
     return latest
 
 

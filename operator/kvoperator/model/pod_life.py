@@ -14,9 +14,12 @@ from kvoperator.model.reasons import Reason
 __all__ = ["LASTING_S", "NODE_WAIT_S", "REPEATS", "ContainerExit", "ExitCode", "PodLife", "judged"]
 
 LASTING_S: Final = 110.0
-"""A failure counts once it has lasted this long.
+"""A failure counts once it has lasted this long. By then, the kubelet has made at least four attempts."""
+_WARNED_S: Final = 60.0
+"""If there are warnings about it, they must have gone on for this long.
 
-The kubelet tries a pull again after 10 to 15 s, and keeps showing the failure while that pull runs.
+The status keeps showing a failed pull while the next one runs, but the warnings stop. Kubernetes drops most
+warnings after the first two minutes, so they can't be required for longer.
 """
 REPEATS: Final = 3
 """A container's exit counts at once after this many restarts. Those take the kubelet at least 30 s."""
@@ -86,8 +89,9 @@ class PodLife:
     """The container that ``cause`` is about."""
     restarts: int = 0
     """Of that container, or else of the main one."""
-    warned_s: float | None = None
-    """If only an Event shows ``cause``: when Kubernetes last repeated it. An Event outlives its cause."""
+    first_warned_s: float = inf
+    last_warned_s: float = inf
+    """When Kubernetes first and last gave its latest warning about ``cause``; inf if that is unknown."""
     is_stuck: bool = False
     """Waiting probably won't make the pod start or stop. `judged` sets this."""
     is_node_lost: bool = False
@@ -129,14 +133,14 @@ def judged(
     now_s: float,
     *,
     deadline_s: float = inf,
-    failing_for_s: float = 0.0,
+    failing_since_s: float = inf,
     is_node_ready: bool | None = None,
 ) -> _P:
     """The pod with `is_stuck` and `is_node_lost`. If it has neither, it runs, starts or stops normally.
 
     Args:
         deadline_s: How long a pod may wait for one thing, such as its node.
-        failing_for_s: How long its present failure has lasted, from its first appearance.
+        failing_since_s: When the operator first saw its present failure.
         is_node_ready: What the Node says; None if nobody has read it.
     """
     is_lost, is_stuck = pod.is_node_unreachable, False
@@ -145,8 +149,10 @@ def judged(
         is_stuck = now_s - pod.stop_due_s > _CLEANUP_S
     elif not pod.is_running:
         has_repeated = pod.cause in _EXITS and pod.restarts >= REPEATS
-        has_lasted = pod.is_failing and (failing_for_s >= LASTING_S or has_repeated or pod.has_given_up)
-        is_stuck = has_lasted or (not pod.is_initializing and now_s - pod.waiting_since_s >= deadline_s)
+        since_s = min(failing_since_s, pod.first_warned_s)
+        has_lasted = now_s - since_s >= LASTING_S and pod.last_warned_s - since_s >= _WARNED_S
+        is_overdue = not pod.is_initializing and now_s - pod.waiting_since_s >= deadline_s
+        is_stuck = is_overdue or (pod.is_failing and (has_lasted or has_repeated or pod.has_given_up))
     if (is_stuck, is_lost) == (pod.is_stuck, pod.is_node_lost):
         return pod
     return replace(pod, is_stuck=is_stuck, is_node_lost=is_lost)
@@ -156,9 +162,7 @@ def _is_abandoned(pod: PodLife, late_s: float, is_node_ready: bool | None) -> bo
     """Whether a deleted pod is still there because its kubelet is gone."""
     if late_s <= _KILL_S:
         return False
-    if pod.is_running or pod.is_initializing:
-        return True
-    # A kubelet that works may still be unmounting a volume, or pulling an image.
     if is_node_ready is not None:
         return not is_node_ready
+    # A kubelet that has reported the pod's end may still be unmounting its volumes.
     return pod.phase not in ("Succeeded", "Failed") or late_s > _CLEANUP_S

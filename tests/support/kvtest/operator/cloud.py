@@ -22,4 +22,4 @@ def slow_down(world: World, seed: int = 0, pace: Pace = SLOW) -> None:
         node = f"node-of-{pod['metadata']['name']}"
         lifecycle.images.add((node, pod["spec"]["containers"][0]["image"]))
         if pace != BRIEF and not world.has_scheduler:
-            world.kube.update(PODS, pod, lambda one, node=node: one["spec"].update(nodeName=node))
+            lifecycle.bind(world, pod, node)

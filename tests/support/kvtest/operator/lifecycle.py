@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from kvoperator.clients.kube import CLAIMS, JOBS, PODS, Manifest
+from kvoperator.clients.kube import CLAIMS, JOBS, PODS, Manifest, ResourceType
 from kvoperator.model import names
 from kvoperator.model.quantity import parse_quantity
 from kvoperator.model.status import to_timestamp
@@ -20,8 +20,9 @@ from kvtest.operator.pod_states import starting_status, stopped_status
 if TYPE_CHECKING:
     from kvtest.operator.world import World
 
-__all__ = ["MISSING_VERSION", "Lifecycle"]
+__all__ = ["MISSING_VERSION", "NODES", "Lifecycle"]
 
+NODES: Final = ResourceType("v1", "nodes", "Node")
 MISSING_VERSION: Final = "missing"
 """No registry has this tag."""
 _NO_ROOM: Final = "0/3 nodes are available: 3 Insufficient cpu."
@@ -34,6 +35,8 @@ _START_ERRORS: Final = {
     "RunContainerError": "failed to create containerd task: ttrpc: closed",
 }
 _RETRY_S: Final = (10, 15)
+_WARNINGS_S: Final = 90
+"""After this long, Kubernetes drops the warnings about a pull that keeps failing."""
 
 
 @dataclass(slots=True)
@@ -103,9 +106,12 @@ class Lifecycle:
                     return True
             elif stage.until_s is None:
                 stage.until_s = world.now_s + (inf if inf in stage.span else self.random.uniform(*stage.span))
+                self.times_s["warnings", uid] = world.now_s + _WARNINGS_S * (stage.until_s == inf)
                 self._enter(world, pod, stage)
                 return True
             elif world.now_s < stage.until_s:
+                if stage.until_s == inf and world.now_s < self.times_s["warnings", uid]:
+                    world._warn(pod, "Failed", "Error: ImagePullBackOff")
                 return True
             stages.pop(0)
         return False
@@ -171,8 +177,12 @@ class Lifecycle:
             )
             _show(world, pod, starting_status(pod, world.now_s, state))
         if stage.name == "attach" and self.pace != BRIEF and not world.has_scheduler:
-            live = world.kube.find(PODS, pod["metadata"]["namespace"], name)
-            world.kube.update(PODS, live, lambda one: one["spec"].update(nodeName=self.nodes[name]))
+            self.bind(world, world.kube.find(PODS, pod["metadata"]["namespace"], name), self.nodes[name])
+
+    def bind(self, world: "World", pod: Manifest, node: str) -> None:
+        status = {"conditions": [{"type": "Ready", "status": "True"}]}
+        world.kube.put(NODES, {"metadata": {"name": node, "namespace": ""}, "status": status})
+        world.kube.update(PODS, pod, lambda live: live["spec"].update(nodeName=node))
 
     def _has_volume(self, world: "World", pod: Manifest) -> bool:
         """A volume is made once its pod has a node, and only then is the pod bound to that node."""

@@ -215,7 +215,9 @@ def _pod_diagnosis(context: Context, pod: ObservedPod, cause: Reason, calm_reaso
 
 
 def _awaits_its_turn(context: Context, pod: ObservedPod) -> bool:
-    """Whether the pod has crashed only because it gave up waiting until its member was added."""
+    """Whether the pod fails only because its member has yet to be added."""
+    if pod.detached_member not in ("", pod.name):
+        return True
     operation, member = context.operation, context.view.by_ordinal.get(pod.ordinal)
     if pod.cause is not Reason.CRASH_LOOP or context.view.membership is None:
         return False

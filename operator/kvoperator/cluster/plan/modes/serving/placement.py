@@ -21,6 +21,8 @@ def was_placed_too_early(context: Context, claim: ObservedClaim) -> bool:
     that pod never counts, so the operator doesn't retry forever if there is no better place.
     """
     pod = context.observed.pod(claim.ordinal)
+    if pod is not None and pod.waiting_reason == "Unschedulable" and claim.is_unprovisioned:
+        return False  # the scheduler has yet to choose, and now knows the other pods
     return any(
         pod is None or pod.node in ("", other.node) or pod.zone == other.zone != ""
         for other in _pods_to_avoid(context, claim.ordinal)
