@@ -28,7 +28,7 @@ const Place = ({ name, place, position, isWhole, waitsFor }) => html`
     <td><${Since} place=${place} /></td>
     <td>
       <${LeaseLink} id=${place.lease} />
-      ${place.left_s !== undefined && html`<div class="faint">${duration(place.left_s)} left</div>`}
+      ${place.left_s !== undefined && html`<span class="faint"> ${duration(place.left_s)} left</span>`}
     </td>
   </tr>`;
 
