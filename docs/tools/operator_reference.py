@@ -34,8 +34,9 @@ Each reason has one severity. A cluster has that of Ready's reason, or a worse o
 | needs a person | It doesn't end by itself. | Degraded | yes |
 | broken | Something doesn't work. The operator keeps trying. | Degraded | yes |
 
-A pod may wait for its node, and then for its volume and image, for `spec.progressDeadlineSeconds` each. A failure to create,
-pull or start it shows in the message at once, and becomes the reason after two minutes or the fourth crash."""
+A pod may wait for its node, and then for its volume and image, for `spec.progressDeadlineSeconds` each.
+A failure to create, pull or start it shows in the message at once. It becomes the reason after two minutes,
+or after the fourth crash."""
 
 
 def conditions_page(table: _Table) -> Iterator[str]:

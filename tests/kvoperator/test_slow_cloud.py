@@ -102,7 +102,7 @@ async def test_a_restarted_operator_still_knows_that_a_pull_keeps_failing():
     world = World(1, replicas=1, spec={"version": MISSING_VERSION})
     await seconds_until(world, lambda: reason(world) == "ImagePullFailed")
     world.restart_operator()
-    await turns(world, 3, seconds=5)
+    await turns(world, 6, seconds=5)
     assert reason(world) == "ImagePullFailed"
 
 
