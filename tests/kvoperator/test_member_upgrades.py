@@ -291,7 +291,12 @@ async def test_a_skipped_command_stops_an_upgrade(way_on: str) -> None:
     while "2" not in versions(world):
         await turns(world, 1)
     world.skips_s[world.voters()[-1].id] = int(world.now_s)
-    await turns(world, 30, seconds=30)
+    await turns(world, 15, seconds=30)
+    crashed = world.kube.find(PODS, NAMESPACE, f"demo-{versions(world).index('1')}")
+    world._stop(crashed["metadata"]["uid"])
+    world._show_exit(crashed, 137)
+    await world.operator_pass()
+    await turns(world, 15, seconds=30)
     assert versions(world).count("2") == 1
     assert (world.condition("Degraded")["status"], world.condition("Ready")["reason"]) == (
         "True",

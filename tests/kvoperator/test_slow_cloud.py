@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 from kvoperator.clients.kube import CLAIMS, PODS
-from kvoperator.model.names import ANNOTATION_RESTARTED_AT
+from kvoperator.model.names import ANNOTATION_RESTARTED_AT, CONTAINER
 from kvoperator.model.pod_life import LASTING_S
 from kvoperator.model.status import to_timestamp
 from kvtest.operator.advice import remedies
@@ -247,3 +247,84 @@ async def test_a_rollout_waits_for_a_starting_pod_instead_of_deleting_it():
     assert pod_uids(world) == starting
     await world.settle()
     assert not pod_uids(world) & starting
+
+
+async def upgrading_pod(world):
+    """Begin an upgrade. Return the first new pod, whose status is now the test's to write."""
+    slow_down(world, pace=replace(SLOW, new_node_odds=0, hiccup_odds=0, attach_s=(1e6, 1e6)))
+    world.change_spec({"version": "2"})
+    await seconds_until(world, lambda: any("ContainerCreating" in states_of(pod) for pod in pods(world)))
+    return next(pod for pod in pods(world) if "ContainerCreating" in states_of(pod))
+
+
+def pods(world):
+    return list(world.kube.all(PODS, NAMESPACE))
+
+
+def show(world, pod, status):
+    world.kube.update(PODS, pod, lambda live: live.update(status=status))
+
+
+@pytest.mark.parametrize(("warning", "phase"), [("", "RolledBack"), ("Multi-Attach error", "RollingOut")])
+async def test_a_pull_that_hangs_counts_against_a_version_but_a_volume_does_not(warning, phase):
+    world = await settled(1)
+    pod = await upgrading_pod(world)
+    for _ in range(12):
+        if warning:
+            world._warn(pod, "FailedAttachVolume", warning)
+        await turns(world, 1, seconds=60)
+    assert world.status()["upgrade"]["phase"] == phase
+
+
+async def test_a_reboot_does_not_count_against_a_version():
+    world = await settled(1)
+    pod = await upgrading_pod(world)
+    killed = {"exitCode": 255, "reason": "Unknown", "finishedAt": to_timestamp(world.now_s)}
+    container = {"name": CONTAINER, "state": {"terminated": killed}, "restartCount": 3}
+    show(
+        world, pod, starting_status(pod, world.now_s) | {"phase": "Running", "containerStatuses": [container]}
+    )
+    await turns(world, 10, seconds=30)
+    assert world.status()["upgrade"]["phase"] == "RollingOut"
+
+
+async def test_a_failed_pull_is_timed_neither_by_other_warnings_nor_by_a_failed_read_of_its_own():
+    world = await settled(1)
+    pod = await upgrading_pod(world)
+    for _ in range(5):
+        world._warn(pod, "FailedCreatePodSandBox", "no address")
+        await turns(world, 1, seconds=30)
+    show(world, pod, starting_status(pod, world.now_s, {"waiting": {"reason": "ErrImagePull"}}))
+    await turns(world, 2, seconds=15)
+    world._warn(pod, "Failed", "Error: ErrImagePull")
+    await turns(world, 2, seconds=15)
+    world.forbidden["list", "events"] = 503
+    await turns(world, 6, seconds=30)
+    assert world.status()["upgrade"]["phase"] == "RollingOut"
+
+
+async def test_an_injected_init_container_that_hangs_needs_a_person():
+    world = World(1, replicas=1)
+    await seconds_until(world, lambda: pods(world), step_s=1)
+    (pod,) = pods(world)
+    world.is_held_up = lambda _: True
+    show(
+        world,
+        pod,
+        {"phase": "Pending", "initContainerStatuses": [{"name": "vault", "state": {"running": {}}}]},
+    )
+    await turns(world, 11, seconds=60)
+    assert reason(world) == "DeadlineExceeded"
+    assert "init container vault is running" in world.condition("Ready")["message"]
+
+
+async def test_a_volume_stays_while_its_pod_only_lacks_room():
+    world = await settled(repair={"lostNodeTimeoutSeconds": 300})
+    slow_down(world, pace=replace(SLOW, new_node_odds=1, node_s=(900, 900)))
+    await turns(world, 2, seconds=10)
+    before = identities(world)
+    world.kube.mark_deleted(PODS, world.kube.find(PODS, NAMESPACE, "demo-1"))
+    world.kube.remove(NODES, world.kube.find(NODES, "", "node-of-demo-1"))
+    await turns(world, 14, seconds=60)
+    await world.settle()
+    assert identities(world) == before

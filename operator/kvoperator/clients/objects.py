@@ -5,11 +5,11 @@ from collections.abc import Mapping
 from dataclasses import fields
 from typing import Any, Final
 
-from kvoperator.clients.pod_state import PodState
+from kvoperator.clients.pod_state import OWN_INIT_CONTAINERS, PodState
 from kvoperator.manifests.metadata import is_owned_by
 from kvoperator.manifests.tls import transport_in
 from kvoperator.model import names, restore
-from kvoperator.model.causes import is_about_other_pods
+from kvoperator.model.causes import is_about_other_pods, means_pinned_volume
 from kvoperator.model.common_metadata import recorded_in
 from kvoperator.model.names import ANNOTATION_HAS_FOLLOWED, LABEL_SERVING
 from kvoperator.model.observed import (
@@ -32,7 +32,6 @@ _RESIZE_ERRORS: Final = ("ControllerResizeError", "NodeResizeError")
 """Other conditions of a claim have messages too, but they are not errors."""
 _VOLUME_SOURCE_FIELDS: Final = ("volumeName", "dataSource", "dataSourceRef", "selector")
 _LIFE_FIELDS: Final = tuple(field.name for field in fields(PodLife))
-_OWN_INIT_CONTAINERS: Final = (*restore.INIT_CONTAINERS, names.DETACH_CONTAINER)
 
 
 def mounts_claim(pod: Mapping[str, Any], name: str) -> bool:
@@ -61,6 +60,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         is_owned_by_cluster="KVCluster" in owners,
         is_orphan="StatefulSet" not in owners,
         lacks_room=is_about_other_pods(state.why_unscheduled),
+        is_pinned=means_pinned_volume(state.why_unscheduled),
         transport=transport_in(pod),
         quota=annotations.get(names.ANNOTATION_QUOTA),
         awaited_role=_env_value(pod["spec"], AWAITED_ROLE_VARIABLE),
@@ -78,7 +78,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         is_copied=_is_copied(annotations, metadata.get("namespace")),
         is_tunnelled=annotations.get("ambient.istio.io/redirection") == "enabled",
         has_added_init_containers=any(
-            container["name"] not in _OWN_INIT_CONTAINERS
+            container["name"] not in OWN_INIT_CONTAINERS
             for container in pod["spec"].get("initContainers") or ()
         ),
         restore=_restore_run(annotations, state, life),
@@ -189,7 +189,7 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
         image=_member_image(pod_spec),
         placement=_placement(pod_spec),
         has_init_containers=any(
-            container["name"] in _OWN_INIT_CONTAINERS for container in pod_spec.get("initContainers") or ()
+            container["name"] in OWN_INIT_CONTAINERS for container in pod_spec.get("initContainers") or ()
         ),
         restore_inputs=_restore_inputs(pod_spec, template),
         awaited_role=_env_value(pod_spec, AWAITED_ROLE_VARIABLE),

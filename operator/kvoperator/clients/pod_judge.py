@@ -5,6 +5,7 @@ the operator, that time starts again, which only delays a verdict.
 """
 
 from dataclasses import replace
+from math import inf
 from typing import Final, NamedTuple, TypeVar
 
 from kvoperator.clients.kube import KubeReader
@@ -25,6 +26,8 @@ class _Failure(NamedTuple):
     kind: object
     first_s: float
     seen_s: float
+    warned_s: tuple[float, float] = inf, inf
+    """The times of its first and last warning. They are kept, because a read of the Events may fail."""
 
 
 class PodJudge:
@@ -34,6 +37,11 @@ class PodJudge:
 
     async def judge(self, pod: _P, kube: KubeReader, now_s: float, deadline_s: float) -> _P:
         first_s = self._first_seen_s(pod.uid, (pod.cause, pod.container) if pod.is_failing else None, now_s)
+        if failure := self._failures.get(pod.uid):
+            if pod.last_warned_s < inf:
+                self._failures[pod.uid] = failure._replace(warned_s=(pod.first_warned_s, pod.last_warned_s))
+            else:
+                pod = replace(pod, first_warned_s=failure.warned_s[0], last_warned_s=failure.warned_s[1])
         is_late = pod.node and now_s > pod.stop_due_s
         return judged(
             pod,
@@ -74,9 +82,10 @@ class PodJudge:
         if kind is None:
             return now_s
         self._failures = {key: one for key, one in self._failures.items() if now_s - one.seen_s < _FORGET_S}
-        first_s = known.first_s if known is not None and known.kind == kind else now_s
-        self._failures[uid] = _Failure(kind, first_s, now_s)
-        return first_s
+        is_same = known is not None and known.kind == kind
+        failure = known._replace(seen_s=now_s) if known and is_same else _Failure(kind, now_s, now_s)
+        self._failures[uid] = failure
+        return failure.first_s
 
 
 def _lacks_pod(observed: Observed, replicas: int) -> bool:
@@ -89,6 +98,6 @@ def _lacks_pod(observed: Observed, replicas: int) -> bool:
 async def _with_last_node(pod: ObservedPod, observed: Observed, kube: KubeReader) -> ObservedPod:
     """A cloud deletes the Node of a lost machine, and its pods. Their successors can't be scheduled."""
     node = observed.status.member_nodes.get(pod.ordinal)
-    if node and pod.waiting_reason == "Unschedulable" and await is_node_deleted(node, kube):
+    if node and pod.is_pinned and await is_node_deleted(node, kube):
         return replace(pod, is_last_node_deleted=True)
     return pod

@@ -5,12 +5,14 @@ from collections.abc import Mapping
 from math import inf
 from typing import Any, Final, NamedTuple
 
+from kvoperator.model import names, restore
 from kvoperator.model.conditions import Reason
 from kvoperator.model.pod_life import ContainerExit, ExitCode, PodLife
 from kvoperator.model.status import from_timestamp
 
-__all__ = ["ContainerState", "PodState", "error_in"]
+__all__ = ["OWN_INIT_CONTAINERS", "ContainerState", "PodState", "error_in"]
 
+OWN_INIT_CONTAINERS: Final = (*restore.INIT_CONTAINERS, names.DETACH_CONTAINER)
 _STARTING: Final = ("ContainerCreating", "PodInitializing")
 _PULL_FAILURES: Final = (
     "ErrImageNeverPull",
@@ -100,6 +102,7 @@ class PodState:
             is_terminating=self.is_terminating,
             is_running=self.main.is_running,
             is_initializing=any(init.is_running for init in self.init),
+            is_restoring=any(init.is_running and init.name in OWN_INIT_CONTAINERS for init in self.init),
             is_node_unreachable=self._is_node_unreachable(),
             waiting_reason="Unschedulable" if self._is_unscheduled else self.main.waiting_reason,
             last_exit=self.main.last_exit,
@@ -137,6 +140,11 @@ class PodState:
             return created_s
         return self.main.started_s if self.main.is_running else None
 
+    def _is_set_up_again(self) -> bool:
+        """Whether the pod has lost its sandbox, as in a reboot, which ends its containers."""
+        has_sandbox = self._condition("PodReadyToStartContainers").get("status") != "False"
+        return not has_sandbox and self._status.get("phase") not in ("Failed", "Succeeded")
+
     def _explain(self) -> _Explanation:
         """Why the main container doesn't run."""
         if reason := self._status.get("reason"):
@@ -152,7 +160,7 @@ class PodState:
             if init.refusal:
                 text = f"init container {init.name}: {init.short_waiting_text}"
                 return _Explanation(init.refusal, text[:256], init)
-            if init.failure:
+            if init.failure and not self._is_set_up_again():
                 # Allow a longer message here: a restore's error ends with the nearest restorable point.
                 error = error_in(init.failure.message) or init.failure.code
                 return _Explanation(
@@ -172,8 +180,8 @@ class PodState:
         text = f"exited with {failure.code}: {failure.message}".strip(": ")[:256]
         if failure.code in tuple(ExitCode):
             return _Explanation(None, text, main)
-        if main.waiting_reason in _STARTING:
-            return _Explanation()  # the node has restarted, and sets the pod up again
+        if main.waiting_reason in _STARTING or self._is_set_up_again():
+            return _Explanation()
         return _Explanation(
             Reason.OUT_OF_MEMORY if failure.is_out_of_memory else Reason.CRASH_LOOP, text, main
         )

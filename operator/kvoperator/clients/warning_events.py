@@ -19,6 +19,7 @@ __all__ = ["WarningEvent", "WarningReader", "latest_warnings", "with_warning"]
 
 _GRACE_S: Final = 10.0
 """Pods and volumes normally appear within this time, so don't read Events before."""
+_PULL_WARNINGS: Final = ("Failed", "InspectFailed", "ErrImageNeverPull")
 _MAX_AGE_S: Final = 1800.0
 """Kubernetes tries again at least every 1000 s, and then repeats its warning. An older one is outdated."""
 
@@ -28,6 +29,7 @@ _P = TypeVar("_P", bound=PodLife)
 
 class WarningEvent(NamedTuple):
     message: str = ""
+    reason: str = ""
     first_s: float = 0.0
     last_s: float = 0.0
 
@@ -82,11 +84,13 @@ def _own_warning(claim: ObservedClaim) -> str:
 
 def with_warning(pod: _P, warnings: Mapping[str, WarningEvent]) -> _P:
     """Explain the pod by its latest warning if its status doesn't, and note when that came."""
-    message, first_s, last_s = warnings[pod.uid]
+    message, reason, first_s, last_s = warnings[pod.uid]
     if not (message and _has_warnings(pod)):
         return pod
     if pod.cause is None:
         pod = replace(pod, cause=pod_cause_in(message), message=message[:256], detail=message)
+    elif reason not in _PULL_WARNINGS:
+        return pod
     return replace(pod, first_warned_s=first_s, last_warned_s=last_s)
 
 
@@ -123,7 +127,9 @@ async def latest_warnings(
     for event in sorted(warnings, key=_time_s):
         message = str(event.get("message") or "").strip()
         first_s = from_timestamp(event.get("firstTimestamp") or event.get("eventTime")) or _time_s(event)
-        latest[event["involvedObject"].get("uid", "")] = WarningEvent(message, first_s, _time_s(event))
+        latest[event["involvedObject"].get("uid", "")] = WarningEvent(
+            message, event.get("reason", ""), first_s, _time_s(event)
+        )
     return latest
 
 

@@ -46,7 +46,7 @@ def means_not_expandable(refusal: str) -> bool:
 
 def means_pinned_volume(message: str) -> bool:
     """Whether the scheduler has rejected nodes because they can't mount the pod's volume."""
-    return re.search("[vV]olume('s)? node affinity", message) is not None
+    return re.search("[vV]olume('s)? node affinity|VolumeBinding|nodeinfo not found", message) is not None
 
 
 def is_about_other_pods(message: str) -> bool:

@@ -91,8 +91,10 @@ class ObservedPod(PodLife):
     """No StatefulSet owns it."""
     lacks_room: bool = False
     """The pod is unschedulable because of other pods: their resources, anti-affinity or topology spread."""
+    is_pinned: bool = False
+    """The pod is unschedulable, and a node that has room for it can't mount its volume."""
     is_last_node_deleted: bool = False
-    """The pod is unschedulable, and the Node on which its member last ran no longer exists."""
+    """The pod is pinned, and the Node on which its member last ran no longer exists."""
     spec_hash: str | None = None
     quota: str | None = None
     awaited_role: str = ""

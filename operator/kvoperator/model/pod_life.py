@@ -65,7 +65,9 @@ class PodLife:
     is_running: bool = False
     """The kubelet last reported that the main container runs."""
     is_initializing: bool = False
-    """An init container is at work. It may take as long as it needs."""
+    """An init container runs."""
+    is_restoring: bool = False
+    """That container is one of the operator's. They may take as long as the data needs."""
     is_node_unreachable: bool = False
     """The node controller has marked the pod."""
     waiting_reason: str | None = None
@@ -151,7 +153,7 @@ def judged(
         has_repeated = pod.cause in _EXITS and pod.restarts >= REPEATS
         since_s = min(failing_since_s, pod.first_warned_s)
         has_lasted = now_s - since_s >= LASTING_S and pod.last_warned_s - since_s >= _WARNED_S
-        is_overdue = not pod.is_initializing and now_s - pod.waiting_since_s >= deadline_s
+        is_overdue = not pod.is_restoring and now_s - pod.waiting_since_s >= deadline_s
         is_stuck = is_overdue or (pod.is_failing and (has_lasted or has_repeated or pod.has_given_up))
     if (is_stuck, is_lost) == (pod.is_stuck, pod.is_node_lost):
         return pod

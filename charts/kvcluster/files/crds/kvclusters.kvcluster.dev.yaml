@@ -1834,8 +1834,8 @@ spec:
                       minimum: 300
                       description: >-
                         How many seconds a member's node may be lost before the operator deletes the member's volume
-                        and replaces the member on another node. A deleted Node counts as lost while the member's pod
-                        can't be scheduled. The minimum is 300. By default, the operator waits without a limit.
+                        and replaces the member on another node. A deleted Node counts as lost while no node with room
+                        can mount that volume. The minimum is 300. By default, the operator waits without a limit.
                     lostNodeTimeout:
                       type: string
                       maxLength: 16

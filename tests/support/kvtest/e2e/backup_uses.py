@@ -50,7 +50,8 @@ class BackupUses:
     def late_cluster(self, backup: JsonObject, *, replicas: int, late_s: int = _LATE_S) -> Iterator[None]:
         try:
             with self.faults.late_pods(self.kubernetes.namespace, late_s):
-                with self._cell("a cluster with backups"):
+                # For some seconds after the CRDs were installed, the API server refuses owner references.
+                with self._cell("a cluster with backups", expected="Refused"):
                     self.cluster.create(
                         replicas=replicas,
                         storage={"size": "1Gi", "retention": {"whenDeleted": "Delete"}},
@@ -108,19 +109,20 @@ class BackupUses:
             assert self.keys(self.cluster.name) == expected
 
     def restore_automatically(self) -> None:
-        with self._cell("autoRestore", expected={"QuorumLost", "Unreachable", "VolumesMissing", "DataLost"}):
-            self._put("/before-loss", "5")
-            expected, former_id = self.keys(self.cluster.name), self._status()["clusterID"]
-            # While it runs, the operator would save the data from volumes that are still in use.
-            self.cluster.pause(True)
-            eventually("it is paused", lambda: self.cluster.condition("Paused")["status"] == "True", 60)
-            members = [f"late-{ordinal}" for ordinal in range(3)]
-            self.kubernetes.kubectl("delete", "pvc", *(f"data-{name}" for name in members), "--wait=false")
-            self.kubernetes.kubectl("delete", "pod", *members, "--wait=false")
-            eventually(
-                "the members are gone", lambda: self.cluster.condition("Available")["status"] != "True", 120
-            )
-            self.cluster.pause(False)
+        self._put("/before-loss", "5")
+        expected, former_id = self.keys(self.cluster.name), self._status()["clusterID"]
+        # Unless it is paused, the operator saves the data from volumes that are still in use.
+        self.cluster.pause(True)
+        eventually("it is paused", lambda: self.cluster.condition("Paused")["status"] == "True", 60)
+        members = [f"late-{ordinal}" for ordinal in range(3)]
+        self.kubernetes.kubectl("delete", "pvc", *(f"data-{name}" for name in members), "--wait=false")
+        self.kubernetes.kubectl("delete", "pod", *members, "--wait=false")
+        eventually(
+            "the members are gone", lambda: self.cluster.condition("Available")["status"] != "True", 120
+        )
+        self.cluster.pause(False)
+        eventually("it restores", lambda: self.cluster.condition("Ready")["reason"] == "Restoring", _WAIT_S)
+        with self._cell("autoRestore"):
             eventually("it is restored", lambda: self._status()["clusterID"] != former_id, _WAIT_S)
             self.cluster.wait_settled(3, _WAIT_S)
             assert self.keys(self.cluster.name) == expected
@@ -132,7 +134,7 @@ class BackupUses:
         return listed
 
     @contextmanager
-    def _cell(self, name: str, expected: frozenset[str] | set[str] = frozenset()) -> Iterator[None]:
+    def _cell(self, name: str, expected: str = "") -> Iterator[None]:
         """Within the block, no status may show a problem, and no restoring pod may be made twice."""
         problems, restoring = {}, defaultdict(set)
 
@@ -157,10 +159,9 @@ class BackupUses:
             yield
         # The other tests' clusters may share the namespace.
         own = ("late:", "copy:", "drill:", "before:")
-        assert not {
-            why: text for why, text in problems.items() if why not in expected and text.startswith(own)
-        }
-        assert not {pod: uids for pod, uids in restoring.items() if len(uids) > 1}
+        alarms = {why: text for why, text in problems.items() if why != expected and text.startswith(own)}
+        assert not alarms, alarms
+        assert all(len(uids) == 1 for uids in restoring.values()), dict(restoring)
 
     def _put(self, key: str, value: str) -> int:
         """Write a key, and wait until it is backed up. Return its revision."""

@@ -153,7 +153,8 @@ class Lifecycle:
             return []
         self.images.add((node, image))
         if not (is_missing or self._hiccups()):
-            return [_Stage("pull", self.pace.pull_s, _waiting(waiting_reason))]
+            # Older kubelets don't report the sandbox before the first pull has ended.
+            return [_Stage("pull", self.pace.pull_s, self.random.choice([None, _waiting(waiting_reason)]))]
         error = "not found" if is_missing else self.random.choice(_PULL_ERRORS)
         # The kubelet reports nothing new while its second attempt runs.
         back_off = _waiting("ImagePullBackOff", f"Back-off pulling image {image}")

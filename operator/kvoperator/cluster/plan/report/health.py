@@ -15,13 +15,12 @@ from kvoperator.cluster.plan.modes.hibernated import HIBERNATION_REASONS
 from kvoperator.cluster.plan.modes.recover_request import explain_lost_quorum
 from kvoperator.cluster.plan.modes.serving.repair import faults
 from kvoperator.cluster.plan.modes.serving.sick_members import must_keep_pod
-from kvoperator.cluster.plan.modes.serving.skips import skipped_commands
 from kvoperator.cluster.plan.remedies import by_deleting, by_request
 from kvoperator.cluster.plan.report.restarts import with_restart_cause
 from kvoperator.cluster.plan.report.restore import restore_diagnosis
 from kvoperator.cluster.plan.steps.sickness import ailment_of
+from kvoperator.cluster.plan.steps.skips import skipped_commands
 from kvoperator.model.advice import Diagnosis, Remedy, advise
-from kvoperator.model.causes import means_pinned_volume
 from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
 from kvoperator.model.observed import ChildKind, Observed
@@ -296,11 +295,11 @@ def _failed_voters(context: Context) -> Diagnosis | None:
         problems.append(f"{context.pod_name(ordinal)} is {health}" + (why and f": {why}"))
         if ordinal in observed.foreign_ids:
             problems.append(f"cluster {observed.foreign_ids[ordinal]:x} answers at its address")
-        remedies += _voter_remedies(context, ordinal, why)
+        remedies += _voter_remedies(context, ordinal)
     return advise(Reason.MEMBERS_UNHEALTHY, "; ".join(problems), *remedies) if problems else None
 
 
-def _voter_remedies(context: Context, ordinal: int, why: str) -> list[Remedy]:
+def _voter_remedies(context: Context, ordinal: int) -> list[Remedy]:
     observed = context.observed
     pod, ailment = observed.pod(ordinal), ailment_of(context, ordinal)
     remedies = []
@@ -308,7 +307,7 @@ def _voter_remedies(context: Context, ordinal: int, why: str) -> list[Remedy]:
     has_answered = ordinal in observed.ailments
     if ailment and has_answered and not ailment.is_catching_up and pod and not must_keep_pod(context, pod):
         remedies.append(by_deleting(observed, "To give it a new pod and network now", f"pod {pod.name}"))
-    if (pod is not None and pod.is_node_lost) or means_pinned_volume(why):
+    if pod is not None and (pod.is_node_lost or pod.is_pinned):
         purpose = "If its node is gone for good, replace the member"
         remedies.append(by_request(observed, purpose, ANNOTATION_REPLACE_MEMBER, ordinal))
     return remedies

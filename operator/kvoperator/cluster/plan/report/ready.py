@@ -93,7 +93,9 @@ def _reported_reason(context: Context, health: ClusterHealth, symptom: str, caus
         return cause
     if _is_problem(symptom):
         return symptom
-    is_overdue = any(pod.is_stuck and pod.phase == "Pending" for pod in context.observed.pods)
+    is_overdue = any(
+        pod.is_stuck and pod.phase == "Pending" and not pod.has_failed for pod in context.observed.pods
+    )
     return Reason.DEADLINE_EXCEEDED if is_overdue else cause
 
 

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from kvoperator.cluster.plan.decision import Context, Decision, act, wait
 from kvoperator.cluster.plan.facts.faults import holds_deleted_volume
 from kvoperator.cluster.plan.remedies import by_deleting
+from kvoperator.cluster.plan.steps.skips import why_upgrade_stops
 from kvoperator.manifests.metadata import drift
 from kvoperator.model.actions import DeletePod
 from kvoperator.model.conditions import Reason
@@ -29,12 +30,13 @@ def delete_stuck_outdated_pods(context: Context) -> Decision | None:
     left to start, and restarts in its turn.
     """
     for pod in restartable(context):
-        if pod.is_running or not (pod.cause or pod.is_stuck):
+        # A backup tool's init container may be filling the volume.
+        if pod.is_running or not (pod.cause or (pod.is_stuck and not pod.is_initializing)):
             continue
         if _has_corrected_restore(context, pod):
             why = "its restore is stuck, and the spec has changed"
             return act(DeletePod(name=pod.name, uid=pod.uid, why=why), f"replacing pod {pod.name}")
-        if context.is_outdated(pod):
+        if context.is_outdated(pod) and not why_upgrade_stops(context):
             why = f"its spec is outdated, and its member doesn't run ({pod.cause or pod.waiting_reason})"
             return act(DeletePod(name=pod.name, uid=pod.uid, why=why), f"replacing pod {pod.name}")
     return None

@@ -18,7 +18,6 @@ from kvoperator.cluster.plan.steps.volumes import delete_volumes
 from kvoperator.cluster.plan.steps.workload import scale_to
 from kvoperator.model.actions import DeletePod
 from kvoperator.model.advice import Remedy
-from kvoperator.model.causes import means_pinned_volume
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import Observed, ObservedClaim, ObservedPod
 
@@ -104,6 +103,7 @@ def suggest_other_survivor(observed: Observed, annotation: str, chosen: int) -> 
 
 def suggest_if_doubtful(context: Context, annotation: str, chosen: int) -> list[Remedy]:
     """Suggest another survivor, unless the chosen one is merely slow. Its node may be gone for good."""
-    observed, obstacle = context.observed, context.observed.obstacle(chosen)
-    is_doubtful = obstacle and (means_pinned_volume(obstacle) or not context.is_on_its_way(chosen))
+    observed = context.observed
+    pod, obstacle = observed.pod(chosen), observed.obstacle(chosen)
+    is_doubtful = obstacle and ((pod and pod.is_pinned) or not context.is_on_its_way(chosen))
     return suggest_other_survivor(observed, annotation, chosen) if is_doubtful else []

@@ -18,9 +18,9 @@ from kvoperator.cluster.plan.decision import (
 from kvoperator.cluster.plan.facts.faults import fault_of
 from kvoperator.cluster.plan.facts.upgrade import is_broken, is_upgrade_forced, needs_feature_level_check
 from kvoperator.cluster.plan.modes.serving.rollout import not_serving, roll_out
-from kvoperator.cluster.plan.modes.serving.skips import skipped_commands
 from kvoperator.cluster.plan.remedies import by_annotating, by_patch
 from kvoperator.cluster.plan.steps.pods import restartable
+from kvoperator.cluster.plan.steps.skips import why_upgrade_stops
 from kvoperator.model.actions import CreateSnapshot, DeletePod
 from kvoperator.model.advice import Remedy
 from kvoperator.model.conditions import Condition, ConditionType, Reason
@@ -28,7 +28,7 @@ from kvoperator.model.images import node_image, version_of
 from kvoperator.model.names import ANNOTATION_RETRY
 from kvoperator.model.observed import ObservedPod
 from kvoperator.model.snapshot import SnapshotPhase
-from kvoperator.model.status import OperationType, from_timestamp
+from kvoperator.model.status import OperationType
 from kvoperator.model.upgrade import Upgrade, UpgradePhase, why_too_old
 
 __all__ = [
@@ -97,16 +97,8 @@ def _roll_out_without_quorum(
 
 
 def stop_after_skip(context: Context) -> Decision | None:
-    """Restart no further member if one has skipped a command during the upgrade.
-
-    The versions may disagree on that command. A rollback wouldn't repair the data, and would lose the log.
-    """
-    upgrade, began = context.upgrade, context.observed.status.condition(ConditionType.UPGRADED)
-    if upgrade is None or began is None or upgrade.phase is not UpgradePhase.ROLLING_OUT:
-        return None
-    if upgrade.new_image == upgrade.old_image or is_upgrade_forced(context.spec, upgrade):
-        return None
-    if not (problem := skipped_commands(context, since_s=from_timestamp(began.last_transition))):
+    upgrade = context.upgrade
+    if upgrade is None or not (problem := why_upgrade_stops(context)):
         return None
     message = f"{_upgrade_text(upgrade)} has stopped: {problem}"
     stop = wait(message, _how_to_force(context, upgrade), reason=Reason.COMMAND_SKIPPED, operation=None)
@@ -218,7 +210,9 @@ def _why_failed(context: Context, pod: ObservedPod) -> str:
 def _is_overdue(context: Context, pod: ObservedPod) -> bool:
     operation, deadline_s = context.operation, context.spec.progress_deadline_s
     if pod.placed_s is None:
-        return False  # waiting for a node or a volume says nothing about the image
+        # Waiting for a node or a volume says nothing about the image, and Kubernetes reports both. A pull
+        # that hangs shows nothing at all.
+        return pod.is_stuck and bool(pod.node) and not pod.message
     if pod.unready_since_s is not None:
         return context.now_s - max(pod.unready_since_s, pod.placed_s) >= deadline_s
     # A pod can be ready while its member doesn't serve. Blame it only if all other members serve.
