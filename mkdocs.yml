@@ -99,6 +99,7 @@ nav:
       - docs/guides/run-members.md
       - docs/guides/kubeadm.md
   - Operate:
+      - docs/guides/routine.md
       - docs/guides/kubectl-kv.md
       - docs/guides/backup.md
       - docs/guides/restore.md

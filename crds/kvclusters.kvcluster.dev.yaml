@@ -609,8 +609,8 @@ spec:
                     autoCompaction:
                       type: object
                       description: >-
-                        How much history of the keys to keep. Set one of the two fields. By default, members keep all
-                        history until a client compacts it.
+                        How much history of the keys to keep. Set one of the two fields. By default, members keep their
+                        history until a client compacts it, or until it nears the quota; see quotaCompaction.
                       x-kubernetes-validations:
                         - rule: '!has(self.retentionSeconds) || !has(self.retentionRevisions)'
                           message: config.autoCompaction takes retentionSeconds or retentionRevisions, not both

@@ -38,8 +38,6 @@ ON_KUBERNETES = (
     "helm install kvcluster charts/kvcluster -n kvcluster-system --create-namespace -f kvcluster-values.yaml",
     "helm upgrade kvcluster charts/kvcluster -n kvcluster-system -f kvcluster-values.yaml",
     'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"version": "0.9.0"}}\'',
-    'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"hibernated": true}}\'',
-    'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"hibernated": false}}\'',
     "kubectl delete kvcluster demo",
     "helm uninstall kvcluster -n kvcluster-system",
     # chart-for-a-cluster.md, which tests/system/e2e/test_chart.py runs
@@ -80,6 +78,7 @@ NOT_RUN = {
 RUN_ELSEWHERE = {
     "docs/tutorial-kubernetes.md": "tests/system/e2e/test_tutorial.py",
     "docs/guides/readers.md": "tests/project/documents/test_readers_guide.py",
+    "docs/guides/routine.md": "tests/system/e2e/test_routine.py",
     "docs/guides/users.md": "tests/system/e2e/test_users.py",
     "docs/guides/kubectl-kv.md": "tests/system/e2e/test_plugin.py",
     # tests/kvnode/etcd_files/test_instructions.py and tests/system/e2e/test_follow.py run their other
