@@ -6,10 +6,11 @@ import sys
 import threading
 
 import pytest
-from kvclient import ClientClosedError, ConnectionFailedError, TlsConfig
+from kvclient import ClientClosedError, ConnectionFailedError, KvClientError, TlsConfig
 from kvclient._transport.addresses import Addresses
 from kvclient._transport.options import ConnectionOptions, grpc_options
 from kvclient.aio import Client
+from kvnode.status import StatusCode
 from kvtest.certificates import TestAuthority
 from kvtest.one_address import OneAddress
 from kvtest.processes import ClusterProcesses
@@ -74,6 +75,22 @@ async def test_callers_share_rival_dials(single, space):
             assert (await client.get(space)).version == 20
             assert service.dials <= 6
             assert not client._connections.current._users
+
+
+@pytest.mark.parametrize(
+    ("reason", "races"), [("recvmsg:Connection timed out", 1), ("ping timeout", 0), ("Socket closed", 0)]
+)
+async def test_a_watcher_gets_rival_dials_only_after_silence(single, space, monkeypatch, reason, races):
+    """Only a network that drops packets makes TCP time out, so this passes in grpc's error."""
+    async with Client(single.members[0].client_url) as client, client.watch(space) as watch:
+        connection, raced = client._connections.current, []
+        race = connection._race
+        monkeypatch.setattr(connection, "_race", lambda channel: raced.append(channel) or race(channel))
+        await connection.disconnect()
+        await watch._lost(KvClientError(reason, code=StatusCode.UNAVAILABLE))
+        await client.put(space, "v")
+        assert (await anext(watch)).events[0].kv.value == b"v"
+        assert len(raced) == races
 
 
 async def test_a_member_that_is_only_slow_gets_one_dial(single, space):

@@ -23,7 +23,6 @@ from kvclient._base.tasks import in_background, isolated
 from kvclient._services.history import HistoryCalls, When
 from kvclient._services.takeover import Origin
 from kvclient._transport.connection import Connections, error_from_rpc, is_cancelled
-from kvclient._transport.grpc_errors import missed_ping
 from kvclient._transport.namespace import absolute, relative
 from kvclient.errors import (
     ClientClosedError,
@@ -367,8 +366,8 @@ class Watcher:
                 code=StatusCode.UNAVAILABLE,
                 endpoint=self.endpoint,
             ) from None
-        except KvClientError:
-            self._connections.avoid(self.endpoint)
+        except KvClientError as error:
+            self._leave_endpoint(error)
             raise
         if response.canceled or not response.created:
             raise self._cancellation(response)
@@ -411,13 +410,16 @@ class Watcher:
         await self._drop()
         if _is_final(error):
             raise error
-        if missed_ping(error):
-            self._connections.named(self.endpoint).may_have_slow_link = True
-        self._connections.avoid(self.endpoint)
+        self._leave_endpoint(error)
         logger.info(
             "watch lost, reconnecting",
             extra={"reason": error.text, "endpoint": error.endpoint, "next_revision": self.next_revision},
         )
+
+    def _leave_endpoint(self, error: KvClientError) -> None:
+        if self.endpoint in self._connections.endpoints:  # The Secret may have replaced it.
+            self._connections.note_failure(self._connections.named(self.endpoint), error)
+        self._connections.avoid(self.endpoint)
 
     async def _drop(self) -> None:
         self._stream = self._new_stream = None

@@ -361,6 +361,12 @@ class Connections:
             if len(self._connections) == 1:
                 connection.examine(partial(leave_if_sick, connection, self.tokens.known or ""))
 
+    def note_failure(self, connection: Connection, error: KvClientError) -> None:
+        """Let the next dial of ``connection`` allow for what has ended a call or a stream."""
+        if went_silent(error) and self._connections == [connection]:
+            connection.may_dial_silent_node = True
+        connection.may_have_slow_link |= missed_ping(error)
+
     def note_cluster(self, connection: Connection, cluster_id: int) -> None:
         """Record which cluster has answered on ``connection``.  If it is another one, follow it."""
         if cluster_id and self.cluster_id not in (0, cluster_id):
@@ -474,9 +480,7 @@ class Connections:
             raise
         except aio.AioRpcError as rpc_error:
             error = error_from_rpc(rpc_error, text, is_write=not is_read)
-            if went_silent(error) and self._connections == [connection]:
-                connection.may_dial_silent_node = True
-            connection.may_have_slow_link |= missed_ping(error)
+            self.note_failure(connection, error)
             if blames_endpoint(error):
                 self.avoid(text)
             raise error from None
