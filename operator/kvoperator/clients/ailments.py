@@ -5,18 +5,20 @@ These pages need neither a login nor a quorum, and a member that sends its clien
 
 import asyncio
 import re
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from http import HTTPStatus
-from typing import Final
+from typing import Any, Final
 
 import aiohttp
 from kvnode.status import ReasonCode
 
 from kvoperator.model.observed import Ailment, MemberId
 
-__all__ = ["ailment_of", "lost_by", "until_read_fails"]
+__all__ = ["ailment_of", "lost_by", "until_read_fails", "wait_unless_lost"]
 
 _POLL_S: Final = 3.0
+_LATE_S: Final = 0.25
+"""A healthy member answers a poll sooner. Lateness alone starts no pass, so a mistake costs little."""
 _READ_PATH: Final = "/readyz/linearizable_read"
 _NO_ANSWER: Final = 0
 _CONNECTED: Final = "etcd_network_active_peers"
@@ -25,9 +27,36 @@ _CONNECTED: Final = "etcd_network_active_peers"
 async def until_read_fails(session: aiohttp.ClientSession, endpoints: Sequence[str]) -> None:
     while True:
         await asyncio.sleep(_POLL_S)
-        answers = await asyncio.gather(*(_get(session, endpoint + _READ_PATH) for endpoint in endpoints))
-        if any(code in (_NO_ANSWER, HTTPStatus.SERVICE_UNAVAILABLE) for code, _ in answers):
+        if not await _all_read(session, endpoints):
             return
+
+
+async def _all_read(session: aiohttp.ClientSession, endpoints: Sequence[str]) -> bool:
+    reads = {endpoint: asyncio.create_task(_get(session, endpoint + _READ_PATH)) for endpoint in endpoints}
+
+    async def is_one_lost() -> bool:
+        answered = [endpoint for endpoint, read in reads.items() if read.done()]
+        return any(await asyncio.gather(*(lost_by(session, endpoint) for endpoint in answered)))
+
+    await wait_unless_lost(reads.values(), is_one_lost, _LATE_S)
+    failures = (_NO_ANSWER, HTTPStatus.SERVICE_UNAVAILABLE)
+    return all(not read.cancelled() and read.result()[0] not in failures for read in reads.values())
+
+
+async def wait_unless_lost(
+    requests: Collection[asyncio.Task[Any]], are_lost: Callable[[], Awaitable[bool]], late_s: float
+) -> None:
+    """Wait for requests to members, but cancel the late ones once ``are_lost`` confirms that it is in vain.
+
+    It is asked after ``late_s``, and then at doubling intervals: a leader needs a second or two to notice.
+    """
+    try:
+        while (await asyncio.wait(requests, timeout=late_s))[1] and not await are_lost():
+            late_s *= 2
+    finally:
+        for request in requests:
+            request.cancel()
+        await asyncio.wait(requests)
 
 
 async def ailment_of(session: aiohttp.ClientSession, endpoint: str) -> Ailment | None:

@@ -36,7 +36,7 @@ from kvnode.status import ReasonCode, StatusCode
 
 from kvoperator.clients.accounts import AccountsApi, accounts_of
 from kvoperator.clients.addresses import PodAddresses
-from kvoperator.clients.ailments import ailment_of, lost_by, until_read_fails
+from kvoperator.clients.ailments import ailment_of, lost_by, until_read_fails, wait_unless_lost
 from kvoperator.clients.following import FollowingApi, following_of
 from kvoperator.clients.member_logins import MemberLogins
 from kvoperator.clients.tls import client_config, client_context
@@ -51,6 +51,8 @@ _READ_TIMEOUT_S: Final = 2.0
 _DIAL_TIMEOUT_S: Final = 1.5
 _HTTP_FALLBACK_S: Final = 0.2
 """A member that serves clients normally answers within this time."""
+_SILENT_S: Final = 2 * _HTTP_FALLBACK_S
+"""After this time without any answer, a member that its leader has lost too gets no more time."""
 _WRITE_TIMEOUT_S: Final = 8.0
 """Longer than an election, so that a change requested during one still reaches the new leader."""
 
@@ -269,9 +271,27 @@ class MemberClient:
         return await self._with_ailments(report, endpoints, silent)
 
     async def _ask_all(self, endpoints: Mapping[int, str]) -> dict[int, _Answer]:
+        heard: set[str] = set()
         async with self._client(list(endpoints.values()), _READ_TIMEOUT_S) as client:
-            answers = await asyncio.gather(*(self._ask(client, endpoint) for endpoint in endpoints.values()))
-        return dict(zip(endpoints, answers, strict=True))
+            asks = {url: asyncio.create_task(self._ask(client, url, heard)) for url in endpoints.values()}
+            await wait_unless_lost(asks.values(), partial(self._are_lost, asks, heard), _SILENT_S)
+        return {
+            n: _Answer(is_silent=True) if asks[url].cancelled() else asks[url].result()
+            for n, url in endpoints.items()
+        }
+
+    async def _are_lost(self, asks: Mapping[str, asyncio.Task[_Answer]], heard: set[str]) -> bool:
+        """Whether the members that we still wait for are silent, and their leader has lost them too."""
+        answers = {url: ask.result() for url, ask in asks.items() if ask.done()}
+        late = asks.keys() - answers.keys()
+        answered_ids = {answer.status.member_id for answer in answers.values() if answer.status}
+        for url, answer in answers.items():
+            if answer.membership and answer.status and answer.status.leader_id == answer.status.member_id:
+                missing_ids = {member.id for member in answer.membership.members} - answered_ids
+                if len(missing_ids) >= len(late) and heard.isdisjoint(late):
+                    async with self._http() as session:
+                        return missing_ids <= await lost_by(session, url) and heard.isdisjoint(late)
+        return False
 
     async def _with_ailments(
         self, report: MemberReport, endpoints: Mapping[int, str], silent: set[int]
@@ -305,10 +325,11 @@ class MemberClient:
                 if caller is self:
                     raise MemberError(str(error)) from error
 
-    async def _ask(self, client: Client, endpoint: str) -> _Answer:
+    async def _ask(self, client: Client, endpoint: str, heard: set[str]) -> _Answer:
         """Ask a member over gRPC, or over HTTP while it starts.
 
         A starting member already listens, but lets gRPC connections wait until it can serve clients.
+        The endpoint is added to ``heard`` as soon as HTTP shows that the member isn't silent.
         """
         with ExitStack() as tasks:
             over_grpc = asyncio.create_task(self._ask_over_grpc(client, endpoint))
@@ -322,6 +343,8 @@ class MemberClient:
             asked_s = time.monotonic()
             code, status = await self._status_over_http(endpoint)
             is_silent = not code and time.monotonic() - asked_s > _HTTP_FALLBACK_S
+            if not is_silent:
+                heard.add(endpoint)
             is_leaderless = status is not None and status.leader_id is None
             if code != HTTPStatus.SERVICE_UNAVAILABLE and not is_leaderless:
                 if (answer := await over_grpc) != _Answer():

@@ -289,6 +289,10 @@ async def test_the_operator_waits_once_for_a_frozen_member_and_its_leader_confir
     try:
         await until(is_confirmed)
         assert not await has_metric(trio.leader, f"kvnode_peer_responds{{{pair}}} 1")
+        # From now on, it waits for no timeout.
+        monkeypatch.setattr("kvoperator.clients.member._READ_TIMEOUT_S", 3600)
+        await asyncio.wait_for(MemberClient().until_one_fails(trio.urls), DEADLINE_S)
+        await asyncio.wait_for(until(is_confirmed), DEADLINE_S)
     finally:
         trio.sick.resume()  # or its relay can't close
 
