@@ -2,6 +2,7 @@
 
 import json
 import random
+import threading
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -20,6 +21,7 @@ from pydantic import (
     AfterValidator,
     AliasChoices,
     AliasPath,
+    Base64Str,
     BaseModel,
     BeforeValidator,
     ConfigDict,
@@ -28,6 +30,7 @@ from pydantic import (
     RootModel,
     SecretStr,
     create_model,
+    field_validator,
     model_validator,
 )
 from typing_extensions import TypedDict
@@ -185,6 +188,82 @@ def test_a_validator_that_takes_only_text_does_not_get_the_default_again():
 
     found = field(Mail, Mail(to="a,b"), {"x/ports/0": "25"})
     assert found == Mail(to="a,b", ports=[25])
+
+
+class After(BaseModel):
+    host: str = "local"
+    port: int = 1
+    url: str = ""
+
+    @model_validator(mode="after")
+    def derive(self):
+        self.url = self.url or f"{self.host}:{self.port}"
+        return self
+
+
+class Before(BaseModel):
+    host: str = "local"
+    port: int = 1
+    url: str = ""
+
+    @model_validator(mode="before")
+    @classmethod
+    def derive(cls, values):
+        return {"url": f"{values.get('host', 'local')}:{values.get('port', 1)}", **values}
+
+
+class Factory(BaseModel):
+    host: str = "local"
+    port: int = 1
+    url: str = Field(default_factory=lambda values: f"{values['host']}:{values['port']}")
+
+
+@dataclass
+class PostInit:
+    host: str = "local"
+    port: int = 1
+    url: str = ""
+
+    def __post_init__(self):
+        self.url = self.url or f"{self.host}:{self.port}"
+
+
+@pytest.mark.parametrize("kind", [After, Before, Factory, PostInit])
+def test_a_field_that_the_model_computes_follows_an_edit(kind):
+    edit = {"x/port": "2"}
+    assert field(kind, Field(default_factory=kind), edit).url == "local:2"
+    assert field(kind, kind(host="prod"), edit).url == "prod:2"
+    assert field(kind, kind(url="chosen"), edit).url == "chosen"
+
+
+def test_an_edit_keeps_values_that_could_not_be_validated_or_copied_again():
+    class Odd(BaseModel, extra="allow"):
+        port: int = 1
+        token: Base64Str = Field("", alias="apiToken")
+        wait_ms: Annotated[int, Field(le=60), AfterValidator(lambda seconds: seconds * 1000)] = 0
+        name: str = Field(default_factory=str, min_length=1)
+        locks: dict = Field(default_factory=lambda: {"a": threading.Lock()})
+
+    default = Odd(apiToken="aGVsbG8=", wait_ms=2, sslmode="require")
+    found = field(Odd, Field(default_factory=lambda: default), {"x/port": "2"})
+    assert found == default.model_copy(update={"port": 2})
+    assert (found.token, found.wait_ms, found.sslmode) == ("hello", 2000, "require")
+
+
+def test_a_check_across_fields_sees_the_values_of_the_default():
+    class Span(BaseModel):
+        low: int = 0
+        high: int = 100
+
+        @field_validator("high")
+        @classmethod
+        def check(cls, high, info):
+            if high < info.data["low"]:
+                raise ValueError("below low")
+            return high
+
+    with pytest.raises(ValueError, match="s/x/high: Value error, below low"):
+        field(Span, Span(high=5), {"x/low": "7"})
 
 
 def test_a_union_keeps_its_default_until_the_tag_changes():

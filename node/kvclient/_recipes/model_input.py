@@ -7,7 +7,7 @@ Validation is left to the model.
 """
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
@@ -19,6 +19,8 @@ Folder: TypeAlias = dict[str, Any]
 #: The parts of a key, without the prefix of the settings.
 Names: TypeAlias = tuple[str, ...]
 _Schema: TypeAlias = Mapping[str, Any]
+#: The fields of a class by name, each with the places where it looks for its value.
+_Fields: TypeAlias = dict[str, tuple[_Schema, list[list[Any]]]]
 
 _ANY: Final[_Schema] = {"type": "any"}
 _LISTS: Final = ("list", "tuple", "set", "frozenset", "deque", "generator")
@@ -167,22 +169,64 @@ class _Shaper:
         config = schema.get("config", {})
         if not isinstance(default, Mapping) and (body is schema or not isinstance(default, schema["cls"])):
             default = None
-        fields = body.get("fields", {})
+        fields = _fields_of(body, config)
+        refused, derived = self._left_out(schema.get("cls"), fields, default)
         shaped = ModelInput(dict(folder))
         unread = dict.fromkeys(folder)
-        for name, info in fields.items() if isinstance(fields, Mapping) else [(f["name"], f) for f in fields]:
-            if info.get("init") is False:
-                continue
-            paths = _input_paths(name, info, config)
+        for name, (info, paths) in fields.items():
             for path in paths:
                 unread.pop(path[0], None)
-            self._field(shaped, name, info, paths, default)
+            if name not in refused | derived or any(path[0] in folder for path in paths):
+                self._field(shaped, name, info, paths, default)
+            elif name in refused:
+                shaped.kept.append(((name,), _copy(getattr(default, name))))
         extra = body.get("extra_behavior") or config.get("extra_fields_behavior", "ignore")
-        if extra == "forbid":
+        if extra == "allow":
+            shaped.value = _copy(getattr(default, "model_extra", None) or {}) | shaped.value
+        elif extra == "forbid":
             shaped.misfits += len(unread)
         elif extra == "ignore" and not any(wrapper["type"] in _EARLY_VALIDATORS for wrapper in wrappers):
             shaped.ignored += [(name,) for name in unread]
         return shaped
+
+    def _left_out(self, cls: Any, fields: _Fields, default: object) -> tuple[set[str], set[str]]:
+        """Return the fields of a default that must not be input again: the refused ones, and the derived.
+
+        A default has only the results of its validation.  A field may refuse its own result, as Base64 does.
+        Or the class has computed it from other fields, and must do so again after their edit.  Nothing
+        records either, so this tries to make the default again without each field.
+        """
+        refused: set[str] = set()
+        derived: set[str] = set()
+        if default is None or isinstance(default, Mapping):
+            return refused, derived
+
+        def given(names: Iterable[str]) -> Folder:
+            shaped = ModelInput({})
+            for name in names:
+                self._field(shaped, name, *fields[name], default)
+            return dict(shaped.value)
+
+        def make_without(names: set[str]) -> object:
+            return cls(**given(name for name in fields if name not in names))
+
+        def is_optional(name: str) -> bool:
+            outer, *inner = (layer["type"] for layer in self._layers(fields[name][0]["schema"]))
+            return outer == "default" and inner[-1] != "literal"  # A union needs its tag.
+
+        optional = [name for name in fields if is_optional(name) and given([name])]
+        try:
+            if optional:
+                make_without(set())
+        except Exception as error:
+            with suppress(AttributeError, LookupError, TypeError):  # The error is not pydantic's.
+                blamed = [one["loc"][:1] for one in error.errors()]  # type: ignore[attr-defined]
+                refused = {name for name in optional if (fields[name][1][0][0],) in blamed}
+        for name in optional:
+            with suppress(Exception):  # Then the class needs the field.
+                if getattr(make_without({name, *refused, *derived}), name) == getattr(default, name):
+                    derived.add(name)
+        return refused - derived, derived
 
     def _field(
         self, shaped: ModelInput, name: str, info: _Schema, paths: list[list[Any]], parent: object
@@ -204,8 +248,7 @@ class _Shaper:
         if inherited is _MISSING or (not is_plain_default and _is_unset(parent, name, schema, kinds[-1])):
             shaped.misfits += kinds[0] != "default" and info.get("required", True)
         elif not is_plain_default:
-            if not _is_hashable(inherited):  # pydantic copies such defaults too.
-                inherited = deepcopy(inherited)
+            inherited = _copy(inherited)
             if not isinstance(parent, Mapping):
                 if any(kind.startswith(("function", "json")) for kind in kinds):
                     shaped.kept.append(((name,), inherited))
@@ -233,6 +276,16 @@ def _choice(schema: _Schema, text: str) -> ModelInput:
             # An IntEnum takes the text.  In a union, it may be meant for another type.
             return ModelInput(text if schema.get("sub_type") else value)
     return ModelInput(text, misfits=1)
+
+
+def _fields_of(body: _Schema, config: _Schema) -> _Fields:
+    fields = body.get("fields", {})
+    named = fields.items() if isinstance(fields, Mapping) else [(each["name"], each) for each in fields]
+    return {
+        name: (info, _input_paths(name, info, config))
+        for name, info in named
+        if info.get("init") is not False
+    }
 
 
 def _input_paths(name: str, info: _Schema, config: _Schema) -> list[list[Any]]:
@@ -265,12 +318,14 @@ def _is_unset(parent: object, name: str, schema: _Schema, kind: str) -> bool:
     )
 
 
-def _is_hashable(value: object) -> bool:
+def _copy(value: Any) -> Any:
+    """Copy a default that can change, as pydantic does."""
     try:
         hash(value)
     except TypeError:
-        return False
-    return True
+        with suppress(Exception):  # A factory may have made something that can't be copied, such as a lock.
+            return deepcopy(value)
+    return value
 
 
 def _as_json(parent: Any, name: str) -> object:
