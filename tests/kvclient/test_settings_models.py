@@ -21,6 +21,7 @@ from pydantic import (
     AfterValidator,
     AliasChoices,
     AliasPath,
+    AnyUrl,
     Base64Str,
     BaseModel,
     BeforeValidator,
@@ -132,6 +133,28 @@ def test_settings_equal_the_model_of_an_imported_document(
         for (model, _), (name, document) in zip(models, documents.items(), strict=True):
             with kv.settings(f"{space}{name}/", model) as settings:
                 assert settings.current == model.model_validate(document), document
+
+
+def test_an_imported_null_is_none_unless_the_field_takes_text(single, kvctl, space, tmp_path):
+    class Nulls(BaseModel):
+        limit: int | None = 3
+        ratio: float | bool | None = 0.5
+        url: AnyUrl | None = AnyUrl("http://a")
+        tls: Tls | None = Tls()
+        level: Level | None = Level.LOW
+        ports: list[int | None] | None = []
+
+    text = "{limit: null, ratio: ~, url: null, tls: null, level: null, ports: [1, null]}"
+    (file := tmp_path / "file.yaml").write_text(text)
+    done = kvctl("import", str(file), "--under", space, "--yes")
+    assert done.code == 0, done.error_text
+    with Client(single.endpoints) as kv, kv.settings(space, Nulls) as settings:
+        assert settings.current == Nulls.model_validate(yaml.safe_load(text))
+    for kind in str | None, int | str | None, Literal["null"] | None:
+        assert field(kind, None, {"x": "null"}) == "null"
+    assert field(Annotated[int | None, BeforeValidator(len)], None, {"x": "null"}) == 4
+    with pytest.raises(ValueError, match="s/x: Input should be a valid integer, unable to parse"):
+        field(int, 3, {"x": "null"})
 
 
 class Tls(BaseModel):

@@ -33,6 +33,9 @@ _WRAPPERS: Final = {
     "json-or-python": "json_schema",  # The other one is often code, which can't be read.
     "lax-or-strict": "lax_schema",
 }
+#: What an import writes for YAML's null, and the types of single values that refuse these texts.
+_NULLS: Final = ("null", "~")
+_NOT_TEXT: Final = ("int", "float", "decimal", "bool", "date", "time", "datetime", "timedelta", "uuid", "url")
 _MISSING: Final = object()
 
 
@@ -96,14 +99,25 @@ class _Shaper:
             shaped = self._dict(schema, value)
         elif isinstance(value, str):
             shaped = _choice(schema, value) if kind in ("literal", "enum") else ModelInput(value)
+            shaped.misfits += value in _NULLS and kind in _NOT_TEXT
             shaped.value = shaped.value if self._converts else value
         elif kind == "json":  # The field wants one key, but an import has made a folder.
             shaped = self.shape(schema["schema"], value, default) if "schema" in schema else ModelInput(value)
             shaped.value = json.dumps(shaped.value)
         else:
             shaped = ModelInput(value, misfits=kind not in ("any", "function-plain"))
-        if any(wrapper["type"] in _EARLY_VALIDATORS for wrapper in wrappers):
+        kinds = [wrapper["type"] for wrapper in wrappers]
+        is_read_early = any(each in _EARLY_VALIDATORS for each in kinds)
+        if is_read_early:
             shaped.ignored = [names for names in shaped.ignored if len(names) > 1]  # It may read any name.
+        # pydantic wraps its own URL types in a validator.  Any other one may have a use for the text.
+        if (
+            value in _NULLS
+            and "nullable" in kinds
+            and shaped.misfits
+            and (kind == "url" or not is_read_early)
+        ):
+            return ModelInput(None) if self._converts else shaped
         return shaped
 
     def _layers(self, schema: _Schema) -> Iterator[_Schema]:
