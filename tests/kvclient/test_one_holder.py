@@ -124,6 +124,20 @@ async def test_after_a_restore_a_session_deletes_just_the_keys_that_it_had_given
             assert await store.passing(released.held_condition, kept.held_condition) == [True, True]
 
 
+async def test_after_sigterm_each_task_of_a_job_cleans_up_before_the_process_resigns(store):
+    program = Path(__file__).with_name("programs") / "task_group_job.py"
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, program, store.url, NAME, stdout=asyncio.subprocess.PIPE
+    )
+    try:
+        output, _ = await asyncio.wait_for(process.communicate(), DEADLINE_S)
+    finally:
+        with suppress(ProcessLookupError):
+            process.kill()
+    assert (process.returncode, output.decode().splitlines()) == (0, ["still leads"] * 20)
+    assert await store.queue() == []
+
+
 class Link(MovableAddress):
     is_up = True
 
