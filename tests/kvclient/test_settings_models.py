@@ -259,6 +259,24 @@ def test_a_field_that_the_model_computes_follows_an_edit(kind):
     assert field(kind, kind(url="chosen"), edit).url == "chosen"
 
 
+def test_each_further_item_of_a_list_costs_one_validation_of_its_nested_model():
+    made = []
+
+    class Counted(After):
+        def model_post_init(self, _):
+            made.append(self)
+
+    item = create_model("Item", db=(Counted, Counted(host="prod")))
+
+    def validations(items):
+        made.clear()
+        found = field(list[item], [], {f"x/{number}/db/port": "2" for number in range(items)})
+        assert [each.db.url for each in found] == ["prod:2"] * items
+        return len(made)
+
+    assert validations(51) - validations(1) == 50
+
+
 def test_an_edit_keeps_values_that_could_not_be_validated_or_copied_again():
     class Odd(BaseModel, extra="allow"):
         port: int = 1

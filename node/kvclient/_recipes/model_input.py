@@ -84,6 +84,8 @@ class _Shaper:
         self._converts = converts
         self._omits_parsed = omits_parsed
         self._definitions: dict[str, _Schema] = {}
+        #: By class, the last default and what it leaves out.  The items of a long list share one.
+        self._tried: dict[object, tuple[object, tuple[set[str], set[str]]]] = {}
 
     def shape(self, schema: _Schema, value: str | Folder, default: object) -> ModelInput:
         """``default`` is what the field would be without any key."""
@@ -210,10 +212,19 @@ class _Shaper:
         Or the class has computed it from other fields, and must do so again after their edit.  Nothing
         records either, so this tries to make the default again without each field.
         """
+        if default is None or isinstance(default, Mapping):
+            return set(), set()
+        with suppress(Exception):  # The class is new, or its values can't be compared.
+            earlier, left_out = self._tried[cls]
+            if earlier is default or earlier == default:
+                return left_out
+        left_out = self._try_without_each(cls, fields, default)
+        self._tried[cls] = default, left_out
+        return left_out
+
+    def _try_without_each(self, cls: Any, fields: _Fields, default: object) -> tuple[set[str], set[str]]:
         refused: set[str] = set()
         derived: set[str] = set()
-        if default is None or isinstance(default, Mapping):
-            return refused, derived
 
         def given(names: Iterable[str]) -> Folder:
             shaped = ModelInput({})
@@ -226,7 +237,7 @@ class _Shaper:
 
         def is_optional(name: str) -> bool:
             outer, *inner = (layer["type"] for layer in self._layers(fields[name][0]["schema"]))
-            return outer == "default" and inner[-1] != "literal"  # A union needs its tag.
+            return bool(outer == "default" and inner[-1] != "literal")  # A union needs its tag.
 
         optional = [name for name in fields if is_optional(name) and given([name])]
         try:
