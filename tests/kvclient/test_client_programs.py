@@ -49,7 +49,11 @@ def test_a_client_works_on_both_sides_of_a_fork(single: ClusterProcesses, space:
 
 
 @pytest.mark.parametrize("part", ["pool", "workers"])
-def test_pools_work_beside_a_view_and_workers_take_their_registrations_along(single, space, part) -> None:
+def test_pools_work_beside_a_view_and_workers_take_their_registrations_along(
+    single, space, part, monkeypatch
+):
+    if part == "pool":  # as the reference advises for a pool that must fork
+        monkeypatch.setenv("GRPC_ENABLE_FORK_SUPPORT", "0")
     run(PROGRAMS / "pools.py", part, single.endpoints[0], space)
 
 

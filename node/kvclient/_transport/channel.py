@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -17,7 +17,7 @@ from kvclient._base.real_time import may_be_faked
 from kvclient._base.tasks import first_of, in_background, result_of
 from kvclient._transport.addresses import Addresses
 from kvclient._transport.endpoints import Endpoint
-from kvclient._transport.forking import FORKS, check_real_threads, prepare_for_uwsgi, protecting_pools
+from kvclient._transport.forking import FORKS, check_real_threads, prepare_for_uwsgi
 from kvclient._transport.forking.gate import DropStream, Gate
 from kvclient._transport.grpc_errors import connect_reason, is_dial_timeout, tls_advice
 from kvclient._transport.grpc_noise import hide_spurious_wakeups
@@ -390,10 +390,9 @@ class Connection:
             )
 
         to, its_options = route(addresses)
-        with nullcontext() if self._gate.is_guarded else protecting_pools():
-            if credentials is None:
-                return aio.insecure_channel(to, options=its_options), open_blocking
-            return aio.secure_channel(to, credentials, options=its_options), open_blocking
+        if credentials is None:
+            return aio.insecure_channel(to, options=its_options), open_blocking
+        return aio.secure_channel(to, credentials, options=its_options), open_blocking
 
     async def _dial(self, channel: aio.Channel, deadline_s: float) -> None:
         self.dials += 1

@@ -2,7 +2,6 @@
 
 import asyncio
 import multiprocessing
-import os
 import sys
 import threading
 from concurrent.futures import ProcessPoolExecutor
@@ -11,7 +10,6 @@ from kvclient import aio, sync
 
 part, endpoint, space = sys.argv[1:]
 forking = multiprocessing.get_context("fork")
-os.environ.pop("GRPC_ENABLE_FORK_SUPPORT", None)
 
 
 async def compute() -> None:
@@ -21,7 +19,6 @@ async def compute() -> None:
             await view.wait(lambda state, number=number: state.text("n", "") == str(number))
             with ProcessPoolExecutor(2, forking) as pool:
                 assert await asyncio.get_running_loop().run_in_executor(pool, pow, number, 2) == number**2
-    assert "GRPC_ENABLE_FORK_SUPPORT" not in os.environ
 
 
 def register(kv: sync.Client, has_thread: bool) -> None:

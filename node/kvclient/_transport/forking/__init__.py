@@ -16,15 +16,14 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final, Protocol
 from weakref import WeakSet
 
 from kvclient.errors import ForkError
 
-__all__ = ["FORKS", "Pausable", "check_real_threads", "prepare_for_uwsgi", "protecting_pools"]
+__all__ = ["FORKS", "Pausable", "check_real_threads", "prepare_for_uwsgi"]
 
 # How long a fork waits for grpc's threads.  They end within milliseconds, unless other code uses them or the
 # machine is overloaded.
@@ -38,9 +37,6 @@ _COLLECT_AFTER_S: Final = 0.05
 
 # grpc_shutdown outlives the others for a moment, and holds a lock that the child needs to start grpc.
 _NATIVE_THREADS: Final = ("event_engine", "grpc_global_tim", "lifeguard", "grpc_shutdown")
-
-_HANDLER_VARIABLE: Final = "GRPC_ENABLE_FORK_SUPPORT"
-_POOL_MODULES: Final = ("concurrent.futures.process", "multiprocessing.pool")
 
 
 class Pausable(Protocol):
@@ -151,27 +147,7 @@ def prepare_for_uwsgi() -> None:
     """
     worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
     if worker_id and not worker_id():  # The workers are still to be forked.
-        os.environ.setdefault(_HANDLER_VARIABLE, "0")
-
-
-@contextmanager
-def protecting_pools() -> Iterator[None]:
-    """Turn off grpc's fork handler if this block starts grpc.aio in a program that has process pools.
-
-    While grpc.aio is connected, the handler can't make grpc work in a child.  Instead it aborts about half of
-    the children, even if they never use grpc.  Other programs keep the handler, because they may need it
-    after they have closed the client.  grpc reads the variable only once, so it is removed again, or the
-    programs that this one starts would inherit it.
-    """
-    has_pools = any(name in sys.modules for name in _POOL_MODULES)
-    if FORKS.has_connected or not has_pools or _HANDLER_VARIABLE in os.environ:
-        yield
-        return
-    os.environ[_HANDLER_VARIABLE] = "0"
-    try:
-        yield
-    finally:
-        os.environ.pop(_HANDLER_VARIABLE, None)
+        os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
 
 def _grpc_ends_within(timeout_s: float) -> bool:
